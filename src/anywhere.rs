@@ -157,6 +157,8 @@ pub enum Input<I> {
     SetJobFit(bool),
     /// Replicas with a higher priority are preferred as leader.
     SetPriority(u64),
+    /// The date now, as in [`Settings::date`]. Somebody may have corrected the clock since the start.
+    SetDate(u64),
     /// Hand over to another replica.
     Resign,
     /// Hand over, and end. The second time, without waiting for the work.

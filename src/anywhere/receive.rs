@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::lead::{Beat, Peer};
 use super::record::Entry;
+use super::settings::{MISSES, heartbeat};
 use super::{Election, Message};
 use crate::election::timestamp::{Timestamp, nanos};
 use crate::id::Id;
@@ -26,9 +27,13 @@ impl<I: Id> Election<I> {
                     return;
                 }
                 self.learn(now, entry);
+                if token < self.newest.0 {
+                    self.refused = Some(token);
+                    return;
+                }
                 // Until the outcome of a take-over is known, the leader must not count on this replica.
                 let is_news = (token, round) > self.heard;
-                if token < self.newest.0 || !is_news || self.leads() || self.swap.is_some() {
+                if !is_news || self.leads() || self.swap.is_some() {
                     return;
                 }
                 self.heard = (token, round);
@@ -36,12 +41,14 @@ impl<I: Id> Election<I> {
                 let may_lead = self.known.as_ref().is_some_and(|(known, since)| {
                     now < *since + self.settings.surely(nanos(known.record.lifetime))
                 });
-                self.heard_at = (may_lead && !is_over).then_some(now);
+                // Its promise says how often it sends heartbeats. That of this replica may be another one.
+                let silent_at = now + heartbeat(promise) * MISSES;
+                self.silent_at = (may_lead && !is_over).then_some(silent_at);
                 if may_lead {
                     self.look_at = None;
                 }
                 if is_over {
-                    self.released = Some(token);
+                    self.released = Some((token, from.clone()));
                 } else {
                     self.free_at = Some(now + promise);
                 }
@@ -65,7 +72,7 @@ impl<I: Id> Election<I> {
                 if let Some(peer) = self.peers.get_mut(&from) {
                     peer.standing.is_leaving = true;
                     // While its promise ran, it cannot have begun to take over.
-                    peer.is_dead = peer.since.is_some() && now < peer.answered.at + promise;
+                    peer.is_dead |= peer.since.is_some() && now < peer.answered.at + promise;
                 }
                 if let Some(part) = &mut self.part {
                     part.on_ended(now, &from);
@@ -98,10 +105,11 @@ impl<I: Id> Election<I> {
         let led = self.leads() && rank.0 == self.newest.0;
         if rank.0 > self.newest.0 {
             // The new leader counts on this from the moment at which its swap was sent.
-            (self.free_at, self.heard_at) = (Some(now + nanos(record.promise)), None);
+            (self.free_at, self.silent_at) = (Some(now + nanos(record.promise)), None);
         }
         self.newest = rank;
-        self.is_outdated = false;
+        // The register works, at least for the leader.
+        (self.is_outdated, self.failed) = (false, None);
         // The register has changed, so a swap has either taken effect or never will.
         let swap = self.swap.take().filter(|swap| swap.record == *record);
         let began = swap.map(|swap| swap.began);

@@ -1,6 +1,7 @@
 //! The value of the register: the leader, and the members that may take over.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,19 @@ use crate::id::Id;
 /// The greatest token, number or duration in milliseconds that a replica accepts. So sums of them never overflow.
 pub(super) const MOST: u64 = 1 << 62;
 pub(super) const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The field of [`Record::more`] with a token that has been used already.
+pub(super) const USED: &str = "used";
+
+/// The field of [`Record::more`] in which each write differs from all others.
+const SALT: &str = "salt";
+
+/// 64 bits that stand for this value, in hexadecimal digits.
+pub(super) fn digest(value: impl Hash) -> String {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
+}
 
 /// The value in the register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -28,7 +42,7 @@ pub struct Record<I> {
     pub promise: Duration,
     /// A replica that has seen no write for so long may lead.
     pub lifetime: Duration,
-    /// Fields that only a newer release knows, by name, as JSON. Every write keeps them.
+    /// Fields that not every release knows, by name, as JSON. Every write keeps the unknown ones.
     pub more: BTreeMap<String, String>,
 }
 
@@ -52,6 +66,32 @@ impl<I: Id> Record<I> {
 
     pub(super) fn rank(&self) -> Rank {
         (self.token, self.number)
+    }
+
+    /// Makes this record differ from all others. The version in S3 is a digest of the value, so it comes back with an equal value.
+    pub(super) fn salted(mut self, unique: impl Hash) -> Self {
+        let salt = format!("\"{}\"", digest(unique));
+        self.more.insert(SALT.to_owned(), salt);
+        self
+    }
+
+    /// Whether this value can come back after a leader has replaced it: no value, an edit by hand, or an older release's first record.
+    pub(super) fn can_come_back(&self) -> bool {
+        self.rank() == (0, 0) && !self.is_free && !self.more.contains_key(SALT)
+    }
+
+    /// A token that has been used already, although this leader did not know it. 0: there is none.
+    pub(super) fn used(&self) -> u64 {
+        let used = self.more.get(USED).and_then(|text| text.parse().ok());
+        used.filter(|token| *token <= MOST).unwrap_or(0)
+    }
+
+    /// The same record, which says that this token has been used already.
+    pub(super) fn with_used(&self, token: u64) -> Self {
+        let mut record = self.clone();
+        record.number += 1;
+        record.more.insert(USED.to_owned(), token.to_string());
+        record
     }
 
     /// Whether a replica can have written this record.

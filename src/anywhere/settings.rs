@@ -15,6 +15,11 @@ pub(super) const TOKENS: u64 = 16;
 /// First tokens per second of the date, as in `clock.rs`.
 const TOKENS_PER_SECOND: u64 = 512;
 
+/// The time between two heartbeats of a leader whose members promise this.
+pub(super) const fn heartbeat(promise: Nanos) -> Nanos {
+    promise / 5
+}
+
 /// The settings of an [`Election`](super::Election).
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "a plain list of numbers")]
@@ -77,7 +82,7 @@ impl Settings {
     }
 
     pub(super) fn heartbeat(&self) -> Nanos {
-        self.promise() / 5
+        heartbeat(self.promise())
     }
 
     /// For so long, a leader that stops learns which other replicas stop at the same time.
@@ -93,6 +98,13 @@ impl Settings {
     /// A duration, shortened so that it ends first on every clock.
     pub(super) fn surely(&self, time: Nanos) -> Nanos {
         time / 100 * u64::from(100 - self.clock_drift.min(90))
+    }
+
+    /// Takes the date anew, so long after the start.
+    pub(super) fn set_date(&mut self, date: u64, since_start: Nanos) {
+        self.date = 0;
+        let passed = self.date_token(since_start);
+        self.date = date.min(MOST / 2).saturating_sub(passed);
     }
 
     /// The least token of a leader that begins so long after the start.

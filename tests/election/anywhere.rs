@@ -1,6 +1,9 @@
 //! The rules of elections through a register, one by one. The replica under test is number 1. Each test plays the register and all other
 //! replicas, on virtual time. `src/guide/contributing/anywhere.md` explains the rules.
 
+mod losses;
+mod outages;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -151,6 +154,11 @@ impl Replica {
 
     /// A heartbeat of the record's leader arrives. Returns the answer.
     fn hears(&mut self, record: &Record<u8>) -> Option<Standing> {
+        self.hears_that(record, false)
+    }
+
+    /// `is_over`: the leader has given up its lease.
+    fn hears_that(&mut self, record: &Record<u8>, is_over: bool) -> Option<Standing> {
         self.round += 1;
         let (round, entry) = (self.round, self.entry(record));
         let leader = record.leader.expect("it has a leader");
@@ -160,7 +168,7 @@ impl Replica {
             Message::Heartbeat {
                 round,
                 entry,
-                is_over: false,
+                is_over,
             },
         ));
         self.sent.iter().find_map(|(to, message)| match message {

@@ -189,7 +189,7 @@ async fn lead_after(value: &[u8]) -> (Option<Vec<u8>>, Duration, Vec<String>) {
         }
     };
     let _ = timeout(Duration::from_secs(60), leads).await;
-    let written = row.0.lock().unwrap().get(1).cloned();
+    let written = row.0.lock().unwrap()[1..].last().cloned();
     (written, since.elapsed(), log.lines())
 }
 
@@ -213,9 +213,9 @@ async fn a_record_keeps_its_form_and_what_a_newer_release_has_added() {
             .cloned()
             .collect::<Vec<_>>()
     };
-    // The first releases wrote no checksum.
+    // The first releases wrote no checksum and no salt.
     let mut expected = names(&before);
-    expected.push("check".into());
+    expected.extend(["check", "salt"].map(String::from));
     expected.sort();
     assert_eq!(names(&after), expected);
     assert_eq!(after["added_later"], before["added_later"]);

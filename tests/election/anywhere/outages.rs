@@ -1,0 +1,75 @@
+//! Replicas that do not reach the register, and how often they ask it.
+
+use super::*;
+
+#[test]
+fn an_unfit_replica_replaces_a_leader_that_is_heard_but_cannot_write() {
+    let old = record(1_000, 9, &[1]);
+    let mut member = Replica::new();
+    member.handle(Input::SetFit(false));
+    member.finds(&old);
+    for time in (100..=LIFETIME + 200).step_by(100) {
+        assert_eq!(member.writes(), None, "fit replicas go first");
+        member.at(time);
+        member.hears(&old);
+    }
+    assert_eq!(member.writes().expect("it takes over").leader, Some(1));
+}
+
+#[test]
+fn a_leader_with_slower_heartbeats_causes_no_reads() {
+    let slow = Record {
+        promise: Duration::from_secs(2),
+        ..record(1_000, 9, &[1])
+    };
+    let mut member = Replica::new();
+    member.finds(&slow);
+    member.value = None;
+    for time in (0..10_000).step_by(400) {
+        member.at(time);
+        assert!(!member.reads(), "after {time} ms");
+        member.hears(&slow);
+    }
+}
+
+/// How many operations a replica begins in the second minute in which all of them fail.
+fn requests_per_minute(mut replica: Replica) -> usize {
+    replica.value = None;
+    let mut requests = 0;
+    for time in (0..120_000).step_by(20) {
+        replica.at(time);
+        if replica.operation.is_some() {
+            requests += usize::from(time >= 60_000);
+            replica.done(Outcome::Unknown);
+        }
+    }
+    requests
+}
+
+#[test]
+fn only_the_leader_and_its_members_keep_asking_a_failing_register_every_second() {
+    let follower = |members: &[u8]| {
+        let mut replica = Replica::new();
+        replica.finds(&record(1_000, 9, members));
+        replica
+    };
+    for replica in [Replica::leading(&[]), follower(&[1])] {
+        assert!((60..=80).contains(&requests_per_minute(replica)));
+    }
+    assert_eq!(requests_per_minute(follower(&[2])), 6);
+    assert_eq!(requests_per_minute(Replica::new()), 12);
+}
+
+#[test]
+fn a_replica_that_waits_for_the_register_notices_a_silent_leader() {
+    let old = record(1_000, 9, &[]);
+    let mut replica = Replica::new();
+    replica.finds(&old);
+    replica.value = None;
+    replica.at(600);
+    replica.hears(&old);
+    assert!(replica.reads() && replica.election.leader().is_some());
+    replica.at(900);
+    assert_eq!(replica.election.leader(), None);
+    assert!(replica.sent.contains(&(9, Message::Hello)));
+}

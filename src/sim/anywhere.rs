@@ -1,8 +1,10 @@
 //! Replicas that elect leaders [`anywhere`](crate::anywhere), in the simulator. A node of the simulator is a machine. Each start on
 //! it is a new process with an id of its own, and the register that they share is a node, too.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::iter;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::builder::Builder;
@@ -14,6 +16,7 @@ use super::invariant::{
 };
 use super::protocol::{Boot, Output, Protocol, first_word};
 use super::register::{self, Done, Operation, Outcome};
+use super::world::World;
 use crate::anywhere::{self, Action, Entry, Input, Record, Settings};
 use crate::config::ConfigError;
 use crate::election::Election;
@@ -40,11 +43,21 @@ pub(super) struct Mail<I> {
 #[derive(Debug)]
 pub(super) enum Node<I> {
     Replica(Box<Replica<I>>),
-    Register {
-        register: Box<Register<I>>,
-        /// That of all replicas. With different ones, nobody may edit the register.
-        lifetime: Option<Duration>,
-    },
+    Register(Box<Place<I>>),
+}
+
+/// The register, and what its operator may do to it.
+#[derive(Debug)]
+pub(super) struct Place<I> {
+    register: Register<I>,
+    /// That of all replicas. With different ones, nobody may edit the register.
+    lifetime: Option<Duration>,
+    /// All processes of the cluster that run. The cluster and its register have a clone, too.
+    running: Rc<()>,
+    /// Another machine can lead if one is cut off from the register.
+    is_shared: bool,
+    /// The dates of the machines differ by more than tokens allow.
+    are_dates_wrong: bool,
 }
 
 #[derive(Debug)]
@@ -60,6 +73,8 @@ pub(super) struct Replica<I> {
     started: Instant,
     /// The process has ended, and another one starts then.
     restarts_at: Option<Instant>,
+    /// All processes of the cluster that run.
+    running: Rc<()>,
 }
 
 impl<I: Id> Node<I> {
@@ -69,8 +84,22 @@ impl<I: Id> Node<I> {
     }
 }
 
+/// The replicas that can take part: not one that is cut off from the register for good, and has not found the leader.
+pub(super) fn connected<I: Id>(world: &World<Node<I>>) -> impl Iterator<Item = (&I, &Replica<I>)> {
+    let cut_off = world.running().find_map(|(_, node)| match node {
+        Node::Register(place) => place.register.cut_off(),
+        Node::Replica(_) => None,
+    });
+    world.running().filter_map(move |(id, node)| match node {
+        Node::Replica(it) if cut_off != Some(id) || it.election.leader().is_some() => {
+            Some((id, &**it))
+        }
+        _ => None,
+    })
+}
+
 impl<I: Id> Replica<I> {
-    fn new(me: Process<I>, settings: Settings, register: I, now: Instant) -> Self {
+    fn new(me: Process<I>, settings: Settings, register: I, running: Rc<()>, now: Instant) -> Self {
         Self {
             election: anywhere::Election::new(me.clone(), settings, now),
             me,
@@ -81,6 +110,7 @@ impl<I: Id> Replica<I> {
             is_fit: true,
             started: now,
             restarts_at: None,
+            running,
         }
     }
 
@@ -101,7 +131,8 @@ impl<I: Id> Replica<I> {
             let (id, start) = self.me.clone();
             let mut settings = self.settings;
             settings.date += date(now.duration_since(self.started));
-            *self = Self::new((id, start + 1), settings, self.register.clone(), now);
+            let (register, running) = (self.register.clone(), Rc::clone(&self.running));
+            *self = Self::new((id, start + 1), settings, register, running, now);
         }
         if self.restarts_at.is_none() {
             let done = self.finishes.iter().filter(|(_, at)| **at <= now);
@@ -178,6 +209,34 @@ impl<I: Id> Replica<I> {
     }
 }
 
+impl<I: Id> Place<I> {
+    fn ask(&mut self, command: &Command<I>) -> bool {
+        match command {
+            // Somebody deletes the value.
+            Command::SetFit(false) => {
+                self.lifetime.is_some() && self.register.edit(None, self.are_dates_wrong)
+            }
+            // Somebody puts a backup back. A replica that knows nothing newer trusts it. So while replicas run, it may name no leader.
+            Command::SetFit(true) if Rc::strong_count(&self.running) == 2 => {
+                self.register.restore()
+            }
+            Command::SetFit(true) => self.lifetime.is_some_and(|lifetime| {
+                let first = Record::first(false, lifetime);
+                self.register.edit(Some(first), self.are_dates_wrong)
+            }),
+            Command::SetPriority(count) => {
+                self.register.fail(count * 4);
+                true
+            }
+            Command::Resign if self.is_shared => {
+                self.register.cut_off_next();
+                true
+            }
+            _ => false,
+        }
+    }
+}
+
 /// The date so long after the beginning of a run, as a token.
 fn date(time: Duration) -> u64 {
     u64::try_from(time.as_millis() * 512 / 1_000).unwrap_or(0)
@@ -192,8 +251,8 @@ impl<I: Id> Protocol for Node<I> {
 
     fn receive(&mut self, now: Instant, from: &I, letter: Letter<I>) {
         match (self, letter) {
-            (Self::Register { register, .. }, Letter::Operation(operation)) => {
-                register.operate(from, operation);
+            (Self::Register(place), Letter::Operation(operation)) => {
+                place.register.operate(from, operation);
             }
             (Self::Replica(replica), Letter::Done(done)) => replica.finish(now, done),
             (Self::Replica(replica), Letter::Peer(mail))
@@ -222,17 +281,7 @@ impl<I: Id> Protocol for Node<I> {
                 replica.handle(now, input);
                 true
             }
-            Self::Register { register, lifetime } => match command {
-                // Somebody deletes the value, or puts the oldest copy back. A replica that knows nothing newer would trust any other.
-                Command::SetFit(is_copied) => lifetime.is_some_and(|lifetime| {
-                    register.edit(is_copied.then(|| Record::first(false, lifetime)))
-                }),
-                Command::SetPriority(count) => {
-                    register.fail(count * 4);
-                    true
-                }
-                _ => false,
-            },
+            Self::Register(place) => place.ask(&command),
         }
     }
 
@@ -248,14 +297,14 @@ impl<I: Id> Protocol for Node<I> {
                 let finishes = it.finishes.values().min().copied();
                 finishes.into_iter().chain(it.election.poll_timeout()).min()
             }),
-            Self::Register { .. } => None,
+            Self::Register(_) => None,
         }
     }
 
     fn poll_output(&mut self, _: Instant) -> Option<Output<I, Letter<I>, Stored<I>>> {
         match self {
             Self::Replica(replica) => replica.poll_output(),
-            Self::Register { register, .. } => register.poll_output(),
+            Self::Register(place) => place.register.poll_output(),
         }
     }
 
@@ -270,7 +319,7 @@ impl<I: Id> Protocol for Node<I> {
     fn states(&self) -> impl Iterator<Item = (u64, &NodeState<I>)> {
         let state = match self {
             Self::Replica(replica) => Some(&replica.state),
-            Self::Register { .. } => None,
+            Self::Register(_) => None,
         };
         state.into_iter().map(|state| (0, state))
     }
@@ -285,6 +334,10 @@ impl<I: Id> Protocol for Node<I> {
 
     fn is_passive(saved: &Self::Saved) -> bool {
         saved.is_some()
+    }
+
+    fn has_forgotten(saved: &Self::Saved) -> bool {
+        saved.as_ref().is_some_and(|stored| stored.has_forgotten)
     }
 
     fn exited(&self) -> Option<Letter<I>> {
@@ -315,8 +368,9 @@ impl<I: Id> Protocol for Node<I> {
 impl<I: Id> Cluster<Election<I>> {
     /// Describes replicas that elect leaders [`anywhere`](crate::anywhere): these machines, and the register that they share.
     ///
-    /// `settings` tells those of each machine. The simulator sets the date. Random runs also cut the register off, slow it down, lose
-    /// its answers, let it fail before or after it has written, delete its value, and put the oldest copy back.
+    /// `settings` tells those of each machine. The simulator adds the date of the run to theirs. Random runs also cut the register off, for one
+    /// machine even for good. They slow it down, lose its answers, let it fail before or after it has written, delete its value, and put
+    /// a backup back.
     pub fn anywhere(
         machines: impl IntoIterator<Item = I>,
         register: I,
@@ -337,17 +391,30 @@ impl<I: Id> Cluster<Election<I>> {
         let is_editable = all.iter().all(|it| it.lifetime == lifetime);
         let drift = all.iter().map(|it| it.clock_drift).min().unwrap_or(0);
         let id = register.clone();
+        let (first, is_shared) = (machines.iter().min().cloned(), machines.len() > 1);
+        let are_dates_wrong = all
+            .windows(2)
+            .any(|two| matches!(two, [a, b] if a.date != b.date));
+        let running = RefCell::new(Rc::new(()));
         let start = move |boot: &Boot<'_, Node<I>>| {
+            if first.as_ref() == Some(boot.id) && boot.time.is_zero() {
+                // A run has begun. The one before it may still be there.
+                running.replace(Rc::new(()));
+            }
+            let running = Rc::clone(&running.borrow());
             if *boot.id == id {
                 // In half of the runs, somebody who knows that nobody leads has created the value.
                 let first = boot
                     .seed
                     .is_multiple_of(2)
                     .then(|| Record::first(true, lifetime));
-                return Ok(Node::Register {
-                    register: Box::new(Register::new(boot.saved.as_ref(), first)),
+                return Ok(Node::Register(Box::new(Place {
+                    register: Register::new(boot.saved.as_ref(), first),
                     lifetime: is_editable.then_some(lifetime),
-                });
+                    running,
+                    is_shared,
+                    are_dates_wrong,
+                })));
             }
             let mut settings = settings(boot.id);
             // Clocks show the same date to within a quarter of the lifetime.
@@ -355,7 +422,7 @@ impl<I: Id> Cluster<Election<I>> {
             settings.date += date(boot.time + error);
             #[expect(clippy::cast_possible_truncation, reason = "any bits will do")]
             let me = (boot.id.clone(), boot.seed as u32 / 2);
-            let replica = Replica::new(me, settings, id.clone(), boot.now);
+            let replica = Replica::new(me, settings, id.clone(), running, boot.now);
             Ok::<_, ConfigError>(Node::Replica(Box::new(replica)))
         };
         let faults = Faults::none().steps(20, 200).crashes().cuts().pauses();

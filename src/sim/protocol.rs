@@ -140,6 +140,12 @@ pub trait Protocol: Sized + 'static {
         false
     }
 
+    /// Whether terms may fall, because this disk has lost the newest one through no fault of the nodes. Default: no.
+    fn has_forgotten(saved: &Self::Saved) -> bool {
+        let _ = saved;
+        false
+    }
+
     /// The size of a message in bytes, for links with limited [bandwidth](super::Conditions::bandwidth).
     ///
     /// A message with a size waits for those sent before it, and is lost if more than 4,000 bytes already wait. By default, the

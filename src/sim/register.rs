@@ -1,27 +1,30 @@
 //! A register as a node of the simulator. Like any node, it can be slow, unreachable or down, and its answers can get lost.
 
 use std::fmt::Debug;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::mem;
 
 use super::protocol::{Output, first_word};
 
-/// The content of a register with its version. The version grows with every change, even when the value is deleted.
+/// How many earlier contents a register keeps as backups.
+const BACKUPS: usize = 20;
+
+/// The content of a register.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Stored<C> {
-    version: u64,
     pub(super) content: Option<C>,
     /// Somebody other than a node has changed the content.
     pub(super) was_edited: bool,
+    /// Nobody may know the newest token any more.
+    pub(super) has_forgotten: bool,
 }
 
-impl<C> Stored<C> {
+impl<C: Hash> Stored<C> {
+    /// A digest of the content, as in S3. So a version comes back if a content does.
     fn version(&self) -> Option<u64> {
-        self.content.is_some().then_some(self.version)
-    }
-
-    fn set(&mut self, content: Option<C>) {
-        self.version += 1;
-        self.content = content;
+        let mut hasher = DefaultHasher::new();
+        self.content.as_ref()?.hash(&mut hasher);
+        Some(hasher.finish())
     }
 }
 
@@ -79,22 +82,30 @@ pub(super) struct Register<I, C> {
     pub(super) written: Option<(I, u64)>,
     /// How many of the next operations fail. Every second one takes effect all the same.
     failures: u64,
+    /// Earlier contents, the oldest first.
+    backups: Vec<C>,
+    cut_off: Option<I>,
+    /// The next node that sends an operation is cut off.
+    cuts_off_next: bool,
 }
 
-impl<I, C: Clone> Register<I, C> {
+impl<I: PartialEq, C: Clone + Hash> Register<I, C> {
     /// `stored`: what is on its disk.
     pub(super) fn new(stored: Option<&Stored<C>>, first: Option<C>) -> Self {
         Self {
             stored: stored.cloned().unwrap_or(Stored {
-                version: u64::from(first.is_some()),
                 content: first,
                 was_edited: false,
+                has_forgotten: false,
             }),
             // Saved at once, so that the disk shows that this node is the register.
             is_unsaved: true,
             answers: Vec::new(),
             written: None,
             failures: 0,
+            backups: Vec::new(),
+            cut_off: None,
+            cuts_off_next: false,
         }
     }
 
@@ -103,6 +114,12 @@ impl<I, C: Clone> Register<I, C> {
         I: Clone,
     {
         self.written = None;
+        if mem::take(&mut self.cuts_off_next) {
+            self.cut_off.get_or_insert_with(|| from.clone());
+        }
+        if self.cut_off.as_ref() == Some(from) {
+            return;
+        }
         let fails = self.failures > 0;
         self.failures = self.failures.saturating_sub(1);
         let mut outcome = match operation.write {
@@ -110,7 +127,10 @@ impl<I, C: Clone> Register<I, C> {
             Some(_) if fails && self.failures.is_multiple_of(2) => Outcome::Failed,
             Some(_) if self.stored.version() != operation.before => Outcome::Conflict,
             Some(content) => {
-                self.stored.set(Some(content));
+                self.backups.extend(self.stored.content.replace(content));
+                if self.backups.len() > BACKUPS {
+                    self.backups.remove(0);
+                }
                 self.written = Some((from.clone(), operation.number));
                 self.is_unsaved = true;
                 Outcome::Swapped
@@ -132,13 +152,35 @@ impl<I, C: Clone> Register<I, C> {
         self.failures = operations;
     }
 
-    /// Somebody changes or deletes the content. Returns whether there was any.
-    pub(super) fn edit(&mut self, content: Option<C>) -> bool {
+    /// From now on, the next node that sends an operation never reaches the register again. There is at most one such node.
+    pub(super) fn cut_off_next(&mut self) {
+        self.cuts_off_next = true;
+    }
+
+    /// The node whose operations do not arrive any more.
+    pub(super) const fn cut_off(&self) -> Option<&I> {
+        self.cut_off.as_ref()
+    }
+
+    /// Somebody changes or deletes the content. Returns whether there was any. `forgets`: the nodes do not find the newest token again.
+    pub(super) fn edit(&mut self, content: Option<C>, forgets: bool) -> bool {
         if self.stored.content.is_none() {
             return false;
         }
-        self.stored.set(content);
+        self.stored.content = content;
         self.stored.was_edited = true;
+        self.stored.has_forgotten |= forgets;
+        self.is_unsaved = true;
+        true
+    }
+
+    /// Somebody puts the oldest backup back. Returns whether there was any.
+    pub(super) fn restore(&mut self) -> bool {
+        if self.backups.is_empty() {
+            return false;
+        }
+        self.stored.content = Some(self.backups.remove(0));
+        (self.stored.was_edited, self.stored.has_forgotten) = (true, true);
         self.is_unsaved = true;
         true
     }

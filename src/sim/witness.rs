@@ -153,7 +153,7 @@ impl<I: Id> Protocol for Node<I> {
                 .is_ok(),
             // Somebody deletes the value.
             Self::Register(register) => {
-                matches!(command, Command::SetFit(_)) && register.edit(None)
+                matches!(command, Command::SetFit(_)) && register.edit(None, false)
             }
         }
     }

@@ -163,6 +163,11 @@ impl<P: Protocol> World<P> {
         node.flat_map(|node| node.leases(self.now))
     }
 
+    /// Whether terms may fall, as a disk says.
+    pub(super) fn has_forgotten_terms(&self) -> bool {
+        self.nodes.iter().any(|node| P::has_forgotten(&node.saved))
+    }
+
     /// Whether a voter has no election of its own.
     pub(super) fn is_passive(&self, id: &P::Id) -> bool {
         self.saved(id).is_some_and(P::is_passive)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Event, Invariant};
 use crate::id::Id;
-use crate::sim::anywhere::Node;
+use crate::sim::anywhere::{Node, connected};
 use crate::sim::world::World;
 
 /// A while after the last fault, a replica has the lease and keeps it, and as many others as possible may take over from it.
@@ -51,8 +51,7 @@ impl<I: Id> Invariant<Node<I>> for LeaderSettles<I> {
             return Ok(());
         };
         let members = replica.election.record().map_or(0, |it| it.members.len());
-        // Without the leader and the register.
-        let others = world.running().count().saturating_sub(2);
+        let others = connected(world).count().saturating_sub(1);
         if members != others.min(replica.settings.members) {
             return Err(format!(
                 "only {members} of {others} other replicas may take over from {leader:?}"

@@ -52,7 +52,7 @@ impl<P: Protocol> Invariant<P> for OneLeader<P::Id> {
                 }
                 return Ok(());
             }
-            Event::Drained { node } => *node,
+            Event::Drained { node } if !world.has_forgotten_terms() => *node,
             _ => return Ok(()),
         };
         for (group, state) in world.states(node) {

@@ -27,12 +27,12 @@ impl<I: Id> Invariant<Node<I>> for OneOwner {
         };
         for (count, number, token) in owned(world, node) {
             let newest = self.tokens.entry((count, number)).or_default();
-            if token < *newest {
+            if token < *newest && !world.has_forgotten_terms() {
                 return Err(format!(
                     "{node:?} owns the share {number} with token {token}, after {newest}"
                 ));
             }
-            let is_new = token > std::mem::replace(newest, token);
+            let is_new = token != std::mem::replace(newest, token);
             if !is_new {
                 continue;
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::one_owner::owned;
 use super::{Event, Invariant};
 use crate::id::Id;
-use crate::sim::anywhere::Node;
+use crate::sim::anywhere::{Node, connected};
 use crate::sim::world::World;
 
 /// A while after the last fault, each replica that can work owns as many shares as the others, or one more or less, and keeps them.
@@ -46,11 +46,7 @@ impl<I: Id> Invariant<Node<I>> for SharesSettle<I> {
             return Ok(());
         };
         let count = leader.settings.shares;
-        let is_able = |node: &Node<I>| match node {
-            Node::Replica(replica) => replica.is_able(count),
-            Node::Register { .. } => false,
-        };
-        let able = world.running().filter(|(_, node)| is_able(node));
+        let able = connected(world).filter(|(_, replica)| replica.is_able(count));
         let able: Vec<&I> = able.map(|(id, _)| id).collect();
         let mut owners = BTreeMap::new();
         let mut loads = Vec::new();

@@ -53,6 +53,9 @@ impl<P: Protocol> Invariant<P> for TermsGrow<P::Id> {
             }
             *before = now;
         }
+        if world.has_forgotten_terms() {
+            return Ok(());
+        }
         let clock = world.clock_at(node, world.now());
         for (group, state) in world.led_by(node) {
             if !clock.is_some_and(|clock| state.is_leader_at(clock)) {

@@ -53,7 +53,8 @@ impl<P: Protocol> Invariant<P> for TokensUsedOnce<P::Id> {
             self.leases.retain(|(_, id), _| id != *node);
             return Ok(());
         }
-        let Some(now) = world.clock_at(node, world.now()) else {
+        let now = world.clock_at(node, world.now());
+        let Some(now) = now.filter(|_| !world.has_forgotten_terms()) else {
             return Ok(());
         };
         for (group, state) in world.node(node).into_iter().flat_map(P::states) {

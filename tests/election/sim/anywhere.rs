@@ -18,6 +18,8 @@ pub(crate) fn cluster(seed: u64) -> Builder<impl Protocol<Id = u64>> {
     let shares = [0, 5, 2, 9][seed as usize / 3 % 4];
     let hold = [600, 300, 1_200][seed as usize / 2 % 3];
     let calm = [0, 700, 2_000][seed as usize / 11 % 3];
+    // Some clocks are minutes ahead.
+    let minutes = (seed / 13).is_multiple_of(3);
     Cluster::anywhere(1..=1 + seed % 5, 9, move |id| {
         let percent = if is_mixed {
             [100, 200, 50, 140, 70][*id as usize % 5]
@@ -33,6 +35,7 @@ pub(crate) fn cluster(seed: u64) -> Builder<impl Protocol<Id = u64>> {
             shares: shares + u32::from(is_mixed && shares > 0 && id % 2 == 0),
             hold: ms(hold),
             calm: ms(calm),
+            date: if minutes { id % 3 * 60 * 512 } else { 0 },
             ..Settings::default()
         }
     })

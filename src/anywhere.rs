@@ -6,6 +6,8 @@
 //! [The contributor's page](crate::guide::contributing::anywhere) explains the protocol, and why two leases never overlap.
 
 #[cfg(all(feature = "tcp", feature = "file"))]
+mod client;
+#[cfg(all(feature = "tcp", feature = "file"))]
 mod codec;
 mod election;
 mod follow;
@@ -13,6 +15,8 @@ mod lead;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod node;
 mod operations;
+#[cfg(all(feature = "tcp", feature = "file"))]
+mod place;
 mod receive;
 mod record;
 #[cfg(all(feature = "tcp", feature = "file"))]
@@ -26,12 +30,10 @@ use std::sync::Arc;
 
 pub use election::Election;
 #[cfg(all(feature = "tcp", feature = "file"))]
-pub(crate) use node::Registered;
+pub(crate) use node::{MOST_FOLLOWERS, Registered};
 pub use record::{Entry, Record};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub use seat::Seat;
-#[cfg(all(feature = "tcp", feature = "file"))]
-pub(crate) use seat::host_of;
 pub use settings::Settings;
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use shares::MOST_SHARES;
@@ -157,8 +159,6 @@ pub enum Input<I> {
     SetJobFit(bool),
     /// Replicas with a higher priority are preferred as leader.
     SetPriority(u64),
-    /// The date now, as in [`Settings::date`]. Somebody may have corrected the clock since the start.
-    SetDate(u64),
     /// Hand over to another replica.
     Resign,
     /// Hand over, and end. The second time, without waiting for the work.

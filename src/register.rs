@@ -79,6 +79,8 @@ mod kubernetes;
 mod object;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(feature = "codec")]
+pub(crate) mod probe;
 #[cfg(any(feature = "postgres", feature = "object-store", feature = "kubernetes"))]
 mod tls;
 

@@ -18,7 +18,7 @@ use crate::member::{Host, Member, MemberConfig, MemberError, MemberHandle, run, 
 use crate::message::Command;
 use crate::register::Register;
 use crate::state::NodeState;
-use anchored::{Anchored, Place};
+use anchored::Anchored;
 
 /// One replica of a service in which exactly one replica does the job.
 ///
@@ -76,21 +76,16 @@ impl Replica {
         Ok(Self(match config.open_register()? {
             None => Kind::Listed(Box::new(Member::new(config)?)),
             Some(register) => {
-                let server = register.server().map(ToOwned::to_owned);
-                let place = Place {
-                    server,
-                    is_trial: register.is_trial(),
-                    has_pods: register.is_in_pod(),
-                };
-                let anchored = Anchored::new(&config, register, &place)?;
-                Kind::Anchored(Box::new(anchored))
+                let is_trial = register.is_trial();
+                Kind::Anchored(Box::new(Anchored::new(&config, register, is_trial)?))
             }
         }))
     }
 
     /// Creates a replica with a register of your own. Every replica of the service needs the same one.
     ///
-    /// The settings name no register, and [`address`](MemberConfig::address) says how the others reach this replica.
+    /// The settings name no register, and [`address`](MemberConfig::address) says how the others reach this replica. A register that
+    /// accepts a write which it must refuse is named in the log, and the replica never leads.
     ///
     /// # Errors
     /// A setting is wrong, or the replica cannot listen.
@@ -99,7 +94,7 @@ impl Replica {
         register: R,
     ) -> Result<Self, MemberError> {
         let config = config.clone().tidied();
-        let anchored = Anchored::new(&config, register, &Place::default())?;
+        let anchored = Anchored::new(&config, register, false)?;
         Ok(Self(Kind::Anchored(Box::new(anchored))))
     }
 

@@ -5,9 +5,7 @@
 
 pub(crate) mod voter;
 
-use std::error::Error;
 use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -24,6 +22,7 @@ use crate::config::Config;
 use crate::id::{Id, NodeId};
 use crate::message::Message;
 use crate::register::Register;
+use crate::register::probe::{self, BoxError, Probe};
 use voter::{Action, Content, Outcome, Voter};
 
 /// The first byte of a register: its format version. The cluster's name follows in every version.
@@ -32,12 +31,10 @@ const FORM: u8 = 1;
 const LOST: &str =
     "the value was deleted or is outdated, so the witness has no vote until both replicas run";
 
-type BoxError = Box<dyn Error + Send + Sync>;
-
 /// The result of an operation on a register: the current version and the outcome.
 type Done<I> = Result<(Option<String>, Outcome<I>), BoxError>;
 
-type Operation<I> = Pin<Box<dyn Future<Output = Done<I>> + Send>>;
+type Operation<I> = probe::Operation<(Option<String>, Outcome<I>)>;
 
 /// Starts an operation, with the last known version of the register.
 type Operate<I> = Box<dyn Fn(Option<String>, Action<I>) -> Operation<I> + Send>;
@@ -50,6 +47,7 @@ pin_project! {
     ///
     /// - **Without the register**, the two replicas go on while both of them run. If one fails during that time, nobody leads until
     ///   the register or that replica is back.
+    /// - **A register that ignores the conditions of a write** gives no lease. The node finds that out, and logs it at `ERROR`.
     /// - **Time.** `lease_duration` should be at least four times as long as the register's slowest answer.
     /// - **Errors** of the register are counted in [`failures`](Self::failures). The first, second, fourth, eighth one and so on are
     ///   traced at `WARN`.
@@ -69,6 +67,7 @@ struct Witness<I> {
     id: I,
     voter: Voter<I>,
     operate: Operate<I>,
+    probe: Probe,
     /// The running operation, with its number and start time.
     running: Option<(u64, Instant, Operation<I>)>,
     /// The last known version of the register.
@@ -101,6 +100,8 @@ impl<I: Id + Serialize + DeserializeOwned> Witness<I> {
         Self {
             voter: Voter::new(config, id.clone(), seed, now()),
             id,
+            // For a witness, an empty value is as good as none.
+            probe: Probe::new(Arc::clone(&register), Vec::new),
             operate: Box::new(move |version, action| {
                 Box::pin(operate(
                     Arc::clone(&register),
@@ -121,6 +122,7 @@ impl<I: Id + Serialize + DeserializeOwned> Witness<I> {
 
 impl<T, I> Witnessed<T, I> {
     /// A transport without a witness.
+    #[cfg(feature = "tcp")]
     pub(crate) const fn without(transport: T) -> Self {
         Self {
             transport,
@@ -207,11 +209,25 @@ impl<I: Id> Witness<I> {
     /// Ready: an answer to the node.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Message<I>> {
         loop {
-            if let Some(answer) = self.voter.poll_answer() {
+            if let Poll::Ready(error) = self.probe.poll(cx) {
+                match self.probe.broken_rule() {
+                    Some(rule) => {
+                        tracing::error!(witness = ?self.id, "the register of the witness: {rule}")
+                    }
+                    None => self.on_failure(&error),
+                }
+            }
+            // A vote alone gives no lease. So the probe runs beside the next write, and delays no takeover.
+            if (self.probe.has_passed() || !self.voter.gives_lease())
+                && let Some(answer) = self.voter.poll_answer()
+            {
                 return Poll::Ready(answer);
             }
             if let Some((number, action)) = self.voter.poll_action() {
-                let operation = (self.operate)(self.version.clone(), action);
+                let operation = match self.probe.broken_rule() {
+                    Some(rule) => Box::pin(async move { Err(rule.into()) }),
+                    None => (self.operate)(self.version.clone(), action),
+                };
                 let began = now();
                 if let Some((_, before, _)) = self.running.replace((number, began, operation)) {
                     let waited = began.duration_since(before);
@@ -229,6 +245,11 @@ impl<I: Id> Witness<I> {
                     self.on_failure(&error);
                     (None, Outcome::Unknown)
                 });
+                match outcome.1 {
+                    Outcome::Swapped => self.probe.on_value(self.version.as_deref()),
+                    Outcome::Read(Some(_)) => self.probe.on_value(None),
+                    _ => {}
+                }
                 self.version = outcome.0;
                 self.voter.handle(now, number, outcome.1);
                 if self.voter.has_lost_its_vote() {

@@ -68,7 +68,7 @@ spec:
             # With a NetworkPolicy, let the replicas reach each other on a fixed port: ORDERS_LISTEN=0.0.0.0:7000.
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
-            - name: POD_NAME # a restarted container leads again at once, because its old process has certainly ended
+            - name: POD_NAME # names the leader in `kubectl get lease` and in the log
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: ORDERS_SERVICE
               value: http://$(POD_IP):8080

@@ -14,6 +14,9 @@ pub(super) const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 /// The field of [`Record::more`] with a token that has been used already.
 pub(super) const USED: &str = "used";
 
+/// The field of [`Record::more`] that says where the leader runs.
+pub(super) const PLACE: &str = "place";
+
 /// The field of [`Record::more`] in which each write differs from all others.
 const SALT: &str = "salt";
 

@@ -15,12 +15,6 @@ pub struct Seat {
     pub address: Arc<str>,
 }
 
-/// The name of the host in the id of a process.
-pub(crate) fn host_of(id: &NodeId) -> &str {
-    let id = id.as_str();
-    id.rsplit_once('.').map_or(id, |(host, _)| host)
-}
-
 impl fmt::Debug for Seat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.id, self.address)

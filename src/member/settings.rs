@@ -51,9 +51,6 @@ pub struct MemberConfig {
     /// The prefix of the environment variables that these settings came from.
     #[serde(skip)]
     prefix: Option<String>,
-    /// The name of the pod, from Kubernetes. No other pod has it.
-    #[serde(skip)]
-    pub(crate) pod: Option<String>,
 }
 
 fn default_drain_timeout() -> Duration {
@@ -91,7 +88,6 @@ impl MemberConfig {
             can_lead: true,
             no_proxies: false,
             prefix: None,
-            pod: None,
         }
     }
 
@@ -191,7 +187,6 @@ impl MemberConfig {
             can_lead: flag("CAN_LEAD", true)?,
             no_proxies: flag("NO_PROXIES", false)?,
             prefix: Some(prefix.to_owned()),
-            pod: get("POD_NAME"),
         })
     }
 
@@ -205,7 +200,6 @@ impl MemberConfig {
             &mut self.service,
             &mut self.register,
             &mut self.address,
-            &mut self.pod,
         ] {
             tidy(text);
         }
@@ -228,7 +222,8 @@ impl MemberConfig {
     }
 
     /// With a register: the address at which the other replicas reach this one, as `HOST` or `HOST:PORT`. Default: the address by
-    /// which this host reaches the register, and the port on which the replica listens.
+    /// which this host reaches the register, and the port on which the replica listens. With a register of your own, it is the address
+    /// on the host's default route. If [`listen`](Self::listen) names one IP address, that one counts.
     pub fn address(mut self, address: impl Into<String>) -> Self {
         self.address = Some(address.into());
         self

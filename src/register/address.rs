@@ -168,17 +168,6 @@ impl Opened {
     }
 }
 
-#[cfg(feature = "tcp")]
-impl Opened {
-    /// Whether this process runs in a pod of Kubernetes. Through `kubectl proxy`, any process can use the Lease.
-    pub(crate) const fn is_in_pod(&self) -> bool {
-        #[cfg(feature = "kubernetes")]
-        return matches!(&self.kind, Kind::Kubernetes(lease) if lease.is_in_pod());
-        #[cfg(not(feature = "kubernetes"))]
-        false
-    }
-}
-
 impl Register for Opened {
     type Error = RegisterError;
 

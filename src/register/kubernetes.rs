@@ -66,12 +66,6 @@ impl Kubernetes {
         )
     }
 
-    /// Whether this process has the account of its pod.
-    #[cfg(feature = "tcp")]
-    pub(super) const fn is_in_pod(&self) -> bool {
-        self.token.is_some()
-    }
-
     /// `account`: the folder with the CA and the token.
     fn at(
         url: &str,

@@ -3,6 +3,9 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 
+use crate::member::MemberConfig;
+use crate::register::Opened;
+
 /// The address of this host on the way to `server`. Nothing is sent.
 fn towards(server: &str) -> io::Result<IpAddr> {
     let mut last = io::Error::from(io::ErrorKind::AddrNotAvailable);
@@ -23,13 +26,33 @@ fn towards(server: &str) -> io::Result<IpAddr> {
     Err(last)
 }
 
-/// The host that the others dial: the setting, the way to the register's server, or this machine alone.
-pub(super) fn host(setting: Option<&str>, server: Option<&str>) -> io::Result<String> {
-    match (setting, server) {
-        (Some(setting), _) => Ok(setting.to_owned()),
-        (None, Some(server)) => towards(server).map(|ip| ip.to_string()),
-        (None, None) => Ok(Ipv4Addr::LOCALHOST.to_string()),
+/// The address of this host on its default route, or else in the first network that Linux lists. Nothing is sent.
+fn outwards() -> Option<IpAddr> {
+    // These addresses are reserved for documentation, so only the default route leads there.
+    let far = ["192.0.2.1:9", "[2001:db8::1]:9"].map(String::from);
+    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let near = routes.lines().filter_map(|route| {
+        let network = u32::from_str_radix(route.split_whitespace().nth(1)?, 16).ok()?;
+        Some(format!("{}:9", Ipv4Addr::from(u32::from_be(network) | 1)))
+    });
+    let mut own = far.into_iter().chain(near).flat_map(|it| towards(&it));
+    own.find(|ip| !ip.is_loopback())
+}
+
+/// The host that the others dial. `register`: `None` for one of the program's own, which may be anywhere.
+pub(super) fn host(config: &MemberConfig, register: Option<&Opened>) -> io::Result<String> {
+    if let Some(setting) = &config.address {
+        return Ok(setting.clone());
     }
+    let listen = config.listen.as_deref();
+    let listen = listen.and_then(|it| it.trim().to_socket_addrs().ok()?.next());
+    let local = Ipv4Addr::LOCALHOST.into();
+    let ip = match (listen, register) {
+        (Some(listen), _) if !listen.ip().is_unspecified() => listen.ip(),
+        (_, Some(register)) => register.server().map_or(Ok(local), towards)?,
+        (_, None) => outwards().unwrap_or(local),
+    };
+    Ok(ip.to_string())
 }
 
 /// Adds the port of the listener, unless the setting has one.

@@ -1,5 +1,6 @@
 //! A replica that shares a register with the others: its node and its connections.
 
+use std::any::Any;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,7 +12,9 @@ use futures_core::Stream;
 use futures_sink::Sink;
 
 use super::address;
-use crate::anywhere::{Input, MOST_SHARES, Message, Registered, Seat, Settings, Shares, host_of};
+use crate::anywhere::{
+    Input, MOST_FOLLOWERS, MOST_SHARES, Message, Registered, Seat, Settings, Shares,
+};
 use crate::clock::{date_token, seed};
 use crate::id::NodeId;
 use crate::leadership::Leadership;
@@ -20,7 +23,7 @@ use crate::member::Reporter;
 use crate::member::{Host, MemberConfig, MemberError, MemberHandle, Shared, wrong};
 use crate::message::Command;
 use crate::over::{Over, OverError};
-use crate::register::Register;
+use crate::register::{Opened, Register};
 use crate::state::NodeState;
 #[cfg(feature = "metrics")]
 use crate::state::Stats;
@@ -31,20 +34,7 @@ use crate::waiting::Waiting;
 /// prepared it.
 const TRIAL_LIFETIME: Duration = Duration::from_secs(2);
 
-/// How many replicas can follow a leader.
-const MOST_REPLICAS: usize = 1_000;
-
 type Connections = Mesh<Seat, Message<Seat>>;
-
-/// What this replica knows about the register's place.
-#[derive(Default)]
-pub(super) struct Place {
-    /// The register's server, if it has one, as `HOST:PORT`.
-    pub(super) server: Option<String>,
-    pub(super) is_trial: bool,
-    /// Each replica runs in a pod of its own.
-    pub(super) has_pods: bool,
-}
 
 pub(super) struct Anchored {
     pub(super) node: Over<Registered, Connections>,
@@ -63,7 +53,7 @@ impl Anchored {
     pub(super) fn new<R: Register>(
         config: &MemberConfig,
         register: R,
-        place: &Place,
+        is_trial: bool,
     ) -> Result<Self, MemberError> {
         if !config.peers.iter().all(|peer| peer.trim().is_empty()) {
             let problem = format!(
@@ -74,7 +64,9 @@ impl Anchored {
             return Err(wrong(config.name("peers"), problem));
         }
         let cluster = config.cluster.trim();
-        let host = address::host(config.address.as_deref(), place.server.as_deref());
+        let opened = (&register as &dyn Any).downcast_ref::<Opened>();
+        let server = opened.and_then(Opened::server).map(ToOwned::to_owned);
+        let host = address::host(config, opened);
         let host = host.map_err(|error| {
             let problem = format!("the way to the register is unknown ({error}): set the address at which the others reach this replica");
             wrong(config.name("address"), problem)
@@ -98,15 +90,15 @@ impl Anchored {
             ..Settings::default()
         };
         let mut waiting = Waiting::default();
-        if place.is_trial {
+        if is_trial {
             settings.lifetime = TRIAL_LIFETIME;
             waiting = Waiting::with_patience(TRIAL_LIFETIME * 2);
         }
         let mut mesh = Mesh::builder(cluster, me.clone())
             .listener(listener)
             .service(config.service.clone().unwrap_or_default())
-            .accept_strangers(MOST_REPLICAS);
-        if config.no_proxies || place.is_trial {
+            .accept_strangers(MOST_FOLLOWERS);
+        if config.no_proxies || is_trial {
             mesh = mesh.no_proxies();
         }
         #[cfg(feature = "tls")]
@@ -119,10 +111,7 @@ impl Anchored {
         config.refuse_tls()?;
         let mesh = mesh.carrying::<Message<Seat>>().build()?;
         tracing::info!(id = %me.id, address = %me.address, "this replica has started");
-        // Only the pod's name from Kubernetes is certain, and only if it is there in full.
-        let is_pod = |pod: &&String| place.has_pods && host_of(&me.id) == pod.as_str();
-        let pod = config.pod.as_ref().filter(is_pod).cloned();
-        let node = Registered::new(cluster, me, pod, settings, register);
+        let node = Registered::new(cluster, me, settings, register, server);
         Ok(Self {
             leadership: node.leadership(),
             node: Over::new(node, mesh),

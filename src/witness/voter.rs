@@ -156,6 +156,11 @@ impl<I: Id> Voter<I> {
         self.answer.take()
     }
 
+    /// Whether the witness's next message extends the node's lease.
+    pub(crate) fn gives_lease(&self) -> bool {
+        self.answer.as_ref().is_some_and(is_promise)
+    }
+
     /// When to call [`handle_timeout`](Self::handle_timeout) next.
     pub(crate) fn poll_timeout(&self) -> Instant {
         match &self.running {
@@ -242,7 +247,7 @@ impl<I: Id> Voter<I> {
             return;
         };
         let answered = answer.as_ref().map(|answer| &answer.kind);
-        let promises = matches!(answered, Some(MessageKind::HeartbeatResponse { round, .. }) if *round != u64::MAX);
+        let promises = answer.as_ref().is_some_and(is_promise);
         let votes = matches!(
             answered,
             Some(MessageKind::VoteResponse { granted: true, .. })
@@ -397,6 +402,10 @@ impl<I: Id> Voter<I> {
             .is_some_and(|content| content.is_promised_to(&self.me));
         self.known = Some(content);
     }
+}
+
+fn is_promise<I>(answer: &Message<I>) -> bool {
+    matches!(answer.kind, MessageKind::HeartbeatResponse { round, .. } if round != u64::MAX)
 }
 
 impl<I: Id> Content<I> {

@@ -31,6 +31,8 @@ struct State {
     version: u64,
     latency: Duration,
     is_away: bool,
+    /// Accepts any write from a version (`true`), or any that may only create the value.
+    ignores: Option<bool>,
     written: Vec<Vec<u8>>,
     reads: u64,
     writes: u64,
@@ -69,7 +71,8 @@ impl Register for Row {
     async fn swap(&self, before: Option<String>, value: Vec<u8>) -> io::Result<Option<String>> {
         self.act(|state| {
             state.writes += 1;
-            if state.value.as_ref().map(|value| &value.version) != before.as_ref() {
+            let is_other = state.value.as_ref().map(|value| &value.version) != before.as_ref();
+            if is_other && state.ignores != Some(before.is_some()) {
                 return None;
             }
             state.version += 1;
@@ -475,6 +478,26 @@ fn the_register_never_gets_the_same_value_twice() {
         assert!(written.len() > 20, "only {} writes", written.len());
         assert_eq!(different.len(), written.len());
     });
+}
+
+#[test]
+fn a_register_that_ignores_a_condition_lets_no_replica_lead_alone() {
+    for (ignores, rule) in [(true, "If-Match"), (false, "If-None-Match")] {
+        run(async {
+            let (log, _listening) = support::traces::listen(tracing::Level::ERROR);
+            // An earlier release has given the witness its vote.
+            let mut pair = Cluster::pair(ms(5));
+            pair.settled().await;
+            pair.kill(1).await;
+            pair.kill(2).await;
+            pair.row.with(|state| state.ignores = Some(ignores));
+            pair.start(1);
+            assert_eq!(pair.watch(ms(10_000)).await, ms(10_000));
+            assert_eq!(log.count(rule), 1, "{:#?}", log.lines());
+            pair.start(2);
+            pair.leader().await;
+        });
+    }
 }
 
 /// The port of a node that is not part of any running cluster.

@@ -1,10 +1,11 @@
 //! Model check of elections through a register: two and three replicas that run as usual, with up to two faults at any moment.
 //!
 //! Messages and the register are quick, and events come in order. A fault loses or delays a message or an operation, or pauses,
-//! stops or kills a replica. A state is identified by the faults that led to it, so different states are never confused.
+//! stops or kills a replica, or deletes the value. Versions are digests, as in S3.
+//! A state is identified by the faults that led to it, so different states are never confused.
 
 use std::collections::BTreeMap;
-use std::hash::{Hash, Hasher};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -34,6 +35,8 @@ struct Bounds {
     lifetime: u64,
     /// The rates that a clock may have, in percent.
     rates: &'static [u64],
+    /// The first fault is a deletion of the value, and each run goes on until its lifetime has ended.
+    deletes: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -49,6 +52,8 @@ enum Fault {
     ProvenCrash,
     /// No real fault: the replica is told to stop, so a leader hands over.
     Stop,
+    /// Somebody deletes the value.
+    Delete,
 }
 
 #[derive(Clone, Debug)]
@@ -67,7 +72,7 @@ struct World {
     replicas: Vec<Option<Election<u8>>>,
     rates: Vec<u64>,
     paused_until: Vec<u64>,
-    value: Arc<Entry<u8>>,
+    value: Option<Arc<Entry<u8>>>,
     faults: u8,
     /// The next fault happens before this time.
     faults_until: u64,
@@ -122,7 +127,7 @@ impl World {
             replicas: replicas.collect(),
             rates,
             paused_until: vec![0; count],
-            value: Arc::new(Entry { version, record }),
+            value: Some(Arc::new(Entry { version, record })),
             faults: bounds.faults,
             faults_until: 1_500 * MS + bounds.first,
             leased: (0, 0),
@@ -131,7 +136,8 @@ impl World {
             history: Vec::new(),
         };
         world.run(1_500 * MS);
-        assert_eq!(world.value.record.members.len() + 1, count, "{world:?}");
+        let members = world.value.as_ref().map(|it| it.record.members.len());
+        assert_eq!(members, Some(count - 1), "{world:?}");
         world
     }
 
@@ -192,18 +198,20 @@ impl World {
     }
 
     fn operate(&mut self, action: Action<u8>) -> Outcome<u8> {
+        let current = self.value.as_ref().and_then(|it| it.version.clone());
         match action {
-            Action::Swap(before, _) if before != self.value.version => Outcome::Conflict,
+            Action::Swap(before, _) if before != current => Outcome::Conflict,
             Action::Swap(_, record) => {
-                self.count += 1;
-                let version: Arc<str> = self.count.to_string().into();
-                self.value = Arc::new(Entry {
+                let mut digest = DefaultHasher::new();
+                record.hash(&mut digest);
+                let version: Arc<str> = digest.finish().to_string().into();
+                self.value = Some(Arc::new(Entry {
                     version: Some(Arc::clone(&version)),
                     record,
-                });
+                }));
                 Outcome::Swapped(version)
             }
-            _ => Outcome::Read(Some(Arc::clone(&self.value))),
+            _ => Outcome::Read(self.value.clone()),
         }
     }
 
@@ -289,6 +297,7 @@ impl World {
                 }
             }
             Fault::Pause(time) => self.paused_until[id] = at + time,
+            Fault::Delete => self.value = None,
             Fault::Crash => self.replicas[id] = None,
             Fault::Stop => self.call(id, Some(Input::Stop)),
             Fault::ProvenCrash => {
@@ -327,7 +336,12 @@ impl Model for Bounds {
         let next = world.next().filter(|it| is_early(it) && world.faults > 0);
         if let Some((_, event)) = next {
             actions.push(None);
-            actions.extend(World::faults(&event).into_iter().map(Some));
+            if self.deletes && matches!(event, Event::Operation(..)) {
+                actions.push(Some(Fault::Delete));
+            }
+            if !self.deletes || !world.history.is_empty() {
+                actions.extend(World::faults(&event).into_iter().map(Some));
+            }
         }
     }
 
@@ -343,7 +357,8 @@ impl Model for Bounds {
         }
         if world.faults == 0 {
             // No further fault can happen, so there is only one way to continue.
-            world.run(at + 3 * LONG);
+            let lifetime = u64::from(self.deletes) * self.lifetime * 1_000 * MS;
+            world.run(at + 3 * LONG + lifetime);
         }
         Some(world)
     }
@@ -379,6 +394,7 @@ fn two() -> Bounds {
         next: if is_large() { 4 * LONG } else { LONG },
         lifetime: if is_large() { 2 } else { 30 },
         rates: &[95, 105],
+        deletes: false,
     }
 }
 
@@ -396,6 +412,19 @@ fn leases_of_three_replicas_with_a_register_never_overlap() {
         ..two()
     };
     search(three).assert_properties();
+}
+
+#[test]
+fn leases_do_not_overlap_after_the_value_of_the_register_was_deleted() {
+    let deleted = Bounds {
+        name: "anywhere-deleted",
+        faults: if is_large() { 3 } else { 2 },
+        first: 700 * MS,
+        lifetime: 2,
+        deletes: true,
+        ..two()
+    };
+    search(deleted).assert_properties();
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Replicas that share a register: their settings, and the example `job` as processes that are killed and stopped.
 #![cfg(unix)]
 
+mod stores;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
@@ -213,9 +215,10 @@ async fn a_record_keeps_its_form_and_what_a_newer_release_has_added() {
             .cloned()
             .collect::<Vec<_>>()
     };
-    // The first releases wrote no checksum and no salt.
+    // The first releases wrote no checksum, no salt and no place.
     let mut expected = names(&before);
     expected.extend(["check", "salt"].map(String::from));
+    expected.extend(cfg!(target_os = "linux").then(|| "place".to_owned()));
     expected.sort();
     assert_eq!(names(&after), expected);
     assert_eq!(after["added_later"], before["added_later"]);

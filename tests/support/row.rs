@@ -27,8 +27,15 @@ impl Register for Row {
         }))
     }
 
-    async fn swap(&self, _: Option<String>, value: Vec<u8>) -> Result<Option<String>, Infallible> {
+    async fn swap(
+        &self,
+        before: Option<String>,
+        value: Vec<u8>,
+    ) -> Result<Option<String>, Infallible> {
         let mut values = self.0.lock().unwrap();
+        if before != Some(values.len().to_string()) {
+            return Ok(None);
+        }
         values.push(value);
         Ok(Some(values.len().to_string()))
     }

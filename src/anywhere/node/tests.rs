@@ -1,6 +1,8 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::{sleep, timeout};
 
@@ -8,51 +10,21 @@ use super::*;
 use crate::leadership::Term;
 use crate::register::Versioned;
 
-/// A register that never changes. It names the last process of a pod as the leader.
-struct Old(Vec<u8>);
+/// A register that keeps only its version. It shows that nobody leads.
+struct Free(AtomicU64);
 
-impl Register for Old {
+impl Register for Free {
     type Error = Infallible;
 
     async fn read(&self) -> Result<Option<Versioned>, Infallible> {
-        let (version, value) = ("1".to_owned(), self.0.clone());
+        let (version, value) = (self.0.load(Relaxed).to_string(), Vec::new());
         Ok(Some(Versioned { version, value }))
     }
 
-    async fn swap(&self, _: Option<String>, _: Vec<u8>) -> Result<Option<String>, Infallible> {
-        Ok(Some("2".to_owned()))
+    async fn swap(&self, before: Option<String>, _: Vec<u8>) -> Result<Option<String>, Infallible> {
+        let is_current = before == Some(self.0.load(Relaxed).to_string());
+        Ok(is_current.then(|| (self.0.fetch_add(1, Relaxed) + 1).to_string()))
     }
-}
-
-/// Whether a new process in the pod `orders-1` leads within a second, long before the old record expires.
-async fn leads_at_once(pod: Option<&str>) -> bool {
-    let seat = |id: &str| Seat {
-        id: NodeId::new(id).unwrap(),
-        address: "127.0.0.1:1".into(),
-    };
-    let settings = Settings::default();
-    let mut record = Record::first(false, settings.lifetime);
-    record.leader = Some(seat("orders-1.00000001"));
-    let register = Old(codec::encode("orders", &record));
-    let pod = pod.map(ToOwned::to_owned);
-    let me = seat("orders-1.00000002");
-    let mut node = pin!(Registered::new("orders", me, pod, settings, register));
-    let leads = async {
-        while node.state.lease().is_none() {
-            poll_fn(|cx| node.as_mut().poll_output(cx)).await;
-        }
-    };
-    timeout(Duration::from_secs(1), leads).await.is_ok()
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_restarted_pod_does_not_wait_for_its_own_old_process() {
-    assert!(leads_at_once(Some("orders-1")).await);
-    assert!(
-        !leads_at_once(Some("orders-2")).await,
-        "another pod may run"
-    );
-    assert!(!leads_at_once(None).await, "the name proves nothing");
 }
 
 /// A replica without others, which leads soon.
@@ -65,11 +37,7 @@ fn alone() -> Registered {
         id: NodeId::new("orders-1.00000001").unwrap(),
         address: "127.0.0.1:1".into(),
     };
-    let register = Old(codec::encode(
-        "orders",
-        &Record::<Seat>::first(true, settings.lifetime),
-    ));
-    Registered::new("orders", me, None, settings, register)
+    Registered::new("orders", me, settings, Free(0.into()), None)
 }
 
 #[tokio::test(start_paused = true)]

@@ -87,8 +87,13 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
     ) {
         let strangers = self.iter().filter(|peer| peer.addr().is_none()).count();
         if !self.by_id.contains_key(&id) && strangers >= mesh.settings.max_strangers {
-            tracing::debug!(peer = ?id, "refused a stranger");
             mesh.stats.strangers += 1;
+            if mesh.stats.strangers.is_power_of_two() {
+                tracing::warn!(
+                    peer = ?id, times = mesh.stats.strangers,
+                    "refused a node: {strangers} that this one has not dialled are connected, which is the limit"
+                );
+            }
             return;
         }
         let dialler = Dialler::new(&id, &mesh.settings.hello.node_id);

@@ -80,7 +80,7 @@ fn tokens_follow_a_date_that_was_corrected_after_the_start() {
     let mut replica = Replica::new();
     replica.finds_nothing();
     replica.at(LIFETIME - 1_000);
-    replica.handle(Input::SetDate(1_000_000));
+    replica.election.set_date(replica.now, 1_000_000);
     replica.at(LIFETIME);
     assert_eq!(replica.writes().expect("it leads").token, 1_000_512);
 }

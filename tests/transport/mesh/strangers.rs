@@ -123,6 +123,7 @@ async fn a_stranger_that_claims_a_taken_id_does_not_keep_it() {
 
 #[tokio::test]
 async fn strangers_are_accepted_up_to_the_limit() {
+    let (log, _listening) = support::traces::listen(tracing::Level::WARN);
     let mut net = Net::of([builder(1).accept_strangers(2)]);
     let addr = net.0[0].addr();
     let mut first = net.during("a handshake", fake(11, addr)).await;
@@ -132,6 +133,7 @@ async fn strangers_are_accepted_up_to_the_limit() {
     let mut third = net.during("a handshake", fake(13, addr)).await;
     assert!(net.during("the refusal", is_closed(&mut third)).await);
     assert_eq!(net.0[0].mesh.stats().strangers, 1);
+    assert_eq!(log.count("which is the limit"), 1);
     assert_eq!(net.0[0].mesh.peers().count(), 0);
     // An accepted stranger can send and receive.
     first.send(heartbeat(5)).await.unwrap();

@@ -1,0 +1,321 @@
+//! [`Client`]: carries out the operations of an election on its register, and tells the operator what goes wrong there.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use super::record::Rank;
+use super::{Action, Entry, Outcome, Record, Seat, Settings, codec};
+use crate::clock::{Alarm, now, seed};
+use crate::register::Register;
+use crate::register::probe::{BoxError, Operation, Probe};
+
+/// A register that usually answers within this time gets another try beside one that hangs for so long.
+const QUICK: Duration = Duration::from_secs(1);
+
+/// A register that has not answered for so long is down, and not only slow.
+const SLOWEST: Duration = Duration::from_secs(8);
+
+const REFUSES: &str = "it refuses writes from the very version that it shows: look for a lock on the value, or for a cache in between";
+
+/// Begins an operation. `true`: a conflict counts only if the register has another version.
+type Operate = Box<dyn Fn(Action<Seat>, bool) -> Operation<Outcome<Seat>> + Send>;
+
+struct Running {
+    number: u64,
+    action: Action<Seat>,
+    began: Instant,
+    first: Operation<Outcome<Seat>>,
+    /// The newest try beside the first one, and when the next begins.
+    second: Option<Operation<Outcome<Seat>>>,
+    repeats_at: Option<Instant>,
+}
+
+/// One replica's way to its register.
+pub(super) struct Client {
+    me: Seat,
+    /// The register's server, as `HOST:PORT`.
+    server: Option<String>,
+    operate: Operate,
+    running: Option<Running>,
+    /// An outcome that makes this replica the leader. It waits until the register has passed the probe.
+    held: Option<(u64, Outcome<Seat>)>,
+    /// The write that has this outcome, until the election repeats it.
+    written: Option<Action<Seat>>,
+    /// `None`: this replica never leads, so it may have no right to write.
+    probe: Option<Probe>,
+    /// The last record that the probe was told of.
+    seen: Option<(Rank, Arc<str>)>,
+    /// The version from which the last write was refused.
+    refused: Option<Option<Arc<str>>>,
+    /// How long the last answer took.
+    latency: Duration,
+    failures: Failures,
+    probe_failures: Failures,
+    alarm: Alarm,
+}
+
+impl Client {
+    pub(super) fn new<R: Register>(
+        service: &str,
+        me: Seat,
+        settings: &Settings,
+        register: R,
+        server: Option<String>,
+    ) -> Self {
+        let (service, register) = (Arc::<str>::from(service), Arc::new(register));
+        let (name, lifetime) = (Arc::clone(&service), settings.lifetime);
+        let blank = move || {
+            let record = Record::<Seat>::first(false, lifetime).salted(seed());
+            codec::seal(codec::encode(&name, &record))
+        };
+        let probe = Probe::new(Arc::clone(&register), blank);
+        Self {
+            me,
+            server,
+            operate: Box::new(move |action, doubts| {
+                let (register, service) = (Arc::clone(&register), Arc::clone(&service));
+                Box::pin(operate(register, service, lifetime, action, doubts))
+            }),
+            running: None,
+            held: None,
+            written: None,
+            probe: settings.can_lead.then_some(probe),
+            seen: None,
+            refused: None,
+            latency: Duration::ZERO,
+            failures: Failures::default(),
+            probe_failures: Failures::default(),
+            alarm: Alarm::default(),
+        }
+    }
+
+    /// The rule that the register breaks, with the cure.
+    pub(super) fn broken_rule(&self) -> Option<&'static str> {
+        self.probe.as_ref()?.broken_rule()
+    }
+
+    /// What is wrong with the register.
+    pub(super) fn problem(&self) -> Option<String> {
+        let hangs = self.running.as_ref().filter(|it| it.began + QUICK <= now());
+        let reason = self.broken_rule().or(self.failures.reason());
+        let reason = reason.or(self.probe_failures.reason());
+        reason.map(Into::into).or(hangs.map(|_| self.silence()))
+    }
+
+    fn silence(&self) -> String {
+        let server = self.server.as_deref().unwrap_or("it");
+        format!(
+            "{server} does not answer in time: check its load, and the network on the way to it"
+        )
+    }
+
+    /// Begins an operation in place of the last one. `is_urgent`: the job may wait for it.
+    pub(super) fn begin(&mut self, number: u64, action: Action<Seat>, is_urgent: bool) {
+        if let Some(lost) = self.running.take() {
+            self.failures.add(lost.began, &self.silence());
+        }
+        // On a slow register, a write and the probe take longer than the election waits. Its next try would only find a conflict.
+        if let Some((_, outcome)) = self.held.take()
+            && self.written.take().as_ref() == Some(&action)
+        {
+            self.held = Some((number, outcome));
+            return;
+        }
+        let doubts = match &action {
+            Action::Swap(before, _) => self.refused.take().as_ref() == Some(before),
+            Action::Read => false,
+        };
+        let first = match (&action, self.broken_rule()) {
+            (Action::Swap(..), Some(rule)) => Box::pin(async move { Err(rule.into()) }),
+            _ => (self.operate)(action.clone(), doubts),
+        };
+        // A request that was sent during an outage may hang on after its end. But it cannot be given up early, because the register may
+        // be slow by then.
+        let began = now();
+        let down_at = self.failures.since.map(|since| since + SLOWEST);
+        let repeats_at = down_at.filter(|_| is_urgent && self.latency < QUICK);
+        self.running = Some(Running {
+            number,
+            action,
+            began,
+            first,
+            second: None,
+            repeats_at: repeats_at.map(|at| at.max(began + QUICK)),
+        });
+    }
+
+    /// The leader says that the register holds this. So a follower finishes its probe long before it takes over.
+    pub(super) fn on_heard(&mut self, entry: &Entry<Seat>) {
+        let rank = entry.record.rank();
+        let is_news = self.seen.as_ref().is_some_and(|(seen, _)| *seen < rank);
+        if let Some(version) = entry.version.as_ref().filter(|_| is_news) {
+            self.on_value(rank, version);
+        }
+    }
+
+    fn on_value(&mut self, rank: Rank, version: &Arc<str>) {
+        let before = self.seen.replace((rank, Arc::clone(version)));
+        if let Some(probe) = &mut self.probe {
+            let old = before.as_ref().filter(|(seen, _)| *seen < rank);
+            probe.on_value(old.map(|(_, version)| &**version));
+        }
+    }
+
+    /// Ready: the number of an operation that has ended, and its outcome.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(u64, Outcome<Seat>)> {
+        self.poll_probe(cx);
+        if let Poll::Ready(done) = self.poll_tries(cx)
+            && let Some(running) = self.running.take()
+        {
+            let outcome = self.count(&running, done);
+            let value = match (&running.action, &outcome) {
+                (Action::Swap(_, record), Outcome::Swapped(version)) => Some((version, record)),
+                (_, Outcome::Read(Some(it))) => it.version.as_ref().zip(Some(&it.record)),
+                _ => None,
+            };
+            if let Some((version, record)) = value {
+                self.on_value(record.rank(), version);
+                self.poll_probe(cx);
+            }
+            if value.is_none_or(|(_, record)| record.leader.as_ref() != Some(&self.me)) {
+                return Poll::Ready((running.number, outcome));
+            }
+            self.held = Some((running.number, outcome));
+            self.written = Some(running.action).filter(|it| *it != Action::Read);
+        }
+        let has_passed = self.probe.as_ref().is_some_and(Probe::has_passed);
+        let done = self.held.take_if(|_| has_passed);
+        done.map_or(Poll::Pending, Poll::Ready)
+    }
+
+    fn poll_probe(&mut self, cx: &mut Context<'_>) {
+        let Some(probe) = &mut self.probe else {
+            return;
+        };
+        match (probe.poll(cx), probe.broken_rule()) {
+            (Poll::Ready(_), Some(rule)) => tracing::error!("the register: {rule}"),
+            (Poll::Ready(error), None) => self.probe_failures.add(now(), &error.to_string()),
+            (Poll::Pending, _) if probe.has_passed() => self.probe_failures = Failures::default(),
+            (Poll::Pending, _) => {}
+        }
+    }
+
+    fn poll_tries(&mut self, cx: &mut Context<'_>) -> Poll<Result<Outcome<Seat>, BoxError>> {
+        let Some(running) = &mut self.running else {
+            return Poll::Pending;
+        };
+        loop {
+            for one in std::iter::once(&mut running.first).chain(&mut running.second) {
+                if let Poll::Ready(done) = one.as_mut().poll(cx) {
+                    return Poll::Ready(done);
+                }
+            }
+            match running.repeats_at {
+                Some(at) if at <= now() => {
+                    running.second = Some((self.operate)(running.action.clone(), false));
+                    running.repeats_at = Some(now() + QUICK);
+                }
+                Some(at) if self.alarm.poll(at, cx).is_ready() => {}
+                _ => return Poll::Pending,
+            }
+        }
+    }
+
+    /// Notes how an operation has ended. An error says nothing about its effect.
+    fn count(&mut self, running: &Running, done: Result<Outcome<Seat>, BoxError>) -> Outcome<Seat> {
+        if let Action::Swap(before, _) = &running.action {
+            let is_refused = match &done {
+                Ok(outcome) => matches!(outcome, Outcome::Conflict),
+                Err(error) => error.to_string() == REFUSES,
+            };
+            self.refused = is_refused.then(|| before.clone());
+        }
+        match done {
+            Ok(outcome) => {
+                if std::mem::take(&mut self.failures).since.is_some() {
+                    tracing::info!("the register answers again");
+                } else {
+                    self.latency = now() - running.began;
+                }
+                outcome
+            }
+            Err(error) => {
+                self.failures.add(running.began, &error.to_string());
+                Outcome::Unknown
+            }
+        }
+    }
+}
+
+/// Operations that have failed in a row.
+#[derive(Default)]
+struct Failures {
+    /// When the first one began.
+    since: Option<Instant>,
+    times: u64,
+    /// How often the reason was another one than before. Some hold a time or the id of a request, and never repeat.
+    changes: u64,
+    reason: String,
+}
+
+impl Failures {
+    /// Logs the first failures and the first reasons, and then ever fewer.
+    fn add(&mut self, began: Instant, reason: &str) {
+        // The errors of the ready registers begin as the line in the log does.
+        let reason = reason.trim_start_matches("the register in ");
+        let reason = reason.trim_start_matches("the register ");
+        self.since.get_or_insert(began);
+        let is_other = self.reason != reason;
+        self.times += 1;
+        self.changes += u64::from(is_other);
+        if self.times.is_power_of_two() || is_other && self.changes <= 4 {
+            tracing::warn!(times = self.times, "the register: {reason}");
+        }
+        reason.clone_into(&mut self.reason);
+    }
+
+    fn reason(&self) -> Option<&str> {
+        self.since.map(|_| self.reason.as_str())
+    }
+}
+
+async fn operate<R: Register>(
+    register: Arc<R>,
+    service: Arc<str>,
+    lifetime: Duration,
+    action: Action<Seat>,
+    doubts: bool,
+) -> Result<Outcome<Seat>, BoxError> {
+    match action {
+        Action::Read => {
+            let Some(found) = register.read().await.map_err(Into::into)? else {
+                return Ok(Outcome::Read(None));
+            };
+            let record = codec::decode(&service, lifetime, &found.value)?.unwrap_or_else(|| {
+                tracing::warn!(
+                    "the register: somebody has changed its value by hand, so nobody trusts it. The leader writes it anew, or a new one does in {lifetime:?}"
+                );
+                Record::first(false, lifetime)
+            });
+            let version = Some(found.version.into());
+            Ok(Outcome::Read(Some(Arc::new(Entry { version, record }))))
+        }
+        Action::Swap(before, record) => {
+            let value = codec::seal(codec::encode(&service, &record));
+            let before = before.map(|before| before.to_string());
+            let swap = register.swap(before.clone(), value);
+            if let Some(version) = swap.await.map_err(Into::into)? {
+                return Ok(Outcome::Swapped(version.into()));
+            }
+            // Otherwise the replica would read and write in turn, as fast as the register answers, without a word.
+            if doubts {
+                let found = register.read().await.map_err(Into::into)?;
+                if found.map(|found| found.version) == before {
+                    return Err(REFUSES.into());
+                }
+            }
+            Ok(Outcome::Conflict)
+        }
+    }
+}

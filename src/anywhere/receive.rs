@@ -52,7 +52,11 @@ impl<I: Id> Election<I> {
                 } else {
                     self.free_at = Some(now + promise);
                 }
-                let standing = self.standing(now);
+                let mut standing = self.standing(now);
+                if self.failed.is_some() {
+                    // Otherwise the leader would hand over again and again to a replica that cannot take over.
+                    (standing.is_fit, standing.priority) = (false, 0);
+                }
                 self.send(from, Message::Answer { round, standing });
             }
             Message::Answer { round, standing } => {
@@ -108,8 +112,7 @@ impl<I: Id> Election<I> {
             (self.free_at, self.silent_at) = (Some(now + nanos(record.promise)), None);
         }
         self.newest = rank;
-        // The register works, at least for the leader.
-        (self.is_outdated, self.failed) = (false, None);
+        self.is_outdated = false;
         // The register has changed, so a swap has either taken effect or never will.
         let swap = self.swap.take().filter(|swap| swap.record == *record);
         let began = swap.map(|swap| swap.began);

@@ -73,3 +73,20 @@ fn a_replica_that_waits_for_the_register_notices_a_silent_leader() {
     assert_eq!(replica.election.leader(), None);
     assert!(replica.sent.contains(&(9, Message::Hello)));
 }
+
+/// Each handover to it would interrupt the job for two seconds.
+#[test]
+fn a_preferred_replica_does_not_ask_to_lead_while_it_cannot_reach_the_register() {
+    let old = record(1_000, 9, &[]);
+    let mut replica = Replica::new();
+    replica.handle(Input::SetPriority(5));
+    replica.finds(&old);
+    let value = replica.value.take();
+    replica.at(PROMISE);
+    replica.done(Outcome::Unknown);
+    let merit = |it: Standing| (it.is_fit, it.priority);
+    assert_eq!(replica.hears(&old).map(merit), Some((false, 0)));
+    replica.value = value;
+    replica.at(PROMISE + 100);
+    assert_eq!(replica.hears(&old).map(merit), Some((true, 5)));
+}

@@ -1,10 +1,10 @@
-//! A Lease in Kubernetes, with a stand-in for the API server, and as `kubectl` shows it.
+//! A Lease in Kubernetes, on a real API server. A stand-in shows the errors of an overloaded one.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use streamraft::register::{check, open};
+use streamraft::register::open;
 use streamraft::{Register, Replica};
 use support::folder::Folder;
 use support::kubernetes::{Api, Fault};
@@ -12,7 +12,8 @@ use support::program::name_of_test;
 use support::sample::sample;
 use tokio::time::sleep;
 
-use crate::connect;
+use crate::servers::{Kind, Process, Server, installed};
+use crate::{refusal, rules};
 
 /// The limit of every wait. Nothing takes that long, even on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
@@ -23,7 +24,7 @@ pub(crate) fn address(api: &Api) -> String {
     format!("{}/shop/orders", api.url.replace("http:", "kubernetes:"))
 }
 
-/// Runs `kubectl` and returns its output. Without an installed `kubectl`, prints that and returns `None`.
+/// Runs `kubectl` against the stand-in, and returns its output.
 pub(crate) fn kubectl(api: &Api, folder: &Folder, arguments: &[&str]) -> Option<String> {
     // `kubectl` gets only this server, and none of this machine's settings and caches.
     let settings = folder.join("kubeconfig");
@@ -31,13 +32,10 @@ pub(crate) fn kubectl(api: &Api, folder: &Folder, arguments: &[&str]) -> Option<
     let contexts = json!([{ "name": "a", "context": { "cluster": "a", "namespace": "shop" } }]);
     let config = json!({ "current-context": "a", "clusters": clusters, "contexts": contexts });
     std::fs::write(&settings, config.to_string()).unwrap();
-    let mut command = Command::new("kubectl");
+    let mut command = installed("kubectl");
     command.env("HOME", folder.join("home"));
     command.arg("--kubeconfig").arg(settings).args(arguments);
-    let Ok(output) = command.output() else {
-        println!("NOT CHECKED: there is no kubectl here");
-        return None;
-    };
+    let output = command.output().unwrap();
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     assert!(
         output.status.success(),
@@ -49,28 +47,44 @@ pub(crate) fn kubectl(api: &Api, folder: &Folder, arguments: &[&str]) -> Option<
 
 #[tokio::test]
 async fn a_lease_is_a_register() {
-    let api = Api::start();
-    let registers = connect(&address(&api));
-    let delete = async || drop(api.ask("DELETE", LEASE, &Value::Null));
-    check(&registers, delete).await.unwrap();
-    // A value that is not text, like that of a witness.
-    let version = registers[0].swap(None, vec![0, 255]).await.unwrap();
-    let found = registers[1].read().await.unwrap().unwrap();
+    if std::env::var_os("ORDERS_REGISTER").is_some() {
+        let replica = Replica::from_env("ORDERS").unwrap();
+        let ended = replica.run(std::future::pending::<()>(), Replica::stop_signal());
+        return ended.await.unwrap();
+    }
+    let mut server = Server::start(Kind::Kubernetes);
+    rules::the_check_passes(&server).await;
+    rules::an_old_version_writes_nothing_after_a_deletion(&server).await;
+    rules::a_late_answer_is_no_conflict(&server).await;
+    a_value_need_not_be_text(&server).await;
+    kubectl_shows_the_leader_and_a_manifest_is_an_empty_value(&server).await;
+    a_foreign_lease_and_missing_rights_have_a_cure(&server).await;
+    replicas_share_a_lease_that_names_the_leader(&server).await;
+    rules::a_confirmed_write_survives_a_crash(&mut server).await;
+}
+
+/// Creates a Lease from a manifest.
+fn create(server: &Server, name: &str, spec: &Value) {
+    let lease = json!({
+        "apiVersion": "coordination.k8s.io/v1",
+        "kind": "Lease",
+        "metadata": { "name": name, "labels": { "app": "shop" } },
+        "spec": spec,
+    });
+    std::fs::write(server.folder.join("lease.json"), lease.to_string()).unwrap();
+    server.kubectl("create --validate=false -f lease.json");
+}
+
+async fn a_value_need_not_be_text(server: &Server) {
+    let register = open(&server.address("witness"), "orders").unwrap();
+    let version = register.swap(None, vec![0, 255]).await.unwrap();
+    let found = register.read().await.unwrap().unwrap();
     assert_eq!((Some(found.version), found.value), (version, vec![0, 255]));
 }
 
-#[tokio::test]
-async fn kubectl_shows_the_leader_and_a_manifest_is_an_empty_value() {
-    let (api, folder) = (Api::start(), Folder::new());
-    let manifest = folder.join("lease.yaml");
-    let text = "apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata:\n  name: orders\n  labels:\n    app: shop\n";
-    std::fs::write(&manifest, text).unwrap();
-    let manifest = manifest.to_string_lossy();
-    let create = ["create", "--validate=false", "-f", &manifest];
-    if kubectl(&api, &folder, &create).is_none() {
-        return;
-    }
-    let register = open(&address(&api), "orders").unwrap();
+async fn kubectl_shows_the_leader_and_a_manifest_is_an_empty_value(server: &Server) {
+    create(server, "orders", &json!({}));
+    let register = open(&server.address("orders"), "orders").unwrap();
     let found = register.read().await.unwrap().unwrap();
     assert_eq!(found.value, b"", "nobody leads yet");
 
@@ -78,9 +92,9 @@ async fn kubectl_shows_the_leader_and_a_manifest_is_an_empty_value() {
         .swap(Some(found.version), sample("store/record.json"))
         .await;
     swapped.unwrap().expect("the newest version");
-    let shown = kubectl(&api, &folder, &["get", "lease", "orders"]).unwrap();
+    let shown = server.kubectl("get lease orders");
     assert!(shown.contains("orders-1.0a1b2c3d"), "{shown}");
-    let lease = kubectl(&api, &folder, &["get", "lease", "orders", "-o", "yaml"]).unwrap();
+    let lease = server.kubectl("get lease orders -o yaml");
     for part in [
         "app: shop",
         "leaseDurationSeconds: 30",
@@ -89,16 +103,13 @@ async fn kubectl_shows_the_leader_and_a_manifest_is_an_empty_value() {
     ] {
         assert!(lease.contains(part), "{part}: {lease}");
     }
-
-    kubectl(&api, &folder, &["delete", "lease", "orders"]).unwrap();
-    assert_eq!(register.read().await.unwrap(), None);
 }
 
 #[tokio::test]
 async fn an_error_never_looks_like_a_conflict() {
     let api = Api::start();
     let register = open(&address(&api), "orders").unwrap();
-    for status in [401, 403, 429, 500, 504] {
+    for status in [401, 429, 500, 504] {
         api.fail(Fault::Refused(status));
         register.swap(None, vec![1]).await.expect_err("refused");
         assert_eq!(register.read().await.unwrap(), None);
@@ -108,40 +119,25 @@ async fn an_error_never_looks_like_a_conflict() {
     register.swap(None, vec![1]).await.expect_err("no answer");
     assert_eq!(register.swap(None, vec![1]).await.unwrap(), None);
     assert_eq!(register.read().await.unwrap().unwrap().value, [1]);
+}
 
-    api.fail(Fault::Refused(403));
+async fn a_foreign_lease_and_missing_rights_have_a_cure(server: &Server) {
+    create(server, "foreign", &json!({ "holderIdentity": "other" }));
+    let error = refusal(&server.address("foreign")).await;
+    assert!(error.contains("choose another name"), "{error}");
+
+    let elsewhere = server.address("orders").replace("votes", "default");
+    let register = open(&elsewhere, "orders").unwrap();
     let error = register.swap(None, vec![1]).await.unwrap_err().to_string();
     assert!(error.contains("get, create and update"), "{error}");
 }
 
-#[tokio::test]
-async fn a_lease_of_another_program_is_refused() {
-    let api = Api::start();
-    api.ask(
-        "PUT",
-        LEASE,
-        &json!({ "spec": { "holderIdentity": "other" } }),
-    );
-    let register = open(&address(&api), "orders").unwrap();
-    let error = register.read().await.unwrap_err().to_string();
-    assert!(error.contains("choose another name"), "{error}");
-}
-
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Waits until the Lease's record meets this condition. Returns the number of the replica that the Lease names.
-async fn leader(api: &Api, holds: impl Fn(&Value) -> bool) -> usize {
+async fn leader(server: &Server, holds: impl Fn(&Value) -> bool) -> usize {
     let began = Instant::now();
     loop {
-        let lease = api.ask("GET", LEASE, &Value::Null);
+        let lease = server.kubectl("get lease shared -o json");
+        let lease: Value = serde_json::from_str(&lease).unwrap();
         let record = lease["metadata"]["annotations"]["streamraft/value"].as_str();
         let record: Value = record.map_or(Value::Null, |text| serde_json::from_str(text).unwrap());
         // The id of a replica begins with its ORDERS_ID.
@@ -153,35 +149,25 @@ async fn leader(api: &Api, holds: impl Fn(&Value) -> bool) -> usize {
             return number.parse().unwrap();
         }
         assert!(began.elapsed() < PATIENCE, "{lease}");
-        sleep(Duration::from_millis(20)).await;
+        sleep(Duration::from_millis(500)).await;
     }
 }
 
-#[tokio::test]
-async fn replicas_share_a_lease_that_names_the_leader() {
-    if std::env::var_os("ORDERS_REGISTER").is_some() {
-        let replica = Replica::from_env("ORDERS").unwrap();
-        let ended = replica.run(std::future::pending::<()>(), Replica::stop_signal());
-        return ended.await.unwrap();
-    }
-    let api = Api::start();
-    api.ask("PUT", LEASE, &json!({}));
-    let test = name_of_test(
-        module_path!(),
-        "replicas_share_a_lease_that_names_the_leader",
-    );
+async fn replicas_share_a_lease_that_names_the_leader(server: &Server) {
+    create(server, "shared", &json!({}));
+    let test = name_of_test(module_path!(), "a_lease_is_a_register");
     let start = |number| {
-        let child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", &test])
-            .env("ORDERS_REGISTER", address(&api))
-            .env("ORDERS_ID", format!("r{number}"))
-            .stdout(Stdio::null())
-            .spawn();
-        Process(child.unwrap())
+        Process::start(
+            Command::new(std::env::current_exe().unwrap())
+                .args(["--exact", &test])
+                .env("ORDERS_REGISTER", server.address("shared"))
+                .env("ORDERS_ID", format!("r{number}"))
+                .stdout(Stdio::null()),
+        )
     };
     let mut replicas: Vec<_> = (0..3).map(start).collect();
     // From then on, the others may take over at once.
-    let first = leader(&api, |record| {
+    let first = leader(server, |record| {
         record["members"]
             .as_array()
             .is_some_and(|members| members.len() == 2)
@@ -190,7 +176,7 @@ async fn replicas_share_a_lease_that_names_the_leader() {
     replicas.remove(first);
     let killed = Instant::now();
     let name = format!("r{first}.");
-    let next = leader(&api, |record| {
+    let next = leader(server, |record| {
         let leader = record["leader"]["id"].as_str();
         leader.is_some_and(|leader| !leader.starts_with(&name))
     });

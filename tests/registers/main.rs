@@ -1,5 +1,6 @@
-//! The registers that need a database or a cloud. Uses real servers where they are installed, and otherwise stand-ins
-//! on this machine.
+//! The registers that need a database or a cloud, on real servers. Run `tests/registers/install` first.
+//!
+//! Stand-ins serve only for Google Cloud, for a Deployment, and for faults that a real server cannot be made to show.
 #![cfg(unix)]
 
 mod deployment;
@@ -8,6 +9,8 @@ mod kubernetes;
 mod objects;
 mod postgres;
 mod replicas;
+mod rules;
+mod servers;
 mod template;
 
 use streamraft::Register;

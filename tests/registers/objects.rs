@@ -1,67 +1,60 @@
-//! An object in a cloud store: with stand-ins, and on an independent S3 server (`tests/registers/s3`).
-
-use std::io::{Read, Write};
-use std::net::TcpStream;
+//! An object in MinIO, Azurite and s3rver. A stand-in plays Google Cloud, and shows the errors of an overloaded S3.
 
 use streamraft::Register;
 use streamraft::register::{check, open};
 use support::objects::{Cloud, Store};
 
-use crate::{connect, refusal};
+use crate::servers::{Kind, Server};
+use crate::{connect, refusal, rules};
 
 // The addresses contain all credentials. Otherwise the clients would ask the machine's metadata server for its
 // identity.
 const S3: &str = "region=eu-1&access_key_id=a&secret_access_key=hidden";
-const AZURE: &str = "account_name=a&bearer_token=hidden";
 const GOOGLE: &str = r#"service_account_key={"private_key":"","private_key_id":"","client_email":"","disable_oauth":true}"#;
-
-/// The test server requires credentials, but accepts any.
-const ANYBODY: &str =
-    "AWS4-HMAC-SHA256 Credential=a/20260101/eu-1/s3/aws4_request, SignedHeaders=host, Signature=0";
 
 fn address(store: &Store, place: &str) -> String {
     format!("S3://{place}?endpoint={}&{S3}", store.url)
 }
 
 #[tokio::test]
-async fn an_object_is_a_register() {
+async fn an_object_in_minio_is_a_register() {
+    let mut server = Server::start(Kind::Minio);
+    rules::a_late_answer_is_no_conflict(&server).await;
+    rules::a_confirmed_write_survives_a_crash(&mut server).await;
+}
+
+#[tokio::test]
+async fn a_blob_in_azurite_is_a_register() {
+    let mut server = Server::start(Kind::Azurite);
+    rules::the_check_passes(&server).await;
+    rules::an_old_version_writes_nothing_after_a_deletion(&server).await;
+    rules::a_late_answer_is_no_conflict(&server).await;
+    rules::a_confirmed_write_survives_a_crash(&mut server).await;
+}
+
+#[tokio::test]
+async fn the_check_names_the_rule_that_a_store_without_conditions_breaks() {
+    let server = Server::start(Kind::S3rver);
+    let registers = connect(&server.address("orders"));
+    let checked = check(&registers, async || server.delete("orders")).await;
+    let error = checked.unwrap_err().to_string();
+    assert!(error.contains("a broken rule: only one of"), "{error}");
+}
+
+/// The stand-in for S3 answers a write to a deleted object as Amazon does, and MinIO does not.
+#[tokio::test]
+async fn an_object_at_amazon_or_google_is_a_register() {
     for (cloud, address) in [
         (Cloud::S3, format!("s3://bucket/some/orders?{S3}&endpoint=")),
-        (
-            Cloud::Azure,
-            format!("az://bucket/orders?{AZURE}&endpoint="),
-        ),
         (Cloud::Google, format!("gs://bucket?{GOOGLE}&base_url=")),
     ] {
         let store = Store::start(cloud);
         let registers = connect(&(address + &store.url));
-        let checked = check(&registers, async || store.clear()).await;
+        let checked = check(&registers[..3], async || store.clear()).await;
         checked.unwrap_or_else(|error| panic!("{cloud:?}: {error}"));
         let server = registers[0].server().unwrap();
         assert_eq!(format!("http://{server}"), store.url);
     }
-}
-
-/// `tests/registers/s3` starts the server, and then this test.
-#[tokio::test]
-#[ignore = "needs a server"]
-async fn an_object_on_a_real_server_is_a_register() {
-    let server =
-        std::env::var("STREAMRAFT_S3").expect("HOST:PORT of a server with a bucket `votes`");
-    let registers = connect(&format!("s3://votes/orders?{S3}&endpoint=http://{server}"));
-    let delete = async || {
-        let mut stream = TcpStream::connect(&server).unwrap();
-        let request = format!(
-            "DELETE /votes/orders HTTP/1.1\r\nhost: {server}\r\nauthorization: {ANYBODY}\r\nconnection: close\r\n\r\n"
-        );
-        stream.write_all(request.as_bytes()).unwrap();
-        stream.read_to_end(&mut Vec::new()).unwrap();
-    };
-    check(&registers, delete).await.unwrap();
-    println!(
-        "evidence | a register in S3 | {} writers lost no write",
-        registers.len()
-    );
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! A stand-in for S3, Azure Blob Storage and Google Cloud Storage. It has what one object needs: conditional writes, and the
+//! A stand-in for S3 and Google Cloud Storage. It has what one object needs: conditional writes, and the
 //! responses that a register must understand. It follows their documents about conditional requests.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -10,7 +10,6 @@ use crate::http::{Request, Response, serve};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Cloud {
     S3,
-    Azure,
     Google,
 }
 
@@ -136,15 +135,11 @@ impl State {
             (None, None) => None,
             (None, Some(_)) => {
                 assert!(header("if-none-match").is_some(), "a condition");
-                Some(match self.cloud {
-                    Cloud::Azure => refuse(409, "BlobAlreadyExists"),
-                    _ => refuse(412, "PreconditionFailed"),
-                })
+                Some(refuse(412, "PreconditionFailed"))
             }
-            (Some(_), None) if self.cloud == Cloud::S3 => Some(refuse(404, "NoSuchKey")),
-            (Some(tag), found) => {
-                let is_same = found.is_some_and(|found| found.tag == *tag);
-                (!is_same).then(|| refuse(412, "PreconditionFailed"))
+            (Some(_), None) => Some(refuse(404, "NoSuchKey")),
+            (Some(tag), Some(found)) => {
+                (found.tag != *tag).then(|| refuse(412, "PreconditionFailed"))
             }
         }
     }

@@ -35,18 +35,8 @@ pub async fn check<R: Register>(
     let [register, ..] = registers else {
         return Err(RegisterError::new("give at least one register"));
     };
-    let holds = |rule: &str, holds: bool| match holds {
-        true => Ok(()),
-        false => Err(RegisterError::new(format!("a broken rule: {rule}"))),
-    };
     let is_empty = read(register).await?.is_none();
     holds("the check begins without a value", is_empty)?;
-    let swapped = swap(register, Some("1"), vec![1]).await?;
-    let is_empty = read(register).await?.is_none();
-    holds(
-        "a swap from a version writes nothing if there is no value",
-        swapped.is_none() && is_empty,
-    )?;
 
     let created = all(registers
         .iter()
@@ -70,31 +60,62 @@ pub async fn check<R: Register>(
         found == written,
     )?;
 
+    refuses(
+        register,
+        None,
+        "a swap without a version writes nothing if there is a value",
+    )
+    .await?;
+
     all(registers.iter().map(count)).await?;
     let found = read(register).await?;
     let value = found.as_ref().map(|found| found.value.clone());
     let sum = ROUNDS * u64::try_from(registers.len()).unwrap_or(0);
     holds("no write is lost", value == Some(number(sum)))?;
-    let swapped = swap(register, Some(first), vec![1]).await?;
-    let is_same = read(register).await? == found;
-    holds(
+    refuses(
+        register,
+        Some(first),
         "a swap from an old version writes nothing",
-        swapped.is_none() && is_same,
-    )?;
+    )
+    .await?;
     let last = found.map(|found| found.version);
 
     // Another replica writes the first value after a deletion. One that has seen only older ones must notice that.
-    for old in [Some(first), last.as_ref()] {
+    for (old, value) in [(Some(first.as_str()), 2), (last.as_deref(), 3)] {
         delete().await;
         let is_empty = read(register).await?.is_none();
         holds("a deleted value is gone", is_empty)?;
-        let new = swap(register, None, vec![2]).await?;
+        // The version is a real one. A register may refuse a made-up one without asking its server.
+        refuses(
+            register,
+            old,
+            "a swap from a version writes nothing if there is no value",
+        )
+        .await?;
+        let new = swap(register, None, vec![value]).await?;
         holds("a value can be created after a deletion", new.is_some())?;
-        let swapped = swap(register, old.map(String::as_str), vec![3]).await?;
-        holds("no version comes back after a deletion", swapped.is_none())?;
+        refuses(register, old, "no version comes back after a deletion").await?;
     }
     delete().await;
     Ok(())
+}
+
+fn holds(rule: &str, holds: bool) -> Result<(), RegisterError> {
+    match holds {
+        true => Ok(()),
+        false => Err(RegisterError::new(format!("a broken rule: {rule}"))),
+    }
+}
+
+/// Checks that a swap from this version reports a conflict and changes nothing.
+async fn refuses<R: Register>(
+    register: &R,
+    before: Option<&str>,
+    rule: &str,
+) -> Result<(), RegisterError> {
+    let found = read(register).await?;
+    let swapped = swap(register, before, vec![1]).await?;
+    holds(rule, swapped.is_none() && read(register).await? == found)
 }
 
 fn number(number: u64) -> Vec<u8> {

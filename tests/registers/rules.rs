@@ -4,7 +4,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use streamraft::Register;
-use streamraft::register::{Opened, check, open};
+use streamraft::register::{Opened, RegisterError, Versioned, check, open};
+use support::folder::Folder;
 use tokio::time::timeout;
 
 use crate::connect;
@@ -63,4 +64,35 @@ pub(crate) async fn a_confirmed_write_survives_a_crash(server: &mut Server) {
     let found = register.read().await.unwrap().expect("a value");
     assert_eq!((found.version, found.value), (second, b"second".into()));
     assert_eq!(register.swap(first, b"third".into()).await.unwrap(), None);
+}
+
+/// Ignores the version if there is no value, unless the version is made up. The ready registers do not show this fault.
+struct Careless(Opened);
+
+impl Register for Careless {
+    type Error = RegisterError;
+
+    async fn read(&self) -> Result<Option<Versioned>, RegisterError> {
+        self.0.read().await
+    }
+
+    async fn swap(
+        &self,
+        before: Option<String>,
+        value: Vec<u8>,
+    ) -> Result<Option<String>, RegisterError> {
+        let exists = self.read().await?.is_some();
+        let before = before.filter(|version| exists || version.len() < 32);
+        self.0.swap(before, value).await
+    }
+}
+
+#[tokio::test]
+async fn the_check_tries_a_real_version_after_a_deletion() {
+    let folder = Folder::new();
+    let path = folder.join("orders");
+    let register = Careless(open(path.to_str().unwrap(), "orders").unwrap());
+    let checked = check(&[register], async || std::fs::remove_file(&path).unwrap()).await;
+    let error = checked.unwrap_err().to_string();
+    assert!(error.contains("if there is no value"), "{error}");
 }

@@ -1,24 +1,34 @@
 //! A register in an object of S3, Azure or Google Cloud.
 
-use std::error::Error as _;
-use std::fmt;
-use std::sync::Arc;
+mod client;
+mod clouds;
+mod errors;
+mod settings;
+mod trust;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::client::{HttpClient, HttpConnector};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use std::fmt;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::{
-    ClientOptions, Error, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig,
-    UpdateVersion,
+    Error, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig, UpdateVersion,
 };
 
+use self::client::Client;
+use self::settings::{is_url, wrong};
 use super::{Register, RegisterError, Versioned, http};
 
 /// A register in an object of S3, Azure Blob Storage or Google Cloud Storage.
 pub(super) struct Object {
     store: Arc<dyn ObjectStore>,
+    client: Client,
     path: Path,
     /// The address, without settings.
     place: String,
@@ -28,68 +38,60 @@ pub(super) struct Object {
 impl Object {
     /// A register in the object at this address, or with this name if the address names only a bucket.
     pub(super) fn new(address: &str, name: &str) -> Result<Self, RegisterError> {
-        let wrong = |text: &str| RegisterError::new(format!("the address of the object: {text}"));
-        let (url, settings) = address.split_once('?').unwrap_or((address, ""));
+        let (url, query) = address.split_once('?').unwrap_or((address, ""));
         let Some((scheme, place)) = url.split_once("://") else {
             return Err(wrong("write s3://bucket/orders"));
         };
         let (bucket, path) = place.split_once('/').unwrap_or((place, ""));
         if bucket.is_empty() {
-            return Err(wrong(&format!("write {scheme}://bucket/orders")));
+            return Err(wrong(format!("write {scheme}://bucket/orders")));
+        }
+        if !is_url(&format!("http://host/{bucket}")) {
+            return Err(wrong(
+                "the name of a bucket has only letters, digits, `-`, `_` and `.`",
+            ));
         }
         let path = match path.trim_matches('/') {
             "" => name,
             path => path,
         };
-        let connector = Connector(http::client(None)?);
+        let (settings, endpoint) = match scheme {
+            "s3" | "s3a" => clouds::s3(query)?,
+            "gs" => clouds::google(query)?,
+            _ => clouds::azure(bucket, query)?,
+        };
+        settings.check_lines()?;
+        let client = Client::new(&settings, &endpoint)?;
         // The user of a register repeats what has failed.
         let retry = RetryConfig {
             max_retries: 0,
             ..RetryConfig::default()
         };
         // The three builders have the same methods, but no trait.
-        macro_rules! builder {
+        macro_rules! build {
             ($builder:ty) => {{
-                let mut builder = <$builder>::from_env().with_url(format!("{scheme}://{bucket}"));
-                for setting in settings.split('&').filter(|setting| !setting.is_empty()) {
-                    let Some((key, value)) = setting.split_once('=') else {
-                        return Err(wrong("a setting has no value: write ?region=eu-central-1"));
-                    };
-                    let unknown = |_| wrong(&format!("there is no setting {key:?}"));
-                    builder = builder.with_config(key.parse().map_err(unknown)?, value);
+                let mut builder = <$builder>::new().with_url(format!("{scheme}://{bucket}"));
+                for (key, setting) in settings.iter() {
+                    if let Ok(key) = key.parse() {
+                        builder = builder.with_config(key, &setting.value);
+                    }
                 }
-                builder.with_retry(retry).with_http_connector(connector)
+                let builder = builder.with_http_connector(client.clone());
+                let store = builder.with_retry(retry).build();
+                Arc::new(store.map_err(|error| wrong(errors::cause(&error)))?)
             }};
         }
-        let failed = |error: Error| wrong(&in_full(&error));
-        let (store, server): (Arc<dyn ObjectStore>, _) = match scheme {
-            "s3" | "s3a" => {
-                let builder = builder!(AmazonS3Builder);
-                let server = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
-                let server = server.unwrap_or_else(|| "s3.amazonaws.com".to_owned());
-                (Arc::new(builder.build().map_err(failed)?), server)
-            }
-            "gs" => {
-                let builder = builder!(GoogleCloudStorageBuilder);
-                let server = builder.get_config_value(&GoogleConfigKey::BaseUrl);
-                let server = server.unwrap_or_else(|| "storage.googleapis.com".to_owned());
-                (Arc::new(builder.build().map_err(failed)?), server)
-            }
-            _ => {
-                let builder = builder!(MicrosoftAzureBuilder);
-                let server = builder.get_config_value(&AzureConfigKey::Endpoint);
-                let account = builder.get_config_value(&AzureConfigKey::AccountName);
-                let server = server.unwrap_or_else(|| {
-                    format!("{}.blob.core.windows.net", account.unwrap_or_default())
-                });
-                (Arc::new(builder.build().map_err(failed)?), server)
-            }
+        let store: Arc<dyn ObjectStore> = match scheme {
+            "s3" | "s3a" => build!(AmazonS3Builder),
+            "gs" => build!(GoogleCloudStorageBuilder),
+            _ => build!(MicrosoftAzureBuilder),
         };
         Ok(Self {
             store,
+            client,
             path: Path::from(path),
             place: format!("{scheme}://{bucket}/{path}"),
-            server: http::authority(&server),
+            server: http::authority(&endpoint),
         })
     }
 
@@ -99,59 +101,32 @@ impl Object {
     }
 
     fn explain(&self, error: &Error) -> RegisterError {
-        let text = in_full(error);
-        let has = |part| text.contains(part);
-        let cure = if has("NoSuchBucket")
-            || has("ContainerNotFound")
-            || has("bucket does not exist")
-        {
-            "create the bucket, or correct its name in the address"
-        } else {
-            match error {
-                Error::Unauthenticated { .. } => "check the credentials",
-                Error::PermissionDenied { .. } => {
-                    "check the credentials, and allow to read and write this object; S3 also needs the right s3:ListBucket, \
-                     or it does not tell whether the object exists"
-                }
-                _ => "",
-            }
-        };
-        let place = &self.place;
-        RegisterError::new(match cure {
-            "" => format!("the register {place}: {text}"),
-            cure => format!("the register {place}: {cure}: {text}"),
-        })
+        let text = errors::explain(error);
+        RegisterError::new(format!("the register {}: {text}", self.place))
     }
-}
 
-/// An error with its causes, on one line.
-fn in_full(error: &Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        source = cause.source();
+    /// Runs a request. `object_store` panics if a credential from a file or a server does not fit into a header, which no check at
+    /// the start can rule out. That becomes an error.
+    async fn send<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let mut request = pin!(request);
+        let unfit = |_| {
+            let source = "check the credentials and their files for spaces and line breaks".into();
+            Poll::Ready(Err(Error::Generic {
+                store: "request",
+                source,
+            }))
+        };
+        let answer = poll_fn(|cx| {
+            catch_unwind(AssertUnwindSafe(|| request.as_mut().poll(cx))).unwrap_or_else(unfit)
+        });
+        answer.await.inspect(|_| self.client.rule_out_minio())
     }
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Whether S3 could not decide because of other requests (409). Azure uses the same status for an object that exists.
 fn is_undecided(error: &Error) -> bool {
-    let text = in_full(error);
+    let text = errors::cause(error);
     text.contains("409 Conflict") && !text.contains("BlobAlreadyExists")
-}
-
-/// Gives the store our HTTP client, whose TLS needs no setting of the whole process.
-#[derive(Debug)]
-struct Connector(reqwest::Client);
-
-impl HttpConnector for Connector {
-    fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.0.clone()))
-    }
 }
 
 /// The tag of the object, and the version that Google Cloud compares instead. The tag is enough for the others.
@@ -168,16 +143,8 @@ impl Register for Object {
 
     async fn read(&self) -> Result<Option<Versioned>, RegisterError> {
         let explain = |error| self.explain(&error);
-        let found = match self.store.get(&self.path).await {
-            Err(error @ Error::NotFound { .. }) => {
-                let text = in_full(&error);
-                let is_bucket = text.contains("NoSuchBucket") || text.contains("ContainerNotFound");
-                return if is_bucket {
-                    Err(explain(error))
-                } else {
-                    Ok(None)
-                };
-            }
+        let found = match self.send(self.store.get(&self.path)).await {
+            Err(error @ Error::NotFound { .. }) if !errors::is_obstacle(&error) => return Ok(None),
             found => found.map_err(explain)?,
         };
         let version = version(found.meta.e_tag.clone(), found.meta.version.clone());
@@ -193,7 +160,9 @@ impl Register for Object {
         let mode = match &before {
             None => PutMode::Create,
             Some(before) => {
-                let Some((version, e_tag)) = before.split_once(' ') else {
+                let parts = before.split_once(' ');
+                let Some((version, e_tag)) = parts.filter(|_| !before.contains(char::is_control))
+                else {
                     // Not from this register, so it has another version.
                     return Ok(None);
                 };
@@ -204,8 +173,10 @@ impl Register for Object {
             }
         };
         let payload = PutPayload::from(value);
-        match self.store.put_opts(&self.path, payload, mode.into()).await {
+        let put = self.store.put_opts(&self.path, payload, mode.into());
+        match self.send(put).await {
             Ok(put) => Ok(Some(version(put.e_tag, put.version))),
+            Err(error) if errors::is_obstacle(&error) => Err(self.explain(&error)),
             Err(Error::Precondition { .. }) => Ok(None),
             Err(error @ Error::AlreadyExists { .. })
                 if before.is_none() && !is_undecided(&error) =>

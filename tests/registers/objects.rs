@@ -1,11 +1,13 @@
-//! An object in MinIO, Azurite and s3rver. A stand-in plays Google Cloud, and shows the errors of an overloaded S3.
+//! An object in `MinIO`, Azurite and s3rver. A stand-in plays Google Cloud, and shows the errors of an overloaded S3.
+
+mod settings;
 
 use streamraft::Register;
 use streamraft::register::{check, open};
 use support::objects::{Cloud, Store};
 
 use crate::servers::{Kind, Server};
-use crate::{connect, refusal, rules};
+use crate::{connect, rules};
 
 // The addresses contain all credentials. Otherwise the clients would ask the machine's metadata server for its
 // identity.
@@ -19,8 +21,12 @@ fn address(store: &Store, place: &str) -> String {
 #[tokio::test]
 async fn an_object_in_minio_is_a_register() {
     let mut server = Server::start(Kind::Minio);
+    a_refused_write_does_not_harm_the_next_request(&server).await;
     rules::a_late_answer_is_no_conflict(&server).await;
+    settings::the_variables_of_aws_work(&server);
     rules::a_confirmed_write_survives_a_crash(&mut server).await;
+    an_error_has_a_cure_and_one_text(&mut server).await;
+    settings::certificates_are_checked_as_the_settings_say(&mut server);
 }
 
 #[tokio::test]
@@ -29,19 +35,76 @@ async fn a_blob_in_azurite_is_a_register() {
     rules::the_check_passes(&server).await;
     rules::an_old_version_writes_nothing_after_a_deletion(&server).await;
     rules::a_late_answer_is_no_conflict(&server).await;
+    a_lease_on_the_blob_is_no_conflict(&server).await;
+    settings::the_variables_of_azure_work(&server);
     rules::a_confirmed_write_survives_a_crash(&mut server).await;
+    an_error_has_a_cure_and_one_text(&mut server).await;
+}
+
+async fn a_refused_write_does_not_harm_the_next_request(server: &Server) {
+    let (register, _) = rules::create(server, "refused").await;
+    let refused = async || {
+        for _ in 0..30 {
+            assert_eq!(register.swap(None, vec![1]).await.unwrap(), None);
+        }
+    };
+    tokio::join!(refused(), refused());
+}
+
+async fn a_lease_on_the_blob_is_no_conflict(server: &Server) {
+    let (register, version) = rules::create(server, "leased").await;
+    let lease = "votes/leased?comp=lease";
+    let forever = ("x-ms-lease-duration", "-1");
+    server.ask("PUT", lease, &[("x-ms-lease-action", "acquire"), forever]);
+    let error = register.swap(version.clone(), vec![1]).await.unwrap_err();
+    assert!(error.to_string().contains("break the lease"), "{error}");
+    server.ask("PUT", lease, &[("x-ms-lease-action", "break")]);
+    assert!(register.swap(version, vec![1]).await.unwrap().is_some());
+}
+
+/// A replica logs an error again only if its text has changed.
+async fn an_error_has_a_cure_and_one_text(server: &mut Server) {
+    let (_, version) = rules::create(server, "failing").await;
+    let fails = async |address: &str, cure: &str| {
+        let register = open(address, "orders").unwrap();
+        let error = register.read().await.unwrap_err().to_string();
+        for before in [None, version.clone()] {
+            let again = register.swap(before, vec![1]).await.unwrap_err();
+            assert_eq!(again.to_string(), error);
+        }
+        assert!(error.contains(cure) && !error.contains("hidden"), "{error}");
+    };
+    let address = server.address("failing");
+    fails(&address.replace("votes", "notes"), "create the bucket").await;
+    fails(
+        &address.replace("_key=", "_key=AAAA"),
+        "check the credentials",
+    )
+    .await;
+    fails(&address.replace("http:", "https:"), "write http://").await;
+    server.freeze();
+    fails(&format!("{address}&timeout=50ms"), "timed out").await;
+    server.crash();
+    fails(&address, "check that the server runs").await;
+    fails(&address, &server.socket().to_string()).await;
 }
 
 #[tokio::test]
 async fn the_check_names_the_rule_that_a_store_without_conditions_breaks() {
     let server = Server::start(Kind::S3rver);
     let registers = connect(&server.address("orders"));
-    let checked = check(&registers, async || server.delete("orders")).await;
-    let error = checked.unwrap_err().to_string();
-    assert!(error.contains("a broken rule: only one of"), "{error}");
+    for (writers, rule) in [
+        (1, "a broken rule: a swap without a version writes nothing"),
+        (2, "a broken rule: only one of several writers creates"),
+    ] {
+        let checked = check(&registers[..writers], async || server.delete("orders")).await;
+        let error = checked.unwrap_err().to_string();
+        assert!(error.contains(rule), "{error}");
+        server.delete("orders");
+    }
 }
 
-/// The stand-in for S3 answers a write to a deleted object as Amazon does, and MinIO does not.
+/// The stand-in for S3 answers a write to a deleted object as Amazon does, and `MinIO` does not.
 #[tokio::test]
 async fn an_object_at_amazon_or_google_is_a_register() {
     for (cloud, address) in [
@@ -61,6 +124,9 @@ async fn an_object_at_amazon_or_google_is_a_register() {
 async fn an_error_never_looks_like_a_conflict_or_a_missing_value() {
     let store = Store::start(Cloud::S3);
     let register = open(&address(&store, "bucket"), "orders").unwrap();
+    // From now on, the register knows the store, and a swap is a single request.
+    register.swap(None, vec![0]).await.unwrap();
+    store.clear();
     for (status, code) in [
         (403, "AccessDenied"),
         (409, "ConditionalRequestConflict"),
@@ -89,6 +155,4 @@ async fn an_error_never_looks_like_a_conflict_or_a_missing_value() {
     store.fail(403, "AccessDenied");
     let error = register.read().await.unwrap_err().to_string();
     assert!(error.contains("s3:ListBucket"), "{error}");
-    let error = refusal(&address(&store, "bucked/orders")).await;
-    assert!(error.contains("create the bucket"), "{error}");
 }

@@ -1,0 +1,130 @@
+//! The HTTP client of an object store. Unlike that of `object_store`, its TLS needs no setting of the whole process.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http::header::{CONNECTION, HeaderMap, HeaderValue};
+use humantime_serde::re::humantime::parse_duration;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
+};
+use reqwest::{ClientBuilder, Method, NoProxy, Proxy};
+
+use super::settings::{Settings, flag, wrong};
+use super::{errors, trust};
+use crate::register::RegisterError;
+use crate::register::http::{authority, builder, in_full};
+
+#[derive(Clone, Debug)]
+pub(super) struct Client {
+    http: reqwest::Client,
+    /// Empty until the store has answered.
+    is_minio: Arc<OnceLock<bool>>,
+}
+
+impl Client {
+    pub(super) fn new(settings: &Settings, endpoint: &str) -> Result<Self, RegisterError> {
+        let is_plain = endpoint.starts_with("http:");
+        warn_of_unsupported(settings, is_plain);
+        let http = with_options(builder(trust::config(settings, is_plain)?), settings);
+        Ok(Self {
+            http: http.build().map_err(|error| wrong(in_full(&error)))?,
+            is_minio: Arc::default(),
+        })
+    }
+
+    pub(super) fn may_be_minio(&self) -> bool {
+        self.is_minio.get() != Some(&false)
+    }
+
+    /// Notes that the store is another one, unless an answer has already shown that it is `MinIO`.
+    pub(super) fn rule_out_minio(&self) {
+        self.is_minio.get_or_init(|| false);
+    }
+}
+
+impl HttpConnector for Client {
+    fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl HttpService for Client {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        // MinIO closes the connection after a refused write, without saying so. The next request on it would fail, and a write
+        // cannot be repeated: if the first try took effect, the second one would report a conflict.
+        if request.method() == Method::PUT && self.may_be_minio() {
+            let close = HeaderValue::from_static("close");
+            request.headers_mut().insert(CONNECTION, close);
+        }
+        // This is the store, or a server that gives out credentials.
+        let server = authority(&request.uri().to_string());
+        let unanswered = |error| errors::unanswered(&server, &error);
+        let answer = self.http.call(request).await.map_err(unanswered)?;
+        if is_from_minio(answer.headers()) {
+            self.is_minio.get_or_init(|| true);
+        }
+        if answer.status().is_success() {
+            return Ok(answer);
+        }
+        let (head, body) = answer.into_parts();
+        let body = body.bytes().await.map_err(unanswered)?;
+        let summary = errors::summary(&server, &String::from_utf8_lossy(&body));
+        Ok(HttpResponse::from_parts(head, summary.into()))
+    }
+}
+
+/// A proxy may replace the header `server`. It keeps the id of the host, which Amazon writes in Base64 instead.
+fn is_from_minio(headers: &HeaderMap) -> bool {
+    let header = |name| headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
+    let id = header("x-amz-id-2");
+    header("server").starts_with(b"MinIO") || id.len() == 64 && id.iter().all(u8::is_ascii_hexdigit)
+}
+
+fn with_options(mut http: ClientBuilder, settings: &Settings) -> ClientBuilder {
+    type Set = fn(ClientBuilder, Duration) -> ClientBuilder;
+    let limits: [(&str, Set); 4] = [
+        ("timeout", ClientBuilder::timeout),
+        ("connect_timeout", ClientBuilder::connect_timeout),
+        ("read_timeout", ClientBuilder::read_timeout),
+        ("pool_idle_timeout", ClientBuilder::pool_idle_timeout),
+    ];
+    let range = Duration::from_millis(1)..=Duration::from_secs(86_400);
+    let duration = |text: &str| parse_duration(text).ok().filter(|it| range.contains(it));
+    for (key, set) in limits {
+        if let Some(limit) = settings.option(key, "write a time from 1ms to 24h", duration) {
+            http = set(http, limit);
+        }
+    }
+    let number = |text: &str| text.parse().ok();
+    if let Some(count) = settings.option("pool_max_idle_per_host", "write a number", number) {
+        http = http.pool_max_idle_per_host(count);
+    }
+    if let Some(agent) = settings.get("user_agent") {
+        http = http.user_agent(&agent.value);
+    }
+    let proxy = |url: &str| Proxy::all(url).ok();
+    if let Some(proxy) = settings.option("proxy_url", "write http://host:port", proxy) {
+        let excluded = settings.get("proxy_excludes");
+        let excluded = excluded.and_then(|hosts| NoProxy::from_string(&hosts.value));
+        http = http.proxy(proxy.no_proxy(excluded));
+    }
+    http
+}
+
+fn warn_of_unsupported(settings: &Settings, is_plain: bool) {
+    const HTTP1: &str = "a register speaks only HTTP/1.1";
+    for (key, setting) in settings.iter() {
+        let is_off = flag(&setting.value) == Some(false);
+        setting.ignore(match key {
+            "allow_http" if is_off && is_plain => "write an endpoint with https:// instead",
+            "randomize_addresses" if !is_off => "a register tries addresses in the system's order",
+            "http1_only" if is_off => HTTP1,
+            _ if key.starts_with("http2_") && !is_off => HTTP1,
+            _ => continue,
+        });
+    }
+}

@@ -1,0 +1,117 @@
+//! Which certificates of an object store are trusted.
+
+use std::fs;
+use std::sync::Arc;
+
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
+use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use tokio_rustls::rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::ParsedCertificate;
+use tokio_rustls::rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
+
+use super::settings::{Settings, flag};
+use crate::register::{RegisterError, tls};
+
+/// Trusts the CAs of the system and those in the settings. An endpoint without TLS (`is_plain`) needs none.
+pub(super) fn config(settings: &Settings, is_plain: bool) -> Result<ClientConfig, RegisterError> {
+    let is_on = |key| settings.option(key, "write true or false", flag) == Some(true);
+    let file = |path: &str| certificates(&fs::read(path).ok()?);
+    let text = |text: &str| certificates(text.as_bytes());
+    let bundle = settings.option("ca_bundle", "name a readable file in PEM format", file);
+    let proxy = settings.option("proxy_ca_certificate", "write it in PEM format", text);
+    let named: Vec<_> = bundle.into_iter().chain(proxy).flatten().collect();
+    let accepts_all = is_on("allow_invalid_certificates");
+    let alone = |text: &str| flag(text).filter(|is_on| !is_on || !named.is_empty());
+    let cure = "write true, and name your own CAs in AWS_CA_BUNDLE";
+    let is_alone = settings.option("disable_system_certificates", cure, alone) == Some(true);
+    let mut roots = match tls::roots(None) {
+        Ok(roots) if !is_alone => roots,
+        Err(error) if named.is_empty() && !accepts_all && !is_plain => return Err(error),
+        _ => RootCertStore::empty(),
+    };
+    roots.add_parsable_certificates(named.iter().cloned());
+    if named.is_empty() && !accepts_all {
+        return tls::client(roots);
+    }
+    let mut config = tls::client(RootCertStore::empty())?;
+    let algorithms = config.crypto_provider().signature_verification_algorithms;
+    let verifier = Arc::new(Verifier {
+        roots,
+        named,
+        accepts_all,
+        algorithms,
+    });
+    config.dangerous().set_certificate_verifier(verifier);
+    Ok(config)
+}
+
+fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    let found: Vec<_> = CertificateDer::pem_slice_iter(pem).flatten().collect();
+    (!found.is_empty()).then_some(found)
+}
+
+#[derive(Debug)]
+struct Verifier {
+    roots: RootCertStore,
+    /// The certificates in the settings.
+    named: Vec<CertificateDer<'static>>,
+    accepts_all: bool,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.accepts_all {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let (parsed, all) = (
+            ParsedCertificate::try_from(certificate)?,
+            self.algorithms.all,
+        );
+        match verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, all) {
+            // `openssl req -x509` marks a self-signed certificate as a CA. rustls refuses that for a server, after checking the
+            // dates. The user has named this very certificate, so it counts.
+            Err(Error::InvalidCertificate(CertificateError::Other(_)))
+                if self.named.contains(certificate) => {}
+            verified => verified?,
+        }
+        verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -172,6 +172,11 @@ impl Register for Object {
                 })
             }
         };
+        // MinIO ignores the condition if there is no object. After a deletion, a replica with an old version would then lead beside
+        // the leader. Looking first leaves only the moment between these two requests for that.
+        if before.is_some() && self.client.may_be_minio() && self.read().await?.is_none() {
+            return Ok(None);
+        }
         let payload = PutPayload::from(value);
         let put = self.store.put_opts(&self.path, payload, mode.into());
         match self.send(put).await {

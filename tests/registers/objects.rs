@@ -22,6 +22,8 @@ fn address(store: &Store, place: &str) -> String {
 async fn an_object_in_minio_is_a_register() {
     let mut server = Server::start(Kind::Minio);
     a_refused_write_does_not_harm_the_next_request(&server).await;
+    rules::the_check_passes(&server).await;
+    rules::an_old_version_writes_nothing_after_a_deletion(&server).await;
     rules::a_late_answer_is_no_conflict(&server).await;
     settings::the_variables_of_aws_work(&server);
     rules::a_confirmed_write_survives_a_crash(&mut server).await;

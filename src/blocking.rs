@@ -30,6 +30,27 @@ pub(crate) fn run<T: Send + 'static>(
     Ok(AssertUnwindSafe(answered))
 }
 
+/// Polls a future that computes for long on a new thread. Dropping the call drops the future.
+///
+/// The future may use the sockets of the caller's runtime. It must use no timer, because a timer panics if the runtime ends first.
+#[cfg(feature = "postgres")]
+pub(crate) async fn drive<T: Send + 'static>(
+    name: &str,
+    work: impl Future<Output = T> + Send + 'static,
+) -> io::Result<T> {
+    use std::task::Poll;
+
+    let runtime = Handle::try_current().map_err(io::Error::other)?;
+    let (mut caller, _waiting) = oneshot::channel::<()>();
+    let mut work = Box::pin(work);
+    let work = std::future::poll_fn(move |cx| match caller.poll_closed(cx) {
+        Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::Interrupted.into())),
+        Poll::Pending => work.as_mut().poll(cx).map(Ok),
+    });
+    let answer = run(name, move || runtime.block_on(work))?;
+    answer.await.map_err(io::Error::other)?
+}
+
 type Task = Box<dyn FnOnce() + Send>;
 
 /// How many tasks can wait for a [`Worker`]. Its owner waits for an answer before it begins another task of the same kind.

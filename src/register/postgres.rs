@@ -1,22 +1,21 @@
-//! A register in a row of Postgres.
+//! A register in a row of Postgres. `postgres/operation.sql` finds the row, and reads or writes it.
 
+mod certificate;
+mod connection;
+mod failure;
+mod settings;
 mod sslmode;
 
-use std::error::Error;
 use std::fmt;
-use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
-use std::task::Poll;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::timeout;
-use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
-use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Config, SimpleQueryMessage};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
+use self::connection::Connection;
+use self::failure::Failure;
+use self::settings::Settings;
 use super::{Register, RegisterError, Versioned, hex, new_version};
 
 /// An operation fails after this time.
@@ -25,258 +24,142 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// The server ends a statement after this time, even if nobody waits for it any more.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(8);
 
-const TABLE: &str =
-    "streamraft_registers (name text primary key, version text not null, value bytea not null)";
-
 /// A register in a row of Postgres.
 pub(super) struct Postgres {
-    config: Config,
-    tls: MakeRustlsConnect,
+    settings: Arc<Settings>,
     name: String,
-    /// This replica has seen the table. If it is gone, somebody has dropped it, and a leader may still run.
+    /// This replica has seen a table. If it is gone, somebody has dropped it, and a leader may still run.
     has_seen_table: AtomicBool,
+    /// The log has named the tables whose services are unknown.
+    has_warned: AtomicBool,
     /// A connection without a running operation.
-    idle: Mutex<Option<Open>>,
+    idle: Mutex<Option<Connection>>,
 }
 
-/// A connection, and the future that carries its messages.
-struct Open {
-    client: Client,
-    connection: Pin<Box<dyn Future<Output = Result<(), tokio_postgres::Error>> + Send>>,
-}
-
-impl Open {
-    async fn query(&mut self, sql: &str) -> Result<Vec<SimpleQueryMessage>, Failure> {
-        let mut query = pin!(self.client.simple_query(sql));
-        let done = poll_fn(|cx| {
-            let connection = self.connection.as_mut().poll(cx);
-            // The answer may have come just before the end of the connection.
-            match (query.as_mut().poll(cx), connection) {
-                (Poll::Ready(done), _) => Poll::Ready(done.map(Some)),
-                (Poll::Pending, Poll::Ready(end)) => Poll::Ready(end.map(|()| None)),
-                (Poll::Pending, Poll::Pending) => Poll::Pending,
-            }
-        });
-        done.await?.ok_or(Failure::Closed)
-    }
+#[derive(Clone, Copy, PartialEq)]
+enum Operation<'a> {
+    Read,
+    Swap(Option<&'a str>, &'a [u8]),
 }
 
 impl Postgres {
     /// A register in the row `name`. Connects at the first operation.
     pub(super) fn new(address: &str, name: &str) -> Result<Self, RegisterError> {
-        if !address.contains("://") {
-            let text = "postgres: write the address as postgres://user@host/database";
-            return Err(RegisterError::new(text));
-        }
-        let (address, check, roots) = sslmode::split(address);
-        let mut config: Config = address
-            .parse()
-            .map_err(|error| RegisterError::new(format!("postgres: {}", in_full(&error))))?;
-        if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
-            let text = "postgres: the address names no host: write postgres://user@host/database";
-            return Err(RegisterError::new(text));
-        }
-        let is_torn = |host: &Host| matches!(host, Host::Tcp(host) if host.contains('@'));
-        if config.get_hosts().iter().any(is_torn) {
-            let text = "postgres: the user name or the password holds an @: write %40 instead";
-            return Err(RegisterError::new(text));
-        }
-        if config.get_password().is_none()
-            && let Ok(password) = std::env::var("PGPASSWORD")
-        {
-            config.password(password);
-        }
-        if config.get_application_name().is_none() {
-            config.application_name("streamraft");
-        }
-        config.target_session_attrs(TargetSessionAttrs::ReadWrite);
-        config.connect_timeout(LIMIT).tcp_user_timeout(LIMIT);
-        // Without TLS, no certificate is needed.
-        let check = match config.get_ssl_mode() {
-            SslMode::Disable => sslmode::Check::Nothing,
-            _ => check,
-        };
+        let settings = Settings::parse(address).map_err(|text| {
+            RegisterError::new(format!("postgres: {}", failure::one_line(&text)))
+        })?;
         Ok(Self {
-            config,
-            tls: MakeRustlsConnect::new(sslmode::client(check, roots.as_deref())?),
+            settings: Arc::new(settings),
             name: name.to_owned(),
             has_seen_table: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
             idle: Mutex::new(None),
         })
     }
 
     /// The first server, as `HOST:PORT`.
     pub(super) fn server(&self) -> Option<String> {
-        let port = self.config.get_ports().first().unwrap_or(&5432);
-        let host = match self.config.get_hostaddrs() {
-            [address, ..] => address.to_string(),
-            [] => match self.config.get_hosts() {
-                [Host::Tcp(host), ..] => host.clone(),
-                _ => return None,
-            },
-        };
-        Some(match host.contains(':') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
-        })
+        self.settings.server()
     }
 
-    /// Runs a statement, and creates the table if there is none.
-    async fn run(&self, sql: &str) -> Result<Vec<SimpleQueryMessage>, RegisterError> {
-        let is = |error: &Failure, states: &[SqlState]| matches!(error, Failure::Database(error) if error.code().is_some_and(|code| states.contains(code)));
-        match self.query(sql).await {
-            Err(error) if is(&error, &[SqlState::UNDEFINED_TABLE]) => {}
-            done => return done.map_err(|error| self.explain(&error)),
-        }
-        let mut create = format!("create table {TABLE}");
-        if !self.has_seen_table.load(Ordering::Relaxed) {
-            // Whoever creates the first table knows that nobody leads yet, and says so with an empty value.
-            let row = format!("({}, '{}', '')", text(&self.name), new_version());
-            create += &format!("; insert into streamraft_registers values {row}");
-        }
-        match self.query(&create).await {
-            // Another replica was faster. Postgres reports that in different ways.
-            Err(error)
-                if is(
-                    &error,
-                    &[
-                        SqlState::DUPLICATE_TABLE,
-                        SqlState::DUPLICATE_OBJECT,
-                        SqlState::UNIQUE_VIOLATION,
-                    ],
-                ) => {}
-            done => drop(done.map_err(|error| self.explain(&error))?),
-        }
-        let done = self.query(sql).await;
-        done.map_err(|error| self.explain(&error))
+    /// Returns `VALUE VERSION` for a read, and the new version for a swap. `None`: no value, or a conflict.
+    async fn run(&self, operation: Operation<'_>) -> Result<Option<String>, RegisterError> {
+        let done = timeout(LIMIT, self.run_with_retry(operation)).await;
+        done.unwrap_or(Err(Failure::Silent))
+            .map_err(|failure| failure.explain(&self.settings))
     }
 
-    /// Several statements are one transaction, because they are sent as one message.
-    async fn query(&self, sql: &str) -> Result<Vec<SimpleQueryMessage>, Failure> {
-        let sql = format!(
-            "set local synchronous_commit = on; set local statement_timeout = {}; {sql}",
-            STATEMENT_LIMIT.as_millis()
-        );
-        let done = timeout(LIMIT, async {
-            let mut open = self.open().await?;
-            let done = open.query(&sql).await?;
-            self.has_seen_table.store(true, Ordering::Relaxed);
-            *self.idle.lock().unwrap_or_else(PoisonError::into_inner) = Some(open);
-            Ok(done)
-        });
-        done.await.unwrap_or(Err(Failure::Silent))
-    }
-
-    async fn open(&self) -> Result<Open, tokio_postgres::Error> {
-        let idle = self
-            .idle
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
-        if let Some(mut open) = idle {
-            // The server may have closed it meanwhile.
-            let is_open = poll_fn(|cx| Poll::Ready(open.connection.as_mut().poll(cx).is_pending()));
-            if is_open.await {
-                return Ok(open);
+    async fn run_with_retry(&self, operation: Operation<'_>) -> Result<Option<String>, Failure> {
+        let idle = self.idle().take();
+        let mut lost = None;
+        if let Some(mut connection) = idle
+            && connection.is_alive().await
+        {
+            match self.run_on(connection, operation).await {
+                Err(failure) if failure.is_disconnect() => lost = Some(failure),
+                done => return done,
             }
         }
-        let (client, connection) = self.config.connect(self.tls.clone()).await?;
-        Ok(Open {
-            client,
-            connection: Box::pin(connection),
-        })
-    }
-
-    fn explain(&self, failure: &Failure) -> RegisterError {
-        let place = self.server().unwrap_or_else(|| "a Unix socket".to_owned());
-        let (text, cure) = match failure {
-            Failure::Closed => ("the server closed the connection".to_owned(), String::new()),
-            Failure::Silent => (
-                format!("no answer within {LIMIT:?}"),
-                "check the host, the port and the firewall".to_owned(),
-            ),
-            Failure::Standby => (
-                "this server is a standby, which can lose writes".to_owned(),
-                "give the address of the primary".to_owned(),
-            ),
-            Failure::Database(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
-                let user = self
-                    .config
-                    .get_user()
-                    .unwrap_or("USER")
-                    .replace('"', "\"\"");
-                let cure = format!(
-                    "let an administrator run: create table if not exists {TABLE}; \
-                     grant select, insert, update on streamraft_registers to \"{user}\""
-                );
-                (in_full(error), cure)
-            }
-            Failure::Database(error) => (in_full(error), cure(error).to_owned()),
-        };
-        let cure = if cure.is_empty() {
-            String::new()
-        } else {
-            format!(": {cure}")
-        };
-        RegisterError::new(format!("the register in Postgres at {place}: {text}{cure}"))
-    }
-}
-
-enum Failure {
-    Database(tokio_postgres::Error),
-    Closed,
-    Silent,
-    Standby,
-}
-
-impl From<tokio_postgres::Error> for Failure {
-    fn from(error: tokio_postgres::Error) -> Self {
-        Self::Database(error)
-    }
-}
-
-/// The cure for an error of the database.
-fn cure(error: &tokio_postgres::Error) -> &'static str {
-    let Some(code) = error.code() else {
-        let text = in_full(error);
-        let has = |part| text.contains(part);
-        return if has("UnknownIssuer") || has("BadSignature") || has("CaUsedAsEndEntity") {
-            "name a file with the server's CA in the address: &sslrootcert=/path/ca.pem"
-        } else if has("not valid for name") || has("NotValidForName") {
-            "use a name that is in the certificate, or sslmode=verify-ca"
-        } else if has("does not support TLS") {
-            "switch on TLS in the server, or write sslmode=disable"
-        } else if has("does not allow writes") {
-            "this is a standby: give the address of the primary"
-        } else if has("password missing") {
-            "put the password into the address or into PGPASSWORD"
-        } else if has("error connecting") {
-            "check the host and the port, and that the server runs"
-        } else {
-            ""
-        };
-    };
-    match *code {
-        SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
-            "check the user and the password, and pg_hba.conf on the server"
+        let connection = Connection::open(self.settings.clone()).await?;
+        match (self.run_on(connection, operation).await?, lost) {
+            // The first try may have been carried out, and have caused this conflict.
+            (None, Some(failure)) if operation != Operation::Read => Err(failure),
+            (answer, _) => Ok(answer),
         }
-        SqlState::INVALID_CATALOG_NAME => "create the database, or correct its name in the address",
-        SqlState::READ_ONLY_SQL_TRANSACTION => "give the address of the primary",
-        SqlState::QUERY_CANCELED => "another session may hold a lock on the table",
-        SqlState::TOO_MANY_CONNECTIONS => "raise max_connections on the server",
-        _ => "",
     }
-}
 
-/// An error with its causes. tokio-postgres shows only the first part, which says little.
-fn in_full(error: &tokio_postgres::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
+    /// Keeps the connection only after a success. After an error, a new one may reach another server or get other settings.
+    async fn run_on(
+        &self,
+        mut connection: Connection,
+        operation: Operation<'_>,
+    ) -> Result<Option<String>, Failure> {
+        let mut query = async || {
+            let done = connection.query(&self.sql(operation)).await;
+            if done.as_ref().err().is_none_or(Failure::shows_table) {
+                self.has_seen_table.store(true, Ordering::Relaxed);
+            }
+            done
+        };
+        let row = match query().await {
+            Err(failure) if failure.is_race() => query().await?,
+            done => done?,
+        };
+        *self.idle() = Some(connection);
+        let column = |index: usize| {
+            row.try_get(index)
+                .map(|text| text.filter(|text| !text.is_empty()))
+        };
+        if let Some(tables) = column(1)?
+            && !self.has_warned.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                "the register in Postgres: this user cannot tell whether {tables} has a row for {:?}, too. If replicas of this \
+                 service use that table, two can lead at once: give all replicas one user and one search_path",
+                self.name
+            );
+        }
+        Ok(column(0)?.map(str::to_owned))
     }
-    text
+
+    fn idle(&self) -> MutexGuard<'_, Option<Connection>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The statements of an operation. They are one transaction, because they are sent as one message.
+    fn sql(&self, operation: Operation<'_>) -> String {
+        let (verb, before, value) = match operation {
+            Operation::Read => ("read", None, &[][..]),
+            Operation::Swap(None, value) => ("insert", None, value),
+            Operation::Swap(before, value) => ("update", before, value),
+        };
+        let is_new = before.is_none() && !self.has_seen_table.load(Ordering::Relaxed);
+        let arguments = [
+            ("streamraft.name", &*self.name),
+            ("streamraft.operation", verb),
+            ("streamraft.before", before.unwrap_or_default()),
+            ("streamraft.version", &new_version()),
+            ("streamraft.value", &hex::encode(value)),
+            ("streamraft.is_new", &is_new.to_string()),
+        ];
+        let path = self.settings.search_path.as_deref();
+        let arguments = arguments
+            .into_iter()
+            .chain(path.map(|path| ("search_path", path)));
+        let arguments = arguments
+            .map(|(name, value)| format!("set_config('{name}', {}, true) is null", text(value)));
+        let lines = include_str!("postgres/operation.sql")
+            .lines()
+            .map(str::trim);
+        // With a stricter isolation level, a statement would not see what was committed while it waited for the lock.
+        format!(
+            "set transaction isolation level read committed; set local synchronous_commit = on; \
+             set local statement_timeout = {}; select {}; {}",
+            STATEMENT_LIMIT.as_millis(),
+            Vec::from_iter(arguments).join(", "),
+            Vec::from_iter(lines.filter(|line| !line.starts_with("--"))).join("\n"),
+        )
+    }
 }
 
 /// A text as SQL. In hexadecimal digits, no text can end the statement.
@@ -291,25 +174,12 @@ impl Register for Postgres {
     type Error = RegisterError;
 
     async fn read(&self) -> Result<Option<Versioned>, RegisterError> {
-        let name = text(&self.name);
-        let sql = format!(
-            "select pg_is_in_recovery(), version, encode(value, 'hex') \
-             from (select 1) one left join streamraft_registers on name = {name}"
-        );
-        let answer = self.run(&sql).await?;
-        let row = answer.iter().find_map(|message| match message {
-            SimpleQueryMessage::Row(row) => Some(row),
-            _ => None,
-        });
-        let row = row.ok_or_else(|| self.explain(&Failure::Closed))?;
-        if row.get(0) != Some("f") {
-            return Err(self.explain(&Failure::Standby));
-        }
-        let version = row.get(1).map(str::to_owned);
-        let value = row.get(2).and_then(hex::decode);
-        Ok(version
-            .zip(value)
-            .map(|(version, value)| Versioned { version, value }))
+        let answer = self.run(Operation::Read).await?;
+        Ok(answer.and_then(|answer| {
+            let (value, version) = answer.split_once(' ')?;
+            let (version, value) = (version.to_owned(), hex::decode(value)?);
+            Some(Versioned { version, value })
+        }))
     }
 
     async fn swap(
@@ -317,28 +187,7 @@ impl Register for Postgres {
         before: Option<String>,
         value: Vec<u8>,
     ) -> Result<Option<String>, RegisterError> {
-        let (name, new) = (text(&self.name), new_version());
-        let value = format!("decode('{}', 'hex')", hex::encode(&value));
-        // One statement finds the version and replaces it, so no other write can come between.
-        let sql = match before {
-            None => format!(
-                "insert into streamraft_registers values ({name}, '{new}', {value}) on conflict do nothing"
-            ),
-            Some(before) => format!(
-                "update streamraft_registers set version = '{new}', value = {value} \
-                 where name = {name} and version = {}",
-                text(&before)
-            ),
-        };
-        let rows = self
-            .run(&sql)
-            .await?
-            .into_iter()
-            .map(|message| match message {
-                SimpleQueryMessage::CommandComplete(rows) => rows,
-                _ => 0,
-            });
-        Ok((rows.sum::<u64>() > 0).then_some(new))
+        self.run(Operation::Swap(before.as_deref(), &value)).await
     }
 }
 

@@ -1,14 +1,15 @@
 //! A row in a real Postgres.
 
-use std::time::Duration;
+mod certificates;
+mod connections;
+mod tables;
 
-use example_support::reserved_port::ReservedPort;
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use std::time::{Duration, Instant};
+
 use streamraft::Register;
 use streamraft::register::{check, open};
-use support::folder::Folder;
 use support::postgres::Server;
-use tokio_postgres::{Client, Config, NoTls};
+use tokio_postgres::{Client, NoTls};
 
 use crate::{connect, refusal};
 
@@ -19,21 +20,52 @@ fn address(server: &Server, user: &str) -> String {
 }
 
 async fn admin(server: &Server) -> Client {
-    let mut config = Config::new();
-    config
-        .host_path(&*server.folder)
-        .user("test")
-        .dbname("postgres");
-    let (client, connection) = config.connect(NoTls).await.unwrap();
+    session(&address(server, "test")).await
+}
+
+async fn session(address: &str) -> Client {
+    let (client, connection) = tokio_postgres::connect(address, NoTls).await.unwrap();
     tokio::spawn(connection);
     client
 }
 
+async fn run(session: &Client, sql: &str) {
+    session.batch_execute(sql).await.expect(sql);
+}
+
+async fn count(session: &Client, rows: &str) -> i64 {
+    let sql = format!("select count(*) from {rows}");
+    session.query_one(&sql, &[]).await.expect(rows).get(0)
+}
+
+async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let began = Instant::now();
+    while !holds().await {
+        assert!(began.elapsed() < Duration::from_secs(120), "never: {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Asserts that the error is one line with this cure and no password, and that it repeats.
+async fn assert_cure(address: &str, cure: &str) {
+    let error = refusal(address).await;
+    assert!(error.contains(cure), "{address}: {error}");
+    assert!(
+        !error.contains('\n') && !error.contains("secret"),
+        "{error}"
+    );
+    assert_eq!(refusal(address).await, error);
+}
+
+/// Runs the statements that an error suggests.
+async fn follow(admin: &Client, error: &str) {
+    let (_, cure) = error.split_once("administrator run: ").expect(error);
+    run(admin, cure.split(". ").next().unwrap()).await;
+}
+
 #[tokio::test]
 async fn a_row_is_a_register() {
-    let Some(server) = Server::start() else {
-        return;
-    };
+    let server = Server::require("");
     let registers = connect(&address(&server, "test"));
     // All of them create the table at once. The new row states that there is no leader.
     let reads = registers.into_iter().map(|register| {
@@ -64,38 +96,46 @@ async fn a_row_is_a_register() {
 
     let others = "select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and backend_type = 'client backend'";
     admin.batch_execute(others).await.unwrap();
-    // The first operation may still use the closed connection.
-    let _ = other.read().await;
     other.read().await.expect("it connects again");
 }
 
 #[tokio::test]
 async fn a_mistake_gets_one_line_with_the_cure() {
-    let Some(server) = Server::start() else {
-        return;
-    };
+    let server = Server::require("");
     let admin = admin(&server).await;
-    admin
-        .batch_execute("create user poor; revoke create on schema public from public")
-        .await
-        .unwrap();
-    let poor = address(&server, "poor");
+    let roles = "create user poor; revoke create on schema public from public;
+        create user limited connection limit 0; create role band;
+        create user reader; alter user reader set default_transaction_read_only = on";
+    run(&admin, roles).await;
+    let (poor, test) = (address(&server, "poor"), address(&server, "test"));
     for (address, cure) in [
         (address(&server, "nobody"), "check the user"),
-        (
-            format!("{}x", address(&server, "test")),
-            "create the database",
-        ),
+        (format!("{test}x"), "create the database"),
         (poor.clone(), "let an administrator run: create table"),
+        (address(&server, "reader"), "default_transaction_read_only"),
+        (
+            address(&server, "limited"),
+            "alter role \"limited\" connection limit",
+        ),
+        (address(&server, "band"), "alter role \"band\" login"),
+        (format!("{test}?schema=absent"), "create the schema"),
     ] {
-        let error = refusal(&address).await;
-        assert!(error.contains(cure) && !error.contains('\n'), "{error}");
+        assert_cure(&address, cure).await;
     }
     // The suggested statements work as written. After them, the row is missing, so nothing states that there is no
     // leader.
-    let error = refusal(&poor).await;
-    let statements = error.split("let an administrator run: ").nth(1).unwrap();
-    admin.batch_execute(statements).await.unwrap();
+    let obstacles = "revoke connect on database postgres from public; alter database postgres connection limit 0;
+        revoke usage on language plpgsql from public";
+    run(&admin, obstacles).await;
+    for cure in [
+        "grant connect",
+        "alter database",
+        "on language",
+        "create table",
+    ] {
+        assert_cure(&poor, cure).await;
+        follow(&admin, &refusal(&poor).await).await;
+    }
     let register = open(&poor, "orders").unwrap();
     assert_eq!(register.read().await.unwrap(), None);
     register
@@ -104,16 +144,46 @@ async fn a_mistake_gets_one_line_with_the_cure() {
         .unwrap()
         .expect("no value");
 
-    let error = refusal(&address(&server.standby(), "test")).await;
-    assert!(error.contains("address of the primary"), "{error}");
+    let standby = server.standby();
+    let second = address(&standby, "test");
+    assert_cure(&second, "address of the primary").await;
+    let both = format!("{second}?host={}", server.folder.display());
+    for options in [
+        "target_session_attrs=primary",
+        "schema=public&pgbouncer=true&connection_limit=1&pool_timeout=0",
+        "currentSchema=shop,public&ApplicationName=orders&prepareThreshold=0&ssl=false",
+        "gssencmode=disable&client_encoding=utf8&pool_max_conns=4&sslmode=Disable&",
+    ] {
+        let register = open(&format!("{both}&{options}"), "orders").unwrap();
+        assert_eq!(register.read().await.unwrap().unwrap().value, [1]);
+    }
+}
+
+#[test]
+fn an_option_that_cannot_work_is_refused_with_the_cure() {
+    for (options, cure) in [
+        ("target_session_attrs=standby", "write primary"),
+        ("sslmode=verify", "verify-full"),
+        ("sslmode", "NAME=VALUE"),
+        ("sslkey=/key", "sslcert="),
+        ("sslcert=/no&sslkey=/key", "sslcert=/no"),
+        ("sslpassword=secret", "openssl pkey"),
+        ("sslcrl=/list", "revoked"),
+        ("gssencmode=require", "sslmode=verify-full"),
+        ("passfile=/file", "PGPASSWORD"),
+        ("pasword=secret", "remove it"),
+        ("password=a&secret=b", "%26"),
+    ] {
+        let address = format!("postgres://user:a?secret@localhost/orders?{options}");
+        let error = open(&address, "orders").expect_err(options).to_string();
+        assert!(error.contains(cure) && !error.contains("secret"), "{error}");
+    }
 }
 
 #[tokio::test]
 async fn a_confirmed_write_survives_a_crash_of_a_server_that_may_lose_some() {
     let may_lose = "-c synchronous_commit=off -c wal_writer_delay=10s";
-    let Some(server) = Server::start_with(|_| may_lose.to_owned()) else {
-        return;
-    };
+    let server = Server::require(may_lose);
     let register = open(&address(&server, "test"), "orders").unwrap();
     let mut version = register.read().await.unwrap().unwrap().version;
     for value in 0..10 {
@@ -121,16 +191,13 @@ async fn a_confirmed_write_survives_a_crash_of_a_server_that_may_lose_some() {
         version = swapped.expect("nobody else writes");
     }
     server.crash();
-    let _ = register.read().await;
     let found = register.read().await.unwrap().unwrap();
     assert_eq!((found.version, found.value), (version, vec![9]));
 }
 
 #[tokio::test]
 async fn a_dropped_table_says_nothing_about_the_leader() {
-    let Some(server) = Server::start() else {
-        return;
-    };
+    let server = Server::require("");
     let register = open(&address(&server, "test"), "orders").unwrap();
     register.read().await.unwrap().expect("an empty value");
     let admin = admin(&server).await;
@@ -141,9 +208,7 @@ async fn a_dropped_table_says_nothing_about_the_leader() {
 
 #[tokio::test]
 async fn a_dropped_operation_ends_on_the_server_too() {
-    let Some(server) = Server::start() else {
-        return;
-    };
+    let server = Server::require("");
     let register = open(&address(&server, "test"), "orders").unwrap();
     register.read().await.unwrap();
     let admin = admin(&server).await;
@@ -159,84 +224,4 @@ async fn a_dropped_operation_ends_on_the_server_too() {
     }
     admin.batch_execute("rollback").await.unwrap();
     register.read().await.expect("it connects again");
-}
-
-/// Writes a CA, and a certificate for `localhost` signed by it, in PEM format.
-fn write_certificates(folder: &std::path::Path) {
-    let mut params = CertificateParams::new(Vec::new()).unwrap();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().unwrap();
-    let ca = params.self_signed(&key).unwrap();
-    let issuer = Issuer::new(params, key);
-    let key = KeyPair::generate().unwrap();
-    let names = vec!["localhost".to_owned()];
-    let own = CertificateParams::new(names)
-        .unwrap()
-        .signed_by(&key, &issuer)
-        .unwrap();
-    for (name, text) in [
-        ("ca.pem", ca.pem()),
-        ("own.pem", own.pem()),
-        ("own.key", key.serialize_pem()),
-    ] {
-        std::fs::write(folder.join(name), text).unwrap();
-    }
-    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
-    std::fs::set_permissions(folder.join("own.key"), mode).unwrap();
-}
-
-#[tokio::test]
-async fn tls_checks_what_psql_checks() {
-    let port = ReservedPort::new().unwrap();
-    let number = port.address().port();
-    let server = Server::start_with(|folder| {
-        write_certificates(folder);
-        let folder = folder.display();
-        format!(
-            "-c listen_addresses=127.0.0.1 -p {number} -c ssl=on -c ssl_cert_file={folder}/own.pem -c ssl_key_file={folder}/own.key"
-        )
-    });
-    let Some(server) = server else {
-        return;
-    };
-    let (own, stranger) = (server.folder.join("ca.pem"), Folder::new());
-    write_certificates(&stranger);
-    let (own, other) = (own.display(), stranger.join("ca.pem"));
-    let other = other.display();
-    for (host, parameters, refused) in [
-        ("127.0.0.1", String::new(), None),
-        ("127.0.0.1", "?sslmode=require".to_owned(), None),
-        (
-            "127.0.0.1",
-            format!("?sslmode=verify-ca&sslrootcert={own}"),
-            None,
-        ),
-        (
-            "localhost",
-            format!("?sslmode=verify-full&sslrootcert={own}"),
-            None,
-        ),
-        (
-            "127.0.0.1",
-            format!("?sslmode=verify-full&sslrootcert={own}"),
-            Some("a name that is in the certificate"),
-        ),
-        (
-            "localhost",
-            format!("?sslmode=require&sslrootcert={other}"),
-            Some("sslrootcert="),
-        ),
-    ] {
-        let address = format!("postgres://test:secret@{host}:{number}/postgres{parameters}");
-        let register = open(&address, "orders").unwrap();
-        assert_eq!(register.server(), Some(&*format!("{host}:{number}")));
-        match (register.read().await, refused) {
-            (Ok(found), None) => assert_eq!(found.unwrap().value, b""),
-            (Err(error), Some(cure)) => {
-                let error = error.to_string();
-                assert!(error.contains(cure) && !error.contains("secret"), "{error}");
-            }
-            (read, _) => panic!("{address}: {read:?}"),
-        }
-    }
 }

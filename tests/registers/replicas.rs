@@ -93,9 +93,7 @@ async fn only_one_leader_counts_at_a_time() {
     if let Ok(folder) = env::var(DATABASE) {
         return replica(&folder).await;
     }
-    let Some(server) = Server::start() else {
-        return;
-    };
+    let server = Server::require("");
     let folder = server.folder.to_str().expect("a plain path");
     let database = connect(folder).await;
     let tables = "create table fence (token bigint); insert into fence values (0);

@@ -1,10 +1,12 @@
 //! A Postgres server for one test.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 
 use super::folder::Folder;
+
+const MISSING: &str = "there is no PostgreSQL here; `apt-get install postgresql` installs it";
 
 /// The programs of Postgres, which Debian keeps out of `PATH`.
 fn programs() -> Option<PathBuf> {
@@ -25,29 +27,28 @@ pub struct Server {
 impl Server {
     /// Starts a server. If Postgres is not installed, prints that and returns `None`.
     pub fn start() -> Option<Self> {
-        Self::start_with(|_| String::new())
+        if programs().is_none() {
+            println!("NOT CHECKED: {MISSING}");
+            return None;
+        }
+        Some(Self::require(""))
     }
 
-    /// `options` may put files into the folder, and returns more options for the server.
-    pub fn start_with(options: impl FnOnce(&Path) -> String) -> Option<Self> {
-        let Some(programs) = programs() else {
-            println!(
-                "NOT CHECKED: there is no PostgreSQL here; `apt-get install postgresql` installs it"
-            );
-            return None;
-        };
+    /// Starts a server with these options. Panics if Postgres is not installed.
+    pub fn require(options: &str) -> Self {
+        let programs = programs().expect(MISSING);
         let server = Self {
             programs,
             folder: Folder::new(),
         };
-        let options = options(&server.folder);
         server.take_folder();
         run(server
             .command("initdb")
-            .args(["--auth=trust", "--username=test", "--no-sync", "-D"])
+            .args(["--auth=trust", "--username=test", "--no-sync"])
+            .args(["--no-locale", "--encoding=UTF8", "-D"])
             .arg(server.folder.join("data")));
-        server.launch(&options);
-        Some(server)
+        server.launch(options);
+        server
     }
 
     /// A standby of this server.
@@ -74,7 +75,7 @@ impl Server {
     }
 
     /// Postgres refuses to run as root, so the folder gets another owner.
-    fn take_folder(&self) {
+    pub fn take_folder(&self) {
         if is_root() {
             run(Command::new("chown")
                 .args(["-R", "postgres"])
@@ -84,16 +85,15 @@ impl Server {
 
     /// Kills the server and starts it again, with its defaults.
     pub fn crash(&self) {
-        self.stop();
+        run(&mut self.stop());
         self.launch("");
     }
 
-    fn stop(&self) {
-        let data = self.folder.join("data");
-        run(self
-            .command("pg_ctl")
-            .args(["stop", "--mode=immediate", "-D"])
-            .arg(data));
+    fn stop(&self) -> Command {
+        let mut command = self.command("pg_ctl");
+        command.args(["stop", "--mode=immediate", "-D"]);
+        command.arg(self.folder.join("data"));
+        command
     }
 
     fn launch(&self, options: &str) {
@@ -125,11 +125,13 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.stop();
+        // This fails if the server did not start. A second panic would abort all tests.
+        let _ = self.stop().status();
     }
 }
 
-fn is_root() -> bool {
+/// Whether the tests run as root. Servers then run as the user `postgres`.
+pub fn is_root() -> bool {
     let output = Command::new("id").arg("-u").output().expect("id");
     output.stdout.trim_ascii() == b"0"
 }

@@ -1,115 +1,196 @@
-//! The parameters `sslmode` and `sslrootcert` of an address, with their meaning in `psql`.
+//! The options `sslmode`, `sslrootcert`, `sslcert` and `sslkey`, with their meaning in `psql`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
+use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use tokio_rustls::rustls::crypto::{
-    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::ParsedCertificate;
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
-use crate::register::{RegisterError, tls};
+use super::certificate::{Translated, only_key};
+use crate::register::tls;
 
 /// Which checks a server's certificate must pass.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) enum Check {
+    #[default]
     Nothing,
     Issuer,
     IssuerAndName,
 }
 
-/// The address without what only `psql` knows, what that says, and the file with the CAs.
-pub(super) fn split(address: &str) -> (String, Check, Option<PathBuf>) {
-    let (mut check, mut roots) = (None, None);
-    let Some((address, parameters)) = address.rsplit_once('?') else {
-        return (address.to_owned(), Check::Nothing, None);
-    };
-    let mut kept = Vec::new();
-    for parameter in parameters.split('&') {
-        match parameter.split_once('=') {
-            Some(("sslrootcert", path)) => {
-                let path = path.replace("%2F", "/").replace("%2f", "/");
-                // As in psql, a file alone makes the issuer count, and the system's CAs the name as well.
-                check = check.or(Some(match path == "system" {
-                    true => Check::IssuerAndName,
-                    false => Check::Issuer,
-                }));
-                roots = Some(path).filter(|path| path != "system");
-            }
-            Some(("sslmode", "verify-ca")) => {
-                check = Some(Check::Issuer);
-                kept.push("sslmode=require");
-            }
-            Some(("sslmode", "verify-full")) => {
-                check = Some(Check::IssuerAndName);
-                kept.push("sslmode=require");
-            }
-            Some(("sslmode", "allow")) => kept.push("sslmode=prefer"),
-            _ => kept.push(parameter),
-        }
-    }
-    let address = match kept.is_empty() {
-        true => address.to_owned(),
-        false => format!("{address}?{}", kept.join("&")),
-    };
-    let check = check.unwrap_or(Check::Nothing);
-    (address, check, roots.map(PathBuf::from))
+/// The checks, and the paths of files in PEM format.
+#[derive(Default)]
+pub(super) struct Tls {
+    pub(super) check: Check,
+    /// `None`: the CAs of the system count.
+    pub(super) roots: Option<String>,
+    pub(super) certificate: Option<String>,
+    pub(super) key: Option<String>,
 }
 
-/// Trusts the CAs in this PEM file, or else those of the system.
-pub(super) fn client(check: Check, roots: Option<&Path>) -> Result<ClientConfig, RegisterError> {
-    if check == Check::IssuerAndName {
-        return tls::client(tls::roots(roots)?);
-    }
-    let provider = Arc::new(ring::default_provider());
-    let algorithms = provider.signature_verification_algorithms;
-    let issuer = match check {
-        Check::Nothing => None,
-        _ => {
-            let roots = Arc::new(tls::roots(roots)?);
-            let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
-            Some(verifier.map_err(|error| RegisterError::new(format!("TLS: {error}")))?)
+impl Tls {
+    pub(super) fn client(&self) -> Result<ClientConfig, String> {
+        let mut client = tls::client(RootCertStore::empty()).map_err(|error| error.to_string())?;
+        let provider = client.crypto_provider().clone();
+        let path = self.roots.as_deref();
+        let verifier = Verifier {
+            check: self.check,
+            roots: match self.check {
+                Check::Nothing => RootCertStore::empty(),
+                _ => tls::roots(path.map(Path::new)).map_err(|error| error.to_string())?,
+            },
+            named: path
+                .map(|path| certificates("sslrootcert", path))
+                .transpose()?,
+            algorithms: provider.signature_verification_algorithms,
+        };
+        client
+            .dangerous()
+            .set_certificate_verifier(Arc::new(verifier));
+        if let Some(certificate) = &self.certificate {
+            let identity = identity(certificate, self.key.as_deref(), &provider)?;
+            client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+        } else if self.key.is_some() {
+            return Err("sslkey needs its certificate: add &sslcert=/path/user.crt".to_owned());
         }
-    };
-    let mut client = tls::client(RootCertStore::empty())?;
-    let verifier = Arc::new(NamelessVerifier { issuer, algorithms });
-    client.dangerous().set_certificate_verifier(verifier);
-    Ok(client)
+        Ok(client)
+    }
 }
 
-/// Accepts any name in a certificate, and any issuer if it knows none.
+/// All certificates in a file, at least one.
+fn certificates(option: &str, path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let bytes = std::fs::read(path).map_err(|error| format!("{option}={path}: {error}"))?;
+    let found = Vec::from_iter(CertificateDer::pem_slice_iter(&bytes).flatten());
+    match found.is_empty() {
+        true => Err(format!(
+            "{option}={path} holds no certificate: name a file in PEM format"
+        )),
+        false => Ok(found),
+    }
+}
+
+/// The client's certificate and its key, which may be in the same file.
+fn identity(
+    certificate: &str,
+    key: Option<&str>,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, String> {
+    let chain = certificates("sslcert", certificate)?;
+    let path = key.unwrap_or(certificate);
+    let secret = PrivateKeyDer::from_pem_file(path).map_err(|error| match (key, error) {
+        (None, _) => format!("sslcert={path} needs its key: add &sslkey=/path/user.key. If it is the server's CA, write sslrootcert instead"),
+        (_, pem::Error::Io(error)) => format!("sslkey={path}: {error}"),
+        _ => format!("sslkey={path} holds no unencrypted key in PEM format: convert it with `openssl pkey`"),
+    })?;
+    match CertifiedKey::from_der(chain.iter().map(only_key).collect(), secret, provider) {
+        Ok(matching) => Ok(CertifiedKey::new(chain, matching.key)),
+        Err(Error::InconsistentKeys(_)) => Err(format!(
+            "sslkey={path} does not belong to sslcert={certificate}: name its own key"
+        )),
+        Err(error) => Err(format!("sslkey={path}: {error}")),
+    }
+}
+
 #[derive(Debug)]
-struct NamelessVerifier {
-    issuer: Option<Arc<WebPkiServerVerifier>>,
+struct Verifier {
+    check: Check,
+    roots: RootCertStore,
+    /// The content of `sslrootcert`. Only these CAs may issue certificates of the older forms.
+    named: Option<Vec<CertificateDer<'static>>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for NamelessVerifier {
+impl Verifier {
+    fn verify(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let algorithms = self.algorithms.all;
+        let verify_name = |parsed: &ParsedCertificate<'_>| match self.check {
+            Check::IssuerAndName => verify_server_name(parsed, name),
+            _ => Ok(()),
+        };
+        let verified = ParsedCertificate::try_from(certificate).and_then(|parsed| {
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &self.roots,
+                intermediates,
+                now,
+                algorithms,
+            )?;
+            verify_name(&parsed)
+        });
+        if verified.is_err()
+            && let Some(named) = &self.named
+            && let Some(translated) = Translated::new(certificate, name)
+        {
+            return verify_name(&translated.verify(named, intermediates, now, algorithms)?);
+        }
+        verified
+    }
+
+    /// The cause and the cure. Some texts of rustls hold the current time, so they would never repeat.
+    fn explain(&self, error: Error) -> Error {
+        use CertificateError as E;
+        let Error::InvalidCertificate(cause) = error else {
+            return error;
+        };
+        let text = match cause {
+            E::Expired | E::ExpiredContext { .. } => {
+                "the server's certificate or one of its CAs has expired: renew it"
+            }
+            E::NotValidYet | E::NotValidYetContext { .. } => {
+                "the server's certificate is not valid yet: check the clocks"
+            }
+            E::NotValidForName | E::NotValidForNameContext { .. } => {
+                &format!("{cause}: use a name that is in the certificate, or sslmode=verify-ca")
+            }
+            _ if self.named.is_none() => &format!(
+                "the system does not trust the server's certificate ({cause}): name a file with its CA in the address: &sslrootcert=/path/ca.pem"
+            ),
+            E::UnknownIssuer
+            | E::BadSignature
+            | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+                "the valid root CAs in sslrootcert did not issue the server's certificate: put its whole chain of CAs into that file, \
+                 or the certificate itself if it is self-signed"
+            }
+            _ => &format!(
+                "the server's certificate is refused ({cause}): give the server a new certificate"
+            ),
+        };
+        Error::General(text.to_owned())
+    }
+}
+
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(issuer) = &self.issuer else {
-            return Ok(ServerCertVerified::assertion());
-        };
-        // rustls compares the name last.
-        match issuer.verify_server_cert(certificate, intermediates, name, ocsp_response, now) {
-            Err(Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            verified => verified,
+        if self.check != Check::Nothing {
+            self.verify(certificate, intermediates, name, now)
+                .map_err(|error| self.explain(error))?;
         }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -118,7 +199,7 @@ impl ServerCertVerifier for NamelessVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.algorithms)
+        verify_tls12_signature(message, &only_key(certificate), signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -127,7 +208,7 @@ impl ServerCertVerifier for NamelessVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+        verify_tls13_signature(message, &only_key(certificate), signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,0 +1,214 @@
+//! Why an operation failed, and the cure.
+
+use std::error::Error as _;
+
+use tokio_postgres::Error;
+use tokio_postgres::error::{DbError, Severity, SqlState};
+
+use super::LIMIT;
+use super::settings::Settings;
+use crate::register::RegisterError;
+
+/// `operation.sql` raises this code if it has found a table, but cannot go on.
+const TABLE_UNUSABLE: &str = "SR001";
+
+const CLIENT_CERTIFICATE: &str = "name a certificate for this user, from a CA that the server trusts: &sslcert=/path/user.crt&sslkey=/path/user.key";
+const POOLER_LOGIN: &str = "check the user and the password, and the auth_file of pgbouncer";
+const POOLER_SERVER: &str =
+    "check that pgbouncer reaches Postgres and can log in: its log tells more";
+
+/// A part of an error's text, and the cure. The client's errors have no code, and those of pgbouncer all have the same.
+const CURES: &[(&str, &str)] = &[
+    (
+        "does not support TLS",
+        "switch on TLS in the server, or write sslmode=disable",
+    ),
+    ("UnknownCA", CLIENT_CERTIFICATE),
+    ("CertificateRequired", CLIENT_CERTIFICATE),
+    (
+        "alert: CertificateExpired",
+        "renew the certificate in sslcert",
+    ),
+    (
+        "password missing",
+        "put the password into the address or into PGPASSWORD",
+    ),
+    (
+        "error connecting",
+        "check the host and the port, and that the server runs",
+    ),
+    (
+        "no such database",
+        "correct the name in the address, or add it to [databases] in pgbouncer.ini",
+    ),
+    ("no such user", POOLER_LOGIN),
+    ("authentication failed", POOLER_LOGIN),
+    ("SSL required", "write sslmode=require"),
+    (
+        "unsupported startup parameter",
+        "remove `options` from the address, because pgbouncer refuses it. ?schema=NAME chooses a schema",
+    ),
+    (
+        "no more connections allowed",
+        "raise max_client_conn in pgbouncer.ini",
+    ),
+    (
+        "query_wait_timeout",
+        "raise default_pool_size, and check that pgbouncer reaches Postgres",
+    ),
+    ("cannot connect to server", POOLER_SERVER),
+    ("server login", POOLER_SERVER),
+    ("server conn crashed", POOLER_SERVER),
+    ("client_login_timeout", POOLER_SERVER),
+];
+
+pub(super) enum Failure {
+    Database(Error),
+    Closed,
+    Silent,
+    Local(String),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::Database(error)
+    }
+}
+
+impl Failure {
+    fn of_server(&self) -> Option<&DbError> {
+        match self {
+            Self::Database(error) => error.as_db_error(),
+            _ => None,
+        }
+    }
+
+    /// Whether the connection has ended. pgbouncer ends it with each of its errors, which have no parsed severity.
+    pub(super) fn is_disconnect(&self) -> bool {
+        self.of_server().and_then(DbError::parsed_severity) != Some(Severity::Error)
+    }
+
+    /// Whether somebody has created or dropped a table without the lock, such as a replica of an earlier release. Nothing was written.
+    pub(super) fn is_race(&self) -> bool {
+        let codes = [
+            SqlState::DUPLICATE_TABLE,
+            SqlState::DUPLICATE_OBJECT,
+            SqlState::UNIQUE_VIOLATION,
+            SqlState::UNDEFINED_TABLE,
+        ];
+        self.of_server()
+            .is_some_and(|error| codes.contains(error.code()))
+    }
+
+    /// Whether the failure proves that a table exists, or has existed.
+    pub(super) fn shows_table(&self) -> bool {
+        self.is_race()
+            || self
+                .of_server()
+                .is_some_and(|error| error.code().code() == TABLE_UNUSABLE)
+    }
+
+    pub(super) fn explain(&self, settings: &Settings) -> RegisterError {
+        let text = match self {
+            Self::Closed => "the server closed the connection".to_owned(),
+            Self::Silent => format!(
+                "no answer within {LIMIT:?}: check the host, the port and the firewall. With a pooler, check that pgbouncer reaches \
+                 Postgres and has a free connection"
+            ),
+            Self::Local(text) => text.clone(),
+            Self::Database(error) => {
+                // The details of a server's error hold ids and values that change.
+                let of_server = error.as_db_error();
+                let text =
+                    of_server.map_or_else(|| in_full(error), |error| error.message().to_owned());
+                let by_text = CURES.iter().find(|(part, _)| text.contains(part));
+                let by_code = of_server.and_then(|error| cure(error, settings));
+                match by_code.as_deref().or(by_text.map(|(_, cure)| *cure)) {
+                    Some(cure) => format!("{text}: {cure}"),
+                    None => text,
+                }
+            }
+        };
+        let place = settings
+            .server()
+            .unwrap_or_else(|| "a Unix socket".to_owned());
+        RegisterError::new(one_line(&format!(
+            "the register in Postgres at {place}: {text}"
+        )))
+    }
+}
+
+/// The cure for an error of Postgres. A server may translate its messages, but not the routine that has raised one.
+fn cure(error: &DbError, settings: &Settings) -> Option<String> {
+    let user = settings.config.get_user().unwrap_or("USER");
+    let (user, database) = (
+        quoted(user),
+        quoted(settings.config.get_dbname().unwrap_or(user)),
+    );
+    let of_role = error.routine() == Some("InitializeSessionUserId");
+    let of_database = error.routine() == Some("CheckMyDatabase");
+    let has = |part| error.message().contains(part);
+    let run = |sql: String| format!("let an administrator run: {sql}");
+    let cure = match *error.code() {
+        SqlState::TOO_MANY_CONNECTIONS if of_role || of_database => {
+            let (kind, name) = if of_role {
+                ("role", user)
+            } else {
+                ("database", database)
+            };
+            let lift = run(format!("alter {kind} {name} connection limit -1"));
+            &format!("each replica keeps a connection, so raise the limit, or {lift}")
+        }
+        SqlState::TOO_MANY_CONNECTIONS => "raise max_connections on the server",
+        SqlState::INSUFFICIENT_PRIVILEGE if of_database => {
+            &run(format!("grant connect on database {database} to {user}"))
+        }
+        SqlState::INSUFFICIENT_PRIVILEGE if has("plpgsql") => {
+            &run(format!("grant usage on language plpgsql to {user}"))
+        }
+        SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE if of_database => {
+            &run(format!("alter database {database} allow_connections true"))
+        }
+        SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
+            if has("not permitted to log in") {
+                &run(format!("alter role {user} login"))
+            } else if has("client certificate") || has("certificate authentication") {
+                CLIENT_CERTIFICATE
+            } else if has("pg_hba.conf") {
+                "allow this user and host in pg_hba.conf. A line with hostssl needs sslmode=require, and one with hostnossl sslmode=disable"
+            } else {
+                "check the user and the password, and pg_hba.conf on the server"
+            }
+        }
+        SqlState::INVALID_CATALOG_NAME => "create the database, or correct its name in the address",
+        SqlState::CANNOT_CONNECT_NOW => {
+            "wait for the server. If it is a standby, give the address of the primary"
+        }
+        SqlState::QUERY_CANCELED | SqlState::LOCK_NOT_AVAILABLE => {
+            "another session may hold a lock on a table streamraft_registers"
+        }
+        _ => error.hint()?,
+    };
+    Some(cure.to_owned())
+}
+
+/// A name as SQL.
+pub(super) fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+pub(super) fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+/// An error with its causes. tokio-postgres shows only the first part, which says little.
+pub(super) fn in_full(error: &Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        text = format!("{text}: {cause}");
+        source = cause.source();
+    }
+    // rustls puts this before the text of a refused certificate.
+    text.replace("unexpected error: ", "")
+}

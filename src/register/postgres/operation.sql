@@ -1,0 +1,144 @@
+-- One read or swap. It looks for the service's row in every table named streamraft_registers, whatever the search_path is.
+-- Arguments and result are settings that end with the transaction. Comments fill whole lines, and are not sent.
+do $$
+declare
+  service text := current_setting('streamraft.name');
+  operation text := current_setting('streamraft.operation');
+  new_version text := current_setting('streamraft.version');
+  new_value bytea := decode(current_setting('streamraft.value'), 'hex');
+  heading text := 'streamraft services: ';
+  definition text := '(name text primary key, version text not null, value bytea not null)';
+  rights text := 'grant usage on schema %1$s to %2$I; grant select, insert, update on %1$s.streamraft_registers to %2$I';
+  path name[] := array(select it from unnest(current_schemas(false)) it where it !~ '^pg_');
+  is_locked bool := false;
+  is_first bool; has_own bool; must_list bool;
+  holders text[]; unknown text[];
+  -- The schema of the chosen table, quoted.
+  home text;
+  target text; content text; answer text; cure text; unknown_cure text;
+  written int; t record;
+begin
+  if pg_is_in_recovery() then
+    raise 'this server is a standby, which can lose writes' using hint = 'give the address of the primary';
+  elsif current_setting('transaction_read_only')::bool then
+    raise 'the database is read-only for this user'
+      using hint = 'switch off default_transaction_read_only for the role, the database or the server. A provider may set it when the disk is full';
+  end if;
+
+  loop
+    is_first := true; has_own := false; must_list := false;
+    holders := null; unknown := null; home := null; answer := null;
+    for t in
+      select quote_ident(nspname) as space, format('%I.%I', nspname, relname) as name,
+        nspname = any(path) as is_on_path, relkind in ('r', 'p') as is_table, pg_has_role(relowner, 'usage') as is_owner,
+        has_schema_privilege(n.oid, 'usage') and has_any_column_privilege(c.oid, 'select') as may_read,
+        has_any_column_privilege(c.oid, 'insert') and has_any_column_privilege(c.oid, 'update') as may_write,
+        -- A policy can hide the row. Triggers and the like would run a stranger's code with the rights of this role.
+        not row_security_active(c.oid) and (pg_get_userbyid(relowner) = current_user or (
+          not (relhastriggers or relhasrules or relhassubclass) and relchecks = 0 and relnatts = 3 and has_plain_types
+          and not exists (select from pg_index where indrelid = c.oid and not indisprimary)
+          and not exists (select from pg_statistic_ext where stxrelid = c.oid))) as is_plain,
+        coalesce(col_description(c.oid, name_column), '') as list
+      from pg_class c join pg_namespace n on n.oid = relnamespace, lateral (
+        select count(*) as width, min(attnum) filter (where attname = 'name') as name_column,
+          bool_and(atttypid in ('text'::regtype, 'bytea'::regtype)) as has_plain_types
+        from pg_attribute where attrelid = c.oid and attname in ('name', 'version', 'value')) a
+      where relname = 'streamraft_registers' and relpersistence <> 't' and width = 3
+        and (relkind in ('r', 'p') or relkind in ('v', 'f') and nspname = any(path))
+      order by is_table desc, array_position(path, nspname), c.oid
+    loop
+      is_first := false;
+      -- A view may show the row of a table once more.
+      exit when not t.is_table and holders is not null;
+      -- A new row goes where replicas of earlier releases look for it: into the first table on the search_path.
+      if t.is_on_path and not has_own then
+        has_own := true; home := t.space; must_list := t.is_table and t.is_owner;
+      end if;
+
+      if t.may_read and (t.is_on_path or t.is_plain) then
+        execute format('select encode(value, ''hex'') || '' '' || version from %s where name = $1', t.name) into content using service;
+        if content is not null or home is null and t.may_write then
+          home := t.space; must_list := t.is_table and t.is_owner;
+        end if;
+        if content is not null then
+          holders := holders || t.name; answer := content;
+          must_list := must_list and strpos(t.list, to_json(service)::text) = 0;
+        end if;
+        continue;
+      end if;
+
+      -- Every role can read comments. So the owner of a table lists its services in one.
+      cure := case when t.may_read then format('add %s to the search_path', t.space)
+        else 'let an administrator run: ' || format(rights, t.space, current_user) end;
+      if strpos(t.list, to_json(service)::text) > 0 then
+        raise 'the service % has a row in %, which this user cannot use', to_json(service), t.name
+          using errcode = 'SR001', hint = cure || '. If that is another service, give one of the two another name';
+      elsif strpos(t.list, heading) <> 1 then
+        unknown := unknown || t.name; unknown_cure := cure;
+      end if;
+    end loop;
+
+    -- Two replicas may both have found no row. Each looks again under a lock before it creates anything.
+    exit when is_locked or (holders is not null and not must_list and operation <> 'insert');
+    perform pg_advisory_xact_lock(8319400208625857121);
+    is_locked := true;
+  end loop;
+
+  if cardinality(holders) > 1 then
+    -- All rows must go. One that stayed would be trusted, although a leader may still rely on another.
+    raise 'the service % has a row in several tables: %', to_json(service), array_to_string(holders, ', ') using errcode = 'SR001', hint = format(
+      'rename a table that is only a copy, and give different services different names. '
+      'Otherwise give all replicas one search_path, and let an administrator run: begin; %s commit',
+      (select string_agg(format('delete from %s where name = %L;', it, service), ' ') from unnest(holders) it));
+  elsif holders is null and unknown is not null and not has_own then
+    raise 'the service % may have a row in %, which this user cannot use', to_json(service), array_to_string(unknown, ', ')
+      using errcode = 'SR001', hint = format('%s. If only other services are there, run as this user: create table %I.streamraft_registers %s',
+        unknown_cure, coalesce(path[1], 'public'), definition);
+  elsif home is null and path[1] is null then
+    raise 'the search_path (%) has no schema that this user may use', current_setting('search_path')
+      using hint = 'create the schema and grant usage on it, or name another one in the address: ?schema=public';
+  end if;
+
+  target := coalesce(home, quote_ident(path[1])) || '.streamraft_registers';
+  begin
+    if home is null then
+      home := quote_ident(path[1]); must_list := true;
+      execute format('create table %s %s', target, definition);
+      -- The creator of the database's first table knows that nobody leads yet, and says so with an empty value.
+      if is_first and current_setting('streamraft.is_new')::bool then
+        execute format('insert into %s values ($1, $2, '''')', target) using service, new_version;
+        answer := ' ' || new_version;
+      end if;
+    end if;
+    if operation = 'insert' then
+      execute format('insert into %s values ($1, $2, $3) on conflict do nothing', target) using service, new_version, new_value;
+    elsif operation = 'update' then
+      -- One statement finds the version and replaces it, so no other write can come between.
+      execute format('update %s set version = $2, value = $3 where name = $1 and version = $4', target)
+        using service, new_version, new_value, current_setting('streamraft.before');
+    elsif answer is null then
+      -- "No value" needs the right to read the table.
+      execute format('select name from %s limit 0', target);
+    end if;
+    get diagnostics written = row_count;
+  exception when insufficient_privilege then
+    raise '%', sqlerrm using errcode = case when is_first then 'P0001' else 'SR001' end, hint = format(
+      'let an administrator run: create table if not exists %s %s; %s', target, definition, format(rights, home, current_user));
+  end;
+  if operation <> 'read' then
+    answer := case when written > 0 then new_version end;
+  end if;
+
+  if must_list and (answer is not null or is_first) then
+    begin
+      execute format('select json_agg(name order by name) from %s', target) into content;
+      execute format('comment on column %s.name is %L', target, concat(heading, content));
+    exception when others then
+      -- An event trigger may forbid comments. Other roles then treat the table's services as unknown.
+      null;
+    end;
+  end if;
+  perform set_config('streamraft.answer', coalesce(answer, ''), true),
+    set_config('streamraft.unknown', coalesce(array_to_string(unknown, ', '), ''), true);
+end $$;
+select current_setting('streamraft.answer'), current_setting('streamraft.unknown')

@@ -1,0 +1,236 @@
+//! Passwords, idle connections and `pgbouncer`.
+
+use std::process::{Child, Command};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+use std::{env, fs, io};
+
+use example_support::reserved_port::ReservedPort;
+use streamraft::Register;
+use streamraft::register::{check, open};
+use support::postgres::{Server, is_root};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::time;
+use tokio_postgres::NoTls;
+
+use super::{address, admin, assert_cure, count, run, session, until};
+use crate::connect;
+
+/// The processor time that this thread spends in a future, in ticks. Other programs do not add to it.
+#[cfg(target_os = "linux")]
+async fn work<T>(future: impl Future<Output = T>) -> (T, u64) {
+    let used = || -> u64 {
+        let times = fs::read_to_string("/proc/thread-self/stat").unwrap();
+        let fields = times.rsplit(") ").next().unwrap().split(' ');
+        fields
+            .skip(11)
+            .take(2)
+            .map(|it| it.parse::<u64>().unwrap())
+            .sum()
+    };
+    let before = used();
+    (future.await, used() - before)
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_password_is_hashed_outside_the_task_of_the_caller() {
+    let server = Server::require("-c password_encryption=scram-sha-256");
+    let admin = admin(&server).await;
+    let rules = "local all all scram-sha-256";
+    fs::write(server.folder.join("data/pg_hba.conf"), rules).unwrap();
+    let sql = "alter user test password 'secret'; alter user test set idle_session_timeout = 500; select pg_reload_conf()";
+    run(&admin, sql).await;
+    let without = address(&server, "test");
+    let is_asked = async || tokio_postgres::connect(&without, NoTls).await.is_err();
+    until("a password is needed", is_asked).await;
+
+    let address = address(&server, "test:secret");
+    let (_, hashing) = work(session(&address)).await;
+    let register = open(&address, "orders").unwrap();
+    let version = register.read().await.unwrap().unwrap().version;
+    let sessions = "pg_stat_activity where application_name = 'streamraft'";
+    until("closed", async || count(&admin, sessions).await == 0).await;
+    let (swapped, used) = work(register.swap(Some(version), vec![1])).await;
+    swapped.unwrap().expect("nobody else writes");
+    assert!(used <= hashing / 2 + 2, "{used} of {hashing} ticks");
+}
+
+/// A NAT in front of a server. Connections are numbered from 0.
+#[derive(Default)]
+struct Nat {
+    connections: AtomicUsize,
+    requests: AtomicUsize,
+    /// Connections below this number lose their requests.
+    forgotten: AtomicUsize,
+    /// Connections below this number are closed at their next request.
+    reset: AtomicUsize,
+    /// Connections below this number are closed at their next answer.
+    cut: AtomicUsize,
+}
+
+impl Nat {
+    async fn start(server: &Server) -> (Arc<Self>, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = format!(
+            "postgres://test@{}/postgres",
+            listener.local_addr().unwrap()
+        );
+        let (nat, socket) = (Arc::<Self>::default(), server.folder.join(".s.PGSQL.5432"));
+        let shared = nat.clone();
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let server = UnixStream::connect(&socket).await.unwrap();
+                tokio::spawn(shared.clone().carry(client, server));
+            }
+        });
+        (nat, address)
+    }
+
+    async fn carry(
+        self: Arc<Self>,
+        mut client: TcpStream,
+        mut server: UnixStream,
+    ) -> io::Result<()> {
+        let number = self.connections.fetch_add(1, SeqCst);
+        let is = |fault: &AtomicUsize| number < fault.load(SeqCst);
+        let (mut up, mut down) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+        let mut is_answered = true;
+        loop {
+            tokio::select! {
+                size = client.read(&mut up) => match size? {
+                    size if size == 0 || is(&self.reset) => return Ok(()),
+                    _ if is(&self.forgotten) => {}
+                    size => {
+                        self.requests.fetch_add(usize::from(is_answered), SeqCst);
+                        is_answered = false;
+                        server.write_all(&up[..size]).await?;
+                    }
+                },
+                size = server.read(&mut down) => match size? {
+                    size if size == 0 || is(&self.cut) => return Ok(()),
+                    size => {
+                        is_answered = true;
+                        client.write_all(&down[..size]).await?;
+                    }
+                },
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_operation_is_one_round_trip_and_survives_a_forgotten_connection() {
+    let server = Server::require("");
+    let (nat, address) = Nat::start(&server).await;
+    let register = open(&address, "orders").unwrap();
+    let mut version = Some(register.read().await.unwrap().unwrap().version);
+    nat.requests.store(0, SeqCst);
+    register.read().await.unwrap();
+    version = register.swap(version, vec![1]).await.unwrap();
+    assert_eq!(register.swap(None, vec![2]).await.unwrap(), None);
+    assert_eq!(nat.requests.load(SeqCst), 3);
+
+    for (fault, idle) in [(&nat.forgotten, 60), (&nat.reset, 60), (&nat.reset, 0)] {
+        fault.store(nat.connections.load(SeqCst), SeqCst);
+        time::pause();
+        time::advance(Duration::from_secs(idle)).await;
+        time::resume();
+        version = register.swap(version, vec![3]).await.unwrap();
+        assert!(version.is_some());
+    }
+
+    nat.cut.store(nat.connections.load(SeqCst), SeqCst);
+    let swapped = register.swap(version, vec![4]).await;
+    swapped.expect_err("a write that was carried out is no conflict");
+    assert_eq!(register.read().await.unwrap().unwrap().value, [4]);
+}
+
+#[tokio::test]
+async fn a_dropped_operation_stops_connecting() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = format!("postgres://test@{}/postgres", silent.local_addr().unwrap());
+    let register = open(&address, "orders").unwrap();
+    let (mut stream, _) = tokio::select! {
+        accepted = silent.accept() => accepted.unwrap(),
+        read = register.read() => panic!("{read:?}"),
+    };
+    let mut sent = Vec::new();
+    let end = time::timeout(Duration::from_secs(120), stream.read_to_end(&mut sent));
+    assert!(end.await.is_ok());
+}
+
+struct Pgbouncer(Child);
+
+impl Pgbouncer {
+    async fn start(server: &Server, port: &ReservedPort) -> Self {
+        let (folder, number) = (server.folder.display(), port.address().port());
+        let settings = format!(
+            "[databases]\npostgres = host={folder}\n\
+             [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {number}\nunix_socket_dir =\n\
+             auth_type = md5\nauth_file = {folder}/users\npool_mode = transaction\ndefault_pool_size = 2\nmax_client_conn = 20\n"
+        );
+        let file = server.folder.join("pgbouncer.ini");
+        fs::write(&file, settings).unwrap();
+        fs::write(server.folder.join("users"), "\"test\" \"secret\"\n").unwrap();
+        server.take_folder();
+        let mut command = Command::new("pgbouncer");
+        command.env("PATH", env::var("PATH").unwrap() + ":/usr/sbin");
+        if is_root() {
+            command.args(["-u", "postgres"]);
+        }
+        let child = command.arg("-q").arg(file).spawn();
+        let pgbouncer = Self(child.expect("`apt-get install pgbouncer` installs it"));
+        let listens = async || TcpStream::connect(port.address()).await.is_ok();
+        until("pgbouncer listens", listens).await;
+        pgbouncer
+    }
+}
+
+impl Drop for Pgbouncer {
+    fn drop(&mut self) {
+        // Both calls fail only if the process has already ended.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[tokio::test]
+async fn a_row_behind_pgbouncer_is_a_register_and_its_errors_have_cures() {
+    let (server, port) = (Server::require(""), ReservedPort::new().unwrap());
+    let _pgbouncer = Pgbouncer::start(&server, &port).await;
+    let at = |user, rest| format!("postgres://{user}@{}/{rest}", port.address());
+    let pooled = at("test:secret", "postgres");
+    let neighbor = session(&pooled).await;
+    run(&neighbor, "create schema shop").await;
+    let registers = connect(&format!("{pooled}?pgbouncer=true&schema=shop"));
+    registers[0].read().await.unwrap();
+    let delete = async || run(&neighbor, "delete from shop.streamraft_registers").await;
+    delete().await;
+    check(&registers[..3], delete).await.unwrap();
+    // No setting stays in the pool's connections.
+    run(&neighbor, "create table own (); table public.own").await;
+
+    for (address, cure) in [
+        (at("test:secret", "absent"), "[databases]"),
+        (at("test:wrong", "postgres"), "auth_file"),
+        (at("nobody:secret", "postgres"), "auth_file"),
+        (
+            format!("{pooled}?options=-cwork_mem%3D64"),
+            "remove `options`",
+        ),
+    ] {
+        assert_cure(&address, cure).await;
+    }
+    let mut clients = Vec::new();
+    let error = loop {
+        let register = open(&pooled, "orders").unwrap();
+        match register.read().await {
+            Ok(_) => clients.push(register),
+            Err(error) => break error.to_string(),
+        }
+    };
+    assert!(error.contains("raise max_client_conn"), "{error}");
+}

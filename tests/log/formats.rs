@@ -206,10 +206,11 @@ async fn read_log(folder: &Path, node: u64) -> (Recovered<u64>, usize, Vec<u8>) 
 #[tokio::test]
 async fn stored_logs_open_whole() {
     let (log, _listening) = support::traces::listen(Level::INFO);
-    let (today, earlier) = (920_524_153_044, 1);
+    let terms = [920_576_148_922, 920_524_153_044, 1];
     let cases = [
-        ("3335a9c", today, [0, 1, 0], 12, (2_107, 0x6a92_f5e7)),
-        ("0f01ebe", earlier, [0, 1, 0], 0, (2_563, 0xbd02_6ade)),
+        ("591148c", terms[0], [0, 1, 0], 40, (2_563, 0x365e_5db2)),
+        ("3335a9c", terms[1], [0, 1, 0], 12, (2_107, 0x6a92_f5e7)),
+        ("0f01ebe", terms[2], [0, 1, 0], 0, (2_563, 0xbd02_6ade)),
     ];
     for (commit, term, campaigns, purged, (len, checksum)) in cases {
         let folder = unpacked(commit);
@@ -233,6 +234,22 @@ async fn stored_logs_open_whole() {
         }
     }
     assert_eq!(log.count("an earlier release wrote this log"), 3);
+}
+
+/// The example would also answer if only two of its three logs were whole.
+#[tokio::test]
+async fn each_stored_log_of_the_example_settings_opens_whole() {
+    let folder = unpacked("591148c");
+    for name in ["a", "b", "c"] {
+        let path = folder.join(format!("settings/{name}.node"));
+        let mut log = DiskLog::open(path, &id(name), "settings").unwrap();
+        let recovered = log.recovered();
+        let hard_state = recovered.hard_state.unwrap();
+        assert_eq!(hard_state.membership().voters, ["a", "b", "c"].map(id));
+        let batch = poll_fn(|cx| log.poll_read(cx, 1, 100_000)).await.unwrap();
+        // The leader's first entry, a session, and eight settings.
+        assert_eq!((recovered.last, batch.len()), (10, 10));
+    }
 }
 
 /// The format of commit 0f01ebe has no disks and no cluster ids. Its version numbers are the same as today's.

@@ -17,10 +17,13 @@ mod processes;
 mod registers;
 #[path = "../released/3335a9c.rs"]
 mod released_3335a9c;
+#[path = "../released/591148c.rs"]
+mod released_591148c;
 mod replicas;
 mod schedule;
 mod settings;
 mod shares;
 mod singleton;
+mod stored;
 mod transports;
 mod typed_settings;

@@ -185,3 +185,22 @@ fn each_change_is_made_once_while_leaders_are_killed_stopped_and_paused() {
     let status = client.process.child.wait().expect("an end");
     assert!(status.success());
 }
+
+/// `tests/data/README.md` describes the archive.
+#[test]
+fn the_settings_of_an_earlier_release_are_all_there() {
+    let mut replicas = Replicas::new();
+    let folder = &replicas.folder;
+    support::sample::unpack("591148c", folder);
+    for name in IDS.map(|id| format!("{id}.node")) {
+        std::fs::rename(folder.join("settings").join(&name), folder.join(name)).unwrap();
+    }
+    replicas.start();
+    let mut client = Client::start(&replicas);
+    for key in 0..8 {
+        client.ask(&format!("key{key}"));
+        assert_eq!(client.answer(), format!("value {key} of 591148c"));
+        client.ask(&format!("key{key}=new"));
+        assert_eq!(client.answer(), "version 2");
+    }
+}

@@ -46,7 +46,11 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed() {
 /// `tests/data/README.md` describes the archives.
 #[test]
 fn a_store_of_an_earlier_release_has_all_its_keys() {
-    for (commit, name) in [("0f01ebe", "bin-old"), ("3335a9c", "bin")] {
+    for (commit, name) in [
+        ("0f01ebe", "bin-old"),
+        ("3335a9c", "bin"),
+        ("591148c", "591148c"),
+    ] {
         let folder = Folder::new();
         sample::unpack(commit, &folder);
         for node in 1..=3 {

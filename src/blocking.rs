@@ -51,6 +51,12 @@ pub(crate) async fn drive<T: Send + 'static>(
     answer.await.map_err(io::Error::other)?
 }
 
+/// Lets blocking work wait. Never call it in a future.
+#[cfg(feature = "file")]
+pub(crate) fn pause(time: std::time::Duration) {
+    thread::sleep(time);
+}
+
 type Task = Box<dyn FnOnce() + Send>;
 
 /// How many tasks can wait for a [`Worker`]. Its owner waits for an answer before it begins another task of the same kind.

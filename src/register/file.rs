@@ -1,25 +1,44 @@
 //! A register in a file: a first line with the version, and the value after it.
 
-use std::ffi::OsString;
-use std::fs::{self, OpenOptions};
-use std::io::{self, ErrorKind, Write};
-use std::path::{Path, PathBuf};
+mod attempt;
 
-use super::{Register, RegisterError, Versioned, new_version};
-use crate::blocking::Worker;
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+
+use super::{Register, RegisterError, Versioned};
+use crate::blocking::{Worker, pause};
+use attempt::{Attempt, End};
 
 /// How the first line begins, before the version. The digit is the format version.
 const HEAD: &[u8] = b"streamraft register 1 ";
+
+/// The pause between two attempts to write.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// A write fails after so many attempts in a row have found the file locked. They take at least 2 s.
+const ATTEMPTS: u32 = 400;
 
 /// A register in a file.
 #[derive(Debug)]
 pub(super) struct File {
     path: PathBuf,
-    worker: Worker,
+    reads: Lane,
+    writes: Lane,
+    /// How many attempts in a row have found the file locked. Those of dropped writes count, so that a caller with a short time-out
+    /// gets the error, too.
+    locked: Arc<AtomicU32>,
 }
 
 impl File {
-    /// A register in the file at this path. Creates no file: only a write does. Starts a thread, because disks block.
+    /// A register in the file at this path. Creates no file: only a write does. Starts two threads, because disks block.
     pub(super) fn new(path: impl AsRef<Path>) -> Result<Self, RegisterError> {
         let path = path.as_ref();
         if path.file_name().is_none() || path.is_dir() {
@@ -28,23 +47,13 @@ impl File {
         }
         // A later change of the working directory has no effect.
         let path = std::path::absolute(path).map_err(|error| failed(path, &error))?;
-        let worker = Worker::start("register").map_err(|error| failed(&path, &error))?;
-        Ok(Self { path, worker })
-    }
-
-    async fn run<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, RegisterError> {
-        let path = self.path.clone();
-        let answer = self.worker.run(move || work(&path)).await;
-        answer
-            .unwrap_or_else(|_| {
-                Err(io::Error::other(
-                    "earlier operations still wait for the disk",
-                ))
-            })
-            .map_err(|error| failed(&self.path, &error))
+        let lane = || Lane::start().map_err(|error| failed(&path, &error));
+        Ok(Self {
+            reads: lane()?,
+            writes: lane()?,
+            locked: Arc::default(),
+            path,
+        })
     }
 }
 
@@ -52,7 +61,9 @@ impl Register for File {
     type Error = RegisterError;
 
     async fn read(&self) -> Result<Option<Versioned>, RegisterError> {
-        self.run(read).await
+        let path = self.path.clone();
+        let found = self.reads.run(move || read(&path)).await;
+        found.map_err(|error| failed(&self.path, &error))
     }
 
     async fn swap(
@@ -60,8 +71,52 @@ impl Register for File {
         before: Option<String>,
         value: Vec<u8>,
     ) -> Result<Option<String>, RegisterError> {
-        self.run(move |path| swap(path, before.as_deref(), &value))
-            .await
+        // Each attempt is a task of its own, so a dropped write makes no further one.
+        loop {
+            let (path, before, value) = (self.path.clone(), before.clone(), value.clone());
+            let locked = Arc::clone(&self.locked);
+            let attempt = move || attempt(&path, before.as_deref(), &value, &locked);
+            let end = self.writes.run(attempt).await;
+            match end.map_err(|error| failed(&self.path, &error))? {
+                End::Written(version) => return Ok(Some(version)),
+                End::Conflict => return Ok(None),
+                End::Cancelled | End::Locked => {}
+            }
+        }
+    }
+}
+
+/// A thread that takes one operation at a time. The others wait in their futures, so dropped ones never pile up.
+#[derive(Debug)]
+struct Lane {
+    worker: Worker,
+    /// A panic only gives the permit back.
+    turn: AssertUnwindSafe<Arc<Semaphore>>,
+}
+
+impl Lane {
+    fn start() -> io::Result<Self> {
+        Ok(Self {
+            worker: Worker::start("register")?,
+            turn: AssertUnwindSafe(Arc::new(Semaphore::new(1))),
+        })
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let turn = Arc::clone(&self.turn).acquire_owned().await;
+        let answer = self.worker.run(move || {
+            let _turn = turn;
+            work()
+        });
+        let ended = |_| {
+            Err(io::Error::other(
+                "its thread has ended: restart the process",
+            ))
+        };
+        answer.await.unwrap_or_else(ended)
     }
 }
 
@@ -117,25 +172,42 @@ fn decode(bytes: &[u8]) -> Versioned {
     }
 }
 
-fn swap(path: &Path, before: Option<&str>, value: &[u8]) -> io::Result<Option<String>> {
-    let lock = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(with_suffix(path, ".lock"))?;
-    lock.lock()?;
-    if read(path)?.map(|found| found.version).as_deref() != before {
-        return Ok(None);
+/// Makes one attempt to write. If another one is needed, pauses or gives up.
+fn attempt(path: &Path, before: Option<&str>, value: &[u8], locked: &AtomicU32) -> io::Result<End> {
+    let end = Attempt::new(path, before, value).run()?;
+    if end != End::Locked {
+        locked.store(0, Ordering::Relaxed);
+    } else if locked.fetch_add(1, Ordering::Relaxed) >= ATTEMPTS {
+        return Err(io::Error::other(format!(
+            "another process keeps {} locked, probably a frozen replica of an earlier release: resume or end that process",
+            with_suffix(path, ".lock").display()
+        )));
     }
-    let version = new_version();
-    let temp = with_suffix(path, ".tmp");
-    let mut file = fs::File::create(&temp)?;
-    file.write_all(&[HEAD, version.as_bytes(), b"\n", value].concat())?;
-    file.sync_all()?;
-    fs::rename(temp, path)?;
-    if cfg!(unix) {
-        // Makes the rename survive a power loss.
-        fs::File::open(path.parent().unwrap_or(path))?.sync_all()?;
+    if matches!(end, End::Cancelled | End::Locked) {
+        pause(PAUSE);
     }
-    Ok(Some(version))
+    Ok(end)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_write_that_hangs_delays_no_read_and_dropped_writes_are_gone() {
+        let name = format!("streamraft-{}", crate::register::new_version());
+        let file = File::new(std::env::temp_dir().join(name)).unwrap();
+        let (resume, resumed) = std::sync::mpsc::channel::<()>();
+        let hangs = file.writes.run(move || Ok(resumed.recv()));
+        assert!(hangs.now_or_never().is_none());
+        for _ in 0..100 {
+            assert!(file.swap(None, vec![1]).now_or_never().is_none());
+        }
+        assert_eq!(file.read().await.unwrap(), None);
+        drop(resume);
+        file.writes.run(|| Ok(())).await.unwrap();
+        assert_eq!(file.read().await.unwrap(), None);
+    }
 }

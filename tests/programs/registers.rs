@@ -1,14 +1,24 @@
 //! The register in a file. `tests/registers` tests those that need a database or a cloud.
 
-use streamraft::{Register, register};
+use std::fs::File;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use futures::FutureExt;
+use streamraft::register::{self, Opened, Register};
 use support::folder::Folder;
+use support::program::name_of_test;
+use tokio::time::{sleep, timeout};
+
+/// The limit of every wait. Nothing takes that long, even on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(120);
 
 #[tokio::test]
 async fn a_file_is_a_register() {
     let folder = Folder::new();
     let path = folder.join("orders");
-    let open = || register::open(&format!("file:{}", path.display()), "orders").unwrap();
-    let registers: Vec<_> = (0..6).map(|_| open()).collect();
+    let registers: Vec<_> = (0..6).map(|_| open(&path)).collect();
     let delete = async || std::fs::remove_file(&path).unwrap();
     register::check(&registers, delete).await.unwrap();
     // A file emptied by hand counts as missing. It does not state that there is no leader.
@@ -46,4 +56,129 @@ async fn a_file_of_an_earlier_release_opens() {
             .unwrap()
             .is_some()
     );
+}
+
+fn open(path: &Path) -> Opened {
+    register::open(&format!("file:{}", path.display()), "orders").unwrap()
+}
+
+async fn soon<T>(work: impl Future<Output = T>) -> T {
+    timeout(PATIENCE, work).await.expect("nothing blocks it")
+}
+
+/// Adds one to the number in the register, and returns the sum. `None`: a conflict.
+async fn add_one(file: &Opened) -> Option<u64> {
+    let found = file.read().await.unwrap().unwrap();
+    let sum = u64::from_le_bytes(found.value.try_into().unwrap()) + 1;
+    let swapped = file.swap(Some(found.version), sum.to_le_bytes().into());
+    swapped.await.unwrap().map(|_| sum)
+}
+
+/// A process that is killed when this value is dropped.
+struct Writer(Child);
+
+impl Writer {
+    fn signal(&self, signal: &str) {
+        let id = self.0.id().to_string();
+        let sent = Command::new("kill").args([signal, &id]).status();
+        assert!(sent.unwrap().success());
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        // Both calls fail only if the process has already ended.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// The test starts itself as the other writer. Both count, and each number must be confirmed to exactly one of them.
+#[tokio::test]
+async fn a_frozen_writer_blocks_nobody_and_overwrites_nothing() {
+    const REGISTER: &str = "STREAMRAFT_TEST_REGISTER";
+    if let Some(path) = std::env::var_os(REGISTER) {
+        let file = open(path.as_ref());
+        let end = std::thread::spawn(|| std::io::stdin().lines().count());
+        while !end.is_finished() {
+            if let Some(sum) = add_one(&file).await {
+                eprintln!("{sum}");
+            }
+        }
+        return;
+    }
+    let (folder, output) = (Folder::new(), Folder::new());
+    let (path, output) = (folder.join("orders"), output.join("sums"));
+    let file = open(&path);
+    file.swap(None, vec![0; 8]).await.unwrap();
+    let test = "a_frozen_writer_blocks_nobody_and_overwrites_nothing";
+    let child = Command::new(std::env::current_exe().unwrap())
+        .args(["--nocapture", "--exact"])
+        .arg(name_of_test(module_path!(), test))
+        .env(REGISTER, &path)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(File::create(&output).unwrap())
+        .spawn();
+    let mut writer = Writer(child.unwrap());
+    let lock = File::open(folder.join("orders.lock")).unwrap();
+    let (mut sums, mut frozen_in_a_write) = (Vec::new(), 0);
+    soon(async {
+        while frozen_in_a_write < 20 {
+            sleep(Duration::from_millis(2)).await;
+            writer.signal("-STOP");
+            // A writer of commit 591148c asks for this lock, and must not get it during a write.
+            frozen_in_a_write += u32::from(lock.try_lock().is_err());
+            lock.unlock().unwrap();
+            for _ in 0..2 {
+                sums.extend(add_one(&file).await);
+            }
+            writer.signal("-CONT");
+        }
+    })
+    .await;
+    // This closes the writer's input.
+    let status = writer.0.wait().unwrap();
+    let theirs = std::fs::read_to_string(output).unwrap();
+    assert!(status.success() && !sums.is_empty(), "{theirs}");
+    sums.extend(theirs.lines().map(|sum| sum.parse::<u64>().unwrap()));
+    sums.sort_unstable();
+    assert_eq!(sums, Vec::from_iter(1..add_one(&file).await.unwrap()));
+    assert_eq!(folder.read_dir().unwrap().count(), 2, "with the lock");
+}
+
+/// The test does what a writer of commit 591148c does, and stands still after the comparison.
+#[tokio::test]
+async fn a_frozen_writer_of_an_earlier_release_blocks_only_writes_and_the_error_says_so() {
+    let folder = Folder::new();
+    let path = folder.join("orders");
+    let file = open(&path);
+    let lock = File::create(folder.join("orders.lock")).unwrap();
+    lock.lock().unwrap();
+    let temp = folder.join("orders.tmp");
+    std::fs::write(&temp, "streamraft register 1 old\nvalue").unwrap();
+
+    for _ in 0..100 {
+        let _ = file.swap(None, vec![1]).now_or_never();
+        assert_eq!(soon(file.read()).await.unwrap(), None);
+    }
+    // Even a caller with little patience gets the error.
+    let error = soon(async {
+        loop {
+            if let Ok(ended) = timeout(Duration::from_millis(200), file.swap(None, vec![1])).await {
+                break ended.unwrap_err().to_string();
+            }
+        }
+    })
+    .await;
+    for part in ["orders.lock", "an earlier release", "end that process"] {
+        assert!(error.contains(part), "{error}");
+    }
+
+    std::fs::rename(temp, path).unwrap();
+    lock.unlock().unwrap();
+    assert_eq!(file.swap(None, vec![2]).await.unwrap(), None);
+    let swapped = file.swap(Some("old".into()), vec![2]).await;
+    assert!(swapped.unwrap().is_some());
+    assert_eq!(folder.read_dir().unwrap().count(), 2, "with the lock");
 }

@@ -1,0 +1,231 @@
+//! Compare-and-swap on a file, without a lock that a frozen process could keep.
+//!
+//! A writer prepares a draft of the new file, removes the drafts of all others, compares the version, and renames its draft.
+//! Take any two writers. When the one with the younger draft compares, the older draft is gone: renamed, or removed for good.
+//! So no write comes between a comparison and a rename that succeeds, however long a writer stands still.
+
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, ErrorKind, Write};
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::path::{Path, PathBuf};
+
+use super::{HEAD, read, with_suffix};
+use crate::register::new_version;
+
+/// How an [`Attempt`] has ended. Only `Written` has changed the value.
+#[derive(Debug, PartialEq)]
+pub(super) enum End {
+    /// With this version.
+    Written(String),
+    Conflict,
+    /// Another writer has removed the draft. That writer may never finish, so this is no conflict.
+    Cancelled,
+    /// A writer of an earlier release holds the lock.
+    Locked,
+}
+
+type Step = io::Result<ControlFlow<End>>;
+
+/// One try to replace the file. Dropping it removes its draft.
+pub(super) struct Attempt<'a> {
+    path: &'a Path,
+    before: Option<&'a str>,
+    value: &'a [u8],
+    /// The new version, which is also the name of the draft.
+    version: String,
+    /// The folder of all drafts. It exists only during writes.
+    drafts: PathBuf,
+    lock: Option<File>,
+    steps: u8,
+}
+
+impl<'a> Attempt<'a> {
+    pub(super) fn new(path: &'a Path, before: Option<&'a str>, value: &'a [u8]) -> Self {
+        Self {
+            path,
+            before,
+            value,
+            version: new_version(),
+            drafts: with_suffix(path, ".tmps"),
+            lock: None,
+            steps: 0,
+        }
+    }
+
+    pub(super) fn run(mut self) -> io::Result<End> {
+        loop {
+            if let Break(end) = self.step()? {
+                return Ok(end);
+            }
+        }
+    }
+
+    /// Does the next step. The tests let other writers come between any two.
+    fn step(&mut self) -> Step {
+        self.steps += 1;
+        match self.steps {
+            1 => self.begin(),
+            2 => self.prepare(),
+            3 => self.cancel_others(),
+            4 => self.compare(),
+            _ => self.commit(),
+        }
+    }
+
+    fn draft(&self) -> PathBuf {
+        self.drafts.join(&self.version)
+    }
+
+    /// Keeps out the writers of earlier releases. They know no drafts, and take this lock exclusively. All others share it.
+    fn begin(&mut self) -> Step {
+        // A writer that is already too late must not cancel the others.
+        if let Break(end) = self.compare()? {
+            return Ok(Break(end));
+        }
+        let lock = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .read(true)
+            .write(true)
+            .open(with_suffix(self.path, ".lock"))?;
+        match lock.try_lock_shared() {
+            Ok(()) => self.lock = Some(lock),
+            Err(TryLockError::WouldBlock) => return Ok(Break(End::Locked)),
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+        // A killed writer of an earlier release leaves this file.
+        let _ = fs::remove_file(with_suffix(self.path, ".tmp"));
+        Ok(Continue(()))
+    }
+
+    fn prepare(&self) -> Step {
+        match fs::create_dir(&self.drafts) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            created => created?,
+        }
+        let Some(mut draft) = unless_gone(File::create_new(self.draft()))? else {
+            return Ok(Break(End::Cancelled));
+        };
+        draft.write_all(&[HEAD, self.version.as_bytes(), b"\n", self.value].concat())?;
+        draft.sync_all()?;
+        Ok(Continue(()))
+    }
+
+    fn cancel_others(&self) -> Step {
+        let mut drafts = Vec::new();
+        for entry in unless_gone(self.drafts.read_dir())?.into_iter().flatten() {
+            drafts.extend(entry?.file_name().into_string());
+        }
+        // Otherwise two cancelled writers on a slow disk would remove each other's next draft forever.
+        if !drafts.contains(&self.version) {
+            return Ok(Break(End::Cancelled));
+        }
+        for name in drafts {
+            let is_draft = name.len() == self.version.len()
+                && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+            if is_draft && name != self.version {
+                unless_gone(fs::remove_file(self.drafts.join(name)))?;
+            }
+        }
+        Ok(Continue(()))
+    }
+
+    fn compare(&self) -> Step {
+        if read(self.path)?.map(|found| found.version).as_deref() != self.before {
+            return Ok(Break(End::Conflict));
+        }
+        Ok(Continue(()))
+    }
+
+    fn commit(&self) -> Step {
+        if unless_gone(fs::rename(self.draft(), self.path))?.is_none() {
+            return Ok(Break(End::Cancelled));
+        }
+        if cfg!(unix) {
+            // Makes the rename survive a power loss.
+            File::open(self.path.parent().unwrap_or(self.path))?.sync_all()?;
+        }
+        Ok(Break(End::Written(self.version.clone())))
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if self.lock.is_some() {
+            // The folder stays while it holds another draft. The next writer removes whatever is left.
+            let _ = fs::remove_file(self.draft());
+            let _ = fs::remove_dir(&self.drafts);
+        }
+    }
+}
+
+fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STEPS: u32 = 5;
+
+    /// Runs a test with the path of a new register. Afterwards, only the register and its lock may be left.
+    fn in_a_folder(test: impl FnOnce(&Path)) {
+        // A busy disk can take seconds for each sync.
+        let name = format!("streamraft-{}", new_version());
+        let folders = ["/dev/shm".into(), std::env::temp_dir()].map(|it| it.join(&name));
+        let folder = folders.iter().find(|it| fs::create_dir(it).is_ok());
+        let folder = folder.unwrap();
+        test(&folder.join("orders"));
+        let left: Vec<_> = folder.read_dir().unwrap().collect();
+        fs::remove_dir_all(folder).unwrap();
+        assert_eq!(left.len(), 2, "{left:?}");
+    }
+
+    #[test]
+    fn exactly_one_of_two_writers_wins_in_every_order_of_their_steps() {
+        // Each bit says whose turn it is.
+        for order in (0..1_usize << (2 * STEPS)).filter(|order| order.count_ones() == STEPS) {
+            in_a_folder(|path| {
+                let mut writers = [b"a", b"b"].map(|value| Some(Attempt::new(path, None, value)));
+                let mut written = Vec::new();
+                for turn in 0..2 * STEPS {
+                    let slot = &mut writers[order >> turn & 1];
+                    let Some(writer) = slot else { continue };
+                    match writer.step().unwrap() {
+                        Continue(()) => continue,
+                        Break(End::Written(new)) => written.push((new, writer.value.to_vec())),
+                        Break(End::Conflict) => assert!(!written.is_empty(), "{order:b}"),
+                        Break(end) => assert_eq!(end, End::Cancelled),
+                    }
+                    *slot = None;
+                }
+                assert!(writers.iter().all(Option::is_none));
+                let found = read(path).unwrap().unwrap();
+                assert_eq!(written, [(found.version, found.value)], "{order:b}");
+            });
+        }
+    }
+
+    #[test]
+    fn the_next_write_removes_what_a_killed_writer_has_left() {
+        for steps in 1..STEPS {
+            in_a_folder(|path| {
+                let mut killed = Attempt::new(path, None, b"a");
+                for _ in 0..steps {
+                    assert_eq!(killed.step().unwrap(), Continue(()));
+                }
+                let earlier_release = File::open(with_suffix(path, ".lock")).unwrap();
+                assert!(earlier_release.try_lock().is_err());
+                // Without its lock, an attempt cleans nothing up.
+                killed.lock = None;
+                fs::write(with_suffix(path, ".tmp"), "of an earlier release").unwrap();
+                let end = Attempt::new(path, None, b"b").run().unwrap();
+                assert!(matches!(end, End::Written(_)), "{end:?}");
+            });
+        }
+    }
+}

@@ -122,6 +122,13 @@ mod clock;
 #[cfg(feature = "codec")]
 pub mod codec;
 mod config;
+#[cfg(any(
+    feature = "tls",
+    feature = "postgres",
+    feature = "object-store",
+    feature = "kubernetes"
+))]
+mod crypto;
 mod election;
 mod error;
 #[cfg(feature = "groups")]

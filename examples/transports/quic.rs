@@ -23,7 +23,7 @@ use std::time::Duration;
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt, sink, stream};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::rustls::client::verify_server_name;
-use quinn::rustls::crypto::ring::default_provider;
+use quinn::rustls::crypto::ring;
 use quinn::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use quinn::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use quinn::rustls::version::TLS13;
@@ -71,7 +71,15 @@ fn endpoint(
     let chain = vec![certificate.der().clone()];
     let mut roots = RootCertStore::empty();
     roots.add(trusted.der().clone())?;
-    let (roots, ring) = (Arc::new(roots), Arc::new(default_provider()));
+    #[expect(
+        clippy::allow_attributes,
+        reason = "only rustls 0.23.48 and later warn"
+    )]
+    #[allow(
+        deprecated,
+        reason = "ring lacks post-quantum algorithms, but is much lighter to build than aws-lc"
+    )]
+    let (roots, ring) = (Arc::new(roots), Arc::new(ring::default_provider()));
 
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), ring.clone());
     let mut server = ServerConfig::builder_with_provider(ring.clone())

@@ -2,10 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 
 use rustls_native_certs::load_native_certs;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
@@ -38,7 +36,7 @@ pub(super) fn roots(path: Option<&Path>) -> Result<RootCertStore, RegisterError>
 
 /// Trusts servers that have a certificate of these CAs for their name.
 pub(super) fn client(roots: RootCertStore) -> Result<ClientConfig, RegisterError> {
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(crate::crypto::provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| RegisterError::new(format!("TLS: {error}")))?;
     Ok(config.with_root_certificates(roots).with_no_client_auth())

@@ -100,6 +100,14 @@ pub(crate) fn dns(id: u64) -> SanType {
     SanType::DnsName(name(&id).try_into().unwrap())
 }
 
+#[expect(
+    clippy::allow_attributes,
+    reason = "only rustls 0.23.48 and later warn"
+)]
+#[allow(
+    deprecated,
+    reason = "ring lacks post-quantum algorithms, but is much lighter to build than aws-lc"
+)]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -9,7 +9,7 @@ use tokio_rustls::rustls::client::danger::{
 };
 use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 use tokio_rustls::rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
@@ -32,7 +32,7 @@ pub(super) struct TrustedCa {
 
 impl TrustedCa {
     pub(super) fn new(ca: &Pem) -> Result<Self, MeshBuildError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = crate::crypto::provider();
         let broken = |source| MeshBuildError::Ca {
             part: ca.to_string(),
             source,

@@ -22,6 +22,10 @@
 //! - **One step compares the version and writes.** Two statements let another write in between.
 //! - **An error is never a conflict.** After a time-out, nobody knows whether the write was carried out.
 //!
+//! **Each replica tests the conditions** before it first leads, with two writes that the register must refuse. One creates a value
+//! although there is one, and one names an old version. If the register accepts them, the log names the rule at `ERROR`, and that
+//! process never leads. A witness gives no lease then. No such test can show that a confirmed write is never lost.
+//!
 //! **An empty value** says that nobody leads yet. Only somebody who knows that may write it: the transaction that creates the table, a
 //! manifest, or an operator. A replica that finds no value does not know it.
 //!
@@ -29,27 +33,63 @@
 //!
 //! # Postgres
 //!
-//! All services of a database share the table `streamraft_registers`, with a row for each. The first replica creates the table. If its
-//! user may not do that, the error shows the statement for an administrator.
+//! All services of a database share the table `streamraft_registers`, with a row for each. The first replica creates the table, in the
+//! first schema of its `search_path` or in the one of `?schema=shop`. If its user may not do that, the error shows the statement for an
+//! administrator.
 //!
 //! - **Connect to the primary.** A standby is refused. The standby that takes over after a failover must be a synchronous one. Each
 //!   write asks for `synchronous_commit`, whatever the server's default is.
-//! - **Never drop the table while replicas run.** A replica that starts then creates it again, which says that nobody leads. Delete the
-//!   row instead.
+//! - **Never drop or rename the table while replicas run.** A replica that starts then creates it again, which says that nobody leads.
+//!   Delete the row instead.
+//! - **Each replica keeps one connection open**, and at times a second one for a moment. It sends a TCP keepalive every 30 s
+//!   (`keepalives_idle`). A connection that the server has closed or a NAT has forgotten is replaced within the next operation.
 //! - **The pooler `pgbouncer`** may stand in between, also with `pool_mode = transaction`, because each operation is one transaction.
-//! - **The password** can be in the address or in `PGPASSWORD`.
+//! - **The password** can be in the address or in `PGPASSWORD`. Other variables and `~/.postgresql` are not read.
 //! - **TLS** follows `sslmode` in the address, as in `psql`. Only `sslmode=verify-full` protects against somebody between the replica
-//!   and the database. `sslrootcert=/path/ca.pem` names the CA, by default those of the system count.
+//!   and the database. `sslrootcert=/path/ca.pem` names the CA or a self-signed certificate. By default, the CAs of the system count.
+//!   `sslcert` and `sslkey` name a client's certificate. Unlike `psql`, a replica never tries again without TLS after a refusal.
+//! - **Options of other tools** for pools and time-outs are ignored, such as `pgbouncer` and `connection_limit`. `ssl=true` means
+//!   `sslmode=verify-full`.
+//!
+//! ## Several schemas or roles
+//!
+//! A name means one service in the whole database. Each operation looks for its row in all schemas, whatever the `search_path` is.
+//!
+//! - **If several tables have a row for the service**, its operations fail. The error names the tables and the cure. So give staging
+//!   and production different names or databases, and give a copy of the table another name.
+//! - **Services with a role and a schema of their own** each get a table. Its owner lists the services in a comment on the column
+//!   `name`, which every role can read. A replica stops if a table that it may not read lists its service.
+//! - **A table has no such list** until a replica has used it as its owner. A replica that may not read it cannot see a second row
+//!   there. It creates no table then, and logs a warning if it already has one.
+//! - **Trust every role that may create tables** in the database, because replicas look into its tables of that name. Do not connect
+//!   as a superuser.
 //!
 //! # S3, Azure and Google Cloud
 //!
-//! Credentials and settings come from the variables that the tools of each cloud use, such as `AWS_REGION`, `AWS_ENDPOINT_URL`,
-//! `AZURE_STORAGE_ACCOUNT_NAME` and `GOOGLE_APPLICATION_CREDENTIALS`, or from the identity of the machine. An address can also hold
-//! settings: `s3://bucket/orders?region=eu-central-1&endpoint=http://minio:9000`.
+//! Credentials and settings come from the variables that the tools of each cloud use, or from the identity of the machine. An address
+//! can also hold settings: `s3://bucket/orders?region=eu-central-1&endpoint=http://minio:9000`. An empty variable counts as not set.
+//!
+//! | cloud | usual variables |
+//! |---|---|
+//! | S3 | `AWS_REGION`, `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_ENDPOINT_URL` |
+//! | Azure | `AZURE_STORAGE_CONNECTION_STRING`, or `AZURE_STORAGE_ACCOUNT` with `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` |
+//! | Google Cloud | `GOOGLE_APPLICATION_CREDENTIALS` |
 //!
 //! - **Rights.** The replicas read and write the object. In S3 they also need `s3:ListBucket`. Without it, S3 does not tell whether the
 //!   object exists.
+//! - **An endpoint** begins with `http://` or `https://`. `AWS_ENDPOINT_URL_S3` overrides every other endpoint, even one in the address.
+//! - **Azure's account** can also be in `account_name` in the address, or in `AZURE_STORAGE_ACCOUNT_NAME`. Both take precedence. A
+//!   connection string then adds only its credentials, and only for the same account.
+//! - **TLS** trusts the CAs of the system, or those in `SSL_CERT_FILE`. For S3, `AWS_CA_BUNDLE` adds more.
+//!   `allow_invalid_certificates=true` turns the check off, so anybody on the network can pose as the store.
+//! - **The client** follows `timeout` (10 s by default), `connect_timeout`, `read_timeout`, `pool_idle_timeout`, `pool_max_idle_per_host`,
+//!   `proxy_url`, `proxy_excludes`, `proxy_ca_certificate`, `disable_system_certificates` and `user_agent`. It logs a warning for an
+//!   option that it cannot follow, such as those for HTTP/2.
 //! - **Other stores that speak S3** must support conditional writes. [`check`] shows whether one does.
+//! - **In `MinIO`, do not delete the object while replicas run.** Its release of January 2025 ignores the version if there is no
+//!   object. So a replica without a lease reads before it writes. A deletion while an outdated write is on its way can still cause
+//!   two leaders.
+//! - **Azurite**, the emulator of Azure, serves only for tests. A crash loses its writes of the last seconds.
 //! - **Write no value twice.** The version in S3 is a digest of the value. The values of this crate all differ.
 //!
 //! # Kubernetes
@@ -63,8 +103,11 @@
 //!
 //! # A file
 //!
-//! It ends with its machine, so it only serves to try something out. Its folder must exist. Two more files appear beside it:
-//! `<file>.lock`, which a writer locks, and for a moment `<file>.tmp`.
+//! It ends with its machine, so it only serves to try something out. Its folder must exist. `<file>.lock` appears beside it, and
+//! during a write the folder `<file>.tmps`.
+//!
+//! A replica that is frozen or killed during a write does not block the others. The exception is a replica of commit 591148c: it
+//! waits for a frozen writer, and blocks all writers if it is frozen itself.
 
 mod address;
 mod check;
@@ -88,6 +131,8 @@ use std::error::Error;
 use std::fmt;
 use std::future::Future;
 
+#[cfg(feature = "tcp")]
+pub(crate) use address::swap_or_restore;
 pub use address::{Opened, open};
 pub use check::check;
 
@@ -100,6 +145,8 @@ use crate::error::debug_as_display;
 /// - **A confirmed write is never lost.** So never use an asynchronous standby or a read replica. After you have restored a
 ///   backup, delete the value: a deleted value is safe, an old one is not.
 /// - **A read returns the newest confirmed write.**
+///
+/// Operations can run at the same time, and can be dropped at any point.
 pub trait Register: Send + Sync + 'static {
     /// The error of a failed operation. The operation may still have been carried out.
     type Error: Into<Box<dyn Error + Send + Sync>>;

@@ -5,10 +5,10 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::record::Rank;
-use super::{Action, Entry, Outcome, Record, Seat, Settings, codec};
+use super::{Action, Election, Entry, Outcome, Record, Seat, Settings, codec};
 use crate::clock::{Alarm, now, seed};
-use crate::register::Register;
 use crate::register::probe::{BoxError, Operation, Probe};
+use crate::register::{Register, swap_or_restore};
 
 /// A register that usually answers within this time gets another try beside one that hangs for so long.
 const QUICK: Duration = Duration::from_secs(1);
@@ -18,8 +18,16 @@ const SLOWEST: Duration = Duration::from_secs(8);
 
 const REFUSES: &str = "it refuses writes from the very version that it shows: look for a lock on the value, or for a cache in between";
 
-/// Begins an operation. `true`: a conflict counts only if the register has another version.
-type Operate = Box<dyn Fn(Action<Seat>, bool) -> Operation<Outcome<Seat>> + Send>;
+/// What is known about a write.
+#[derive(Clone, Copy, Default)]
+struct Hints {
+    /// The register has refused this version before. So a conflict counts only if it has another one.
+    was_refused: bool,
+    /// Nobody else can have led, so this replica would put a deleted record back anyway.
+    has_lease: bool,
+}
+
+type Operate = Box<dyn Fn(Action<Seat>, Hints) -> Operation<Outcome<Seat>> + Send>;
 
 struct Running {
     number: u64,
@@ -73,9 +81,9 @@ impl Client {
         Self {
             me,
             server,
-            operate: Box::new(move |action, doubts| {
+            operate: Box::new(move |action, hints| {
                 let (register, service) = (Arc::clone(&register), Arc::clone(&service));
-                Box::pin(operate(register, service, lifetime, action, doubts))
+                Box::pin(operate(register, service, lifetime, action, hints))
             }),
             running: None,
             held: None,
@@ -110,8 +118,8 @@ impl Client {
         )
     }
 
-    /// Begins an operation in place of the last one. `is_urgent`: the job may wait for it.
-    pub(super) fn begin(&mut self, number: u64, action: Action<Seat>, is_urgent: bool) {
+    /// Begins an operation in place of the last one.
+    pub(super) fn begin(&mut self, number: u64, action: Action<Seat>, election: &Election<Seat>) {
         if let Some(lost) = self.running.take() {
             self.failures.add(lost.began, &self.silence());
         }
@@ -122,19 +130,24 @@ impl Client {
             self.held = Some((number, outcome));
             return;
         }
-        let doubts = match &action {
+        let was_refused = match &action {
             Action::Swap(before, _) => self.refused.take().as_ref() == Some(before),
             Action::Read => false,
         };
+        let has_lease = election.lease().is_some_and(|(_, end)| now() < end);
+        let hints = Hints {
+            was_refused,
+            has_lease,
+        };
         let first = match (&action, self.broken_rule()) {
             (Action::Swap(..), Some(rule)) => Box::pin(async move { Err(rule.into()) }),
-            _ => (self.operate)(action.clone(), doubts),
+            _ => (self.operate)(action.clone(), hints),
         };
         // A request that was sent during an outage may hang on after its end. But it cannot be given up early, because the register may
         // be slow by then.
         let began = now();
         let down_at = self.failures.since.map(|since| since + SLOWEST);
-        let repeats_at = down_at.filter(|_| is_urgent && self.latency < QUICK);
+        let repeats_at = down_at.filter(|_| election.is_in_line() && self.latency < QUICK);
         self.running = Some(Running {
             number,
             action,
@@ -213,7 +226,7 @@ impl Client {
             }
             match running.repeats_at {
                 Some(at) if at <= now() => {
-                    running.second = Some((self.operate)(running.action.clone(), false));
+                    running.second = Some((self.operate)(running.action.clone(), Hints::default()));
                     running.repeats_at = Some(now() + QUICK);
                 }
                 Some(at) if self.alarm.poll(at, cx).is_ready() => {}
@@ -285,7 +298,7 @@ async fn operate<R: Register>(
     service: Arc<str>,
     lifetime: Duration,
     action: Action<Seat>,
-    doubts: bool,
+    hints: Hints,
 ) -> Result<Outcome<Seat>, BoxError> {
     match action {
         Action::Read => {
@@ -304,12 +317,18 @@ async fn operate<R: Register>(
         Action::Swap(before, record) => {
             let value = codec::seal(codec::encode(&service, &record));
             let before = before.map(|before| before.to_string());
-            let swap = register.swap(before.clone(), value);
-            if let Some(version) = swap.await.map_err(Into::into)? {
+            let swapped = match hints.has_lease {
+                true => swap_or_restore(&*register, before.clone(), value).await?,
+                false => register
+                    .swap(before.clone(), value)
+                    .await
+                    .map_err(Into::into)?,
+            };
+            if let Some(version) = swapped {
                 return Ok(Outcome::Swapped(version.into()));
             }
             // Otherwise the replica would read and write in turn, as fast as the register answers, without a word.
-            if doubts {
+            if hints.was_refused {
                 let found = register.read().await.map_err(Into::into)?;
                 if found.map(|found| found.version) == before {
                     return Err(REFUSES.into());

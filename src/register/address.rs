@@ -168,6 +168,22 @@ impl Opened {
     }
 }
 
+/// A swap that may also write if the value was deleted, where that saves a request.
+#[cfg(feature = "tcp")]
+pub(crate) async fn swap_or_restore<R: Register>(
+    register: &R,
+    before: Option<String>,
+    value: Vec<u8>,
+) -> Result<Option<String>, super::probe::BoxError> {
+    #[cfg(feature = "object-store")]
+    if let Some(opened) = (register as &(dyn std::any::Any + Send + Sync)).downcast_ref::<Opened>()
+        && let Kind::Object(object) = &opened.kind
+    {
+        return Ok(object.put(before, value).await?);
+    }
+    register.swap(before, value).await.map_err(Into::into)
+}
+
 impl Register for Opened {
     type Error = RegisterError;
 

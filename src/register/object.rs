@@ -100,6 +100,42 @@ impl Object {
         &self.server
     }
 
+    /// A swap in one request. In `MinIO`, it also writes if the object was deleted.
+    pub(super) async fn put(
+        &self,
+        before: Option<String>,
+        value: Vec<u8>,
+    ) -> Result<Option<String>, RegisterError> {
+        let mode = match &before {
+            None => PutMode::Create,
+            Some(before) => {
+                let parts = before.split_once(' ');
+                let Some((version, e_tag)) = parts.filter(|_| !before.contains(char::is_control))
+                else {
+                    // Not from this register, so it has another version.
+                    return Ok(None);
+                };
+                PutMode::Update(UpdateVersion {
+                    e_tag: Some(e_tag.to_owned()),
+                    version: Some(version.to_owned()).filter(|version| !version.is_empty()),
+                })
+            }
+        };
+        let payload = PutPayload::from(value);
+        let put = self.store.put_opts(&self.path, payload, mode.into());
+        match self.send(put).await {
+            Ok(put) => Ok(Some(version(put.e_tag, put.version))),
+            Err(error) if errors::is_obstacle(&error) => Err(self.explain(&error)),
+            Err(Error::Precondition { .. }) => Ok(None),
+            Err(error @ Error::AlreadyExists { .. })
+                if before.is_none() && !is_undecided(&error) =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(self.explain(&error)),
+        }
+    }
+
     fn explain(&self, error: &Error) -> RegisterError {
         let text = errors::explain(error);
         RegisterError::new(format!("the register {}: {text}", self.place))
@@ -157,39 +193,12 @@ impl Register for Object {
         before: Option<String>,
         value: Vec<u8>,
     ) -> Result<Option<String>, RegisterError> {
-        let mode = match &before {
-            None => PutMode::Create,
-            Some(before) => {
-                let parts = before.split_once(' ');
-                let Some((version, e_tag)) = parts.filter(|_| !before.contains(char::is_control))
-                else {
-                    // Not from this register, so it has another version.
-                    return Ok(None);
-                };
-                PutMode::Update(UpdateVersion {
-                    e_tag: Some(e_tag.to_owned()),
-                    version: Some(version.to_owned()).filter(|version| !version.is_empty()),
-                })
-            }
-        };
         // MinIO ignores the condition if there is no object. After a deletion, a replica with an old version would then lead beside
         // the leader. Looking first leaves only the moment between these two requests for that.
         if before.is_some() && self.client.may_be_minio() && self.read().await?.is_none() {
             return Ok(None);
         }
-        let payload = PutPayload::from(value);
-        let put = self.store.put_opts(&self.path, payload, mode.into());
-        match self.send(put).await {
-            Ok(put) => Ok(Some(version(put.e_tag, put.version))),
-            Err(error) if errors::is_obstacle(&error) => Err(self.explain(&error)),
-            Err(Error::Precondition { .. }) => Ok(None),
-            Err(error @ Error::AlreadyExists { .. })
-                if before.is_none() && !is_undecided(&error) =>
-            {
-                Ok(None)
-            }
-            Err(error) => Err(self.explain(&error)),
-        }
+        self.put(before, value).await
     }
 }
 

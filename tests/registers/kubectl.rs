@@ -79,14 +79,12 @@ fn an_operator_changes_the_leader_at_most_once() {
                 thread::sleep(Duration::from_millis(20));
             }
             command.join().unwrap()
-        })?;
-        Some(settle(&api, &mut deployment))
+        });
+        settle(&api, &mut deployment)
     };
     let manifest = support::root().join("examples/service/deployment.yaml");
     let apply = format!("apply --validate=false -f {}", manifest.display());
-    let Some((mut leader, mut before)) = run(&apply) else {
-        return;
-    };
+    let (mut leader, mut before) = run(&apply);
     // On a busy machine, a delay can also cost a replica its leadership. So each command has several tries.
     let mut unproven = COMMANDS.to_vec();
     for _ in 0..5 {
@@ -96,12 +94,12 @@ fn an_operator_changes_the_leader_at_most_once() {
             let typed = command
                 .replace("LEADER", &leader)
                 .replace("MACHINE", machine);
-            let (next, changes) = run(&typed).unwrap();
+            let (next, changes) = run(&typed);
             println!("{typed}: {} changes, to {next}", changes - before);
             if changes - before == cost {
                 unproven.retain(|it| it.0 != command);
             }
-            let shown = kubectl(&api, &folder, &["get", "lease", "orders"]).unwrap();
+            let shown = kubectl(&api, &folder, &["get", "lease", "orders"]);
             assert!(shown.contains(&format!("{next}.")), "{shown}");
             (leader, before) = (next, changes);
         }

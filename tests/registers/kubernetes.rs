@@ -13,7 +13,7 @@ use support::sample::sample;
 use tokio::time::sleep;
 
 use crate::servers::{Kind, Process, Server, installed};
-use crate::{refusal, rules};
+use crate::{leaders, refusal, rules};
 
 /// The limit of every wait. Nothing takes that long, even on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
@@ -25,7 +25,7 @@ pub(crate) fn address(api: &Api) -> String {
 }
 
 /// Runs `kubectl` against the stand-in, and returns its output.
-pub(crate) fn kubectl(api: &Api, folder: &Folder, arguments: &[&str]) -> Option<String> {
+pub(crate) fn kubectl(api: &Api, folder: &Folder, arguments: &[&str]) -> String {
     // `kubectl` gets only this server, and none of this machine's settings and caches.
     let settings = folder.join("kubeconfig");
     let clusters = json!([{ "name": "a", "cluster": { "server": api.url } }]);
@@ -42,7 +42,7 @@ pub(crate) fn kubectl(api: &Api, folder: &Folder, arguments: &[&str]) -> Option<
         "{arguments:?}: {}",
         text(&output.stderr)
     );
-    Some(text(&output.stdout))
+    text(&output.stdout)
 }
 
 #[tokio::test]
@@ -56,6 +56,8 @@ async fn a_lease_is_a_register() {
     rules::the_check_passes(&server).await;
     rules::an_old_version_writes_nothing_after_a_deletion(&server).await;
     rules::a_late_answer_is_no_conflict(&server).await;
+    leaders::the_log_names_a_server_that_hangs(&server).await;
+    leaders::only_the_end_of_its_process_frees_the_place_of_a_leader(&server.address("led")).await;
     a_value_need_not_be_text(&server).await;
     kubectl_shows_the_leader_and_a_manifest_is_an_empty_value(&server).await;
     a_foreign_lease_and_missing_rights_have_a_cure(&server).await;

@@ -6,6 +6,7 @@
 mod deployment;
 mod kubectl;
 mod kubernetes;
+mod leaders;
 mod objects;
 mod postgres;
 mod replicas;

@@ -7,7 +7,7 @@ use streamraft::register::{check, open};
 use support::objects::{Cloud, Store};
 
 use crate::servers::{Kind, Server};
-use crate::{connect, rules};
+use crate::{connect, leaders, rules};
 
 // The addresses contain all credentials. Otherwise the clients would ask the machine's metadata server for its
 // identity.
@@ -25,6 +25,8 @@ async fn an_object_in_minio_is_a_register() {
     rules::the_check_passes(&server).await;
     rules::an_old_version_writes_nothing_after_a_deletion(&server).await;
     rules::a_late_answer_is_no_conflict(&server).await;
+    leaders::the_log_names_a_server_that_hangs(&server).await;
+    leaders::only_the_end_of_its_process_frees_the_place_of_a_leader(&server.address("led")).await;
     settings::the_variables_of_aws_work(&server);
     rules::a_confirmed_write_survives_a_crash(&mut server).await;
     an_error_has_a_cure_and_one_text(&mut server).await;
@@ -37,6 +39,8 @@ async fn a_blob_in_azurite_is_a_register() {
     rules::the_check_passes(&server).await;
     rules::an_old_version_writes_nothing_after_a_deletion(&server).await;
     rules::a_late_answer_is_no_conflict(&server).await;
+    leaders::the_log_names_a_server_that_hangs(&server).await;
+    leaders::only_the_end_of_its_process_frees_the_place_of_a_leader(&server.address("led")).await;
     a_lease_on_the_blob_is_no_conflict(&server).await;
     settings::the_variables_of_azure_work(&server);
     rules::a_confirmed_write_survives_a_crash(&mut server).await;
@@ -64,7 +68,7 @@ async fn a_lease_on_the_blob_is_no_conflict(server: &Server) {
     assert!(register.swap(version, vec![1]).await.unwrap().is_some());
 }
 
-/// A replica logs an error again only if its text has changed.
+/// A replica takes another text for another cause, and logs it.
 async fn an_error_has_a_cure_and_one_text(server: &mut Server) {
     let (_, version) = rules::create(server, "failing").await;
     let fails = async |address: &str, cure: &str| {
@@ -92,8 +96,9 @@ async fn an_error_has_a_cure_and_one_text(server: &mut Server) {
 }
 
 #[tokio::test]
-async fn the_check_names_the_rule_that_a_store_without_conditions_breaks() {
+async fn a_store_without_conditions_has_no_leader_and_fails_the_check() {
     let server = Server::start(Kind::S3rver);
+    leaders::nobody_leads_without_conditions(&server).await;
     let registers = connect(&server.address("orders"));
     for (writers, rule) in [
         (1, "a broken rule: a swap without a version writes nothing"),

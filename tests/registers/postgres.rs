@@ -11,7 +11,7 @@ use streamraft::register::{check, open};
 use support::postgres::Server;
 use tokio_postgres::{Client, NoTls};
 
-use crate::{connect, refusal};
+use crate::{connect, leaders, refusal};
 
 fn address(server: &Server, user: &str) -> String {
     // A folder as the host means a Unix socket.
@@ -97,6 +97,9 @@ async fn a_row_is_a_register() {
     let others = "select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and backend_type = 'client backend'";
     admin.batch_execute(others).await.unwrap();
     other.read().await.expect("it connects again");
+
+    let address = address(&server, "test");
+    leaders::only_the_end_of_its_process_frees_the_place_of_a_leader(&address).await;
 }
 
 #[tokio::test]

@@ -232,9 +232,7 @@ impl Server {
     }
 
     fn signal(&self, signal: &str) {
-        let ids = self.processes.iter().map(|it| it.child.id().to_string());
-        let sent = Command::new("kill").arg(signal).args(ids).status();
-        assert!(sent.unwrap().success());
+        self.processes.iter().for_each(|it| it.signal(signal));
     }
 
     fn wait_for(&mut self, path: &str, status: u16) {
@@ -331,6 +329,12 @@ impl Process {
             .spawn()
             .unwrap();
         Self { child, guard }
+    }
+
+    pub(crate) fn signal(&self, signal: &str) {
+        let id = self.child.id().to_string();
+        let sent = Command::new("kill").args([signal, &id]).status();
+        assert!(sent.unwrap().success());
     }
 }
 

@@ -40,7 +40,7 @@ use anchored::Anchored;
 /// ```
 ///
 /// - **Settings** come from the environment, or from a [`MemberConfig`]. They choose how the replicas elect their leader:
-///   - **With a register**, such as a Kubernetes Lease or a row in Postgres, there may be any number of replicas, with any names and
+///   - **With a register**, such as a Kubernetes Lease or a row in Postgres, there may be up to 1,000 replicas, with any names and
 ///     without a disk. They find each other through the register.
 ///   - **With a list of peers**, the replica is a [`Member`]. It keeps its vote in a folder, and needs nothing else.
 /// - **Deployments.** A stopping replica lets its job finish, hands over to another one, and then ends.

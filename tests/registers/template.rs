@@ -42,8 +42,10 @@ fn the_service_builds_in_a_package_of_its_own() {
         "--offline",
         "--target-dir",
         target,
-        "--config",
-        "profile.dev.debug=false",
+        "--config=profile.dev.debug=false",
+        "--config=profile.dev.debug-assertions=false",
+        "--config=profile.dev.incremental=false",
+        "--config=profile.dev.overflow-checks=true",
         "--config",
         &crate_here,
     ]);

@@ -212,7 +212,7 @@ impl<I: Id> Witness<I> {
             if let Poll::Ready(error) = self.probe.poll(cx) {
                 match self.probe.broken_rule() {
                     Some(rule) => {
-                        tracing::error!(witness = ?self.id, "the register of the witness: {rule}")
+                        tracing::error!(witness = ?self.id, "the register of the witness: {rule}");
                     }
                     None => self.on_failure(&error),
                 }

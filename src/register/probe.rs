@@ -118,6 +118,9 @@ impl Probe {
             self.running = None;
             let is_accepted = match done {
                 Ok(is_accepted) => is_accepted,
+                // Somebody else may have made the value, and this replica has no right to create one. To go on is safe in any case,
+                // because a value that is created twice does no more harm than a deletion.
+                Err(_) if self.step == Step::Create && !self.was_accepted => false,
                 Err(error) => return Poll::Ready(error),
             };
             let (next, rule) = match self.step {

@@ -17,6 +17,7 @@ enum Fault {
     /// Each error has another text.
     Fails,
     RefusesWrites,
+    ForbidsCreating,
     CreatesAgain,
     IgnoresVersions,
     /// The value is deleted just before the first write that may only create one.
@@ -83,6 +84,7 @@ impl Register for Store {
         let version = self.arrive().await?.to_string();
         let is_accepted = match (self.with(|it| it.fault), &before) {
             (Fault::RefusesWrites, _) => false,
+            (Fault::ForbidsCreating, None) => return Err("forbidden".to_owned()),
             (Fault::CreatesAgain, None) | (Fault::IgnoresVersions, Some(_)) => true,
             (fault @ (Fault::LosesValue | Fault::LosesProbe), None) => {
                 self.with(|it| it.fault = Fault::None);
@@ -153,8 +155,12 @@ async fn a_good_register_proves_itself_with_two_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deletion_or_a_lost_request_during_the_probe_is_no_broken_rule() {
-    for (fault, seconds) in [(Fault::LosesValue, 32), (Fault::LosesProbe, 4)] {
+async fn a_deletion_a_lost_request_or_a_missing_right_during_the_probe_is_no_broken_rule() {
+    for (fault, seconds) in [
+        (Fault::LosesValue, 32),
+        (Fault::LosesProbe, 4),
+        (Fault::ForbidsCreating, 1),
+    ] {
         let mut replica = Store::new(fault).replica();
         until(&mut replica, true, seconds).await.unwrap();
         assert_eq!(until(&mut replica, false, 60).await, None);

@@ -73,6 +73,8 @@ impl<I: Id> Waiting<I> {
                 let reason = explain();
                 let reason = reason.as_deref().unwrap_or(WAITING_FOR_OTHERS);
                 tracing::warn!("no leader for {seconds:.0}s: {reason}");
+                // The end of the wait is news, even if the same leader is back.
+                self.leader = None;
                 *due = now + MAX_PAUSE.min(time * 4);
             }
             if self.alarm.poll(*due, cx).is_pending() {
@@ -118,5 +120,26 @@ impl<I: Id> Waiting<I> {
         } else {
             tracing::info!(token = term, "{leader:?} leads");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+    use crate::membership::Membership;
+    use crate::state::HardState;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_same_leader_is_named_again_only_after_a_warning() {
+        let (mut waiting, mut cx) = (Waiting::default(), Context::from_waker(Waker::noop()));
+        let without = NodeState::new(HardState::new(7, None, Membership::initial([1, 2])));
+        waiting.name(&2, 7, &1);
+        waiting.poll(&without, &1, &mut cx, || None);
+        assert_eq!(waiting.leader, Some((2, 7)));
+        tokio::time::advance(FIRST).await;
+        waiting.poll(&without, &1, &mut cx, || None);
+        assert_eq!(waiting.leader, None);
     }
 }

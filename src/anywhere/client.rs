@@ -114,7 +114,7 @@ impl Client {
     fn silence(&self) -> String {
         let server = self.server.as_deref().unwrap_or("it");
         format!(
-            "{server} does not answer in time: check its load, and the network on the way to it"
+            "{server} does not answer in time: check its address, its load, and the network on the way to it"
         )
     }
 
@@ -246,10 +246,10 @@ impl Client {
         }
         match done {
             Ok(outcome) => {
-                if std::mem::take(&mut self.failures).since.is_some() {
-                    tracing::info!("the register answers again");
-                } else {
+                if std::mem::take(&mut self.failures).since.is_none() {
                     self.latency = now() - running.began;
+                } else if self.broken_rule().is_none() {
+                    tracing::info!("the register answers again");
                 }
                 outcome
             }

@@ -150,8 +150,8 @@ impl Options {
                 .map_err(|cure| format!("the option `{name}`: {cure}"))?
             {
                 return Err(match may_be_secret {
-                    true => "an option is unknown: remove it. In a password, write %26 for & and %40 for @".to_owned(),
-                    false => format!("the option `{name}` is unknown: remove it. For a setting of the server, write options=-cNAME%3DVALUE"),
+                    true => "an option is unknown: correct its spelling, or remove it. In a password, write %26 for & and %40 for @".to_owned(),
+                    false => format!("the option `{name}` is unknown: correct its spelling, or remove it. For a setting of the server, write options=-cNAME%3DVALUE"),
                 });
             }
             may_be_secret |= key == "password";

@@ -161,7 +161,7 @@ impl Verifier {
                 &format!("{cause}: use a name that is in the certificate, or sslmode=verify-ca")
             }
             _ if self.named.is_none() => &format!(
-                "the system does not trust the server's certificate ({cause}): name a file with its CA in the address: &sslrootcert=/path/ca.pem"
+                "the system does not trust the server's certificate ({cause}): name a file with its CA in the address, or with the certificate itself if it is self-signed: &sslrootcert=/path/ca.pem"
             ),
             E::UnknownIssuer
             | E::BadSignature

@@ -381,8 +381,10 @@ impl<I: Id> Cluster<Election<I>> {
         let longest =
             |time: fn(&Settings) -> Duration| all.iter().map(time).max().unwrap_or_default();
         let (promise, lifetime) = (longest(|it| it.promise), longest(|it| it.lifetime));
+        // The first leader may have a token that has fallen, and the next one may not be the preferred one.
+        let handovers = longest(|it| it.drain_timeout) * 2;
+        let settled = promise * 12 + lifetime * 23 / 10 + handovers;
         // After the leader has settled, one that went may still have its shares, and newcomers wait for theirs.
-        let settled = promise * 12 + lifetime * 23 / 10;
         let moves = longest(|it| it.hold) * 2 + longest(|it| it.drain_timeout) + promise * 2;
         let divided = match all.iter().any(|it| it.shares > 0) {
             true => moves * 2 + longest(|it| it.calm),
@@ -433,7 +435,8 @@ impl<I: Id> Cluster<Election<I>> {
                     .election_timeout(promise)
                     .heartbeat_interval(promise / 5);
                 // A run goes on for twice two campaigns after the last fault, which is long enough for the last two invariants.
-                let config = config.random_timeout(promise * 2 + lifetime * 7 / 10 + divided / 3);
+                let config = config
+                    .random_timeout(promise * 2 + lifetime * 7 / 10 + (handovers + divided) / 3);
                 config.max_clock_drift(f64::from(drift) / 100.0)
             })
             .inputs(|rng, ids| {

@@ -24,6 +24,9 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// The server ends a statement after this time, even if nobody waits for it any more.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(8);
 
+/// The server waits for a lock for so long. Meanwhile each repeated try takes one more of its connections.
+const LOCK_LIMIT: Duration = Duration::from_secs(3);
+
 /// A register in a row of Postgres.
 pub(super) struct Postgres {
     settings: Arc<Settings>,
@@ -154,8 +157,9 @@ impl Postgres {
         // With a stricter isolation level, a statement would not see what was committed while it waited for the lock.
         format!(
             "set transaction isolation level read committed; set local synchronous_commit = on; \
-             set local statement_timeout = {}; select {}; {}",
+             set local statement_timeout = {}; set local lock_timeout = {}; select {}; {}",
             STATEMENT_LIMIT.as_millis(),
+            LOCK_LIMIT.as_millis(),
             Vec::from_iter(arguments).join(", "),
             Vec::from_iter(lines.filter(|line| !line.starts_with("--"))).join("\n"),
         )

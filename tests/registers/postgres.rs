@@ -221,6 +221,8 @@ async fn a_dropped_operation_ends_on_the_server_too() {
         .unwrap();
     let read = tokio::time::timeout(Duration::from_millis(500), register.read());
     read.await.expect_err("the table is locked");
+    let error = register.swap(None, vec![1]).await.unwrap_err().to_string();
+    assert!(error.contains("a lock on public.streamraft_"), "{error}");
     let waiting = "select 1 from pg_locks where not granted";
     while !admin.query(waiting, &[]).await.unwrap().is_empty() {
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -15,7 +15,7 @@ declare
   holders text[]; unknown text[];
   -- The schema of the chosen table, quoted.
   home text;
-  target text; content text; answer text; cure text; unknown_cure text;
+  target text; content text; names text; answer text; cure text; unknown_cure text;
   written int; t record;
 begin
   if pg_is_in_recovery() then
@@ -56,13 +56,21 @@ begin
       end if;
 
       if t.may_read and (t.is_on_path or t.is_plain) then
-        execute format('select encode(value, ''hex'') || '' '' || version from %s where name = $1', t.name) into content using service;
+        begin
+          execute format('select encode(value, ''hex'') || '' '' || version from %s where name = $1', t.name) into content using service;
+        exception when lock_not_available then
+          raise 'another session holds a lock on %', t.name using errcode = 'SR001', hint = 'find it in pg_locks, and end its transaction';
+        end;
         if content is not null or home is null and t.may_write then
           home := t.space; must_list := t.is_table and t.is_owner;
         end if;
         if content is not null then
           holders := holders || t.name; answer := content;
-          must_list := must_list and strpos(t.list, to_json(service)::text) = 0;
+          if must_list then
+            -- Other roles and earlier releases add rows, too.
+            execute format('select json_agg(name order by name) from %s', t.name) into names;
+            must_list := t.list <> heading || names;
+          end if;
         end if;
         continue;
       end if;
@@ -72,14 +80,16 @@ begin
         else 'let an administrator run: ' || format(rights, t.space, current_user) end;
       if strpos(t.list, to_json(service)::text) > 0 then
         raise 'the service % has a row in %, which this user cannot use', to_json(service), t.name
-          using errcode = 'SR001', hint = cure || '. If that is another service, give one of the two another name';
+          using errcode = 'SR001', hint = format(
+            '%s. If that is another service, give one of the two another name. If the row is gone, run: comment on column %s.name is null',
+            cure, t.name);
       elsif strpos(t.list, heading) <> 1 then
         unknown := unknown || t.name; unknown_cure := cure;
       end if;
     end loop;
 
     -- Two replicas may both have found no row. Each looks again under a lock before it creates anything.
-    exit when is_locked or (holders is not null and not must_list and operation <> 'insert');
+    exit when is_locked or (holders is not null and unknown is null and not must_list and operation <> 'insert');
     perform pg_advisory_xact_lock(8319400208625857121);
     is_locked := true;
   end loop;
@@ -97,6 +107,19 @@ begin
   elsif home is null and path[1] is null then
     raise 'the search_path (%) has no schema that this user may use', current_setting('search_path')
       using hint = 'create the schema and grant usage on it, or name another one in the address: ?schema=public';
+  end if;
+
+  if unknown is not null and home is not null then
+    -- Every role also sees locks. So each connection holds one that names its service and its schema, and the first schema wins.
+    select objid::regnamespace into content from pg_locks
+      where locktype = 'advisory' and objsubid = 2 and classid = hashtext(heading || service)::oid
+        and database = (select oid from pg_database where datname = current_database())
+        and objid::regnamespace || '.streamraft_registers' = any(unknown);
+    if content is not null then
+      raise 'replicas of the service % use %.streamraft_registers, and this one would use %.streamraft_registers', to_json(service), content, home
+        using errcode = 'SR001', hint = 'give all replicas one user and one search_path, and give different services different names';
+    end if;
+    perform pg_advisory_lock_shared(hashtext(heading || service), home::regnamespace::oid::int);
   end if;
 
   target := coalesce(home, quote_ident(path[1])) || '.streamraft_registers';

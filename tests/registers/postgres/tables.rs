@@ -182,3 +182,31 @@ async fn a_table_that_the_role_may_not_read_stops_only_its_own_services() {
     assert_cure(&b, "a.streamraft_registers").await;
     write(&orders).await;
 }
+
+#[tokio::test]
+async fn a_second_row_is_found_although_its_replica_has_not_listed_it() {
+    let (server, admin) = start().await;
+    let [a, b] = ["a", "b"].map(|role| address(&server, role));
+    // A replica of 591148c adds its row to a table that has a list.
+    let billing = open(&a, "billing").unwrap();
+    write(&billing).await;
+    let row = "insert into a.streamraft_registers values ('orders', '1', '')";
+    run(&admin, row).await;
+    write(&billing).await;
+    assert_cure(&b, "a.streamraft_registers").await;
+
+    // An administrator owns both tables, so no replica may write a list.
+    reset(&admin).await;
+    for role in ["a", "b"] {
+        create_as_released(&admin, role, "orders").await;
+        let table = format!("{role}.streamraft_registers");
+        let sql = format!("alter table {table} owner to test; grant all on {table} to {role}");
+        run(&admin, &sql).await;
+    }
+    let first = open(&a, "orders").unwrap();
+    write(&first).await;
+    assert_cure(&b, "a.streamraft_registers, and this one would use b.").await;
+    write(&first).await;
+    write(&open(&a, "orders").unwrap()).await;
+    write(&open(&b, "other").unwrap()).await;
+}

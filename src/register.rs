@@ -41,7 +41,7 @@
 //!   write asks for `synchronous_commit`, whatever the server's default is.
 //! - **Never drop or rename the table while replicas run.** A replica that starts then creates it again, which says that nobody leads.
 //!   Delete the row instead.
-//! - **Each replica keeps one connection open**, and at times a second one for a moment. It sends a TCP keepalive every 30 s
+//! - **Each replica keeps one connection open**, and a few more while operations hang. It sends a TCP keepalive every 30 s
 //!   (`keepalives_idle`). A connection that the server has closed or a NAT has forgotten is replaced within the next operation.
 //! - **The pooler `pgbouncer`** may stand in between, also with `pool_mode = transaction`, because each operation is one transaction.
 //! - **The password** can be in the address or in `PGPASSWORD`. Other variables and `~/.postgresql` are not read.
@@ -59,8 +59,10 @@
 //!   and production different names or databases, and give a copy of the table another name.
 //! - **Services with a role and a schema of their own** each get a table. Its owner lists the services in a comment on the column
 //!   `name`, which every role can read. A replica stops if a table that it may not read lists its service.
-//! - **A table has no such list** until a replica has used it as its owner. A replica that may not read it cannot see a second row
-//!   there. It creates no table then, and logs a warning if it already has one.
+//! - **A table has no such list** until a replica has used it as its owner. A replica that may not read it creates no table then. If
+//!   it has one, it logs a warning, and stops while replicas of its service hold an advisory lock for the other table. That lock ends
+//!   with their connections, so two can still lead after a disconnect. Give all replicas of a service one role.
+//! - **An exclusive lock on any of these tables** blocks all replicas that may read it.
 //! - **Trust every role that may create tables** in the database, because replicas look into its tables of that name. Do not connect
 //!   as a superuser.
 //!
@@ -131,7 +133,7 @@ use std::error::Error;
 use std::fmt;
 use std::future::Future;
 
-#[cfg(feature = "tcp")]
+#[cfg(feature = "codec")]
 pub(crate) use address::swap_or_restore;
 pub use address::{Opened, open};
 pub use check::check;

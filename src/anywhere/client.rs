@@ -16,6 +16,9 @@ const QUICK: Duration = Duration::from_secs(1);
 /// A register that has not answered for so long is down, and not only slow.
 const SLOWEST: Duration = Duration::from_secs(8);
 
+/// A write that begins within this time after a read follows from it.
+const JUST: Duration = Duration::from_millis(10);
+
 const REFUSES: &str = "it refuses writes from the very version that it shows: look for a lock on the value, or for a cache in between";
 
 /// What is known about a write.
@@ -23,8 +26,8 @@ const REFUSES: &str = "it refuses writes from the very version that it shows: lo
 struct Hints {
     /// The register has refused this version before. So a conflict counts only if it has another one.
     was_refused: bool,
-    /// Nobody else can have led, so this replica would put a deleted record back anyway.
-    has_lease: bool,
+    /// Nobody else can have led since this version: the replica has a lease, or has just read it.
+    is_current: bool,
 }
 
 type Operate = Box<dyn Fn(Action<Seat>, Hints) -> Operation<Outcome<Seat>> + Send>;
@@ -56,7 +59,11 @@ pub(super) struct Client {
     seen: Option<(Rank, Arc<str>)>,
     /// The version from which the last write was refused.
     refused: Option<Option<Arc<str>>>,
-    /// How long the last answer took.
+    /// The version that the last operation has read, and when it ended.
+    read: Option<(Arc<str>, Instant)>,
+    /// How long the last read took.
+    read_time: Duration,
+    /// How long the last answer took that did not end an outage.
     latency: Duration,
     failures: Failures,
     probe_failures: Failures,
@@ -91,6 +98,8 @@ impl Client {
             probe: settings.can_lead.then_some(probe),
             seen: None,
             refused: None,
+            read: None,
+            read_time: Duration::ZERO,
             latency: Duration::ZERO,
             failures: Failures::default(),
             probe_failures: Failures::default(),
@@ -120,7 +129,17 @@ impl Client {
 
     /// Begins an operation in place of the last one.
     pub(super) fn begin(&mut self, number: u64, action: Action<Seat>, election: &Election<Seat>) {
-        if let Some(lost) = self.running.take() {
+        // A write to MinIO can be two requests. If it began anew at each repeat, it would never end on a slow server.
+        if let Some(running) = &mut self.running
+            && matches!(action, Action::Swap(..))
+            && running.action == action
+            && now() < running.began + self.read_time * 5 / 2
+        {
+            running.number = number;
+            return;
+        }
+        let lost = self.running.take();
+        if let Some(lost) = &lost {
             self.failures.add(lost.began, &self.silence());
         }
         // On a slow register, a write and the probe take longer than the election waits. Its next try would only find a conflict.
@@ -135,9 +154,13 @@ impl Client {
             Action::Read => false,
         };
         let has_lease = election.lease().is_some_and(|(_, end)| now() < end);
+        let has_read = self.read.take().is_some_and(|(version, at)| {
+            now() < at + JUST
+                && matches!(&action, Action::Swap(Some(before), _) if *before == version)
+        });
         let hints = Hints {
             was_refused,
-            has_lease,
+            is_current: has_lease || has_read,
         };
         let first = match (&action, self.broken_rule()) {
             (Action::Swap(..), Some(rule)) => Box::pin(async move { Err(rule.into()) }),
@@ -147,7 +170,8 @@ impl Client {
         // be slow by then.
         let began = now();
         let down_at = self.failures.since.map(|since| since + SLOWEST);
-        let repeats_at = down_at.filter(|_| election.is_in_line() && self.latency < QUICK);
+        let repeats_at =
+            down_at.filter(|_| lost.is_some() && election.is_in_line() && self.latency < QUICK);
         self.running = Some(Running {
             number,
             action,
@@ -244,6 +268,14 @@ impl Client {
             };
             self.refused = is_refused.then(|| before.clone());
         }
+        if let Ok(Outcome::Read(found)) = &done {
+            let took = now() - running.began;
+            // If this process stood still, the answer may be old.
+            let is_prompt = took < self.read_time * 2 + JUST;
+            let version = found.as_ref().and_then(|it| it.version.clone());
+            self.read = version.filter(|_| is_prompt).zip(Some(now()));
+            self.read_time = took.min(SLOWEST);
+        }
         match done {
             Ok(outcome) => {
                 if std::mem::take(&mut self.failures).since.is_none() {
@@ -317,7 +349,7 @@ async fn operate<R: Register>(
         Action::Swap(before, record) => {
             let value = codec::seal(codec::encode(&service, &record));
             let before = before.map(|before| before.to_string());
-            let swapped = match hints.has_lease {
+            let swapped = match hints.is_current {
                 true => swap_or_restore(&*register, before.clone(), value).await?,
                 false => register
                     .swap(before.clone(), value)

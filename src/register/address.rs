@@ -169,7 +169,7 @@ impl Opened {
 }
 
 /// A swap that may also write if the value was deleted, where that saves a request.
-#[cfg(feature = "tcp")]
+#[cfg(feature = "codec")]
 pub(crate) async fn swap_or_restore<R: Register>(
     register: &R,
     before: Option<String>,

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use super::Register;
+use super::{Register, swap_or_restore};
 use crate::clock::now;
 
 const CREATES_AGAIN: &str = "it ignores the condition of a write: it has replaced a value by a write that may only create one \
@@ -60,10 +60,9 @@ impl Probe {
         Self {
             write: Box::new(move |before| {
                 let (register, value) = (Arc::clone(&register), blank());
-                Box::pin(async move {
-                    let swapped = register.swap(before, value).await;
-                    Ok(swapped.map_err(Into::into)?.is_some())
-                })
+                Box::pin(
+                    async move { Ok(swap_or_restore(&*register, before, value).await?.is_some()) },
+                )
             }),
             step: Step::Create,
             was_accepted: false,

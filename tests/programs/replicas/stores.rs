@@ -17,6 +17,8 @@ enum Fault {
     /// Each error has another text.
     Fails,
     RefusesWrites,
+    /// A write takes two requests.
+    ReadsFirst,
     ForbidsCreating,
     CreatesAgain,
     IgnoresVersions,
@@ -81,6 +83,9 @@ impl Register for Store {
     }
 
     async fn swap(&self, before: Option<String>, value: Vec<u8>) -> Result<Option<String>, String> {
+        if self.with(|it| it.fault == Fault::ReadsFirst) {
+            self.read().await?;
+        }
         let version = self.arrive().await?.to_string();
         let is_accepted = match (self.with(|it| it.fault), &before) {
             (Fault::RefusesWrites, _) => false,
@@ -196,6 +201,13 @@ async fn a_register_that_takes_eight_seconds_keeps_a_leader_without_more_request
     store.with(|it| it.requests = 0);
     assert_eq!(until(&mut replica, false, 200).await, None);
     assert!(store.with(|it| it.requests) <= 21);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_register_may_need_two_requests_for_a_write() {
+    let store = Store::new(Fault::ReadsFirst);
+    store.with(|it| it.latency = Duration::from_secs(5));
+    until(&mut store.replica(), true, 120).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

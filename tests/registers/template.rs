@@ -1,7 +1,6 @@
 //! The example `service` as a template: it builds in its own package, created as its first comment describes.
 
 use std::fs;
-use std::process::Command;
 
 use support::folder::Folder;
 
@@ -17,7 +16,7 @@ fn the_service_builds_in_a_package_of_its_own() {
 
     let folder = Folder::new();
     let cargo = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO"));
+        let mut command = support::program::cargo();
         command.args(arguments).current_dir(&*folder);
         assert!(command.status().expect("cargo").success(), "{arguments:?}");
     };

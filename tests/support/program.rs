@@ -33,9 +33,9 @@ pub fn of_example(name: &str) -> PathBuf {
     program
 }
 
-fn build(name: &str, profile: &Path, target: &Path) {
-    let profile = profile.file_name().and_then(|name| name.to_str());
-    let profile = profile.map_or("dev", |name| if name == "debug" { "dev" } else { name });
+/// Cargo, as a user starts it.
+#[must_use]
+pub fn cargo() -> Command {
     let mut cargo = Command::new(env!("CARGO"));
     // Cargo sets these variables for tests. With them, build scripts that depend on such variables would run again.
     for (variable, _) in std::env::vars_os() {
@@ -44,7 +44,13 @@ fn build(name: &str, profile: &Path, target: &Path) {
             cargo.env_remove(&variable);
         }
     }
-    let status = cargo
+    cargo
+}
+
+fn build(name: &str, profile: &Path, target: &Path) {
+    let profile = profile.file_name().and_then(|name| name.to_str());
+    let profile = profile.map_or("dev", |name| if name == "debug" { "dev" } else { name });
+    let status = cargo()
         .args(["build", "--quiet", "--example", name, "--profile", profile])
         .arg("--target-dir")
         .arg(target)

@@ -21,7 +21,7 @@ const JUST: Duration = Duration::from_millis(10);
 
 const REFUSES: &str = "it refuses writes from the very version that it shows: look for a lock on the value, or for a cache in between";
 
-/// What is known about a write.
+/// The circumstances of a write.
 #[derive(Clone, Copy, Default)]
 struct Hints {
     /// The register has refused this version before. So a conflict counts only if it has another one.
@@ -112,7 +112,7 @@ impl Client {
         self.probe.as_ref()?.broken_rule()
     }
 
-    /// What is wrong with the register.
+    /// The register's current problem, for the log.
     pub(super) fn problem(&self) -> Option<String> {
         let hangs = self.running.as_ref().filter(|it| it.began + QUICK <= now());
         let reason = self.broken_rule().or(self.failures.reason());

@@ -89,7 +89,7 @@ impl<I: Id> Record<I> {
         used.filter(|token| *token <= MOST).unwrap_or(0)
     }
 
-    /// The same record, which says that this token has been used already.
+    /// A copy of this record that says that this token has been used already.
     pub(super) fn with_used(&self, token: u64) -> Self {
         let mut record = self.clone();
         record.number += 1;

@@ -23,7 +23,7 @@ const HEAD: &[u8] = b"streamraft register 1 ";
 /// The pause between two attempts to write.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// A write fails after so many attempts in a row have found the file locked. They take at least 2 s.
+/// A write fails after this many attempts in a row have found the file locked. They take at least 2 s.
 const ATTEMPTS: u32 = 400;
 
 /// A register in a file.

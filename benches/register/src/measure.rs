@@ -150,7 +150,8 @@ fn load(kind: &'static str, address: &str, size: usize, count: &[String]) {
     let began = Instant::now();
     let crew = Crew::new(kind, format!("{kind}-of-{size}"), address, size);
     let first = crew.leader().1 - began;
-    thread::sleep(Duration::from_secs(10));
+    // Each replica probes the register once, by the first renewal. Postgres counts that up to 10 s later.
+    thread::sleep(Duration::from_secs(30));
     let before = (operations(count), Instant::now());
     thread::sleep(Duration::from_secs(60));
     // Reading the counter is an operation too.

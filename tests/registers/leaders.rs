@@ -125,6 +125,7 @@ async fn replicas_on_minio_survive_a_deletion_and_send_few_requests() {
     let server = Server::start(Kind::Minio);
     tokio::join!(
         a_deletion_brings_no_version_back(&server),
+        a_leader_without_a_lease_restores_no_deleted_record(&server),
         a_renewal_is_one_request(&server)
     );
 }
@@ -144,6 +145,19 @@ async fn a_deletion_brings_no_version_back(server: &Server) {
     sleeper.process.signal("-CONT");
     sleep(Duration::from_secs(2)).await;
     sleeper.has_not_worked();
+}
+
+/// `MinIO` would accept the write, although another replica may have led since.
+async fn a_leader_without_a_lease_restores_no_deleted_record(server: &Server) {
+    let address = server.address("outdated");
+    prepare(&address).await;
+    let leader = Running::start(&address);
+    leader.says(WORKS).await;
+    leader.process.signal("-STOP");
+    sleep(LIFETIME).await;
+    server.delete("outdated");
+    leader.process.signal("-CONT");
+    leader.says("the register was empty").await;
 }
 
 /// `MinIO` needs a read before each write, except that of a leader with a lease.

@@ -18,7 +18,7 @@ use crate::blocking;
 /// After this time without a query, a connection is tested before its use. A leader writes more often.
 const STALE: Duration = Duration::from_secs(15);
 
-/// How much longer than the fastest query that test may take.
+/// The test of an idle connection may take this much longer than its fastest query.
 const GRACE: Duration = Duration::from_millis(50);
 
 pub(super) struct Connection {

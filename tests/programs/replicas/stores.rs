@@ -135,6 +135,8 @@ async fn a_register_that_ignores_a_condition_is_named_and_gives_no_lease() {
             let (log, _listening) = listen(Level::ERROR);
             let store = Store::new(fault);
             store.with(|it| it.value.take_if(|_| is_empty));
+            // So the write that takes over ends before the probe does.
+            store.with(|it| it.latency = Duration::from_millis(10));
             let mut replica = store.replica();
             assert_eq!(until(&mut replica, true, 40).await, None, "{rule}");
             let value = store.with(|it| it.value.clone());

@@ -122,12 +122,7 @@ mod clock;
 #[cfg(feature = "codec")]
 pub mod codec;
 mod config;
-#[cfg(any(
-    feature = "tls",
-    feature = "postgres",
-    feature = "object-store",
-    feature = "kubernetes"
-))]
+#[cfg(feature = "__rustls")]
 mod crypto;
 mod election;
 mod error;

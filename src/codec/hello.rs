@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use futures_core::Stream;
@@ -35,6 +35,9 @@ const SERVICE: u8 = 2;
 
 /// Comes before the greatest length of a frame that the node accepts.
 const MAX_FRAME_LEN: u8 = 3;
+
+/// Comes before the proofs that a replica has read the register.
+const PASSES: u8 = 4;
 
 /// The greatest length of a hello's body in bytes. Small, because a node reads it before it knows anything about the
 /// peer.
@@ -88,11 +91,13 @@ pub struct Hello<I = NodeId> {
     pub(crate) service: String,
     /// The greatest length of a frame that the node accepts. 0 if the node does not say.
     pub(crate) max_frame_len: u32,
+    /// The proofs that a replica has read the register. Sent only to a replica whose id shows that it knows this field.
+    pub(crate) passes: Vec<u64>,
 }
 
 /// The properties of a connection that both of its sides have announced.
 #[cfg_attr(
-    not(feature = "tcp"),
+    not(all(feature = "tcp", feature = "file")),
     expect(dead_code, reason = "only `Mesh` needs it")
 )]
 #[derive(Clone, Debug, Default)]
@@ -103,6 +108,8 @@ pub(crate) struct Agreement {
     pub(crate) service: String,
     /// The peer's [`Hello::max_frame_len`].
     pub(crate) max_frame_len: u32,
+    /// The peer's [`Hello::passes`].
+    pub(crate) passes: Vec<u64>,
 }
 
 impl<I> Hello<I> {
@@ -117,6 +124,7 @@ impl<I> Hello<I> {
             announces_closing: false,
             service: String::new(),
             max_frame_len: 0,
+            passes: Vec::new(),
         }
     }
 
@@ -229,10 +237,7 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
     }
 
     /// Sends this hello and reads the peer's.
-    pub(crate) async fn exchange<M, T>(
-        &self,
-        socket: T,
-    ) -> Result<(I, Agreement, Framed<T, MessageCodec<M>>), CodecError>
+    pub(crate) async fn exchange<M, T>(&self, socket: T) -> Result<Greeted<I, T, M>, CodecError>
     where
         M: Wire,
         T: AsyncRead + AsyncWrite + Unpin,
@@ -249,12 +254,7 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
             let sent = Pin::new(&mut framed).poll_flush(cx)?;
             let peer = match received.take() {
                 Some(peer) => peer,
-                None => {
-                    ready!(Pin::new(&mut framed).poll_next(cx)?).ok_or(CodecError::Truncated {
-                        have: 0,
-                        need: LEN_BYTES,
-                    })?
-                }
+                None => ready!(poll_hello(&mut framed, cx))?,
             };
             if sent.is_pending() {
                 received = Some(peer);
@@ -263,16 +263,61 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
             Poll::Ready(Ok::<_, CodecError>(peer))
         })
         .await?;
+        hello.agree(peer, framed)
+    }
+
+    /// Reads the peer's hello, and then sends this one. `reply` gets the peer's id and passes, and returns the passes to send.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) async fn answer<M, T>(
+        &self,
+        socket: T,
+        reply: impl FnOnce(&I, &[u64]) -> Vec<u64>,
+    ) -> Result<Greeted<I, T, M>, CodecError>
+    where
+        M: Wire,
+        T: AsyncRead + AsyncWrite + Unpin,
+    {
+        let mut framed = Framed::new(socket, HelloCodec::new());
+        let peer = poll_fn(|cx| poll_hello(&mut framed, cx)).await;
+        let mut hello = self.clone().carrying::<M>();
+        if let Ok(peer) = &peer {
+            hello.passes = reply(&peer.node_id, &peer.passes);
+        }
+        // Even a peer that is refused gets the hello, so that its own log can name the cause.
+        poll_fn(|cx| Pin::new(&mut framed).poll_ready(cx)).await?;
+        Pin::new(&mut framed).start_send(hello.clone())?;
+        poll_fn(|cx| Pin::new(&mut framed).poll_flush(cx)).await?;
+        hello.agree(peer?, framed)
+    }
+
+    fn agree<M: Wire, T>(
+        &self,
+        peer: Self,
+        framed: Framed<T, HelloCodec<I>>,
+    ) -> Result<Greeted<I, T, M>, CodecError> {
         let agreement = Agreement {
-            announces_closing: hello.announces_closing && peer.announces_closing,
+            announces_closing: self.announces_closing && peer.announces_closing,
             service: peer.service.clone(),
             max_frame_len: peer.max_frame_len,
+            passes: peer.passes.clone(),
         };
         let version = peer.version;
-        let peer = hello.check(peer)?;
+        let peer = self.check(peer)?;
         let connection = framed.map_codec(|_| MessageCodec::new().peer_version(version));
         Ok((peer, agreement, connection))
     }
+}
+
+/// The peer's id and the connection, after the hellos.
+type Greeted<I, T, M> = (I, Agreement, Framed<T, MessageCodec<M>>);
+
+fn poll_hello<I: Id + DeserializeOwned, T: AsyncRead + Unpin>(
+    framed: &mut Framed<T, HelloCodec<I>>,
+    cx: &mut Context<'_>,
+) -> Poll<Result<Hello<I>, CodecError>> {
+    let (have, need) = (0, LEN_BYTES);
+    let hello = ready!(Pin::new(framed).poll_next(cx));
+    Poll::Ready(hello.unwrap_or(Err(CodecError::Truncated { have, need })))
 }
 
 /// Reads and writes [`Hello`]s as frames of at most 1 KiB. Only for connections that do not use [`Hello::handshake`],
@@ -284,7 +329,8 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
 /// 3. only after `f5 73 72 6e`: the [name](Wire::NAME) of the messages;
 /// 4. the byte `01`, if the node announces each connection that it closes;
 /// 5. the byte `02` and the address of the node's service, if it has one;
-/// 6. the byte `03` and the length of the longest frame that the node accepts, if it is known.
+/// 6. the byte `03` and the length of the longest frame that the node accepts, if it is known;
+/// 7. only between replicas with a register: the byte `04` and the proofs that the sender has read it.
 ///
 /// A newer minor version may append fields.
 ///
@@ -336,6 +382,10 @@ impl<I: Id + Serialize> Encoder<Hello<I>> for HelloCodec<I> {
             if hello.max_frame_len > 0 {
                 to.bytes(&[MAX_FRAME_LEN]);
                 to.value(&hello.max_frame_len)?;
+            }
+            if !hello.passes.is_empty() {
+                to.bytes(&[PASSES]);
+                to.value(&hello.passes)?;
             }
             Ok(())
         })
@@ -394,6 +444,11 @@ fn read_hello<I: Id + DeserializeOwned>(body: &[u8]) -> Result<Hello<I>, CodecEr
     } else {
         0
     };
+    let passes = if take(&mut reader, PASSES)? {
+        reader.value()?
+    } else {
+        Vec::new()
+    };
     reader.end()?;
     Ok(Hello {
         cluster,
@@ -403,175 +458,9 @@ fn read_hello<I: Id + DeserializeOwned>(body: &[u8]) -> Result<Hello<I>, CodecEr
         announces_closing,
         service,
         max_frame_len,
+        passes,
     })
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use futures::{SinkExt, StreamExt};
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
-    use tokio::time::timeout;
-
-    use super::*;
-    use crate::{MembershipVersion, Message, MessageKind};
-
-    type Connected = Result<(u64, Framed<DuplexStream, MessageCodec<Message<u64>>>), CodecError>;
-
-    const LIMIT: Duration = Duration::from_secs(5);
-
-    fn message() -> Message<u64> {
-        Message::new(7, MembershipVersion::new(7, 1), MessageKind::TimeoutNow)
-    }
-
-    fn frame_of<M, C: Encoder<M, Error = CodecError>>(mut codec: C, message: M) -> Vec<u8> {
-        let mut bytes = BytesMut::new();
-        codec.encode(message, &mut bytes).unwrap();
-        bytes.into()
-    }
-
-    fn hello_bytes() -> Vec<u8> {
-        frame_of(HelloCodec::new(), Hello::new("orders", 1_u64))
-    }
-
-    async fn meet(pipe: usize, here: Hello<u64>, there: Hello<u64>) -> (Connected, Connected) {
-        let (io_here, io_there) = duplex(pipe);
-        let handshakes = async { tokio::join!(here.handshake(io_here), there.handshake(io_there)) };
-        timeout(LIMIT, handshakes).await.unwrap()
-    }
-
-    /// A handshake with a peer that says `bytes`, and then closes or falls silent.
-    async fn meet_stranger(bytes: &[u8], closes: bool) -> Connected {
-        let (here, mut there) = duplex(1024);
-        there.write_all(bytes).await.unwrap();
-        if closes {
-            there.shutdown().await.unwrap();
-        }
-        timeout(LIMIT, Hello::new("orders", 26).handshake(here))
-            .await
-            .unwrap()
-    }
-
-    fn assert_err(opened: Connected, expected: impl FnOnce(&CodecError) -> bool) {
-        let error = opened.unwrap_err();
-        assert!(expected(&error), "{error:?}");
-    }
-
-    #[tokio::test]
-    async fn two_nodes_exchange_hellos_and_then_messages() {
-        // Over the smallest pipe too: neither waits for the other to read first.
-        for pipe in [1, 1024] {
-            let (at_1, at_2) = meet(pipe, Hello::new("orders", 1), Hello::new("orders", 2)).await;
-            let ((peer_of_1, mut io_1), (peer_of_2, mut io_2)) = (at_1.unwrap(), at_2.unwrap());
-            assert_eq!((peer_of_1, peer_of_2), (2, 1));
-            let (sent, received) = tokio::join!(io_1.send(message()), io_2.next());
-            sent.unwrap();
-            assert_eq!(received.unwrap().unwrap(), message());
-        }
-    }
-
-    #[tokio::test]
-    async fn peers_exchange_services_and_announce_closing_only_if_both_can() {
-        for (at_1, at_2) in [(true, true), (true, false), (false, true), (false, false)] {
-            let [mut one, mut two] = [1, 2].map(|id| Hello::new("orders", id));
-            (one.announces_closing, two.announces_closing) = (at_1, at_2);
-            one.service = "http://one".to_owned();
-            let (io_1, io_2) = duplex(1024);
-            let (at_one, at_two) = tokio::join!(
-                one.exchange::<(u64, Message<u64>), _>(io_1),
-                two.exchange::<(u64, Message<u64>), _>(io_2),
-            );
-            let (at_one, at_two) = (at_one.unwrap().1, at_two.unwrap().1);
-            assert_eq!((&*at_one.service, &*at_two.service), ("", "http://one"));
-            for agreement in [at_one, at_two] {
-                assert_eq!(agreement.announces_closing, at_1 && at_2);
-            }
-        }
-    }
-
-    #[tokio::test]
-    async fn a_foreign_cluster_is_refused_on_both_sides() {
-        // Also where the hellos need many writes.
-        for pipe in [1, 1024] {
-            let (at_1, at_2) = meet(pipe, Hello::new("orders", 1), Hello::new("bills", 2)).await;
-            let foreign = |error: &CodecError, theirs: &str, ours: &str| {
-                matches!(error, CodecError::ForeignCluster { found, expected }
-                    if found == theirs && expected == ours)
-            };
-            assert_err(at_1, |error| foreign(error, "bills", "orders"));
-            assert_err(at_2, |error| foreign(error, "orders", "bills"));
-        }
-    }
-
-    #[tokio::test]
-    async fn a_peer_with_the_same_id_is_refused() {
-        let (at_1, at_2) = meet(1024, Hello::new("orders", 1), Hello::new("orders", 1)).await;
-        assert_err(at_1, |error| matches!(error, CodecError::OwnId));
-        assert_err(at_2, |error| matches!(error, CodecError::OwnId));
-    }
-
-    #[tokio::test]
-    async fn another_major_version_is_refused_but_a_newer_minor_is_accepted() {
-        let (mut newer, mut other) = (Hello::new("orders", 2), Hello::new("orders", 2));
-        (newer.version, other.version) = (WIRE_VERSION + 1, 0x20);
-        let (at_1, _) = meet(1024, Hello::new("orders", 1), other).await;
-        assert_err(at_1, |error| {
-            matches!(error, CodecError::Version { found: 0x20 })
-        });
-        let (at_1, at_2) = meet(1024, Hello::new("orders", 1), newer).await;
-        assert!(at_1.is_ok() && at_2.is_ok());
-    }
-
-    #[tokio::test]
-    async fn anything_but_a_hello_is_refused_by_its_first_bytes() {
-        let message = frame_of(MessageCodec::new(), message());
-        let strangers = [
-            &b"GET "[..],
-            b"SSH-2.0",
-            b"\x16\x03\x01\x02",
-            &[0xff; 4],
-            &message[..5],
-            b"\0\0\0\x08\xf5s_",
-        ];
-        for bytes in strangers {
-            assert_err(
-                meet_stranger(bytes, false).await,
-                |error| matches!(error, CodecError::NotHello { start } if start == bytes),
-            );
-        }
-    }
-
-    #[tokio::test]
-    async fn an_incomplete_hello_is_reported_as_truncated() {
-        let hello = hello_bytes();
-        for cut in 0..hello.len() {
-            assert_err(
-                meet_stranger(&hello[..cut], true).await,
-                |error| matches!(error, CodecError::Truncated { have, .. } if *have == cut),
-            );
-        }
-    }
-
-    #[tokio::test]
-    async fn a_hello_with_another_id_type_is_malformed() {
-        let named = frame_of(HelloCodec::new(), Hello::new("orders", "a".to_owned()));
-        assert_err(meet_stranger(&named, false).await, |error| {
-            matches!(error, CodecError::Malformed { .. })
-        });
-    }
-
-    #[tokio::test]
-    async fn a_message_that_arrives_with_the_hello_is_kept() {
-        let (here, mut there) = duplex(1024);
-        let both = [hello_bytes(), frame_of(MessageCodec::new(), message())].concat();
-        there.write_all(&both).await.unwrap();
-        let ours = Hello::new("orders", 2);
-        let (peer, mut connection) = ours.handshake(here).await.unwrap();
-        assert_eq!(peer, 1);
-        assert_eq!(connection.next().await.unwrap().unwrap(), message());
-        let mut sent = [0; 64];
-        let len = there.read(&mut sent).await.unwrap();
-        assert_eq!(sent[..len], frame_of(HelloCodec::new(), ours));
-    }
-}
+mod tests;

@@ -17,8 +17,14 @@ mod connection;
 mod context;
 mod error;
 mod frame;
+#[cfg(feature = "file")]
+mod guard;
 mod handshake;
+#[cfg(feature = "__rustls")]
+mod key;
 mod notices;
+#[cfg(feature = "__rustls")]
+mod peek;
 mod peer;
 mod peers;
 mod pending;
@@ -51,6 +57,8 @@ use serde::de::DeserializeOwned;
 pub use addr::PeerAddr;
 pub use builder::MeshBuilder;
 pub use error::{MeshBuildError, MeshError};
+#[cfg(feature = "file")]
+pub(crate) use guard::{Guard, is_guest};
 pub use stats::MeshStats;
 #[cfg(feature = "tls")]
 pub use tls::MeshTls;

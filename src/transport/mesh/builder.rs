@@ -39,7 +39,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// Every setting has a default. Nothing is checked or opened before [`build`](Self::build).
 #[must_use = "settings do nothing until a mesh is built from them"]
 pub struct MeshBuilder<I = NodeId, M = Message<I>> {
-    settings: MeshSettings<I>,
+    pub(super) settings: MeshSettings<I>,
     payload: PhantomData<fn() -> M>,
 }
 
@@ -50,6 +50,8 @@ pub(super) struct MeshSettings<I> {
     listen: Option<Listen>,
     #[cfg(feature = "tls")]
     pub(super) tls: Option<Authenticator<I>>,
+    #[cfg(feature = "file")]
+    pub(super) guard: Option<super::Guard<I>>,
     peers: Vec<(I, PeerAddr)>,
     pub(super) max_pending: usize,
     pub(super) max_strangers: usize,
@@ -71,12 +73,24 @@ enum Listen {
 }
 
 impl<I> MeshSettings<I> {
+    /// Whether the guard admits this id without any proof.
+    pub(super) fn is_guest(&self, id: &I) -> bool {
+        #[cfg(feature = "file")]
+        if let Some(guard) = &self.guard {
+            return guard.is_guest(id);
+        }
+        let _ = id;
+        false
+    }
+
     fn new(hello: Hello<I>) -> Self {
         Self {
             hello,
             listen: None,
             #[cfg(feature = "tls")]
             tls: None,
+            #[cfg(feature = "file")]
+            guard: None,
             peers: Vec::new(),
             max_pending: 128,
             max_strangers: 8,

@@ -417,8 +417,8 @@ impl<M> Drop for Connection<M> {
 /// Makes the system reset a TCP connection when it is dropped. The peer does not take that for the end of the process.
 /// `false` for other sockets, which cannot do that.
 fn reset_on_drop(io: &dyn Io) -> bool {
-    #[cfg(feature = "tls")]
-    if let Some(below) = super::tls::below(io) {
+    #[cfg(feature = "__rustls")]
+    if let Some(below) = super::key::below(io).or(super::peek::below(io)) {
         return reset_on_drop(below);
     }
     let io: &dyn Any = io;

@@ -19,7 +19,7 @@ use super::pending::Progress;
 use super::sockets::{Io, Opening};
 #[cfg(feature = "tls")]
 use super::tls::{ForeignCertificate, is_plain_text};
-use crate::codec::{CodecError, Wire};
+use crate::codec::{Agreement, CodecError, MessageCodec, Wire};
 use crate::id::Id;
 
 /// A socket that is ready for messages.
@@ -37,6 +37,12 @@ pub(super) enum HandshakeError {
     /// The certificate belongs to another node.
     #[cfg(feature = "tls")]
     ForeignCertificate(ForeignCertificate),
+    /// The peer lacks a key or a secret.
+    #[cfg(any(feature = "file", feature = "__rustls"))]
+    Unproven {
+        problem: &'static str,
+        needs_owner: bool,
+    },
     TimedOut,
 }
 
@@ -56,6 +62,8 @@ impl HandshakeError {
             ),
             #[cfg(feature = "tls")]
             Self::ForeignCertificate(_) => true,
+            #[cfg(any(feature = "file", feature = "__rustls"))]
+            Self::Unproven { needs_owner, .. } => *needs_owner,
             Self::TimedOut => false,
         }
     }
@@ -108,13 +116,15 @@ impl fmt::Display for HandshakeError {
             Self::Hello(error) => error.fmt(f),
             #[cfg(feature = "tls")]
             Self::ForeignCertificate(error) => error.fmt(f),
+            #[cfg(any(feature = "file", feature = "__rustls"))]
+            Self::Unproven { problem, .. } => f.write_str(problem),
             Self::TimedOut => f.write_str("the handshake took too long"),
         }
     }
 }
 
-/// This node's side of a connection. Only TLS needs it.
-#[cfg_attr(not(feature = "tls"), expect(dead_code))]
+/// This node's side of a connection.
+#[cfg_attr(not(feature = "__rustls"), expect(dead_code))]
 pub(super) enum Side<I> {
     /// This node has dialled this peer.
     Dialling(I),
@@ -160,6 +170,10 @@ where
         authenticator.check(&certificate, &peer)?;
         return Ok((peer, connection));
     }
+    #[cfg(feature = "file")]
+    if let Some(guard) = &settings.guard {
+        return guard.open(io, side, settings).await;
+    }
     let _ = side;
     exchange_hellos(io, settings).await
 }
@@ -173,9 +187,17 @@ where
     M: Wire,
 {
     let (peer, agreement, connection) = settings.hello.exchange(io).await?;
-    let connection = connection.map_codec(|messages| {
+    Ok((peer, framed(connection, agreement, settings)))
+}
+
+/// Makes a connection ready for messages, after the hellos.
+pub(super) fn framed<I, M: Wire>(
+    connection: Framed<Box<dyn Io>, MessageCodec<M>>,
+    agreement: Agreement,
+    settings: &MeshSettings<I>,
+) -> FramedSocket<M> {
+    connection.map_codec(|messages| {
         let messages = messages.max_frame_len(settings.max_frame_len);
         FrameCodec::new(messages, agreement)
-    });
-    Ok((peer, connection))
+    })
 }

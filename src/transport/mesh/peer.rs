@@ -389,6 +389,10 @@ impl<I, M: Payload> MeshPeer<I, M> {
         self.sink.get_ref().connection.is_some()
     }
 
+    pub(super) fn connected_since(&self) -> Option<Instant> {
+        Some(self.sink.get_ref().connection.as_ref()?.since)
+    }
+
     /// Whether this is a stranger without a connection. Nobody could dial it.
     pub(super) fn is_forgotten(&self) -> bool {
         self.addr.is_none()

@@ -20,6 +20,9 @@ use crate::id::Id;
 use crate::message::Payload;
 use crate::transport::turns::poll_in_turn;
 
+/// The limit for connections with guests. With the pending handshakes, they leave most of the usual 1,024 file descriptors free.
+const MOST_GUESTS: usize = 256;
+
 /// An output of a mesh: a message and its sender, or an error.
 pub(super) type MeshItem<I, M> = Result<(I, M), MeshError<I>>;
 
@@ -74,6 +77,11 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
         self.by_id.remove(id).is_some()
     }
 
+    #[cfg(feature = "file")]
+    pub(super) fn retain(&mut self, stays: impl Fn(&I) -> bool) {
+        self.by_id.retain(|id, _| stays(id));
+    }
+
     pub(super) fn get_mut(&mut self, id: &I) -> Option<&mut MeshPeer<I, M>> {
         self.by_id.get_mut(id)
     }
@@ -85,8 +93,19 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
         socket: FramedSocket<M>,
         mesh: &mut MeshContext<'_, I>,
     ) {
-        let strangers = self.iter().filter(|peer| peer.addr().is_none()).count();
-        if !self.by_id.contains_key(&id) && strangers >= mesh.settings.max_strangers {
+        // Guests have places of their own, so that they never take that of a replica.
+        let (is_guest, is_new) = (mesh.settings.is_guest(&id), !self.by_id.contains_key(&id));
+        let alike = self.by_id.values().filter(|peer| peer.addr().is_none());
+        let alike = alike.filter(|peer| mesh.settings.is_guest(peer.id()) == is_guest);
+        let strangers = alike.clone().count();
+        if is_new && is_guest && strangers >= MOST_GUESTS {
+            // The oldest one goes. Otherwise strangers could lock out the replicas of an earlier release.
+            let oldest = alike.min_by_key(|peer| peer.connected_since());
+            if let Some(oldest) = oldest.map(|peer| peer.id().clone()) {
+                self.by_id.remove(&oldest);
+            }
+            mesh.stats.strangers += 1;
+        } else if is_new && !is_guest && strangers >= mesh.settings.max_strangers {
             mesh.stats.strangers += 1;
             if mesh.stats.strangers.is_power_of_two() {
                 tracing::warn!(

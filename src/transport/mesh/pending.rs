@@ -32,7 +32,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// The other node has sent its complete `ClientHello`, and waits for an answer.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "__rustls")]
     pub(super) fn set_spoken(&self) {
         self.has_spoken.store(true, Ordering::Relaxed);
     }

@@ -121,6 +121,8 @@ impl MeshStats {
             HandshakeError::Hello(_) => &mut self.garbage,
             #[cfg(feature = "tls")]
             HandshakeError::ForeignCertificate(_) => &mut self.foreign_id,
+            #[cfg(any(feature = "file", feature = "__rustls"))]
+            HandshakeError::Unproven { .. } => &mut self.bad_certificate,
             HandshakeError::TimedOut => &mut self.timed_out,
         } += 1;
     }

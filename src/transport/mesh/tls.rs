@@ -7,7 +7,6 @@ mod pem;
 mod refusal;
 mod verify;
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -20,7 +19,7 @@ use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::{Acceptor, NoServerSessionStorage};
 use tokio_rustls::rustls::{self, ClientConfig, ServerConfig};
-use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client, server};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 pub(super) use refusal::{ForeignCertificate, TlsFault, explain_refusal, is_plain_text, tls_fault};
 
@@ -336,14 +335,4 @@ impl<I> fmt::Debug for Authenticator<I> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.tls.fmt(f)
     }
-}
-
-/// The connection that TLS encrypts. `None` for a connection without TLS.
-pub(super) fn below(io: &dyn Io) -> Option<&dyn Io> {
-    let io: &dyn Any = io;
-    let dialled = io.downcast_ref::<client::TlsStream<Box<dyn Io>>>();
-    let accepted = io.downcast_ref::<server::TlsStream<Box<dyn Io>>>();
-    let dialled = dialled.map(|stream| stream.get_ref().0);
-    let below = dialled.or(accepted.map(|stream| stream.get_ref().0));
-    below.map(|io| &**io)
 }

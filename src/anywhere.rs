@@ -11,6 +11,8 @@ mod client;
 mod codec;
 mod election;
 mod follow;
+#[cfg(all(feature = "tcp", feature = "file"))]
+mod guests;
 mod lead;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod node;
@@ -23,8 +25,11 @@ mod record;
 mod seat;
 mod settings;
 mod shares;
+mod sharing;
+mod trust;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod views;
+mod words;
 
 use std::sync::Arc;
 
@@ -72,6 +77,8 @@ pub enum Message<I> {
     Ended,
     /// A kind that only a newer release knows.
     Unknown,
+    /// From a leader that hands over: this replica is to lead next. So the followers find it without the register.
+    Heir(I),
 }
 
 /// How well a replica can lead.
@@ -106,6 +113,7 @@ pub enum Kind {
     Order,
     Report,
     Other,
+    Heir,
 }
 
 impl<I> Message<I> {
@@ -116,6 +124,7 @@ impl<I> Message<I> {
             Self::Hello => Kind::Hello,
             Self::Order(_) => Kind::Order,
             Self::Report(_) => Kind::Report,
+            Self::Heir(_) => Kind::Heir,
             Self::Ended | Self::Unknown => Kind::Other,
         }
     }
@@ -149,7 +158,7 @@ pub enum Outcome<I> {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Input<I> {
-    /// A message from another replica.
+    /// A message from another replica. The transport must make sure that nobody else can use its id.
     Message(I, Message<I>),
     /// The operation with this number has ended.
     Done(u64, Outcome<I>),
@@ -173,6 +182,9 @@ pub enum Input<I> {
     SetUnfitShares(Vec<u32>),
     /// Another thread has read the clock and has seen the lease end.
     LeaseSeenToEnd,
+    /// A message from a sender that knows none of the [words](Election::words): a replica of an earlier release, or a stranger.
+    /// A running leader never counts on a guest. A guest leads only if the register says so.
+    Guest(I, Message<I>),
 }
 
 /// An output of an [`Election`].

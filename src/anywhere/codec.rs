@@ -88,14 +88,19 @@ fn is_whole(value: &[u8]) -> bool {
 }
 
 impl<I: Id + DeserializeOwned> Record<I> {
-    /// Decodes the value of a register, for a status page or another tool. The replicas write a `Record<Seat>`.
+    /// Decodes the value of a register, for a status page or another tool. The replicas write a `Record<Seat>`. The result lacks
+    /// the secrets by which the replicas know each other, so it is safe to show.
     ///
     /// `None`: no replica has written this value, somebody has changed it by hand, or only a newer release can read it.
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         let head = serde_json::from_slice::<Head>(value);
         let service = head.map_or_else(|_| String::new(), |head| head.service);
-        decode(&service, Duration::ZERO, value).ok().flatten()
+        Some(
+            decode(&service, Duration::ZERO, value)
+                .ok()??
+                .without_words(),
+        )
     }
 }
 
@@ -158,7 +163,7 @@ impl<I: Clone> Payload for Message<I> {
 
 impl<I: Clone> NodeMessage for Message<I> {
     fn is_timeout_now(&self) -> bool {
-        matches!(self, Self::Heartbeat { is_over: true, .. })
+        matches!(self, Self::Heartbeat { is_over: true, .. } | Self::Heir(_))
     }
 }
 
@@ -167,6 +172,7 @@ const ANSWER: u8 = 1;
 const HELLO: u8 = 2;
 const ORDER: u8 = 3;
 const REPORT: u8 = 4;
+const HEIR: u8 = 5;
 
 impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
     const NAME: &'static str = "anywhere";
@@ -211,6 +217,10 @@ impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
                 to.bytes(&[REPORT]);
                 to.value(report)
             }
+            Self::Heir(heir) => {
+                to.bytes(&[HEIR]);
+                to.value(heir)
+            }
             Self::Ended | Self::Unknown => Err(CodecError::NotSendable {
                 reason: "it is a report of the receiver's own transport",
             }),
@@ -238,6 +248,7 @@ impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
             HELLO => Self::Hello,
             ORDER => Self::Order(from.value()?),
             REPORT => Self::Report(from.value()?),
+            HEIR => Self::Heir(from.value()?),
             // Only a newer release knows it.
             _ => {
                 from.rest();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::lead::{Beat, Peer};
-use super::record::Entry;
+use super::record::{Entry, Record};
 use super::settings::{MISSES, heartbeat};
 use super::{Election, Message};
 use crate::election::timestamp::{Timestamp, nanos};
@@ -12,52 +12,23 @@ use crate::id::Id;
 /// How many ended processes a replica remembers.
 const ENDED: usize = 32;
 
+/// A leader sends heartbeats to at most this many guests.
+const GUESTS: usize = 512;
+
 impl<I: Id> Election<I> {
-    pub(super) fn receive(&mut self, now: Timestamp, from: I, message: Message<I>) {
+    pub(super) fn receive(&mut self, now: Timestamp, from: I, message: Message<I>, is_guest: bool) {
         match message {
+            _ if from == self.me => {}
             Message::Heartbeat {
                 round,
                 entry,
                 is_over,
             } => {
-                let record = &entry.record;
-                let (token, promise) = (record.token, nanos(record.promise));
-                let is_possible = record.leader.as_ref() == Some(&from) && record.is_possible();
-                if !is_possible || from == self.me {
-                    return;
+                if self.believes(now, &from, &entry, is_guest) {
+                    self.hear(now, from, round, &entry.record, is_over);
+                } else if entry.record.token > self.token() && !self.leads() {
+                    self.hear_other(now, from, round, &entry.record, is_guest);
                 }
-                self.learn(now, entry);
-                if token < self.newest.0 {
-                    self.refused = Some(token);
-                    return;
-                }
-                // Until the outcome of a take-over is known, the leader must not count on this replica.
-                let is_news = (token, round) > self.heard;
-                if !is_news || self.leads() || self.swap.is_some() {
-                    return;
-                }
-                self.heard = (token, round);
-                // While the register is unavailable, a leader goes on without a lease. Then nobody leads, so this replica asks the register, too.
-                let may_lead = self.known.as_ref().is_some_and(|(known, since)| {
-                    now < *since + self.settings.surely(nanos(known.record.lifetime))
-                });
-                // Its promise says how often it sends heartbeats. That of this replica may be another one.
-                let silent_at = now + heartbeat(promise) * MISSES;
-                self.silent_at = (may_lead && !is_over).then_some(silent_at);
-                if may_lead {
-                    self.look_at = None;
-                }
-                if is_over {
-                    self.released = Some((token, from.clone()));
-                } else {
-                    self.free_at = Some(now + promise);
-                }
-                let mut standing = self.standing(now);
-                if self.failed.is_some() {
-                    // Otherwise the leader would hand over again and again to a replica that cannot take over.
-                    (standing.is_fit, standing.priority) = (false, 0);
-                }
-                self.send(from, Message::Answer { round, standing });
             }
             Message::Answer { round, standing } => {
                 let (last, beat) = (self.beat(), self.beats.iter().find(|it| it.round == round));
@@ -66,37 +37,138 @@ impl<I: Id> Election<I> {
                 }
             }
             Message::Hello => {
-                if self.leads() && from != self.me {
+                let guests = self.peers.values().filter(|peer| peer.is_guest);
+                if self.leads() && !(is_guest && guests.count() >= GUESTS) {
                     let peer = Peer::new(self.beat(), None);
-                    self.peers.entry(from).or_insert(peer);
+                    self.peers.entry(from).or_insert(Peer { is_guest, ..peer });
                 }
             }
-            Message::Ended => {
-                let promise = self.settings.sure_promise();
-                if let Some(peer) = self.peers.get_mut(&from) {
-                    peer.standing.is_leaving = true;
-                    // While its promise ran, it cannot have begun to take over.
-                    peer.is_dead |= peer.since.is_some() && now < peer.answered.at + promise;
+            Message::Ended => self.receive_end(now, from, is_guest),
+            Message::Heir(heir) if self.follows(&from) && !is_guest => {
+                if heir == self.me && self.trust.claim.is_some() {
+                    self.trust.verify_by(now);
                 }
-                if let Some(part) = &mut self.part {
-                    part.on_ended(now, &from);
-                }
-                self.ended.retain(|id| *id != from);
-                self.ended.insert(0, from);
-                self.ended.truncate(ENDED);
+                self.trust.add_heir(heir);
             }
-            Message::Order(order) => {
-                if let Some(part) = &mut self.part {
-                    part.obey(now, &self.settings, &from, &order);
-                }
+            Message::Order(order) => self.receive_order(now, &from, &order),
+            Message::Report(report) if !is_guest || self.shares_with_guests() => {
+                self.receive_report(now, &from, &report);
             }
-            Message::Report(report) => {
-                if let Some(part) = &mut self.part {
-                    part.receive_report(now, &from, &report);
-                }
-            }
-            Message::Unknown => {}
+            Message::Heir(_) | Message::Report(_) | Message::Unknown => {}
         }
+    }
+
+    /// Adopts the record of a heartbeat, if [its sender counts](super::trust). Returns whether this replica follows the sender.
+    fn believes(
+        &mut self,
+        now: Timestamp,
+        from: &I,
+        entry: &Arc<Entry<I>>,
+        is_guest: bool,
+    ) -> bool {
+        let (record, token) = (&entry.record, entry.record.token);
+        let is_possible = record.leader.as_ref() == Some(from) && record.is_possible();
+        if !is_possible || self.trust.claimed().is_some_and(|it| token < it.token) {
+            return false;
+        }
+        if self.is_named(from) {
+            self.learn(now, Arc::clone(entry));
+            if token < self.newest.0 {
+                self.refused = Some(token);
+            } else if is_guest {
+                self.words.forget();
+            }
+            return token >= self.newest.0;
+        }
+        let is_next = token > self.token() && !is_guest && self.may_claim(now, from);
+        let is_claim = !self.leads() && (is_next || self.trust.is_claimant(from));
+        if is_claim {
+            self.claim(now, Arc::clone(entry));
+        }
+        is_claim
+    }
+
+    /// Handles a heartbeat of the leader that this replica follows.
+    fn hear(&mut self, now: Timestamp, from: I, round: u64, record: &Record<I>, is_over: bool) {
+        let (token, promise) = (record.token, nanos(record.promise));
+        let is_claim = self.trust.claim.is_some();
+        // Until the outcome of a take-over is known, the leader that it would replace must not count on this replica.
+        if (token, round) <= self.heard || self.leads() || self.swap.is_some() && !is_claim {
+            return;
+        }
+        self.heard = (token, round);
+        // While the register is unavailable, a leader goes on without a lease. Then nobody leads, so this replica asks the register, too.
+        let may_lead = self.followed().is_some_and(|(known, since)| {
+            now < since + self.settings.surely(nanos(known.lifetime))
+        });
+        // Its promise says how often it sends heartbeats. That of this replica may be another one.
+        let silent_at = now + heartbeat(promise) * MISSES;
+        self.silent_at = (may_lead && !is_over).then_some(silent_at);
+        if may_lead {
+            // The next leader is a member or an heir, and answers a hello. An earlier release names no heir.
+            let is_told = !self.words().is_empty() && !record.members.is_empty();
+            let can_wait = is_told && !is_over && !self.is_in_line();
+            self.look_at = can_wait.then(|| now + self.spread(self.settings.lifetime() / 6));
+        }
+        if is_over {
+            self.released = Some((token, from.clone()));
+        }
+        match (is_over, is_claim) {
+            (true, true) => self.trust.verify_by(now),
+            (false, false) => self.free_at = Some(now + promise),
+            _ => {}
+        }
+        self.answer(now, from, round);
+    }
+
+    /// Handles a heartbeat with a newer token, from a sender that this replica does not follow.
+    fn hear_other(
+        &mut self,
+        now: Timestamp,
+        from: I,
+        round: u64,
+        record: &Record<I>,
+        is_guest: bool,
+    ) {
+        let is_stranger = is_guest && !self.words().is_empty();
+        if !is_stranger || self.silent_at.is_none() {
+            self.doubt(now);
+        }
+        // A real leader cannot wait for a slow register. The answer binds this replica to nothing: it can replace that record only after it
+        // has learned it, and keeps still from then on.
+        if !is_stranger && !record.is_free && record.members.contains(&self.me) {
+            self.answer(now, from, round);
+        }
+    }
+
+    fn answer(&mut self, now: Timestamp, to: I, round: u64) {
+        let mut standing = self.standing(now);
+        if self.failed.is_some() {
+            // Otherwise the leader would hand over again and again to a replica that cannot take over.
+            (standing.is_fit, standing.priority) = (false, 0);
+        }
+        self.send(to, Message::Answer { round, standing });
+    }
+
+    fn receive_end(&mut self, now: Timestamp, from: I, is_guest: bool) {
+        let promise = self.settings.sure_promise();
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.standing.is_leaving = true;
+            // While its promise ran, it cannot have begun to take over.
+            peer.is_dead |= peer.since.is_some() && now < peer.answered.at + promise;
+        }
+        if let Some(part) = &mut self.part {
+            part.on_ended(now, &from);
+        }
+        if self.follows(&from) {
+            self.silent_at = None;
+        } else if is_guest {
+            // Strangers must not push the leader out of the list.
+            return;
+        }
+        self.ended.retain(|id| *id != from);
+        self.ended.insert(0, from);
+        self.ended.truncate(ENDED);
     }
 
     /// Adopts what the register holds or held, if it is news.
@@ -107,15 +179,23 @@ impl<I: Id> Election<I> {
             return;
         }
         let led = self.leads() && rank.0 == self.newest.0;
-        if rank.0 > self.newest.0 {
+        let is_new = rank.0 > self.newest.0 || record.leader.iter().any(|id| !self.is_named(id));
+        let is_heard = self.trust.confirm(record, is_new);
+        if is_new {
             // The new leader counts on this from the moment at which its swap was sent.
-            (self.free_at, self.silent_at) = (Some(now + nanos(record.promise)), None);
+            self.free_at = Some(now + nanos(record.promise));
+            self.silent_at = self.silent_at.filter(|_| is_heard);
         }
         self.newest = rank;
         self.is_outdated = false;
         // The register has changed, so a swap has either taken effect or never will.
         let swap = self.swap.take().filter(|swap| swap.record == *record);
         let began = swap.map(|swap| swap.began);
+        if began.is_some() {
+            // This replica has written the record, which refutes every claim.
+            self.end_claim(rank.0);
+            self.words.adopt(record);
+        }
         if !led {
             (self.anchor, self.lease, self.beat_at) = (None, None, now);
             (self.lapses, self.exit_at) = (0, None);

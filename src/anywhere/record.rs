@@ -20,11 +20,15 @@ pub(super) const PLACE: &str = "place";
 /// The field of [`Record::more`] in which each write differs from all others.
 const SALT: &str = "salt";
 
-/// 64 bits that stand for this value, in hexadecimal digits.
-pub(super) fn digest(value: impl Hash) -> String {
+pub(super) fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
-    format!("{:016x}", hasher.finish())
+    hasher.finish()
+}
+
+/// 64 bits that stand for this value, in hexadecimal digits.
+pub(super) fn digest(value: impl Hash) -> String {
+    format!("{:016x}", hash(value))
 }
 
 /// The value in the register.
@@ -45,7 +49,7 @@ pub struct Record<I> {
     pub promise: Duration,
     /// A replica that has seen no write for so long may lead.
     pub lifetime: Duration,
-    /// Fields that not every release knows, by name, as JSON. Every write keeps the unknown ones.
+    /// Fields that not every release knows, by name, as JSON. Every write keeps the unknown ones. The field `words` is secret.
     pub more: BTreeMap<String, String>,
 }
 

@@ -9,15 +9,24 @@ use crate::id::NodeId;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[expect(clippy::exhaustive_structs, reason = "tools read it from the register")]
 pub struct Seat {
-    /// The name of the host or pod, a dot, and a random number.
+    /// The name of the host or pod, a dot, and the fingerprint of the process's key or a random number.
     pub id: NodeId,
     /// The address, as `HOST:PORT`.
     pub address: Arc<str>,
 }
 
+impl Seat {
+    /// The part of the id that is new at each start.
+    pub(crate) fn suffix(&self) -> &str {
+        self.id.as_str().rsplit_once('.').map_or("", |(_, it)| it)
+    }
+}
+
 impl fmt::Debug for Seat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.id, self.address)
+        // A stranger chooses both, and must not forge lines in the log.
+        let (id, address) = (self.id.as_str(), &self.address);
+        write!(f, "{}@{}", id.escape_debug(), address.escape_debug())
     }
 }
 

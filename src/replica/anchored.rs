@@ -27,7 +27,7 @@ use crate::register::{Opened, Register};
 use crate::state::NodeState;
 #[cfg(feature = "metrics")]
 use crate::state::Stats;
-use crate::transport::Mesh;
+use crate::transport::{Guard, Mesh};
 use crate::waiting::Waiting;
 
 /// How long the record of a leader counts in a register that only serves to try something out. It has no cost, and nobody has
@@ -78,8 +78,20 @@ impl Anchored {
         })?;
         let problem = |error: io::Error| wrong(config.name("listen"), error.to_string());
         let address = address::with_port(&host, &listener).map_err(problem)?;
+        #[cfg(feature = "tls")]
+        let tls = config.load_tls(cluster)?;
+        #[cfg(not(feature = "tls"))]
+        let tls = config.refuse_tls().map(|()| None::<()>)?;
+        // Certificates prove all that keys and words would.
+        let guard = tls.is_none().then(|| Guard::new(Seat::suffix));
+        let guard = guard.transpose().map_err(|error| {
+            let problem = format!("this process cannot make its key: {error}");
+            wrong(config.name("register"), problem)
+        })?;
+        let random = format!("{:08x}", seed() as u32);
+        let suffix = guard.as_ref().map_or(&*random, Guard::own_suffix);
         let me = Seat {
-            id: new_id(&config.own_id()?)?,
+            id: new_id(&config.own_id()?, suffix)?,
             address: address.into(),
         };
 
@@ -97,18 +109,17 @@ impl Anchored {
         let mut mesh = Mesh::builder(cluster, me.clone())
             .listener(listener)
             .service(config.service.clone().unwrap_or_default())
+            .guard(guard)
             .accept_strangers(MOST_FOLLOWERS);
         if config.no_proxies || is_trial {
             mesh = mesh.no_proxies();
         }
         #[cfg(feature = "tls")]
-        if let Some(tls) = config.load_tls(cluster)? {
+        if let Some(tls) = tls {
             // One certificate for the service: the ids are new at every start.
             let service = cluster.to_owned();
             mesh = mesh.tls_named(tls, move |_| service.clone());
         }
-        #[cfg(not(feature = "tls"))]
-        config.refuse_tls()?;
         let mesh = mesh.carrying::<Message<Seat>>().build()?;
         tracing::info!(id = %me.id, address = %me.address, "this replica has started");
         let node = Registered::new(cluster, me, settings, register, server);
@@ -152,9 +163,10 @@ impl Anchored {
             node.handle(Input::SetFit(fitness.0));
             node.handle(Input::SetJobFit(fitness.1));
         }
+        let words = self.node.get_ref().words().to_vec();
+        self.node.transport_mut().set_words(&words);
         let (node, mesh) = (self.node.get_ref(), self.node.transport());
-        let me = &mesh.hello().node_id;
-        let wanted = || node.peers().filter(|seat| *seat != me);
+        let wanted = || node.peers().filter(|seat| !mesh.lacks_word_for(seat));
         let new: Vec<Seat> = wanted()
             .filter(|seat| mesh.peers().all(|(id, _)| id != *seat))
             .cloned()
@@ -194,8 +206,8 @@ impl Anchored {
 }
 
 /// An id that no other process ever has.
-fn new_id(host: &NodeId) -> Result<NodeId, MemberError> {
-    let random = format!(".{:08x}", seed() as u32);
+fn new_id(host: &NodeId, suffix: &str) -> Result<NodeId, MemberError> {
+    let random = format!(".{suffix}");
     // The end of a long name is what tells pods apart.
     let mut begin = (host.as_str().len() + random.len()).saturating_sub(NodeId::MAX_LEN);
     while !host.as_str().is_char_boundary(begin) {
@@ -232,9 +244,9 @@ impl Stream for Anchored {
             );
             this.waiting
                 .poll(node.state(), me, cx, || Some(node.explain()));
-            let item = ready!(Pin::new(&mut this.node).poll_next(cx));
+            let item = Pin::new(&mut this.node).poll_next(cx);
             self.share();
-            return Poll::Ready(match item {
+            return Poll::Ready(match ready!(item) {
                 None => None,
                 Some(Ok(state)) => Some(Ok(state)),
                 Some(Err(OverError::Node(never))) => match never {},

@@ -56,11 +56,16 @@ fn the_election_core_uses_no_clock_os_randomness_io_or_async() {
         "follow",
         "lead",
         "operations",
+        "receive",
         "record",
         "settings",
+        "sharing",
+        "trust",
+        "words",
     ];
     sources.extend(anywhere.map(|name| root().join(format!("src/anywhere/{name}.rs"))));
     sources.extend(module("src/anywhere/shares"));
+    sources.retain(|source| !source.ends_with("tests.rs"));
     assert!(sources.len() > 15, "{sources:?}");
     let words = [
         "Instant::now",

@@ -154,7 +154,9 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
                 let is_closed = matches!(error, MeshError::Closed { .. });
                 self.lose_connection(mesh, is_closed);
                 // A peer that closes each connection at once would fill the log.
-                if self.brief < 2 {
+                if self.addr.is_none() && mesh.settings.is_guest(&self.id) {
+                    tracing::debug!(%error, "lost a connection");
+                } else if self.brief < 2 {
                     tracing::info!(%error, "lost a connection");
                 } else if self.brief.is_power_of_two() {
                     let times = self.brief;

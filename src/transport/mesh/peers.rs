@@ -32,6 +32,7 @@ pub(super) struct MeshPeers<I, M: Payload> {
     /// for both, sending could move a turn of receiving back to the peer that has just had it.
     last_polled: Option<I>,
     last_sent: Option<I>,
+    last_guest: Option<I>,
 }
 
 impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
@@ -40,6 +41,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
             by_id: BTreeMap::new(),
             last_polled: None,
             last_sent: None,
+            last_guest: None,
         }
     }
 
@@ -121,15 +123,31 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
         peer.connect(socket, dialler, mesh);
     }
 
-    /// Polls the peers in turn until one has an item.
+    /// Polls the peers in turn until one has an item. Guests come last, so that a crowd of them delays no replica.
     pub(super) fn poll(
         &mut self,
         mesh: &mut MeshContext<'_, I>,
         cx: &mut Context<'_>,
     ) -> Poll<MeshItem<I, M>> {
-        let polled = poll_in_turn(&mut self.by_id, &mut self.last_polled, |_, peer| {
+        let settings = mesh.settings;
+        let is_guest = |it: &MeshPeer<I, M>| it.addr().is_none() && settings.is_guest(it.id());
+        let mut has_guests = false;
+        let mut polled = poll_in_turn(&mut self.by_id, &mut self.last_polled, |_, peer| {
+            if is_guest(peer) {
+                has_guests = true;
+                return Poll::Pending;
+            }
             peer.poll(mesh, cx)
         });
+        if polled.is_pending() && has_guests {
+            polled = poll_in_turn(&mut self.by_id, &mut self.last_guest, |_, peer| {
+                if is_guest(peer) {
+                    peer.poll(mesh, cx)
+                } else {
+                    Poll::Pending
+                }
+            });
+        }
         let (id, received) = ready!(polled);
         if self.by_id.get(&id).is_some_and(MeshPeer::is_forgotten) {
             self.by_id.remove(&id);

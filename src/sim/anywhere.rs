@@ -1,8 +1,10 @@
 //! Replicas that elect leaders [`anywhere`](crate::anywhere), in the simulator. A node of the simulator is a machine. Each start on
 //! it is a new process with an id of its own, and the register that they share is a node, too.
 
+mod replica;
+mod strangers;
+
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::iter;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -15,15 +17,15 @@ use super::invariant::{
     Invariant, LeaderRegistered, LeaderSettles, OneOwner, OutputsBounded, SharesSettle,
 };
 use super::protocol::{Boot, Output, Protocol, first_word};
-use super::register::{self, Done, Operation, Outcome};
+use super::register;
 use super::world::World;
-use crate::anywhere::{self, Action, Entry, Input, Record, Settings};
+use crate::anywhere::{self, Input, Record, Settings};
 use crate::config::ConfigError;
 use crate::election::Election;
 use crate::id::Id;
-use crate::membership::Membership;
 use crate::message::{Command, Message};
-use crate::state::{HardState, NodeState, NodeType};
+use crate::state::{HardState, NodeState};
+use replica::Replica;
 
 /// A machine, and a number that is new at each start.
 type Process<I> = (I, u32);
@@ -37,6 +39,8 @@ pub(super) struct Mail<I> {
     from: u32,
     /// `None`: whatever process runs on the machine.
     to: Option<u32>,
+    /// Two processes without a word in common cannot connect.
+    words: Vec<u128>,
     message: anywhere::Message<Process<I>>,
 }
 
@@ -60,23 +64,6 @@ pub(super) struct Place<I> {
     are_dates_wrong: bool,
 }
 
-#[derive(Debug)]
-pub(super) struct Replica<I> {
-    me: Process<I>,
-    pub(super) settings: Settings,
-    register: I,
-    pub(super) election: anywhere::Election<Process<I>>,
-    state: NodeState<I>,
-    /// The shares whose work must finish, with their tokens, and when it does.
-    finishes: BTreeMap<(u32, u64), Instant>,
-    is_fit: bool,
-    started: Instant,
-    /// The process has ended, and another one starts then.
-    restarts_at: Option<Instant>,
-    /// All processes of the cluster that run.
-    running: Rc<()>,
-}
-
 impl<I: Id> Node<I> {
     /// Whether this process runs here.
     pub(super) fn is(&self, process: &Process<I>) -> bool {
@@ -84,129 +71,23 @@ impl<I: Id> Node<I> {
     }
 }
 
-/// The replicas that can take part: not one that is cut off from the register for good, and has not found the leader.
-pub(super) fn connected<I: Id>(world: &World<Node<I>>) -> impl Iterator<Item = (&I, &Replica<I>)> {
-    let cut_off = world.running().find_map(|(_, node)| match node {
+/// The machine that is cut off from the register for good.
+pub(super) fn cut_off<I: Id>(world: &World<Node<I>>) -> Option<&I> {
+    world.running().find_map(|(_, node)| match node {
         Node::Register(place) => place.register.cut_off(),
         Node::Replica(_) => None,
-    });
+    })
+}
+
+/// The replicas that can take part: not one that is cut off from the register for good, and has not found the leader.
+pub(super) fn connected<I: Id>(world: &World<Node<I>>) -> impl Iterator<Item = (&I, &Replica<I>)> {
+    let cut_off = cut_off(world);
     world.running().filter_map(move |(id, node)| match node {
         Node::Replica(it) if cut_off != Some(id) || it.election.leader().is_some() => {
             Some((id, &**it))
         }
         _ => None,
     })
-}
-
-impl<I: Id> Replica<I> {
-    fn new(me: Process<I>, settings: Settings, register: I, running: Rc<()>, now: Instant) -> Self {
-        Self {
-            election: anywhere::Election::new(me.clone(), settings, now),
-            me,
-            settings,
-            register,
-            state: NodeState::new(HardState::new(0, None, Membership::none())),
-            finishes: BTreeMap::new(),
-            is_fit: true,
-            started: now,
-            restarts_at: None,
-            running,
-        }
-    }
-
-    /// Whether this replica wants shares of this division.
-    pub(super) fn is_able(&self, shares: u32) -> bool {
-        self.is_fit && self.settings.can_lead && self.settings.shares == shares
-    }
-
-    fn handle(&mut self, now: Instant, input: Input<Process<I>>) {
-        if self.restarts_at.is_none() {
-            self.election.handle(now, input);
-            self.look(now);
-        }
-    }
-
-    fn handle_timeout(&mut self, now: Instant) {
-        if self.restarts_at.is_some_and(|at| at <= now) {
-            let (id, start) = self.me.clone();
-            let mut settings = self.settings;
-            settings.date += date(now.duration_since(self.started));
-            let (register, running) = (self.register.clone(), Rc::clone(&self.running));
-            *self = Self::new((id, start + 1), settings, register, running, now);
-        }
-        if self.restarts_at.is_none() {
-            let done = self.finishes.iter().filter(|(_, at)| **at <= now);
-            let done: Vec<_> = done.map(|(share, _)| *share).collect();
-            if !done.is_empty() {
-                self.finishes.retain(|_, at| *at > now);
-                self.election.handle(now, Input::SharesDone(done));
-            }
-            self.election.handle_timeout(now);
-            self.look(now);
-        }
-    }
-
-    /// Shows what has changed.
-    fn look(&mut self, now: Instant) {
-        let (election, state) = (&self.election, &mut self.state);
-        state.node_type = if election.leads() {
-            NodeType::Leader
-        } else {
-            NodeType::Follower
-        };
-        let leader = election.leader().or(election.leads().then_some(&self.me));
-        state.leader = leader.map(|(id, _)| id.clone());
-        state.lease = election.lease().map(|(_, end)| end);
-        state.hard_state.term = election.token();
-        for (number, token, _, is_ending) in election.shares() {
-            if is_ending {
-                // Some work takes longer than it may.
-                let time = self.settings.drain_timeout * (token % 7) as u32 / 5;
-                self.finishes.entry((number, token)).or_insert(now + time);
-            }
-        }
-        if election.is_done() {
-            self.restarts_at = Some(now + self.settings.promise * (self.me.1 % 4));
-        }
-    }
-
-    fn poll_output(&mut self) -> Option<Output<I, Letter<I>, Stored<I>>> {
-        let start = self.me.1;
-        Some(match self.election.poll_output()? {
-            anywhere::Output::Send((id, to), message) => {
-                let (from, to) = (start, Some(to));
-                Output::Send(id, Letter::Peer(Mail { from, to, message }))
-            }
-            anywhere::Output::Operate(number, action) => {
-                let (before, write) = match action {
-                    Action::Read => (None, None),
-                    Action::Swap(before, record) => (before, Some(record)),
-                };
-                let operation = Operation {
-                    number: u64::from(start) << 32 | number,
-                    before: before.and_then(|version| version.parse().ok()),
-                    write,
-                };
-                Output::Send(self.register.clone(), Letter::Operation(operation))
-            }
-        })
-    }
-
-    fn finish(&mut self, now: Instant, done: Done<Record<Process<I>>>) {
-        let version = done.version.map(|version| version.to_string().into());
-        let outcome = match (done.outcome, version) {
-            (Outcome::Read(record), version) => {
-                anywhere::Outcome::Read(record.map(|record| Entry { version, record }.into()))
-            }
-            (Outcome::Swapped, Some(version)) => anywhere::Outcome::Swapped(version),
-            (Outcome::Conflict, _) => anywhere::Outcome::Conflict,
-            _ => anywhere::Outcome::Unknown,
-        };
-        if done.number >> 32 == u64::from(self.me.1) {
-            let number = done.number & u64::from(u32::MAX);
-            self.handle(now, Input::Done(number, outcome));
-        }
-    }
 }
 
 impl<I: Id> Place<I> {
@@ -255,12 +136,7 @@ impl<I: Id> Protocol for Node<I> {
                 place.register.operate(from, operation);
             }
             (Self::Replica(replica), Letter::Done(done)) => replica.finish(now, done),
-            (Self::Replica(replica), Letter::Peer(mail))
-                if mail.to.is_none_or(|to| to == replica.me.1) =>
-            {
-                let from = (from.clone(), mail.from);
-                replica.handle(now, Input::Message(from, mail.message));
-            }
+            (Self::Replica(replica), Letter::Peer(mail)) => replica.receive(now, from, mail),
             _ => {}
         }
     }
@@ -293,17 +169,14 @@ impl<I: Id> Protocol for Node<I> {
 
     fn poll_timeout(&self) -> Option<Instant> {
         match self {
-            Self::Replica(it) => it.restarts_at.or_else(|| {
-                let finishes = it.finishes.values().min().copied();
-                finishes.into_iter().chain(it.election.poll_timeout()).min()
-            }),
+            Self::Replica(replica) => replica.poll_timeout(),
             Self::Register(_) => None,
         }
     }
 
-    fn poll_output(&mut self, _: Instant) -> Option<Output<I, Letter<I>, Stored<I>>> {
+    fn poll_output(&mut self, now: Instant) -> Option<Output<I, Letter<I>, Stored<I>>> {
         match self {
-            Self::Replica(replica) => replica.poll_output(),
+            Self::Replica(replica) => replica.poll_output(now),
             Self::Register(place) => place.register.poll_output(),
         }
     }
@@ -347,6 +220,7 @@ impl<I: Id> Protocol for Node<I> {
         Some(Letter::Peer(Mail {
             from: replica.me.1,
             to: None,
+            words: Vec::new(),
             message: anywhere::Message::Ended,
         }))
     }
@@ -370,7 +244,7 @@ impl<I: Id> Cluster<Election<I>> {
     ///
     /// `settings` tells those of each machine. The simulator adds the date of the run to theirs. Random runs also cut the register off, for one
     /// machine even for good. They slow it down, lose its answers, let it fail before or after it has written, delete its value, and put
-    /// a backup back.
+    /// a backup back. Strangers send forged and copied messages to every third process.
     pub fn anywhere(
         machines: impl IntoIterator<Item = I>,
         register: I,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::one_owner::owned;
 use super::{Event, Invariant};
 use crate::id::Id;
-use crate::sim::anywhere::{Node, connected};
+use crate::sim::anywhere::{Node, connected, cut_off};
 use crate::sim::world::World;
 
 /// A while after the last fault, each replica that can work owns as many shares as the others, or one more or less, and keeps them.
@@ -47,6 +47,10 @@ impl<I: Id> Invariant<Node<I>> for SharesSettle<I> {
         };
         let count = leader.settings.shares;
         let able = connected(world).filter(|(_, replica)| replica.is_able(count));
+        // A replica needs the register once for each leader from which it takes shares.
+        let able = able.filter(|(id, replica)| {
+            cut_off(world) != Some(id) || replica.election.explain_no_shares().is_none()
+        });
         let able: Vec<&I> = able.map(|(id, _)| id).collect();
         let mut owners = BTreeMap::new();
         let mut loads = Vec::new();

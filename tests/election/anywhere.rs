@@ -3,6 +3,8 @@
 
 mod losses;
 mod outages;
+mod strangers;
+pub(crate) mod world;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -533,7 +535,8 @@ fn a_leader_that_stops_hands_over_to_the_youngest_replica_that_stays() {
     leader.run(400, 600, &[2, 3]);
     assert_eq!(leader.lease(), None, "it has given up its lease for good");
     assert!(!leader.election.is_done());
-    leader.hears(&record(5_000, 3, &[2]));
+    leader.is_changed_to(&record(5_000, 3, &[2]));
+    leader.done(Outcome::Conflict);
     assert!(leader.election.is_done());
 
     let mut alone = Replica::leading(&[]);

@@ -1,0 +1,251 @@
+//! Only the register makes a leader, and a leader counts only on replicas that have read it.
+
+use super::world::World;
+use super::*;
+use crate::cluster::ms;
+
+/// A record as a leader of this release writes it.
+fn guarded(token: u64, leader: u8, members: &[u8]) -> Record<u8> {
+    let mut record = record(token, leader, members);
+    let words = format!("\"{token:x} c b a\"");
+    record.more.insert("words".into(), words);
+    record
+}
+
+impl Replica {
+    /// A replica whose next word is `0xd`, and that has read this record.
+    fn guarding(record: &Record<u8>) -> Self {
+        let mut replica = Self::new();
+        replica.election.set_next_word(0xd);
+        replica.finds(record);
+        replica
+    }
+
+    /// Replaces leader 9.
+    fn succeeding(record: &Record<u8>) -> Self {
+        let mut replica = Self::guarding(record);
+        replica.handle(Input::Message(9, Message::Ended));
+        replica.swapped();
+        replica.value = None;
+        replica
+    }
+
+    /// Guest 7 follows with the highest priority.
+    fn is_courted(&mut self, from: u64, until: u64) {
+        for time in (from..=until).step_by(50) {
+            self.at(time);
+            self.handle(Input::Guest(7, Message::Hello));
+            let standing = Standing {
+                is_fit: true,
+                priority: u64::MAX,
+                ..Standing::default()
+            };
+            if let Some((round, _)) = self.last_heartbeat(7) {
+                self.handle(Input::Guest(7, Message::Answer { round, standing }));
+            }
+        }
+    }
+}
+
+/// Even a member has only shown that it can read the register.
+#[test]
+fn no_heartbeat_gives_a_right_before_the_register_names_its_sender() {
+    let real = guarded(1_000, 9, &[1, 2]);
+    for sender in [2, 7] {
+        let forged = Record {
+            is_free: true,
+            ..record(1 << 61, sender, &[1])
+        };
+        let mut leader = Replica::succeeding(&real);
+        assert_eq!(leader.hears_that(&forged, true), None);
+        assert_eq!(leader.lease(), Some(450));
+
+        let mut member = Replica::guarding(&real);
+        member.hears_that(&forged, true);
+        member.handle(Input::Message(sender, Message::Ended));
+        assert_eq!((member.writes(), member.election.token()), (None, 1_000));
+        assert!(member.hears(&real).is_some());
+    }
+}
+
+#[test]
+fn a_member_answers_a_new_leader_before_a_slow_register_has_confirmed_it() {
+    let mut member = Replica::guarding(&guarded(1_000, 9, &[1, 2]));
+    member.at(PROMISE);
+    assert!(member.writes().is_some());
+    member.value = None;
+    let winner = guarded(2_000, 2, &[1]);
+    assert!(member.hears(&winner).is_some());
+    assert_eq!(member.election.leader(), Some(&2));
+    member.done(Outcome::Conflict);
+    member.at(900);
+    member.finds(&winner);
+    member.at(900 + PROMISE - 1);
+    assert_eq!(member.writes(), None, "it keeps still from the read on");
+}
+
+#[test]
+fn strangers_cost_three_reads_and_then_one_in_ten_seconds() {
+    // An earlier release names no heir, so any heartbeat may be that of the next leader.
+    for (real, most) in [(record(1_000, 9, &[1]), 5), (guarded(1_000, 9, &[1]), 0)] {
+        let mut member = Replica::guarding(&real);
+        let (value, mut reads) = (member.value.take(), 0);
+        for round in 0..250 {
+            member.at(round * 100);
+            assert!(member.hears(&real).is_some());
+            let (entry, is_over) = (member.entry(&record(5_000 + round, 7, &[1])), true);
+            member.handle(Input::Guest(
+                7,
+                Message::Heartbeat {
+                    round,
+                    entry,
+                    is_over,
+                },
+            ));
+            if member.reads() {
+                reads += 1;
+                member.done(Outcome::Read(value.clone()));
+            }
+        }
+        assert_eq!(reads, most);
+    }
+}
+
+#[test]
+fn a_guest_may_take_over_only_when_the_leader_stops() {
+    let mut leader = Replica::succeeding(&guarded(1_000, 9, &[1]));
+    leader.is_courted(0, 5_000);
+    assert!(leader.writes().is_none() && !leader.election.is_draining());
+    assert_eq!(leader.election.followers().count(), 0);
+    leader.handle(Input::Resign);
+    leader.handle(Input::WorkDone);
+    leader.is_courted(5_000, 5_600);
+    assert!(!leader.last_heartbeat(7).expect("a heartbeat").1);
+    leader.swapped();
+    leader.is_courted(5_600, 6_000);
+
+    let own = leader.election.record().expect("it leads again").clone();
+    let version = Some(leader.versions.to_string().into());
+    leader.value = Some(Arc::new(Entry {
+        version,
+        record: own,
+    }));
+    leader.handle(Input::Stop);
+    leader.is_courted(6_000, 6_250);
+    leader.handle(Input::WorkDone);
+    assert!(leader.last_heartbeat(7).expect("a heartbeat").1 && leader.writes().is_none());
+    leader.is_courted(6_250, 6_350);
+    assert!(leader.writes().expect("it waits for one heartbeat").is_free);
+}
+
+#[test]
+fn each_leader_adds_a_word_and_sends_none() {
+    let leader = Replica::succeeding(&guarded(1_000, 9, &[1, 2]));
+    assert_eq!(leader.election.words(), [0xd, 0xc, 0xb]);
+    assert!(leader.last_heartbeat(2).is_some());
+    assert!(!format!("{:?}", leader.sent).contains("words"));
+}
+
+/// It has sent the words to anybody, and has made anybody a member.
+#[test]
+fn neither_words_nor_members_count_after_a_leader_of_an_earlier_release() {
+    let leader = Replica::succeeding(&Record {
+        token: 2_000,
+        ..guarded(1_000, 9, &[1, 2])
+    });
+    assert_eq!(leader.election.words(), [0xd]);
+    assert_eq!(leader.election.record().expect("it leads").members, [0; 0]);
+}
+
+#[test]
+fn a_change_of_the_leader_costs_a_dozen_reads_however_many_follow() {
+    let mut world = World::new(24, 0);
+    for end in [World::kill, World::kill_with_proof, World::stop] {
+        // The youngest replica is the heir, and no member.
+        world.start(0);
+        world.run(2_000);
+        world.forget();
+        let leader = world.leader();
+        end(&mut world, leader);
+        world.run(1_500);
+        let next = world.leader();
+        assert!(next != leader && world.reads <= 12, "{}", world.reads);
+        assert!(world.replicas.values().all(|it| it.leader() == Some(&next)));
+    }
+    world.run(16_000);
+    let next = Some(world.leader());
+    let mut records = world.replicas.values().filter_map(Election::record);
+    assert!(records.all(|it| it.leader == next), "all have read by now");
+}
+
+#[test]
+fn a_leader_that_the_register_has_not_confirmed_gives_no_share() {
+    let mut world = World::new(8, 64);
+    world.kill(world.leader());
+    world.run(1_000);
+    world.is_away = true;
+    let (leader, before) = (Some(world.leader()), world.loads());
+    world.run(4_000);
+    let is_unsure = |id: &&u8| world.replicas[id].record().expect("a record").leader != leader;
+    let unsure: Vec<&u8> = before.keys().filter(is_unsure).collect();
+    assert!(!unsure.is_empty() && unsure.iter().all(|id| world.loads()[id] <= before[id]));
+    assert_eq!(world.loads().values().sum::<usize>(), 64);
+    world.is_away = false;
+    world.run(12_000);
+    assert!(world.is_even(64), "{:?}", world.loads());
+}
+
+#[test]
+fn orders_of_a_false_leader_block_no_later_ones() {
+    let mut world = World::new(3, 6);
+    let (leader, member) = (world.leader(), world.another());
+    let victim = 6 - leader - member;
+    let order = serde_json::json!({ "token": [1_u64 << 40, 1], "count": 6, "hold": u64::MAX, "reported_at": 1, "shares": [] });
+    let order = Message::Order(serde_json::from_value(order).expect("an order"));
+    world.tell(victim, Input::Message(member, order.clone()));
+    world.run(100);
+    assert_eq!(world.longest_gap, ms(0), "nobody follows the sender");
+
+    let (version, record) = (None, record(1 << 40, member, &[victim]));
+    let (round, entry, is_over) = (1, Arc::new(Entry { version, record }), false);
+    world.tell(victim, Input::Message(leader, Message::Heir(member)));
+    world.tell(
+        victim,
+        Input::Message(
+            member,
+            Message::Heartbeat {
+                round,
+                entry,
+                is_over,
+            },
+        ),
+    );
+    world.tell(victim, Input::Message(member, order));
+    world.run(25_000);
+    assert!(
+        world.longest_gap > ms(0) && world.is_even(6),
+        "{:?}",
+        world.loads()
+    );
+}
+
+#[test]
+fn guests_get_shares_only_from_the_last_leader_that_stops() {
+    for is_real in [true, false] {
+        let mut world = World::new(1, 4);
+        let guest = world.start(4);
+        world.guests.insert(guest);
+        world.run(5_000);
+        assert_eq!(world.loads()[&guest], 0);
+        world.stop(1);
+        if !is_real {
+            // It reports once, and never takes what it is given.
+            world.lost = (ms(60_000), |it| {
+                format!("{it:?}").contains("shares: Some(Numbers([15")
+            });
+        }
+        world.run(900);
+        assert!(!world.replicas.contains_key(&1), "it has ended");
+        assert_eq!(world.loads()[&guest], if is_real { 4 } else { 0 });
+    }
+}

@@ -14,9 +14,11 @@ mod follow;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod guests;
 mod lead;
+mod members;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod node;
 mod operations;
+mod pace;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod place;
 mod receive;
@@ -54,7 +56,7 @@ pub enum Message<I> {
     Heartbeat {
         /// Counts the leader's heartbeats.
         round: u64,
-        /// The value of the register and its version.
+        /// The value of the register and its version. The promise in it is that of this heartbeat.
         entry: Arc<Entry<I>>,
         /// The leader has given up its lease, and the receiver is to take over.
         is_over: bool,

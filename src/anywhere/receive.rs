@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::lead::{Beat, Peer};
+use super::members::{Beat, Peer};
 use super::record::{Entry, Record};
 use super::settings::{MISSES, heartbeat};
 use super::{Election, Message};
@@ -19,28 +19,29 @@ impl<I: Id> Election<I> {
     pub(super) fn receive(&mut self, now: Timestamp, from: I, message: Message<I>, is_guest: bool) {
         match message {
             _ if from == self.me => {}
+            Message::Heartbeat { entry, .. }
+                if !entry.record.is_possible() || entry.record.leader.as_ref() != Some(&from) => {}
             Message::Heartbeat {
                 round,
                 entry,
                 is_over,
             } => {
+                if !is_guest {
+                    self.on_heartbeat(now, &from);
+                }
                 if self.believes(now, &from, &entry, is_guest) {
                     self.hear(now, from, round, &entry.record, is_over);
                 } else if entry.record.token > self.token() && !self.leads() {
                     self.hear_other(now, from, round, &entry.record, is_guest);
                 }
             }
-            Message::Answer { round, standing } => {
-                let (last, beat) = (self.beat(), self.beats.iter().find(|it| it.round == round));
-                if let (Some(beat), Some(peer)) = (beat, self.peers.get_mut(&from)) {
-                    peer.answer(*beat, last, standing);
-                }
-            }
+            Message::Answer { round, standing } => self.receive_answer(now, &from, round, standing),
             Message::Hello => {
                 let guests = self.peers.values().filter(|peer| peer.is_guest);
                 if self.leads() && !(is_guest && guests.count() >= GUESTS) {
-                    let peer = Peer::new(self.beat(), None);
-                    self.peers.entry(from).or_insert(Peer { is_guest, ..peer });
+                    let mut peer = Peer::new(self.beat(), None);
+                    peer.is_guest = is_guest;
+                    self.peers.entry(from).or_insert(peer);
                 }
             }
             Message::Ended => self.receive_end(now, from, is_guest),
@@ -51,7 +52,7 @@ impl<I: Id> Election<I> {
                 self.trust.add_heir(heir);
             }
             Message::Order(order) => self.receive_order(now, &from, &order),
-            Message::Report(report) if !is_guest || self.shares_with_guests() => {
+            Message::Report(report) if !is_guest || self.shares_with_guests(now) => {
                 self.receive_report(now, &from, &report);
             }
             Message::Heir(_) | Message::Report(_) | Message::Unknown => {}
@@ -66,9 +67,8 @@ impl<I: Id> Election<I> {
         entry: &Arc<Entry<I>>,
         is_guest: bool,
     ) -> bool {
-        let (record, token) = (&entry.record, entry.record.token);
-        let is_possible = record.leader.as_ref() == Some(from) && record.is_possible();
-        if !is_possible || self.trust.claimed().is_some_and(|it| token < it.token) {
+        let token = entry.record.token;
+        if self.trust.claimed().is_some_and(|it| token < it.token) {
             return false;
         }
         if self.is_named(from) {
@@ -97,26 +97,29 @@ impl<I: Id> Election<I> {
             return;
         }
         self.heard = (token, round);
+        self.pace.heard = Some((from.clone(), now, promise));
         // While the register is unavailable, a leader goes on without a lease. Then nobody leads, so this replica asks the register, too.
         let may_lead = self.followed().is_some_and(|(known, since)| {
             now < since + self.settings.surely(nanos(known.lifetime))
         });
-        // Its promise says how often it sends heartbeats. That of this replica may be another one.
+        // The leader's promise says which silence is usual. The setting of this replica may be another one.
         let silent_at = now + heartbeat(promise) * MISSES;
         self.silent_at = (may_lead && !is_over).then_some(silent_at);
         if may_lead {
             // The next leader is a member or an heir, and answers a hello. An earlier release names no heir.
             let is_told = !self.words().is_empty() && !record.members.is_empty();
             let can_wait = is_told && !is_over && !self.is_in_line();
-            self.look_at = can_wait.then(|| now + self.spread(self.settings.lifetime() / 6));
+            self.look_at =
+                can_wait.then(|| now + promise + self.spread(self.settings.lifetime() / 6));
         }
         if is_over {
             self.released = Some((token, from.clone()));
         }
         match (is_over, is_claim) {
             (true, true) => self.trust.verify_by(now),
-            (false, false) => self.free_at = Some(now + promise),
-            _ => {}
+            (true, false) => {}
+            (false, true) => self.promised_until = self.promised_until.max(Some(now + promise)),
+            (false, false) => self.free_at = self.promised_until.max(Some(now + promise)),
         }
         self.answer(now, from, round);
     }
@@ -134,9 +137,12 @@ impl<I: Id> Election<I> {
         if !is_stranger || self.silent_at.is_none() {
             self.doubt(now);
         }
-        // A real leader cannot wait for a slow register. The answer binds this replica to nothing: it can replace that record only after it
+        // A real leader cannot wait for a slow register. This replica can replace that record only after it
         // has learned it, and keeps still from then on.
         if !is_stranger && !record.is_free && record.members.contains(&self.me) {
+            // Only this release asks for more than its record says.
+            let until = (!is_guest).then(|| now + nanos(record.promise));
+            self.promised_until = self.promised_until.max(until);
             self.answer(now, from, round);
         }
     }
@@ -151,11 +157,12 @@ impl<I: Id> Election<I> {
     }
 
     fn receive_end(&mut self, now: Timestamp, from: I, is_guest: bool) {
-        let promise = self.settings.sure_promise();
+        let answered = self.peers.get(&from).map(|peer| peer.answered);
+        let until = answered.map(|beat| self.counts_until(beat));
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.standing.is_leaving = true;
             // While its promise ran, it cannot have begun to take over.
-            peer.is_dead |= peer.since.is_some() && now < peer.answered.at + promise;
+            peer.is_dead |= peer.since.is_some() && Some(now) < until;
         }
         if let Some(part) = &mut self.part {
             part.on_ended(now, &from);
@@ -183,7 +190,7 @@ impl<I: Id> Election<I> {
         let is_heard = self.trust.confirm(record, is_new);
         if is_new {
             // The new leader counts on this from the moment at which its swap was sent.
-            self.free_at = Some(now + nanos(record.promise));
+            self.free_at = self.promised_until.max(Some(now + nanos(record.promise)));
             self.silent_at = self.silent_at.filter(|_| is_heard);
         }
         self.newest = rank;
@@ -201,8 +208,8 @@ impl<I: Id> Election<I> {
             (self.lapses, self.exit_at) = (0, None);
             // The members learn of this leader after the swap was sent, and keep still from then on.
             let round = self.beat().round;
-            let at = began.unwrap_or(now);
-            let peer = Peer::new(Beat { round, at }, began);
+            let (at, promise) = (began.unwrap_or(now), nanos(record.promise));
+            let peer = Peer::new(Beat { round, at, promise }, began);
             let members = record.members.iter();
             self.peers = members.map(|id| (id.clone(), peer.clone())).collect();
         }

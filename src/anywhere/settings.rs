@@ -24,7 +24,8 @@ pub(super) const fn heartbeat(promise: Nanos) -> Nanos {
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "a plain list of numbers")]
 pub struct Settings {
-    /// How long a replica that may take over keeps still after a heartbeat. Default 500 ms.
+    /// How long a replica that may take over keeps still after a heartbeat. Default 500 ms. On a busy machine or a slow network, the
+    /// leader asks for up to 16 times as much, but at most for half of `lifetime`, and with shares for half of `hold`.
     pub promise: Duration,
     /// How long a leader's record counts if nobody renews it. Default 30 s. The leader writes three times as often.
     pub lifetime: Duration,
@@ -90,9 +91,12 @@ impl Settings {
         self.promise() / 2
     }
 
-    /// A member keeps still for at least so long, on every clock.
-    pub(super) fn sure_promise(&self) -> Nanos {
-        self.surely(self.promise())
+    /// The record must outlast a promise. If the work is divided, the owners must hear a new leader before they lose their shares.
+    pub(crate) fn longest_promise(&self) -> Duration {
+        match self.shares {
+            0 => self.lifetime / 2,
+            _ => self.lifetime.min(self.hold) / 2,
+        }
     }
 
     /// A duration, shortened so that it ends first on every clock.

@@ -72,10 +72,9 @@ impl<I: Id> Election<I> {
     /// Whether guests get shares: this leader stops, and nobody else is left. That is the last step on the way back to an earlier release.
     ///
     /// Never while owners are unknown. A stranger could report the share of another replica, and then release it.
-    pub(super) fn shares_with_guests(&self) -> bool {
-        let mut staying = self.peers.values().filter(|it| !it.standing.is_leaving);
+    pub(super) fn shares_with_guests(&self, now: Timestamp) -> bool {
         self.stop_until.is_some()
-            && staying.all(|peer| peer.is_guest)
+            && self.live_peers(now).all(|(_, peer)| peer.is_guest)
             && self.part.as_ref().is_some_and(Part::knows_owners)
     }
 
@@ -86,7 +85,7 @@ impl<I: Id> Election<I> {
 
     /// Gives orders about the shares, or answers them.
     pub(super) fn divide(&mut self, now: Timestamp) {
-        let with_guests = self.shares_with_guests();
+        let with_guests = self.shares_with_guests(now);
         let Some(mut part) = self.part.take() else {
             return;
         };
@@ -112,7 +111,7 @@ impl<I: Id> Election<I> {
     pub(super) fn has_settled_shares(&self, now: Timestamp) -> bool {
         // A stranger may never report the shares that it was given.
         let has_waited = self.leaves_at.map(|at| at + self.settings.notice()) <= Some(now);
-        let gives_up = self.shares_with_guests() && has_waited && self.shares().next().is_none();
+        let gives_up = self.shares_with_guests(now) && has_waited && self.shares().next().is_none();
         gives_up || self.part.as_ref().is_none_or(Part::is_settled)
     }
 }

@@ -3,6 +3,7 @@
 
 mod losses;
 mod outages;
+mod pace;
 mod strangers;
 pub(crate) mod world;
 
@@ -298,7 +299,9 @@ fn a_member_is_removed_after_three_heartbeats_without_an_answer() {
     leader.now += Duration::from_millis(400);
     leader.handle(Input::SetPriority(0));
     assert_eq!(leader.writes(), None, "one heartbeat has no answer yet");
-    leader.is_answered_by(2);
+
+    let mut leader = Replica::leading(&[2]);
+    leader.run(0, 400, &[2]);
     leader.at(710);
     assert_eq!(leader.writes(), None, "the third heartbeat needs time");
     leader.at(730);
@@ -626,5 +629,5 @@ fn a_leader_that_was_suspended_logs_for_how_long() {
     let mut leader = Replica::leading(&[2]);
     leader.at(2_000);
     assert_eq!(leader.lease(), None);
-    assert_eq!(traced.lines().len(), 1, "{:#?}", traced.lines());
+    assert_eq!(traced.count("stepped down"), 1, "{:#?}", traced.lines());
 }

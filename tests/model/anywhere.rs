@@ -169,6 +169,21 @@ fn forged_messages_make_no_second_leader() {
     search(forged).assert_properties();
 }
 
+/// With this lifetime, a promise ends at one second, so each run outlasts it.
+#[test]
+fn leases_do_not_overlap_after_a_pause_has_lengthened_the_promise() {
+    let busy = Bounds {
+        name: "anywhere-busy",
+        faults: if is_large() { 3 } else { 2 },
+        first: 100 * MS,
+        next: LONG,
+        lifetime: 2,
+        begins: &[Fault::Pause(LONG / 2), Fault::Pause(LONG * 3 / 4)],
+        ..two()
+    };
+    search(busy).assert_properties();
+}
+
 #[test]
 fn the_model_of_a_register_detects_clocks_beyond_the_drift_limit() {
     let beyond = Bounds {

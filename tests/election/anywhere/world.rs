@@ -26,6 +26,10 @@ pub(crate) struct World {
     /// The replicas of an earlier release, which know no words.
     pub(crate) guests: BTreeSet<u8>,
     pub(crate) reads: usize,
+    /// The time for a message between two replicas.
+    pub(crate) delay: Duration,
+    /// The token of each lease, and when it began.
+    pub(crate) leases: BTreeMap<u64, Duration>,
     /// The register does not answer.
     pub(crate) is_away: bool,
     /// The work on a share never ends by itself.
@@ -70,6 +74,8 @@ impl World {
             versions: 0,
             guests: BTreeSet::new(),
             reads: 0,
+            delay: ms(1),
+            leases: BTreeMap::new(),
             is_away: false,
             is_endless: false,
             lost: (Duration::ZERO, |_| false),
@@ -157,7 +163,7 @@ impl World {
             let event = self.events.keys().next().copied();
             match (event, wake) {
                 (Some((at, _)), wake) if wake.is_none_or(|(other, _)| at <= other) && at <= end => {
-                    self.now = at;
+                    self.now = at.max(self.now);
                     let (_, event) = self.events.pop_first().unwrap();
                     self.handle(event);
                 }
@@ -233,7 +239,7 @@ impl World {
                     } else {
                         Input::Message
                     };
-                    self.put(ms(1), Event::Input(to, input(id, message)));
+                    self.put(self.delay, Event::Input(to, input(id, message)));
                 }
                 Some(Output::Operate(number, action)) => {
                     self.put(ms(1), Event::Operation(id, number, action));
@@ -244,6 +250,9 @@ impl World {
         for (gap, has_moved) in self.replicas.get_mut(&id).unwrap().take_share_gaps() {
             self.counted.0 += usize::from(has_moved);
             self.counted.1 = self.counted.1.max(gap);
+        }
+        if let Some((token, _)) = self.replicas[&id].lease() {
+            self.leases.entry(token).or_insert(self.now);
         }
         let free = self.replicas[&id].free_shares();
         self.most_free = self.most_free.max(free.unwrap_or(0));

@@ -11,7 +11,8 @@ const FEW: u64 = 15;
 
 /// One to five machines. In some runs, a rolling update is under way, and each machine has settings of its own.
 pub(crate) fn cluster(seed: u64) -> Builder<impl Protocol<Id = u64>> {
-    let lifetime = [600, 900, 1_500][seed as usize / 5 % 3];
+    // Only the last one leaves room for the longest promise.
+    let lifetime = [600, 900, 1_500, 4_800][seed as usize / 4 % 4];
     let drain = [0, 0, 150, 600][seed as usize / 15 % 4];
     let members = [3, 2, 1, 3][seed as usize / 60 % 4];
     let is_mixed = (seed / 7).is_multiple_of(4);

@@ -22,6 +22,8 @@ pub(super) enum Fault {
     /// The operation takes effect, and the answer is lost.
     LoseAnswer,
     Pause(u64),
+    /// Nothing that the replica sends arrives any more.
+    Cut,
     Crash,
     /// The others learn for certain that the process has ended.
     ProvenCrash,
@@ -51,6 +53,7 @@ pub(super) struct World {
     replicas: Vec<Option<Election<u8>>>,
     rates: Vec<u64>,
     paused_until: Vec<u64>,
+    cut: Option<usize>,
     value: Option<Arc<Entry<u8>>>,
     pub(super) faults: u8,
     /// The next fault happens before this time.
@@ -106,6 +109,7 @@ impl World {
             replicas: replicas.collect(),
             rates,
             paused_until: vec![0; count],
+            cut: None,
             value: Some(Arc::new(Entry { version, record })),
             faults: bounds.faults,
             faults_until: 1_500 * MS + bounds.first,
@@ -208,6 +212,7 @@ impl World {
         let from = u8::try_from(id).expect("few replicas");
         for output in outputs {
             match output {
+                _ if self.cut == Some(id) => {}
                 Output::Send(STRANGER, Message::Heartbeat { round, .. }) => {
                     let (is_fit, priority) = (true, u64::MAX);
                     let standing = Standing {
@@ -259,9 +264,9 @@ impl World {
 
     /// The faults that this event can suffer.
     pub(super) fn faults(event: &Event) -> Vec<Fault> {
-        use Fault::{Crash, Delay, Lose, LoseAnswer, Pause, ProvenCrash, Stop};
+        use Fault::{Crash, Cut, Delay, Lose, LoseAnswer, Pause, ProvenCrash, Stop};
         let mut faults = match event {
-            Event::Wake(_) => vec![Pause(LONG), Crash, ProvenCrash, Stop],
+            Event::Wake(_) => vec![Pause(LONG), Cut, Crash, ProvenCrash, Stop],
             Event::Input(_, Input::Message(..)) => vec![Lose, Delay(LONG), Pause(LONG)],
             Event::Input(..) => vec![Lose, Pause(LONG)],
             Event::Operation(..) => vec![Lose, Delay(LONG), LoseAnswer],
@@ -327,6 +332,7 @@ impl World {
                 }
             }
             Fault::Pause(time) => self.paused_until[id] = at + time,
+            Fault::Cut => self.cut = Some(id),
             Fault::Delete => self.value = None,
             Fault::Forge { is_guest } => self.forge(id, is_guest),
             Fault::Crash => self.replicas[id] = None,

@@ -1,0 +1,154 @@
+//! The promise follows pauses and round trips.
+
+use super::world::World;
+use super::*;
+use crate::cluster::ms;
+
+impl Replica {
+    fn stands_still(&mut self, millis: u64) {
+        self.now += ms(millis);
+        self.handle(Input::SetPriority(0));
+    }
+}
+
+impl World {
+    fn promises(&self) -> Vec<u128> {
+        let promises = self.replicas.values().map(Election::promise);
+        promises.map(|it| it.as_millis()).collect()
+    }
+
+    /// Kills the leader, and returns the time until the next lease, which must last.
+    fn fails_over(&mut self) -> Duration {
+        let (since, before) = (self.now, self.leases.len());
+        self.kill(self.leader());
+        self.run(12_000);
+        assert_eq!(self.leases.len(), before + 1, "{:?}", self.leases);
+        *self.leases.values().last().expect("a lease") - since
+    }
+}
+
+#[test]
+fn a_longer_promise_counts_once_it_was_answered_and_costs_no_write() {
+    let mut leader = Replica::leading(&[2]);
+    leader.run(0, 1_000, &[2]);
+    leader.stands_still(400);
+    assert_eq!(leader.lease(), Some(1_450), "2 knows nothing of it");
+    leader.is_answered_by(2);
+    assert_eq!(leader.election.promise(), ms(6_000));
+    assert_eq!((leader.lease(), leader.writes()), (Some(6_800), None));
+}
+
+/// A member that hears a shorter promise forgets the longer one.
+#[test]
+fn a_promise_gets_shorter_without_ending_before_the_lease() {
+    let mut leader = Replica::leading(&[2]);
+    leader.stands_still(1_000);
+    for time in (1_000..=122_000).step_by(100) {
+        leader.at(time);
+        leader.is_answered_by(2);
+        if leader.writes().is_some() {
+            leader.swapped();
+        }
+        let free_at = u128::from(time) + leader.election.promise().as_millis() * 9 / 10;
+        assert!(leader.lease().expect("it leads") <= free_at, "at {time}");
+    }
+    assert_eq!(leader.election.promise(), ms(PROMISE));
+}
+
+/// The register still holds the promise with which that leader began.
+#[test]
+fn a_promise_to_a_leader_counts_even_if_the_register_confirms_it_later() {
+    for sender in [2, 7] {
+        let mut member = Replica::new();
+        member.finds(&record(1_000, 9, &[1, 2]));
+        let next = record(2_000, sender, &[1]);
+        member.is_changed_to(&next);
+        let promise = ms(4_000);
+        member
+            .hears(&Record { promise, ..next })
+            .expect("an answer");
+        member.at(3_999);
+        assert_eq!(member.writes(), None);
+        member.at(4_000);
+        assert!(member.writes().is_some());
+    }
+}
+
+#[test]
+fn a_busy_machine_costs_one_lease_and_is_forgotten_after_two_minutes() {
+    let (traced, _listening) = support::traces::listen(Level::WARN);
+    let mut world = World::new(3, 0);
+    for pause in [600, 2_000, 900, 5_000, 300, 3_000, 1_500, 6_000] {
+        world.now += ms(pause);
+        world.run(20);
+    }
+    assert_eq!((world.leases.len(), world.promises()), (2, vec![8_000; 3]));
+    assert_eq!(traced.count("give it a CPU request"), 3, "once per replica");
+    world.run(121_000);
+    assert!(world.fails_over() <= ms(510));
+    assert_eq!(world.promises(), [500; 2], "a death teaches nothing");
+}
+
+#[test]
+fn with_shares_a_promise_ends_at_one_second() {
+    let mut world = World::new(2, 4);
+    world.now += ms(700);
+    world.run(200);
+    assert_eq!(world.promises(), [1_000; 2]);
+}
+
+#[test]
+fn a_replaced_leader_that_only_stood_still_lengthens_the_promise() {
+    for (sender, promise) in [(9, 8_000), (7, PROMISE)] {
+        let old = record(1_000, 9, &[1]);
+        let mut member = Replica::new();
+        member.finds(&old);
+        member.hears(&old);
+        member.at(PROMISE);
+        member.swapped();
+        member.at(900);
+        member.hears(&record(1_000, sender, &[1]));
+        member.at(1_000);
+        assert_eq!(member.election.promise(), ms(promise));
+    }
+}
+
+#[test]
+fn late_answers_lengthen_the_promise_but_not_those_of_guests() {
+    for (is_guest, late, promise) in [(false, 200, 500), (false, 400, 1_200), (true, 400, 500)] {
+        let mut world = World::new(1, 0);
+        let other = world.start(0);
+        world.guests.extend(is_guest.then_some(other));
+        world.run(3_000);
+        world.delay = ms(late / 2);
+        world.run(600);
+        world.delay = ms(1);
+        world.run(1_000);
+        assert_eq!((world.promises()[0], world.leases.len()), (promise, 1));
+    }
+}
+
+#[test]
+fn far_replicas_take_over_after_half_a_second_and_a_few_round_trips() {
+    for delay in [50, 100, 250, 500, 1_000] {
+        let mut world = World::new(1, 0);
+        world.delay = ms(delay);
+        let [_, _, last] = [(); 3].map(|()| world.start(0));
+        world.run(12_000);
+        world.kill(last);
+        world.run(8_000);
+        assert_eq!(world.leases.len(), 1, "{delay} ms each way");
+        let time = world.fails_over();
+        assert!(time <= ms(500 + 8 * delay), "{time:?} with {delay} ms");
+    }
+}
+
+#[test]
+fn a_replica_that_is_too_far_for_the_longest_promise_is_no_member() {
+    let (traced, _listening) = support::traces::listen(Level::WARN);
+    let mut world = World::new(1, 2);
+    world.delay = ms(420);
+    world.start(2);
+    world.run(10_000);
+    assert_eq!((world.leases.len(), traced.count("run one nearer")), (1, 1));
+}

@@ -7,6 +7,7 @@ mod host;
 mod metrics;
 mod open;
 mod run;
+mod secret;
 mod settings;
 mod typed;
 

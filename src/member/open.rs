@@ -133,7 +133,7 @@ impl MemberConfig {
         }
         #[cfg(not(feature = "tls"))]
         self.refuse_tls()?;
-        Ok(mesh)
+        self.add_secret(mesh)
     }
 
     fn open_tidied(

@@ -1,9 +1,11 @@
 //! The settings of a [`Member`](super::Member).
 
+use std::env::VarError;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::open::first_label;
+use super::secret::Secret;
 use super::{MemberError, typed};
 
 /// The settings of a [`Member`](crate::Member): from the environment, from this builder, or by serde from any configuration file.
@@ -38,6 +40,15 @@ pub struct MemberConfig {
     pub(crate) service: Option<String>,
     #[serde(default)]
     pub(super) tls_dir: Option<PathBuf>,
+    // Left out if unset, because earlier releases refuse fields that they do not know.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "Secret::read"
+    )]
+    pub(super) peers_secret: Option<Secret>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) peers_secret_file: Option<PathBuf>,
     #[serde(
         default = "default_drain_timeout",
         serialize_with = "humantime_serde::serialize",
@@ -84,6 +95,8 @@ impl MemberConfig {
             listen: None,
             service: None,
             tls_dir: None,
+            peers_secret: None,
+            peers_secret_file: None,
             drain_timeout: default_drain_timeout(),
             can_lead: true,
             no_proxies: false,
@@ -122,6 +135,8 @@ impl MemberConfig {
     /// | `ORDERS_CLUSTER` | the name of the service; by default the prefix in lower case |
     /// | `ORDERS_LISTEN` | see [`listen`](Self::listen) |
     /// | `ORDERS_SERVICE` | see [`service`](Self::service) |
+    /// | `ORDERS_PEERS_SECRET` | only with a list: see [`peers_secret`](Self::peers_secret) |
+    /// | `ORDERS_PEERS_SECRET_FILE` | in its place: see [`peers_secret_file`](Self::peers_secret_file) |
     /// | `ORDERS_TLS_DIR` | see [`tls_dir`](Self::tls_dir) |
     /// | `ORDERS_DRAIN_TIMEOUT` | such as `20s`; see [`drain_timeout`](Self::drain_timeout) |
     /// | `ORDERS_CAN_LEAD` | `true` or `false`; see [`can_lead`](Self::can_lead) |
@@ -129,9 +144,15 @@ impl MemberConfig {
     ///
     /// # Errors
     /// `ORDERS_PEERS` or `ORDERS_DATA_DIR` is missing, although there is no `ORDERS_REGISTER`, or a variable is malformed. An empty
-    /// variable counts as missing.
+    /// variable counts as missing, but a replica with an empty secret does not start.
     pub fn from_env(prefix: &str) -> Result<Self, MemberError> {
-        Self::from_variables(prefix, |name| std::env::var(name).ok())
+        Self::from_variables(prefix, |name| match std::env::var(name) {
+            // A secret of raw bytes must be refused, and not count as missing.
+            Err(VarError::NotUnicode(bytes)) if name.contains("_PEERS_SECRET") => {
+                Some(bytes.to_string_lossy().into_owned())
+            }
+            value => value.ok(),
+        })
     }
 
     /// Settings from the variables that [`from_env`](Self::from_env) lists. `get` returns the value of a variable, for example
@@ -144,6 +165,8 @@ impl MemberConfig {
         get: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, MemberError> {
         let name = |field: &str| format!("{prefix}_{field}");
+        // A script that fails to fill in the secret leaves an empty variable. That must not admit everybody.
+        let (secret, secret_file) = (get(&name("PEERS_SECRET")), get(&name("PEERS_SECRET_FILE")));
         let get = |name: &str| get(name).filter(|value| !typed::tidy(value).is_empty());
         let required = |field, problem: &str| {
             let missing = || wrong(name(field), format!("it is not set: {problem}"));
@@ -183,6 +206,8 @@ impl MemberConfig {
             listen: get(&name("LISTEN")),
             service: get(&name("SERVICE")),
             tls_dir: get(&name("TLS_DIR")).map(PathBuf::from),
+            peers_secret: secret.map(Secret),
+            peers_secret_file: secret_file.map(PathBuf::from),
             drain_timeout,
             can_lead: flag("CAN_LEAD", true)?,
             no_proxies: flag("NO_PROXIES", false)?,
@@ -210,8 +235,9 @@ impl MemberConfig {
             .iter()
             .flat_map(|peer| typed::entries(peer))
             .collect();
-        self.data_dir = tidy_folder(self.data_dir);
-        self.tls_dir = self.tls_dir.map(tidy_folder);
+        self.data_dir = tidy_path(self.data_dir);
+        self.tls_dir = self.tls_dir.map(tidy_path);
+        self.peers_secret_file = self.peers_secret_file.map(tidy_path);
         self
     }
 
@@ -246,7 +272,7 @@ impl MemberConfig {
     }
 
     /// A folder with the certificates of this replica. Set it on all replicas: they then encrypt their connections and refuse
-    /// everybody without a certificate. Default: none, so there is no encryption and no authentication. Needs the feature `tls`.
+    /// everybody without a certificate. Default: none. Needs the feature `tls`.
     ///
     /// The files are `ca.pem`, `ID.pem` and `ID.key`, where `ID` is this replica's id. Or they are `ca.crt`, `tls.crt` and
     /// `tls.key`, as in a Kubernetes secret.
@@ -290,10 +316,10 @@ pub(crate) fn wrong(name: String, problem: String) -> MemberError {
     MemberError::Setting { name, problem }
 }
 
-/// The folder as it was typed, if there is one of that name.
-fn tidy_folder(typed: PathBuf) -> PathBuf {
+/// The path as it was typed, if it exists.
+fn tidy_path(typed: PathBuf) -> PathBuf {
     match typed.to_str() {
-        Some(text) if !typed.is_dir() => typed::tidy(text).into(),
+        Some(text) if !typed.exists() => typed::tidy(text).into(),
         _ => typed,
     }
 }

@@ -63,6 +63,7 @@ impl Anchored {
             );
             return Err(wrong(config.name("peers"), problem));
         }
+        config.refuse_secret()?;
         let cluster = config.cluster.trim();
         let opened = (&register as &dyn Any).downcast_ref::<Opened>();
         let server = opened.and_then(Opened::server).map(ToOwned::to_owned);

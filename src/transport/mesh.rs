@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   accept ───────────┐
-//!                     ├──▶ handshake: TLS, hello ──▶ tie_break ──▶ connection of a peer ──▶ messages, errors
+//!                     ├──▶ handshake: TLS, secret, hello ──▶ tie_break ──▶ connection of a peer ──▶ messages, errors
 //!   backoff ──▶ dial ─┘
 //! ```
 //!
@@ -29,6 +29,7 @@ mod peer;
 mod peers;
 mod pending;
 mod route;
+mod secret;
 mod sockets;
 mod stats;
 mod system;
@@ -133,9 +134,9 @@ const ROUNDS: usize = 4;
 ///   nothing from the peer. If the messages name no cluster, as without a store, the first connection stays while it speaks.
 /// - **Silent peers.** A firewall or NAT can forget an open connection while a new one would work. So a peer that leaves a
 ///   question unanswered is dialled again, and the first connection that works serves.
-/// - **Authentication** needs [`tls`](MeshBuilder::tls) (feature `tls`): then a peer's id is the one in its
-///   certificate. Without TLS, ids are not checked: anyone who can connect can take the place of a peer. The name of
-///   the cluster protects only against mistakes.
+/// - **Authentication** and encryption need the feature `tls`. With a shared [`secret`](MeshBuilder::secret), only nodes that know it
+///   can connect. With [certificates](MeshBuilder::tls), a peer's id is also checked. Without either, anyone who can connect can take
+///   the place of a peer. The name of the cluster protects only against mistakes.
 /// - **Bad input** closes the connection that it came on, and is counted.
 ///
 /// # Messages

@@ -19,6 +19,7 @@ use tokio_util::codec::Encoder;
 use super::Mesh;
 use super::addr::PeerAddr;
 use super::error::MeshBuildError;
+use super::secret::{BadSecret, Secrets};
 use super::sockets::Sockets;
 use super::system;
 #[cfg(feature = "tls")]
@@ -52,6 +53,8 @@ pub(super) struct MeshSettings<I> {
     pub(super) tls: Option<Authenticator<I>>,
     #[cfg(feature = "file")]
     pub(super) guard: Option<super::Guard<I>>,
+    /// An error waits here until the mesh is built.
+    pub(super) secrets: Result<Option<Secrets>, BadSecret>,
     peers: Vec<(I, PeerAddr)>,
     pub(super) max_pending: usize,
     pub(super) max_strangers: usize,
@@ -91,6 +94,7 @@ impl<I> MeshSettings<I> {
             tls: None,
             #[cfg(feature = "file")]
             guard: None,
+            secrets: Ok(None),
             peers: Vec::new(),
             max_pending: 128,
             max_strangers: 8,
@@ -264,8 +268,8 @@ impl<I, M> MeshBuilder<I, M> {
     /// the addresses of the others, but they do not know the new node yet. With 0, call [`Mesh::insert_peer`] on the other nodes
     /// before the new node starts.
     ///
-    /// The node drops the messages of a stranger that is not a member of its cluster. Without TLS, anybody can claim an
-    /// id and take these places.
+    /// The node drops the messages of a stranger that is not a member of its cluster. Without a secret or certificates, anybody
+    /// can claim an id and take these places.
     pub fn accept_strangers(mut self, count: usize) -> Self {
         self.settings.max_strangers = count;
         self
@@ -462,6 +466,11 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshBuilder<I, M> {
 
     fn build_with(self, sockets: Sockets) -> Mesh<I, M> {
         let mut settings = self.settings;
+        if settings.secrets().is_some_and(Secrets::allows_plain) {
+            tracing::warn!(
+                "this node still accepts plain text from anybody: remove `none` from its secret when all nodes have the secret"
+            );
+        }
         settings.hello = settings.hello.carrying::<M>();
         settings.hello.max_frame_len = u32::try_from(settings.max_frame_len).unwrap_or(u32::MAX);
         let peers = std::mem::take(&mut settings.peers);
@@ -494,6 +503,7 @@ impl<I: Id + Serialize> MeshSettings<I> {
         HelloCodec::new()
             .encode(self.hello.clone().carrying::<M>(), &mut BytesMut::new())
             .map_err(|source| MeshBuildError::Hello { source })?;
+        self.check_secret()?;
         #[cfg(feature = "tls")]
         if let Some(authenticator) = &self.tls {
             authenticator.check_own(&self.hello.node_id)?;

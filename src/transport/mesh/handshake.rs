@@ -18,7 +18,7 @@ use super::frame::FrameCodec;
 use super::pending::Progress;
 use super::sockets::{Io, Opening};
 #[cfg(feature = "tls")]
-use super::tls::{ForeignCertificate, is_plain_text};
+use super::{key::is_plain_text, tls::ForeignCertificate};
 use crate::codec::{Agreement, CodecError, MessageCodec, Wire};
 use crate::id::Id;
 
@@ -43,6 +43,9 @@ pub(super) enum HandshakeError {
         problem: &'static str,
         needs_owner: bool,
     },
+    /// The dialled peer has no secret, and this node allows that on a new connection.
+    #[cfg(feature = "__rustls")]
+    RetryPlain,
     TimedOut,
 }
 
@@ -64,6 +67,8 @@ impl HandshakeError {
             Self::ForeignCertificate(_) => true,
             #[cfg(any(feature = "file", feature = "__rustls"))]
             Self::Unproven { needs_owner, .. } => *needs_owner,
+            #[cfg(feature = "__rustls")]
+            Self::RetryPlain => false,
             Self::TimedOut => false,
         }
     }
@@ -102,7 +107,7 @@ impl fmt::Display for HandshakeError {
         match self.peer_has_tls() {
             Some(true) => {
                 return f.write_str(
-                    "it uses TLS, and this node does not: set up TLS on all nodes, or on none",
+                    "it uses TLS, and this node does not: give all nodes the same secret, or certificates, or neither",
                 );
             }
             Some(false) => {
@@ -118,6 +123,8 @@ impl fmt::Display for HandshakeError {
             Self::ForeignCertificate(error) => error.fmt(f),
             #[cfg(any(feature = "file", feature = "__rustls"))]
             Self::Unproven { problem, .. } => f.write_str(problem),
+            #[cfg(feature = "__rustls")]
+            Self::RetryPlain => f.write_str("it has no secret"),
             Self::TimedOut => f.write_str("the handshake took too long"),
         }
     }
@@ -173,6 +180,10 @@ where
     #[cfg(feature = "file")]
     if let Some(guard) = &settings.guard {
         return guard.open(io, side, settings).await;
+    }
+    #[cfg(feature = "__rustls")]
+    if let Some(secrets) = settings.secrets() {
+        return exchange_hellos(secrets.open(io, side).await?, settings).await;
     }
     let _ = side;
     exchange_hellos(io, settings).await

@@ -22,8 +22,8 @@ use tokio_rustls::rustls::server::{Acceptor, AlwaysResolvesServerRawPublicKeys};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
-    ClientConfig, CommonState, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible,
-    ServerConfig, SignatureScheme,
+    ClientConfig, CommonState, ConnectionCommon, DigitallySignedStruct, DistinguishedName, Error,
+    InvalidMessage, PeerIncompatible, ServerConfig, SignatureScheme,
 };
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client, server};
 
@@ -46,7 +46,10 @@ pub(super) struct Key {
 pub(super) struct Encrypted {
     pub(super) io: Box<dyn Io>,
     /// The fingerprint of the key that the peer has signed with.
+    #[cfg_attr(not(feature = "file"), expect(dead_code))]
     pub(super) fingerprint: Option<u128>,
+    /// A value that only the two ends of this TLS session know.
+    pub(super) binding: [u8; 32],
 }
 
 impl Key {
@@ -87,6 +90,7 @@ impl Key {
         let stream = connector.connect(nameless, io).await?;
         Ok(Encrypted {
             fingerprint: peer_fingerprint(stream.get_ref().1),
+            binding: binding(stream.get_ref().1)?,
             io: Box::new(stream),
         })
     }
@@ -102,6 +106,7 @@ impl Key {
         let stream = begun.into_stream(Arc::clone(&self.server)).await?;
         Ok(Encrypted {
             fingerprint: peer_fingerprint(stream.get_ref().1),
+            binding: binding(stream.get_ref().1)?,
             io: Box::new(stream),
         })
     }
@@ -122,6 +127,22 @@ fn fingerprint(public: &[u8]) -> u128 {
 
 fn peer_fingerprint(tls: &CommonState) -> Option<u128> {
     Some(fingerprint(tls.peer_certificates()?.first()?))
+}
+
+/// The channel binding `tls-exporter` (RFC 9266).
+fn binding<T>(tls: &ConnectionCommon<T>) -> io::Result<[u8; 32]> {
+    let exported = tls.export_keying_material([0; 32], b"EXPORTER-Channel-Binding", None);
+    exported.map_err(io::Error::other)
+}
+
+/// The error of rustls. `None`: the connection failed below TLS.
+pub(super) fn tls_error(error: &io::Error) -> Option<&Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Whether the peer has answered without TLS.
+pub(super) fn is_plain_text(error: &io::Error) -> bool {
+    tls_error(error) == Some(&InvalidMessage::InvalidContentType.into())
 }
 
 /// The connection that TLS encrypts. `None` for a connection without TLS.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -260,6 +261,18 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
             .is_in_doubt
     }
 
+    fn begin_dial(
+        &self,
+        addr: &PeerAddr,
+        settings: &Arc<MeshSettings<I>>,
+        mesh: &mut MeshContext<'_, I>,
+    ) -> Dial<I, M> {
+        mesh.stats.dialled += 1;
+        let opening = mesh.sockets.dial(addr, &self.route);
+        let side = Side::Dialling(self.id.clone());
+        Dial::Dialling(handshake(opening, side, settings))
+    }
+
     /// Dials when that is due. Ready: there is a new connection.
     fn poll_dial(&mut self, mesh: &mut MeshContext<'_, I>, cx: &mut Context<'_>) -> Poll<()> {
         let Some(addr) = &self.addr else {
@@ -269,15 +282,23 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
             if mesh.now < until || !self.needs_dial(mesh) {
                 return Poll::Pending;
             }
-            mesh.stats.dialled += 1;
-            let opening = mesh.sockets.dial(addr, &self.route);
-            let side = Side::Dialling(self.id.clone());
-            self.dial = Dial::Dialling(handshake(opening, side, mesh.settings));
+            self.dial = self.begin_dial(addr, mesh.settings, mesh);
         }
         let Dial::Dialling(handshake) = &mut self.dial else {
             return Poll::Pending;
         };
         let result = ready!(handshake.as_mut().poll(cx));
+        #[cfg(feature = "__rustls")]
+        if matches!(result, Err(super::handshake::HandshakeError::RetryPlain))
+            && self.needs_dial(mesh)
+        {
+            // Only this one dial is in plain text: the peer may restart with the secret at any time.
+            let mut plain = MeshSettings::clone(mesh.settings);
+            plain.secrets = Ok(None);
+            self.route.settle(true);
+            self.dial = self.begin_dial(addr, &Arc::new(plain), mesh);
+            return self.poll_dial(mesh, cx);
+        }
         self.dial = Dial::Waiting(mesh.now + self.backoff.pause(mesh.rng));
         let is_peer = matches!(&result, Ok((found, _)) if *found == self.id);
         self.route.settle(is_peer);

@@ -50,7 +50,7 @@ pub struct MeshStats {
     /// [`accept_strangers`](crate::transport::MeshBuilder::accept_strangers) was reached.
     pub strangers: u64,
     /// Refused, with TLS: no certificate, or one that has expired, is not valid yet, or was not signed by the cluster's
-    /// CA.
+    /// CA. With a [secret](crate::transport::MeshBuilder::secret): a node that does not know it.
     pub bad_certificate: u64,
     /// Refused, with TLS: a valid certificate for a node other than the dialled one, or for an id other than the one in
     /// the hello.
@@ -123,6 +123,8 @@ impl MeshStats {
             HandshakeError::ForeignCertificate(_) => &mut self.foreign_id,
             #[cfg(any(feature = "file", feature = "__rustls"))]
             HandshakeError::Unproven { .. } => &mut self.bad_certificate,
+            #[cfg(feature = "__rustls")]
+            HandshakeError::RetryPlain => return,
             HandshakeError::TimedOut => &mut self.timed_out,
         } += 1;
     }

@@ -15,6 +15,8 @@ mod net;
 mod payloads;
 mod peers;
 mod second;
+mod secret;
+mod secret_settings;
 mod simulated;
 mod slow_peers;
 mod sockets;

@@ -2,10 +2,11 @@
 
 use std::{fmt, io};
 
-use tokio_rustls::rustls::{self, CertificateError, InvalidMessage};
+use tokio_rustls::rustls::{self, CertificateError};
 
 use super::names::CertificateNames;
 use crate::transport::mesh::handshake::HandshakeError;
+use crate::transport::mesh::key::tls_error;
 
 /// Writes why peers would refuse a certificate, and what to do.
 pub(in crate::transport::mesh) fn explain_refusal(
@@ -76,23 +77,11 @@ pub(in crate::transport::mesh) enum TlsFault {
 
 /// `None`: the connection failed below TLS.
 pub(in crate::transport::mesh) fn tls_fault(error: &io::Error) -> Option<TlsFault> {
-    let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
-    Some(match error {
+    Some(match tls_error(error)? {
         rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented => {
             TlsFault::Certificate
         }
         rustls::Error::AlertReceived(_) => TlsFault::RefusedByPeer,
         _ => TlsFault::Garbage,
     })
-}
-
-/// Whether the peer has answered without TLS.
-pub(in crate::transport::mesh) fn is_plain_text(error: &io::Error) -> bool {
-    let error = error.get_ref().and_then(|error| error.downcast_ref());
-    matches!(
-        error,
-        Some(rustls::Error::InvalidMessage(
-            InvalidMessage::InvalidContentType
-        ))
-    )
 }

@@ -1,0 +1,144 @@
+//! The secret that all nodes of a mesh share, as a setting.
+//!
+//! Absent here: variables and files.
+
+#[cfg(feature = "__rustls")]
+mod proof;
+
+use super::builder::{MeshBuilder, MeshSettings};
+use super::error::MeshBuildError;
+#[cfg(feature = "__rustls")]
+pub(super) use proof::Secrets;
+
+/// The fewest characters of a secret. A program at a peer's address gets a proof, and can test guesses against it offline.
+const MIN_LEN: usize = 32;
+
+/// The most secrets in a list.
+const MOST_SECRETS: usize = 4;
+
+/// The entry of a list that stands for plain text.
+const PLAIN: &str = "none";
+
+/// A build without rustls has no secrets.
+#[cfg(not(feature = "__rustls"))]
+#[derive(Clone, Debug)]
+pub(super) enum Secrets {}
+
+#[cfg(not(feature = "__rustls"))]
+impl Secrets {
+    fn new(_: &[&str], _: bool) -> Result<Self, BadSecret> {
+        Err(BadSecret {
+            found: "set in a program without the feature `tls` of streamraft",
+            rule: "removed, or the program must be built with that feature",
+        })
+    }
+
+    pub(super) fn allows_plain(&self) -> bool {
+        match *self {}
+    }
+}
+
+/// The reason why the setting is refused. Its texts are constants, so they cannot show a secret.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BadSecret {
+    pub(crate) found: &'static str,
+    pub(crate) rule: &'static str,
+}
+
+impl From<BadSecret> for MeshBuildError {
+    fn from(BadSecret { found, rule }: BadSecret) -> Self {
+        let (name, value) = ("secret", found.to_owned());
+        Self::Setting { name, value, rule }
+    }
+}
+
+impl<I, M> MeshBuilder<I, M> {
+    /// Encrypts all connections, and admits only nodes that know this secret. Default: no encryption and no authentication. Needs the
+    /// feature `tls`, and cannot be combined with certificates.
+    ///
+    /// A secret has at least 32 characters. Create one with `openssl rand -hex 32`. Every node that knows it can claim any id.
+    ///
+    /// The text can list up to four secrets, separated by commas or spaces. The entry `none` allows plain text, and so admits anybody.
+    /// Two nodes connect if their lists have a secret in common, or if one lists `none` and the other has no secret. So each change
+    /// takes two rolling updates:
+    ///
+    /// | goal | first update | second update |
+    /// |---|---|---|
+    /// | turn it on | `NEW,none` | `NEW` |
+    /// | change it | `OLD,NEW` | `NEW` |
+    /// | turn it off | `OLD,none` | `none`, or no setting |
+    ///
+    /// ```no_run
+    /// use streamraft::NodeId;
+    /// use streamraft::transport::Mesh;
+    ///
+    /// let secret = std::fs::read_to_string("/run/secrets/peers")?;
+    /// let mesh = Mesh::builder("orders", NodeId::new("a")?).listen("0.0.0.0:7000").secret(secret).build()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn secret(mut self, secret: impl AsRef<str>) -> Self {
+        self.settings.secrets = parse(secret.as_ref());
+        self
+    }
+
+    /// Checks the secret before the mesh is built.
+    #[cfg(feature = "file")]
+    pub(crate) fn check_secret(&self) -> Result<(), BadSecret> {
+        self.settings.check_secret()
+    }
+}
+
+impl<I> MeshSettings<I> {
+    pub(super) fn secrets(&self) -> Option<&Secrets> {
+        self.secrets.as_ref().ok()?.as_ref()
+    }
+
+    pub(super) fn check_secret(&self) -> Result<(), BadSecret> {
+        #[cfg(feature = "tls")]
+        if self.tls.is_some() && self.secrets().is_some() {
+            return Err(BadSecret {
+                found: "set together with certificates",
+                rule: "used without them: remove one of the two",
+            });
+        }
+        self.secrets.as_ref().map(|_| ()).map_err(|bad| *bad)
+    }
+}
+
+/// Reads a list as people type it. `None`: it allows only plain text.
+fn parse(text: &str) -> Result<Option<Secrets>, BadSecret> {
+    let between = |c: char| c.is_whitespace() || ",;\u{feff}\"'".contains(c);
+    let text = text.trim_matches(between);
+    let inside = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+    let entries = inside.unwrap_or(text).split(between);
+    let (plain, secrets): (Vec<_>, Vec<_>) = entries
+        .filter(|entry| !entry.is_empty())
+        .partition(|entry| entry.eq_ignore_ascii_case(PLAIN));
+    let is_empty = plain.is_empty() && secrets.is_empty();
+    let flaw = secrets.iter().copied().find_map(flaw);
+    if let Some(found) = flaw.or(is_empty.then_some("empty")) {
+        let rule = "at least 32 characters without spaces, quotes, commas or semicolons: create one with `openssl rand -hex 32`";
+        return Err(BadSecret { found, rule });
+    }
+    if secrets.len() > MOST_SECRETS {
+        return Err(BadSecret {
+            found: "a list of more than 4 secrets",
+            rule: "one secret, or the old and the new one during an update",
+        });
+    }
+    if secrets.is_empty() {
+        return Ok(None);
+    }
+    Secrets::new(&secrets, !plain.is_empty()).map(Some)
+}
+
+fn flaw(secret: &str) -> Option<&'static str> {
+    if !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Some("not ASCII text");
+    }
+    // All nodes would agree on this text, and anybody could guess it.
+    if ["$(", "${", "{{"].iter().any(|it| secret.starts_with(it)) {
+        return Some("a placeholder that was not filled in");
+    }
+    (secret.len() < MIN_LEN).then_some("too short")
+}

@@ -1,0 +1,132 @@
+//! The secret as people type it: in variables, in files and in configuration files.
+
+use serde_json::{Value, json};
+use streamraft::{MemberConfig, NodeId, Replica};
+use support::folder::Folder;
+
+use crate::mesh::certs::{Ca, name};
+use crate::mesh::net::*;
+use crate::mesh::secret::filled;
+
+const TEXT: &str = "ORDERS_PEERS_SECRET";
+const FILE: &str = "ORDERS_PEERS_SECRET_FILE";
+
+fn from_variables(folder: &Folder, more: &[(&str, &str)]) -> MemberConfig {
+    let usual = [
+        ("ORDERS_ID", "a"),
+        ("ORDERS_PEERS", "a=127.0.0.1:0"),
+        ("ORDERS_DATA_DIR", folder.to_str().unwrap()),
+    ];
+    let get = |name: &str| more.iter().chain(&usual).find(|it| it.0 == name);
+    MemberConfig::from_variables("ORDERS", |name| Some(get(name)?.1.to_owned())).unwrap()
+}
+
+fn from_json(folder: &Folder, secret: Value) -> serde_json::Result<MemberConfig> {
+    let mut json = serde_json::to_value(from_variables(folder, &[]))?;
+    assert!(!json.to_string().contains("peers_secret"));
+    json["peers_secret"] = secret;
+    serde_json::from_value(json)
+}
+
+fn file(folder: &Folder, name: &str, text: &str) -> String {
+    std::fs::write(folder.join(name), filled(text)).unwrap();
+    folder.join(name).display().to_string()
+}
+
+#[tokio::test]
+async fn every_form_gives_the_same_secret_and_none_shows_it() {
+    let folder = &Folder::new();
+    let path = file(folder, "peers", "\u{feff}NEW\r\nOLD\r\n");
+    let typed = [
+        "NEW",
+        " \"NEW\"\r\n",
+        "NEW OLD",
+        "'OLD'; 'NEW',",
+        "[OLD, NEW]",
+        "None, NEW",
+    ];
+    let typed = typed.map(|text| from_variables(folder, &[(TEXT, &filled(text))]));
+    let others = [
+        from_variables(folder, &[(FILE, &format!(" '{path}'\r"))]),
+        from_variables(folder, &[]).peers_secret_file(path),
+        from_variables(folder, &[]).peers_secret(filled("NEW")),
+        from_json(folder, json!(filled("NEW"))).unwrap(),
+        from_json(folder, json!(["OLD", "NEW"].map(filled))).unwrap(),
+    ];
+    for config in typed.into_iter().chain(others) {
+        let (_, builder, _) = config.clone().parts().unwrap();
+        let shown = format!("{config:?} {} {builder:?}", json!(config));
+        assert!(!shown.contains("5ec2e7"), "{shown}");
+        let mut a = builder.build().unwrap();
+        let b = Mesh::builder(CLUSTER, NodeId::new("b").unwrap()).secret(filled("NEW"));
+        let b = b.peer(a.hello().node_id.clone(), a.local_addr().unwrap());
+        let mut b = b.build().unwrap();
+        let connected = poll_fn(|cx| {
+            while a.poll_next_unpin(cx).is_ready() || b.poll_next_unpin(cx).is_ready() {}
+            assert_eq!(b.stats().bad_certificate, 0, "{shown}");
+            b.connected()
+                .next()
+                .map_or(Poll::Pending, |_| Poll::Ready(()))
+        });
+        timeout(PATIENCE, connected).await.unwrap();
+    }
+}
+
+#[test]
+fn a_wrong_setting_is_named_with_its_cause_and_without_the_secret() {
+    let folder = &Folder::new();
+    let (secret, five) = (&*filled("NEW"), &*filled(&"OLD,".repeat(5)));
+    let (empty, long) = (
+        file(folder, "empty", "\n"),
+        file(folder, "long", &"OLD".repeat(200)),
+    );
+    let (missing, register) = (format!("{empty}.txt"), format!("file:{empty}.register"));
+    let cases: [(&[(&str, &str)], &str); 14] = [
+        (&[(TEXT, "")], "is empty"),
+        (&[(TEXT, "5ec2e7")], "openssl rand -hex 32"),
+        (&[(TEXT, &filled("NEW,nome"))], "too short"),
+        (&[(TEXT, &filled("“NEW”"))], "not ASCII"),
+        (
+            &[(TEXT, "$(THE_SECRET_OF_ALL_PEERS_OF_ORDERS)")],
+            "placeholder",
+        ),
+        (&[(TEXT, five)], "more than 4"),
+        (&[(TEXT, &empty)], "_FILE instead"),
+        (&[(TEXT, secret), (FILE, &empty)], "_FILE is set, too"),
+        (
+            &[
+                (TEXT, secret),
+                ("ORDERS_PEERS", ""),
+                ("ORDERS_REGISTER", &register),
+            ],
+            "need no secret",
+        ),
+        (&[(FILE, "")], "cannot read"),
+        (&[(FILE, secret)], "cannot read"),
+        (&[(FILE, &missing)], "empty.txt"),
+        (&[(FILE, &empty)], "is empty"),
+        (&[(FILE, &long)], "too long"),
+    ];
+    let refusal = |config| Replica::new(config).unwrap_err().to_string();
+    for (variables, cause) in cases {
+        let error = refusal(from_variables(&Folder::new(), variables));
+        assert!(
+            error.starts_with(&format!("{}: ", variables[0].0)),
+            "{error}"
+        );
+        assert!(
+            error.contains(cause) && !error.contains("5ec2e7"),
+            "{error}"
+        );
+    }
+
+    let saved = json!(from_variables(folder, &[(TEXT, secret)]));
+    assert!(refusal(serde_json::from_value(saved).unwrap()).contains("saved without"));
+    for value in [json!(12345), Value::Null] {
+        let error = from_json(folder, value).unwrap_err().to_string();
+        assert_eq!(error, "peers_secret must be a text in quotes");
+    }
+    let both = builder(1).secret(secret).tls_named(Ca::new().tls(1), name);
+    let error = both.build().unwrap_err().to_string();
+    assert!(error.contains("together with certificates"), "{error}");
+}

@@ -60,6 +60,8 @@ pub(super) struct MeshSettings<I> {
     pub(super) max_strangers: usize,
     pub(super) max_frame_len: usize,
     pub(super) handshake_timeout: Duration,
+    /// Longer limits count for a handshake, in place of `handshake_timeout`.
+    pub(super) is_far: bool,
     pub(super) idle_timeout: Duration,
     pub(super) min_backoff: Duration,
     pub(super) max_backoff: Duration,
@@ -100,6 +102,7 @@ impl<I> MeshSettings<I> {
             max_strangers: 8,
             max_frame_len: DEFAULT_MAX_FRAME_LEN,
             handshake_timeout: Duration::from_secs(2),
+            is_far: false,
             idle_timeout: Duration::from_secs(5),
             min_backoff: Duration::from_millis(20),
             max_backoff: Duration::from_secs(1),
@@ -294,14 +297,22 @@ impl<I, M> MeshBuilder<I, M> {
     }
 
     /// Sets how long a new connection may take until both nodes have exchanged their hellos. This includes the lookup
-    /// of a name and, with TLS, its handshake. Default 2 s, from 1 ms to 1 day.
+    /// of a name and, with TLS, its handshake: up to four round trips. Default 2 s, from 1 ms to 1 day. A mesh from a `MemberConfig`
+    /// allows 10 s, unless you set this.
     ///
     /// Two other things depend on it:
     /// - Two nodes that dial each other within this time keep the connection that the node with the smaller id has
     ///   dialled. Later, the newer one takes over when its peer speaks.
     /// - Closing the mesh takes at most this long.
     pub fn handshake_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.handshake_timeout = timeout;
+        (self.settings.handshake_timeout, self.settings.is_far) = (timeout, false);
+        self
+    }
+
+    /// Gives handshakes enough time for a second each way.
+    #[cfg(feature = "file")]
+    pub(crate) fn for_any_distance(mut self) -> Self {
+        self.settings.is_far = true;
         self
     }
 
@@ -316,7 +327,8 @@ impl<I, M> MeshBuilder<I, M> {
     /// connections for which the network reports no error. TCP's own keep-alive stays off.
     ///
     /// A heartbeat or a request for a vote must be answered within 1/25 of this time, 200 ms by default. Otherwise the mesh dials a
-    /// second connection while it still waits on the first one. At most one per idle timeout takes over in this way.
+    /// second connection while it still waits on the first one. At most one per idle timeout takes over in this way. After a
+    /// late answer, the peer has twice as long as that answer took.
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.settings.idle_timeout = timeout;
         self

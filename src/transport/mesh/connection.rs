@@ -33,6 +33,9 @@ const MOST_KEEP_ALIVES: usize = 16;
 /// How many keep-alives an idle connection sends per idle timeout.
 const KEEP_ALIVES: u32 = 3;
 
+/// A late answer gives the peer more time for this long.
+const MEMORY: Duration = Duration::from_secs(30);
+
 /// The connection with a peer, if there is one. As a sink it never fails: errors come out of
 /// [`poll_next`](Self::poll_next).
 pub(super) struct ConnectionSlot<M> {
@@ -53,6 +56,8 @@ pub(super) struct Connection<M> {
     received_at: Instant,
     /// When the peer was asked something, if nothing has arrived since.
     asked_at: Option<Instant>,
+    /// The longest wait for an answer of late, and when it ended.
+    slowest: (Duration, Instant),
     /// Until then, the connection is not in doubt, because it has just replaced another one.
     pub(super) trusted_until: Instant,
     /// A message that has arrived while another connection served the peer, and when.
@@ -83,6 +88,7 @@ impl<M> Connection<M> {
             since: now,
             received_at: now,
             asked_at: None,
+            slowest: (Duration::ZERO, now),
             trusted_until: now,
             unread: None,
             partial_len: 0,
@@ -128,7 +134,9 @@ impl<M> Connection<M> {
     /// again.
     pub(super) fn doubted_at(&self, idle_timeout: Duration) -> Option<Instant> {
         let asked_at = self.asked_at?;
-        Some((asked_at + idle_timeout / DOUBT).max(self.trusted_until))
+        // On a busy machine, each needless handshake would make the next answer even later.
+        let wait = (idle_timeout / DOUBT).max(self.slowest.0 * 2);
+        Some((asked_at + wait).max(self.trusted_until))
     }
 
     /// When nothing has arrived for so long that a new connection of the same node counts.
@@ -155,13 +163,19 @@ impl<M> Connection<M> {
 
     /// Restarts the timeouts, because nobody has polled the mesh until now.
     pub(super) fn restart_timeouts(&mut self, now: Instant) {
-        self.received_at = now;
-        self.asked_at = self.asked_at.map(|_| now);
+        let asked_at = self.asked_at.map(|_| now);
+        self.hear(now);
+        self.asked_at = asked_at;
     }
 
     fn hear(&mut self, now: Instant) {
         self.received_at = now;
-        self.asked_at = None;
+        if let Some(asked_at) = self.asked_at.take() {
+            let (wait, (slowest, at)) = (now.saturating_duration_since(asked_at), self.slowest);
+            if wait >= slowest || now > at + MEMORY {
+                self.slowest = (wait, now);
+            }
+        }
     }
 
     /// Keeps an error of the socket for [`ConnectionSlot::poll_next`].
@@ -457,55 +471,4 @@ impl<M> fmt::Debug for ConnectionSlot<M> {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures::FutureExt;
-    use futures_test::task::noop_context;
-    use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
-    use tokio_util::codec::Framed;
-
-    use super::super::frame::FrameCodec;
-    use super::*;
-    use crate::Message;
-    use crate::codec::{Agreement, MessageCodec};
-
-    const IDLE: Duration = Duration::from_secs(3);
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    fn connected(now: Instant) -> (ConnectionSlot<Message<u64>>, DuplexStream) {
-        let (here, there) = duplex(1 << 10);
-        let io: Box<dyn Io> = Box::new(here);
-        let socket = Framed::new(
-            io,
-            FrameCodec::new(MessageCodec::new(), Agreement::default()),
-        );
-        let mut slot = ConnectionSlot::new();
-        slot.connection = Some(Connection::new(socket, Dialler::Smaller, now));
-        (slot, there)
-    }
-
-    fn poll(
-        slot: &mut ConnectionSlot<Message<u64>>,
-        now: Instant,
-    ) -> Poll<Result<Message<u64>, MeshError<u64>>> {
-        slot.poll_next(&7, now, &mut noop_context(), IDLE)
-    }
-
-    #[test]
-    fn a_slow_frame_is_not_silence_but_a_stalled_one_is() {
-        let start = Instant::now();
-        let (mut slot, mut there) = connected(start);
-        let mut now = start;
-        for byte in [&[0, 0, 9, 9][..], &[0x10], &[0], &[0], &[0], &[0]] {
-            now += IDLE - SECOND;
-            there.write_all(byte).now_or_never().unwrap().unwrap();
-            assert!(poll(&mut slot, now).is_pending(), "after {:?}", now - start);
-        }
-        assert!(poll(&mut slot, now + IDLE - SECOND).is_pending());
-        let silent = poll(&mut slot, now + IDLE);
-        assert!(matches!(
-            silent,
-            Poll::Ready(Err(MeshError::Silent { peer: 7, .. }))
-        ));
-    }
-}
+mod tests;

@@ -7,6 +7,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -21,6 +22,10 @@ use super::sockets::{Io, Opening};
 use super::{key::is_plain_text, tls::ForeignCertificate};
 use crate::codec::{Agreement, CodecError, MessageCodec, Wire};
 use crate::id::Id;
+
+/// The limits for a second each way. Connecting has its own, because TCP repeats a lost first packet ever more slowly.
+const FAR_CONNECT: Duration = Duration::from_secs(3);
+const FAR_HANDSHAKE: Duration = Duration::from_secs(10);
 
 /// A socket that is ready for messages.
 pub(super) type FramedSocket<M> = Framed<Box<dyn Io>, FrameCodec<M>>;
@@ -152,7 +157,12 @@ where
     let settings = Arc::clone(settings);
     Box::pin(async move {
         let opened = open(opening, &side, &settings);
-        let opened = timeout(settings.handshake_timeout, opened).await;
+        let limit = if settings.is_far {
+            FAR_HANDSHAKE
+        } else {
+            settings.handshake_timeout
+        };
+        let opened = timeout(limit, opened).await;
         opened.unwrap_or(Err(HandshakeError::TimedOut))
     })
 }
@@ -166,7 +176,12 @@ where
     I: Id + Serialize + DeserializeOwned,
     M: Wire,
 {
-    let io = opening.await?;
+    let io = match settings.is_far {
+        true => timeout(FAR_CONNECT, opening)
+            .await
+            .map_err(|_| HandshakeError::TimedOut)??,
+        false => opening.await?,
+    };
     #[cfg(feature = "tls")]
     if let Some(authenticator) = &settings.tls {
         let (io, certificate) = match side {

@@ -6,6 +6,7 @@ mod host;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod open;
+mod promise;
 mod run;
 mod secret;
 mod settings;

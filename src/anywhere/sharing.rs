@@ -48,6 +48,13 @@ impl<I: Id> Election<I> {
         self.part.as_mut().map(Part::take_gaps).unwrap_or_default()
     }
 
+    /// Divides the work, before this replica has begun.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(super) fn set_shares(&mut self, count: u32) {
+        self.settings.shares = count;
+        self.part = Some(Part::new(count, Timestamp::new(self.origin, self.origin)));
+    }
+
     pub(super) fn receive_order(&mut self, now: Timestamp, from: &I, order: &Order) {
         let follows = self.follows(from);
         let Some(part) = self.part.as_mut().filter(|_| follows) else {

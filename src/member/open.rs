@@ -103,7 +103,7 @@ impl MemberConfig {
     fn election(&self, me: &NodeId, peers: &[Peer]) -> Result<Config, MemberError> {
         let ids = peers.iter().map(|peer| peer.id.clone());
         let config = Config::with_id(me.clone(), ids).map_err(|error| self.explain(error))?;
-        let config = config.cluster(&self.cluster);
+        let config = self.add_promise(config.cluster(&self.cluster))?;
         Ok(config
             .drain_timeout(self.drain_timeout)
             .can_lead(self.can_lead))
@@ -122,6 +122,7 @@ impl MemberConfig {
         };
         let mut mesh = Mesh::builder(&self.cluster, me.clone())
             .listen(listen)
+            .for_any_distance()
             .service(self.service.clone().unwrap_or_default())
             .peers(peers.into_iter().map(|peer| (peer.id, peer.address)));
         if self.no_proxies {

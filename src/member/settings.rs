@@ -55,6 +55,13 @@ pub struct MemberConfig {
         deserialize_with = "typed::read_duration"
     )]
     pub(crate) drain_timeout: Duration,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "humantime_serde::serialize",
+        deserialize_with = "super::promise::read"
+    )]
+    pub(super) promise: Option<Duration>,
     #[serde(default = "default_can_lead")]
     pub(crate) can_lead: bool,
     #[serde(default)]
@@ -98,6 +105,7 @@ impl MemberConfig {
             peers_secret: None,
             peers_secret_file: None,
             drain_timeout: default_drain_timeout(),
+            promise: None,
             can_lead: true,
             no_proxies: false,
             prefix: None,
@@ -139,6 +147,7 @@ impl MemberConfig {
     /// | `ORDERS_PEERS_SECRET_FILE` | in its place: see [`peers_secret_file`](Self::peers_secret_file) |
     /// | `ORDERS_TLS_DIR` | see [`tls_dir`](Self::tls_dir) |
     /// | `ORDERS_DRAIN_TIMEOUT` | such as `20s`; see [`drain_timeout`](Self::drain_timeout) |
+    /// | `ORDERS_PROMISE` | such as `5s`; see [`promise`](Self::promise) |
     /// | `ORDERS_CAN_LEAD` | `true` or `false`; see [`can_lead`](Self::can_lead) |
     /// | `ORDERS_NO_PROXIES` | `true` or `false`; see [`no_proxies`](Self::no_proxies) |
     ///
@@ -189,10 +198,11 @@ impl MemberConfig {
         } else {
             (get(&name("PEERS")).unwrap_or_default(), String::new())
         };
-        let drain_timeout = match get(&name("DRAIN_TIMEOUT")) {
-            None => default_drain_timeout(),
-            Some(value) => typed::duration(typed::tidy(&value))
-                .map_err(|problem| wrong(name("DRAIN_TIMEOUT"), problem))?,
+        let duration = |field| {
+            let value = get(&name(field)).map(|value| typed::duration(typed::tidy(&value)));
+            value
+                .transpose()
+                .map_err(|problem| wrong(name(field), problem))
         };
         let host = || get("POD_NAME").or_else(|| get("HOSTNAME"));
         let host = || host().map(|host| first_label(typed::tidy(&host)).to_owned());
@@ -208,7 +218,8 @@ impl MemberConfig {
             tls_dir: get(&name("TLS_DIR")).map(PathBuf::from),
             peers_secret: secret.map(Secret),
             peers_secret_file: secret_file.map(PathBuf::from),
-            drain_timeout,
+            drain_timeout: duration("DRAIN_TIMEOUT")?.unwrap_or_else(default_drain_timeout),
+            promise: duration("PROMISE")?,
             can_lead: flag("CAN_LEAD", true)?,
             no_proxies: flag("NO_PROXIES", false)?,
             prefix: Some(prefix.to_owned()),

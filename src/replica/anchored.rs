@@ -42,8 +42,8 @@ pub(super) struct Anchored {
     shared: Arc<Shared>,
     /// Whether the service says that it can work, and whether the leader's job can.
     fitness: (bool, bool),
-    drain_timeout: Duration,
-    lease_span: Duration,
+    config: MemberConfig,
+    settings: Settings,
     waiting: Waiting,
     #[cfg(feature = "metrics")]
     reporter: Reporter,
@@ -107,10 +107,19 @@ impl Anchored {
             settings.lifetime = TRIAL_LIFETIME;
             waiting = Waiting::with_patience(TRIAL_LIFETIME * 2);
         }
+        let with = if is_trial {
+            "a `file:` register"
+        } else {
+            "a register"
+        };
+        let promise = config.promise_up_to(settings.longest_promise(), with)?;
+        let promise = promise.unwrap_or(settings.promise);
+        settings.promise = settings.promise.min(promise);
         let mut mesh = Mesh::builder(cluster, me.clone())
             .listener(listener)
             .service(config.service.clone().unwrap_or_default())
             .guard(guard)
+            .for_any_distance()
             .accept_strangers(MOST_FOLLOWERS);
         if config.no_proxies || is_trial {
             mesh = mesh.no_proxies();
@@ -123,14 +132,14 @@ impl Anchored {
         }
         let mesh = mesh.carrying::<Message<Seat>>().build()?;
         tracing::info!(id = %me.id, address = %me.address, "this replica has started");
-        let node = Registered::new(cluster, me, settings, register, server);
+        let node = Registered::new(cluster, me, settings, register, server).promising(promise);
         Ok(Self {
             leadership: node.leadership(),
             node: Over::new(node, mesh),
             shared: Arc::new(Shared::new()),
             fitness: (true, true),
-            drain_timeout: config.drain_timeout,
-            lease_span: settings.promise,
+            config: config.clone(),
+            settings,
             waiting,
             #[cfg(feature = "metrics")]
             reporter: Reporter::new(settings.promise),
@@ -142,6 +151,12 @@ impl Anchored {
     }
 
     pub(super) fn shares(&mut self, count: u32) -> Result<Shares, MemberError> {
+        let divided = Settings {
+            shares: count,
+            ..self.settings
+        };
+        self.config
+            .promise_up_to(divided.longest_promise(), "shares")?;
         let problem = if (1..=MOST_SHARES).contains(&count) {
             "ask for them once, before you poll or run the replica".to_owned()
         } else {
@@ -188,6 +203,13 @@ impl Anchored {
         for seat in new {
             let address = seat.address.to_string();
             mesh.insert_peer(seat, address);
+        }
+        let (node, mesh) = (self.node.get_ref(), self.node.transport());
+        if node
+            .peers()
+            .any(|seat| mesh.connected().all(|it| it != seat))
+        {
+            self.node.get_mut().check_place();
         }
         let (node, mesh) = (self.node.get_ref(), self.node.transport());
         let leader = node.leader();
@@ -279,11 +301,11 @@ impl Host for Anchored {
     }
 
     fn drain_timeout(&self) -> Duration {
-        self.drain_timeout
+        self.settings.drain_timeout
     }
 
     fn lease_span(&self) -> Duration {
-        self.lease_span
+        self.node.get_ref().promise()
     }
 
     fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()> {

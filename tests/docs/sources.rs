@@ -128,6 +128,8 @@ fn only_the_disk_stores_use_blocking_io() {
     let mut sources = files("src", ".rs");
     let mut on_disk = module("src/raft/store/disk");
     on_disk.extend(module("src/register"));
+    // The file with the secret is read before the node runs.
+    on_disk.push(root().join("src/member/secret.rs"));
     sources.retain(|source| !source.ends_with("src/store/file.rs") && !on_disk.contains(source));
     assert_absent(&sources, &["sync_all", "File"]);
 }

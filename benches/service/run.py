@@ -7,7 +7,7 @@ Every replica is a process in a network namespace of its own. It finds the other
 does a job whose rounds take 2 s, one after the other. Measured: how often the leader changes, for how long nobody works, and whether
 a round was cut off or done twice; then memory and CPU at rest.
 
-Needs Linux, root, `ip` and cargo (unless --service). Namespaces, processes and files are removed at the end.
+Needs Linux, root, `ip`, curl and cargo (unless --service). Namespaces, processes and files are removed at the end.
 """
 
 import argparse
@@ -26,7 +26,7 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PATIENCE = 120.0
+PATIENCE = 300.0
 NEW_MOUNTS, NEW_NETWORK = 0x20000, 0x40000000  # CLONE_NEWNS, CLONE_NEWNET
 BIND, PRIVATE, RECURSIVE = 0x1000, 0x40000, 0x4000  # MS_BIND, MS_PRIVATE, MS_REC
 DIE_WITH_PARENT = 1  # PR_SET_PDEATHSIG
@@ -90,6 +90,11 @@ class Replica:
         self.process.stdout.close()
         self.process = None
         self.stop_using_address()
+
+    def is_calm(self) -> bool:
+        """Whether the next leader would wait for only half a second. After a busy moment, it is more for a while."""
+        ask = ["ip", "netns", "exec", self.space, "curl", "-s", "--noproxy", "*", "http://127.0.0.1:8080/metrics"]
+        return b"streamraft_promise_seconds 0.5\n" in subprocess.run(ask, capture_output=True).stdout
 
     def stop_using_address(self):
         if self.space:
@@ -268,6 +273,7 @@ def run(options, folder):
         service.report("from 5 to 3 replicas", since)
         for how, what in [(signal.SIGTERM, "SIGTERM"), (signal.SIGKILL, "kill -9")]:
             for _ in range(options.rounds):
+                service.until("a calm machine", lambda: service.leader().is_calm())
                 service.works()
                 service.until("a round", lambda: service.lines[-1][4])
                 since = service.lines[-1][0]

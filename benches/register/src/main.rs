@@ -3,13 +3,24 @@
 mod lease;
 mod measure;
 
-use std::env;
+use std::time::{Duration, UNIX_EPOCH};
+use std::{env, io, thread};
 
+use metrics_exporter_prometheus::PrometheusBuilder;
 use streamraft::{MemberConfig, Replica};
 
 /// Runs one replica. Prints `leads` when its job begins, and `ends` when the job must finish because another replica
-/// takes over.
+/// takes over. Answers each line of input with `calm`, as soon as the next leader would wait for only half a second.
 async fn replica(service: &str, address: &str) {
+    let metrics = PrometheusBuilder::new().install_recorder().expect("the first recorder");
+    thread::spawn(move || {
+        for _ in io::stdin().lines() {
+            while !metrics.render().contains("streamraft_promise_seconds 0.5\n") {
+                thread::sleep(Duration::from_millis(200));
+            }
+            println!("calm");
+        }
+    });
     let config = MemberConfig::with_register(service, address);
     let replica = Replica::new(config).expect("a replica");
     let job = replica.leadership().each(async |mut term| {
@@ -21,10 +32,23 @@ async fn replica(service: &str, address: &str) {
     ended.expect("a clean end");
 }
 
+/// The README's program for `calm.py`. Prints the time and the token of each round.
+async fn job() {
+    tracing_subscriber::fmt().with_writer(io::stderr).init();
+    let replica = Replica::from_env("ORDERS").expect("a replica");
+    let job = replica.leadership().each(async |mut term| {
+        while term.tick(Duration::from_millis(20)).await {
+            println!("round {} {}", UNIX_EPOCH.elapsed().expect("a date").as_millis(), term.token());
+        }
+    });
+    replica.run(job, Replica::stop_signal()).await.expect("a clean end");
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     let arguments: Vec<String> = env::args().skip(1).collect();
     match arguments.as_slice() {
+        [kind] if kind == "job" => job().await,
         [kind, service, address] if kind == "replica" => replica(service, address).await,
         [kind, service, address] if kind == "lease" => lease::run(service, address).await,
         [address, count @ ..] if !count.is_empty() => measure::all(address, count),

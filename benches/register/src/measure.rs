@@ -1,13 +1,13 @@
 //! Starts processes of this program, stops them in several ways, and waits for the next leader.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// The limit of every wait. Nothing takes that long.
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_secs(600);
 
 struct Crew<'a> {
     kind: &'static str,
@@ -31,6 +31,7 @@ impl<'a> Crew<'a> {
         let program = std::env::current_exe().expect("this program");
         let mut child = Command::new(program)
             .args([self.kind, &self.service, self.address])
+            .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .expect("a process");
@@ -57,6 +58,12 @@ impl<'a> Crew<'a> {
     fn replace(&mut self, leader: &mut u32, signal: &str) -> Duration {
         // Gives the others time to become members.
         thread::sleep(Duration::from_millis(2_500));
+        if self.kind == "replica" {
+            // After a busy moment, the promise is longer for a while.
+            let (_, child) = self.running.iter().find(|(id, _)| id == leader).expect("it runs");
+            writeln!(child.stdin.as_ref().expect("a pipe")).expect("it reads");
+            self.leader();
+        }
         let mut began = Instant::now();
         self.signal(*leader, signal);
         let (mut next, mut at) = self.leader();

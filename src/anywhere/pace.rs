@@ -119,7 +119,14 @@ impl<I: Id> Election<I> {
         // No promise is long enough for a machine that was asleep.
         let is_long = pause > self.settings.promise() / 2 && pause < self.settings.lifetime();
         if is_long && self.is_in_line() {
-            self.need(now, pause * LONGER, Some(Cause::Pause));
+            // If one pause has cost the lease, the second one must not.
+            let has_lapsed = self.lease.is_some_and(|end| end <= now);
+            let need = if has_lapsed {
+                Nanos::MAX
+            } else {
+                pause * LONGER
+            };
+            self.need(now, need, Some(Cause::Pause));
         }
     }
 

@@ -9,6 +9,7 @@
 //! | do that with two replicas and no third machine | [`two_replicas`] |
 //! | know what a leader may do, and until when | [`leadership`] |
 //! | add, remove or replace nodes | [`membership`] |
+//! | keep strangers out, and encrypt the connections | [`security`] |
 //! | choose timeouts | [`timing`] |
 //! | update a running cluster, or know what stays the same | [`updates`] |
 //! | replicate state | [`log`], [`storage`] |
@@ -47,6 +48,13 @@ pub mod shares {}
     doc = "The chapter on two replicas comes with the features `tcp` and `file`."
 )]
 pub mod two_replicas {}
+
+#[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/security.md"))]
+#[cfg_attr(
+    not(all(feature = "tcp", feature = "file")),
+    doc = "The chapter on strangers and encryption comes with the features `tcp` and `file`."
+)]
+pub mod security {}
 
 #[doc = include_str!("guide/timing.md")]
 pub mod timing {}

@@ -102,9 +102,17 @@ impl<I: Id> Election<I> {
         let may_lead = self.followed().is_some_and(|(known, since)| {
             now < since + self.settings.surely(nanos(known.lifetime))
         });
-        // The leader's promise says which silence is usual. The setting of this replica may be another one.
-        let silent_at = now + heartbeat(promise) * MISSES;
+        // The leader counts as there until shortly before its promise ends. The setting of this replica may be another one.
+        let beat = self.settings.heartbeat();
+        let silent_at = now + (promise - heartbeat(promise).min(beat) * 2);
         self.silent_at = (may_lead && !is_over).then_some(silent_at);
+        if let Some(silent_at) = self.silent_at {
+            // An heir or a proof of the leader's end does not wait for a long promise, and a new leader knows only its members.
+            self.hello_at = Some(match self.is_in_line() {
+                true => silent_at,
+                false => silent_at.min(now + beat * MISSES),
+            });
+        }
         if may_lead {
             // The next leader is a member or an heir, and answers a hello. An earlier release names no heir.
             let is_told = !self.words().is_empty() && !record.members.is_empty();
@@ -168,7 +176,7 @@ impl<I: Id> Election<I> {
             part.on_ended(now, &from);
         }
         if self.follows(&from) {
-            self.silent_at = None;
+            (self.silent_at, self.hello_at) = (None, None);
         } else if is_guest {
             // Strangers must not push the leader out of the list.
             return;
@@ -191,7 +199,9 @@ impl<I: Id> Election<I> {
         if is_new {
             // The new leader counts on this from the moment at which its swap was sent.
             self.free_at = self.promised_until.max(Some(now + nanos(record.promise)));
-            self.silent_at = self.silent_at.filter(|_| is_heard);
+            if !is_heard {
+                (self.silent_at, self.hello_at) = (None, None);
+            }
         }
         self.newest = rank;
         self.is_outdated = false;

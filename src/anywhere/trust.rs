@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::election::Election;
 use super::record::{Entry, Record, hash};
+use super::settings::MISSES;
 use crate::election::timestamp::{MILLISECOND, Nanos, Timestamp};
 use crate::id::Id;
 
@@ -106,7 +107,9 @@ impl<I: Id> Election<I> {
     /// Whether it is to be expected that this replica has taken over.
     pub(super) fn may_claim(&self, now: Timestamp, id: &I) -> bool {
         let is_member = self.followed().is_some_and(|it| it.0.members.contains(id));
-        self.trust.heirs.contains(id) || is_member && self.silent_at <= Some(now)
+        let heard_at = self.pace.heard.as_ref().map(|(_, at, _)| *at);
+        let missed_at = heard_at.map(|at| at + self.settings.heartbeat() * MISSES);
+        self.trust.heirs.contains(id) || is_member && self.silent_at.min(missed_at) <= Some(now)
     }
 
     /// Follows the leader of this record until the next read.

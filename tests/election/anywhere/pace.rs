@@ -152,3 +152,21 @@ fn a_replica_that_is_too_far_for_the_longest_promise_is_no_member() {
     world.run(10_000);
     assert_eq!((world.leases.len(), traced.count("run one nearer")), (1, 1));
 }
+
+#[test]
+fn a_long_promise_delays_neither_a_handover_nor_a_proven_end() {
+    for end in [World::stop, World::kill] {
+        let mut world = World::new(6, 0);
+        world.now += ms(1_000);
+        world.run(200);
+        let leader = world.leader();
+        let member = world.replicas[&leader].record().expect("it leads").members[0];
+        end(&mut world, leader);
+        if !world.replicas.contains_key(&leader) {
+            world.tell(member, Input::Message(leader, Message::Ended));
+        }
+        world.run(1_000);
+        let next = world.leader();
+        assert!(next != leader && world.replicas.values().all(|it| it.leader() == Some(&next)));
+    }
+}

@@ -238,3 +238,6 @@ fn base62(mut bits: u128, len: usize) -> String {
     };
     (0..len).filter_map(next).collect()
 }
+
+#[cfg(test)]
+mod tests;

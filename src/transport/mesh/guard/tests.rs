@@ -1,0 +1,208 @@
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures::StreamExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+use tokio::time::timeout;
+
+use super::super::handshake::handshake;
+use super::*;
+use crate::anywhere::Seat;
+
+type Message = crate::anywhere::Message<Seat>;
+type Node = MeshBuilder<Seat, Message>;
+
+const NO_KEY: &str = "another process than its id says";
+const NO_WORD: &str = "has not read the same register";
+
+/// A node without a guard: an earlier release, or a stranger.
+fn unguarded(suffix: &str) -> Node {
+    let id = format!("a.{suffix}").parse().unwrap();
+    let address = "a:1".into();
+    Mesh::builder("orders", Seat { id, address }).carrying()
+}
+
+fn guarded(mut guard: Guard<Seat>, words: &[u128]) -> Node {
+    guard.words = words.to_vec();
+    unguarded(guard.own_suffix()).guard(Some(guard))
+}
+
+fn keyed(words: &[u128]) -> Node {
+    guarded(Guard::new(Seat::suffix).unwrap(), words)
+}
+
+fn plain(words: &[u128]) -> Node {
+    guarded(Guard::without_key(Seat::suffix), words)
+}
+
+fn id(node: &Node) -> Seat {
+    node.settings.hello.node_id.clone()
+}
+
+/// A stranger that sends the id of this node, and these passes.
+fn posing_as(node: &Node, passes: &[u64]) -> Node {
+    let mut stranger = unguarded(id(node).suffix());
+    stranger.settings.hello.passes = passes.to_vec();
+    stranger
+}
+
+/// Whether the connection is encrypted, and the passes of the peer.
+type Opened = Result<(bool, Vec<u64>), HandshakeError>;
+
+async fn open(node: &Node, io: impl Io, side: Side<Seat>) -> Opened {
+    let opening = Box::pin(async { Ok(Box::new(io) as Box<dyn Io>) });
+    let settings = Arc::new(node.settings.clone());
+    let (_, socket) = handshake::<_, Message>(opening, side, &settings).await?;
+    let is_encrypted = super::super::key::below(&**socket.get_ref()).is_some();
+    Ok((is_encrypted, socket.codec().agreement.passes.clone()))
+}
+
+async fn meet(dialling: &Node, dialled: &Node) -> (Opened, Opened) {
+    let (near, far) = duplex(4_096);
+    tokio::join!(
+        open(dialling, near, Side::Dialling(id(dialled))),
+        open(dialled, far, Side::Accepting(Arc::default()))
+    )
+}
+
+/// Asserts the cause of a refusal. Returns whether it deserves a warning.
+#[track_caller]
+fn refused(opened: Opened, cause: &str) -> bool {
+    let error = opened.unwrap_err();
+    assert!(error.to_string().contains(cause), "{error}");
+    error.needs_owner()
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_need_one_common_word_and_encrypt_if_both_have_keys() {
+    let builds = [(keyed as fn(&[u128]) -> Node, true), (plain, false)];
+    for (one, has_key) in builds {
+        for (other, other_has_key) in builds {
+            let (near, far) = meet(&one(&[3, 2, 1]), &other(&[5, 4, 3])).await;
+            assert_eq!(
+                [near.unwrap().0, far.unwrap().0],
+                [has_key && other_has_key; 2]
+            );
+            for (own, theirs, warns) in [
+                (&[1][..], &[2][..], true),
+                (&[], &[1], false),
+                (&[1], &[], false),
+                (&[], &[], false),
+            ] {
+                let (near, far) = meet(&one(own), &other(theirs)).await;
+                refused(near, NO_WORD);
+                assert_eq!(refused(far, NO_WORD), warns);
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_guest_speaks_plain_text_and_sees_no_pass() {
+    let guest = unguarded("01234567");
+    for node in [keyed(&[1]), keyed(&[]), plain(&[1]), plain(&[])] {
+        for (near, far) in [meet(&guest, &node).await, meet(&node, &guest).await] {
+            assert_eq!(near.unwrap(), (false, Vec::new()));
+            assert_eq!(far.unwrap(), (false, Vec::new()));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_word_is_no_substitute_for_the_key_of_an_id() {
+    let (node, leader) = (keyed(&[1]), keyed(&[1]));
+    for mut reader in [keyed(&[1]), plain(&[1])] {
+        reader.settings.hello.node_id = id(&leader);
+        let (near, far) = meet(&reader, &node).await;
+        refused(near, NO_WORD);
+        refused(far, NO_KEY);
+        // At the leader's address, it does not even get a hello.
+        let (near, far) = meet(&node, &reader).await;
+        assert!(near.is_err(), "{near:?}");
+        assert!(matches!(far, Err(HandshakeError::Hello(_))), "{far:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stranger_at_the_address_of_a_dead_replica_gets_a_useless_pass() {
+    for (node, dead) in [
+        (plain(&[1]), plain(&[1])),
+        (plain(&[1]), keyed(&[1])),
+        (keyed(&[1]), plain(&[1])),
+    ] {
+        let (near, far) = meet(&node, &posing_as(&dead, &[])).await;
+        refused(near, NO_WORD);
+        let (_, pass) = far.unwrap();
+        let (as_node, as_dead) = (posing_as(&node, &pass), posing_as(&dead, &pass));
+        meet(&as_node, &dead).await.1.expect("the pass is real");
+        let third = plain(&[1]);
+        let as_third = posing_as(&third, &pass);
+        for (stranger, to) in [
+            (&as_dead, &node),
+            (&as_node, &third),
+            (&as_dead, &third),
+            (&as_third, &dead),
+        ] {
+            refused(meet(to, stranger).await.0, NO_WORD);
+            let (near, far) = meet(stranger, to).await;
+            refused(far, NO_WORD);
+            assert!(near.unwrap().1.is_empty(), "a refusal has no pass");
+        }
+    }
+}
+
+#[tokio::test]
+async fn peers_stay_until_all_words_are_replaced_and_guests_stay_even_then() {
+    let mut mesh = keyed(&[1]).listen("127.0.0.1:0").build().unwrap();
+    let (me, address) = (mesh.hello().node_id.clone(), mesh.local_addr().unwrap());
+    let nodes = [keyed(&[1]), plain(&[1]), unguarded("01234567")];
+    let (replica, guest) = (id(&nodes[0]), id(&nodes[2]));
+    let mut peers = nodes.map(|it| it.peer(me.clone(), address).build().unwrap());
+    let connected = poll_fn(|cx| {
+        for mesh in peers.iter_mut().chain([&mut mesh]) {
+            while mesh.poll_next_unpin(cx).is_ready() {}
+        }
+        match mesh.connected().count() {
+            3 => Poll::Ready(()),
+            _ => Poll::Pending,
+        }
+    });
+    timeout(Duration::from_secs(120), connected).await.unwrap();
+    mesh.set_words(&[2, 1]);
+    mesh.set_words(&[3, 2]);
+    assert_eq!(mesh.connected().count(), 3);
+    mesh.set_words(&[4]);
+    assert_eq!(Vec::from_iter(mesh.connected()), [&guest]);
+    let mut node = plain(&[]);
+    node.settings.clone_from(&mesh.settings);
+    refused(meet(&keyed(&[3, 2, 1]), &node).await.1, NO_WORD);
+    meet(&keyed(&[4]), &node).await.1.unwrap();
+
+    assert!(!mesh.lacks_word_for(&replica));
+    mesh.set_words(&[]);
+    assert!(mesh.lacks_word_for(&replica) && !mesh.lacks_word_for(&guest));
+}
+
+/// Replicas of all releases must agree on these bytes.
+#[tokio::test(start_paused = true)]
+async fn hellos_and_passes_keep_their_format() {
+    const WORD: u128 = 0x0f0e_0d0c_0b0a_0908_0706_0504_0302_0100;
+    const HELLO: &[u8] = b"\0\0\0\x33\xf5srn\x10\x06orders\x0ea.111111111111\x03a:1\x08anywhere\x04\x01\xca\xda\x8f\x85\xc1\xbd\xbe\xb4\x31";
+    const REPLY: &[u8] = b"\0\0\0\x34\xf5srn\x10\x06orders\x0ea.222222222222\x03a:1\x08anywhere\x04\x01\xdf\xa3\xb7\xfc\xdd\x83\xdb\xa2\xf2\x01";
+    // The first test vector of SipHash-2-4.
+    assert_eq!(mac(WORD, b""), 0x726f_db47_dd0e_0e31);
+    assert_eq!(base62(WORD, KEYED), "q5mtI4q5BELXiFnj");
+    let [one, other] = ["111111111111", "222222222222"]
+        .map(|suffix| unguarded(suffix).guard(plain(&[WORD]).settings.guard));
+    for (node, side, gets, sends) in [
+        (&one, Side::Dialling(id(&other)), REPLY, HELLO),
+        (&other, Side::Accepting(Arc::default()), HELLO, REPLY),
+    ] {
+        let ((near, mut far), mut sent) = (duplex(4_096), Vec::new());
+        far.write_all(gets).await.unwrap();
+        open(node, near, side).await.unwrap();
+        far.read_to_end(&mut sent).await.unwrap();
+        assert_eq!(sent, sends);
+    }
+}

@@ -2,6 +2,7 @@
 #![cfg(unix)]
 
 mod stores;
+mod strangers;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use serde_json::Value;
+use streamraft::anywhere::{Record, Seat};
 use streamraft::{Member, MemberConfig, MemberError, Replica};
 use support::folder::Folder;
 use support::program::of_example;
@@ -215,9 +217,9 @@ async fn a_record_keeps_its_form_and_what_a_newer_release_has_added() {
             .cloned()
             .collect::<Vec<_>>()
     };
-    // The first releases wrote no checksum, no salt and no place.
+    // The first releases wrote no checksum, no salt, no words and no place.
     let mut expected = names(&before);
-    expected.extend(["check", "salt"].map(String::from));
+    expected.extend(["check", "salt", "words"].map(String::from));
     expected.extend(cfg!(target_os = "linux").then(|| "place".to_owned()));
     expected.sort();
     assert_eq!(names(&after), expected);
@@ -229,6 +231,22 @@ async fn a_record_keeps_its_form_and_what_a_newer_release_has_added() {
     let (after, _) = written_after(b"").await;
     expected.retain(|name| name != "added_later");
     assert_eq!(names(&after.unwrap()), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_id_keeps_the_name_of_a_pod_or_its_end() {
+    let pod = "orders-7c9f8d6b54-x2x9z";
+    let longest = format!("{pod:a>63}");
+    for (name, kept) in [(pod, pod), (&longest, &longest[17..])] {
+        let settings = MemberConfig::new("orders", [""; 0], "").address("127.0.0.1");
+        let row = Row::new(Vec::new());
+        let mut replica = Replica::with_register(&settings.id(name), row.clone()).unwrap();
+        while replica.try_next().await.unwrap().unwrap().lease().is_none() {}
+        let record = Record::<Seat>::decode(row.0.lock().unwrap().last().unwrap());
+        let id = record.unwrap().leader.unwrap().id;
+        let (found, fingerprint) = id.as_str().split_once('.').unwrap();
+        assert_eq!((found, fingerprint.len()), (kept, 16));
+    }
 }
 
 /// A leader may be running while the value is edited. So the next leader waits as if the value was missing, and derives

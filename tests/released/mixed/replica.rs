@@ -1,4 +1,5 @@
 //! The replica that `run` builds with each release. It prints a line for each round of its job and of its shares.
+//! `tests/programs/replicas/strangers.rs` runs it, too.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,7 +16,7 @@ async fn work(name: &str, view: &Leadership, mut term: Term) {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), MemberError> {
+pub(crate) async fn main() -> Result<(), MemberError> {
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .init();

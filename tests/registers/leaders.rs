@@ -21,7 +21,7 @@ use crate::servers::{Kind, Process, Server};
 /// A replica without any proof waits for so long.
 const LIFETIME: Duration = Duration::from_secs(30);
 
-const WORKS: &str = "the job runs";
+pub(crate) const WORKS: &str = "the job runs";
 
 /// The program of the README.
 #[tokio::test]
@@ -38,25 +38,30 @@ async fn replica() {
     replica.run(job, Replica::stop_signal()).await.unwrap();
 }
 
-struct Running {
-    process: Process,
+pub(crate) struct Running {
+    pub(crate) process: Process,
     folder: Folder,
 }
 
 impl Running {
     /// All replicas have the same name, which must prove nothing.
     fn start(address: &str) -> Self {
+        Self::with_variables(address, &[])
+    }
+
+    pub(crate) fn with_variables(address: &str, variables: &[(&str, String)]) -> Self {
         let (folder, test) = (Folder::new(), name_of_test(module_path!(), "replica"));
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", &test, "--ignored", "--nocapture"]);
         command.env_clear();
         command.envs([("ORDERS_REGISTER", address), ("POD_NAME", "orders-0")]);
+        command.envs(variables.iter().cloned());
         command.stdout(File::create(folder.join("log")).unwrap());
         let process = Process::start(&mut command);
         Self { process, folder }
     }
 
-    fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.folder.join("log")).unwrap()
     }
 

@@ -3,6 +3,7 @@
 mod certificates;
 mod connections;
 mod tables;
+mod traffic;
 
 use std::time::{Duration, Instant};
 

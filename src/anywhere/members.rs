@@ -117,6 +117,11 @@ impl<I: Id> Election<I> {
             promise,
             ..
         } = peer.answered;
+        // A handover must not wait for a dead replica.
+        let promise = match self.stop_until.or(self.exit_at) {
+            Some(_) => self.settings.promise(),
+            None => promise,
+        };
         let has_time = |(first, last): (Beat, Beat)| {
             last.at + self.settings.heartbeat() < first.at + promise / 2 + peer.trip
         };

@@ -72,16 +72,19 @@ impl<I: Id> Election<I> {
             return false;
         }
         if self.is_named(from) {
-            self.learn(now, Arc::clone(entry));
+            if is_guest {
+                self.catch_up(now, &entry.record);
+            } else {
+                self.learn(now, Arc::clone(entry));
+            }
             if token < self.newest.0 {
                 self.refused = Some(token);
-            } else if is_guest {
-                self.words.forget();
             }
-            return token >= self.newest.0;
+            return token == self.newest.0;
         }
         let is_next = token > self.token() && !is_guest && self.may_claim(now, from);
-        let is_claim = !self.leads() && (is_next || self.trust.is_claimant(from));
+        let is_expected = is_next || self.trust.is_claimant(from);
+        let is_claim = is_expected && !self.leads() && self.is_modest(&entry.record);
         if is_claim {
             self.claim(now, Arc::clone(entry));
         }
@@ -147,7 +150,7 @@ impl<I: Id> Election<I> {
         }
         // A real leader cannot wait for a slow register. This replica can replace that record only after it
         // has learned it, and keeps still from then on.
-        if !is_stranger && !record.is_free && record.members.contains(&self.me) {
+        if !is_stranger && self.is_modest(record) && record.members.contains(&self.me) {
             // Only this release asks for more than its record says.
             let until = (!is_guest).then(|| now + nanos(record.promise));
             self.promised_until = self.promised_until.max(until);

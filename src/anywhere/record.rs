@@ -1,6 +1,7 @@
 //! The value of the register: the leader, and the members that may take over.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,7 @@ pub(super) fn digest(value: impl Hash) -> String {
 }
 
 /// The value in the register.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 #[expect(clippy::exhaustive_structs, reason = "tools read and write it")]
 pub struct Record<I> {
     /// Grows with every write under the same token.
@@ -51,6 +52,25 @@ pub struct Record<I> {
     pub lifetime: Duration,
     /// Fields that not every release knows, by name, as JSON. Every write keeps the unknown ones. The field `words` is secret.
     pub more: BTreeMap<String, String>,
+}
+
+impl<I: fmt::Debug> fmt::Debug for Record<I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut more = self.more.clone();
+        if let Some(words) = more.get_mut(super::words::FIELD) {
+            "<hidden>".clone_into(words);
+        }
+        f.debug_struct("Record")
+            .field("number", &self.number)
+            .field("token", &self.token)
+            .field("leader", &self.leader)
+            .field("is_free", &self.is_free)
+            .field("members", &self.members)
+            .field("promise", &self.promise)
+            .field("lifetime", &self.lifetime)
+            .field("more", &more)
+            .finish()
+    }
 }
 
 /// The order of records: first by the token, then by the number.

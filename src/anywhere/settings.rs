@@ -15,6 +15,10 @@ pub(super) const TOKENS: u64 = 16;
 /// First tokens per second of the date, as in `clock.rs`.
 const TOKENS_PER_SECOND: u64 = 512;
 
+pub(super) const fn tokens_in(time: Nanos) -> u64 {
+    time / (1_000_000_000 / TOKENS_PER_SECOND)
+}
+
 /// The time between two heartbeats of a leader whose members promise this.
 pub(super) const fn heartbeat(promise: Nanos) -> Nanos {
     promise / 5
@@ -113,6 +117,6 @@ impl Settings {
 
     /// The least token of a leader that begins so long after the start.
     pub(super) fn date_token(&self, since_start: Nanos) -> u64 {
-        self.date + since_start / (1_000_000_000 / TOKENS_PER_SECOND)
+        self.date + tokens_in(since_start)
     }
 }

@@ -60,7 +60,11 @@ impl<I: Id> Election<I> {
         let Some(part) = self.part.as_mut().filter(|_| follows) else {
             return;
         };
-        if self.trust.claim.is_some() && part.would_gain(order) {
+        let ends_at = self
+            .trust
+            .claimed_at
+            .map(|at| at + self.settings.lifetime());
+        if self.trust.claim.is_some() && (part.would_gain(order) || ends_at <= Some(now)) {
             // The leader repeats the order until it has an answer.
             if !std::mem::replace(&mut self.trust.has_offer, true) {
                 self.trust.verify_by(now);

@@ -3,6 +3,7 @@
 //! | sender | effect |
 //! |---|---|
 //! | the leader that the register has named | Its record counts as if it had been read. |
+//! | that leader, if it is a guest | Anybody can use its id, so the replica reads each new record itself. |
 //! | a member or an heir of that leader | A **claim**: the replica follows it, but gets no right from it before a read. |
 //! | anybody else | A **doubt**: the replica reads the register, but seldom. |
 
@@ -27,7 +28,9 @@ pub(super) struct Trust<I> {
     named: Option<I>,
     /// The record of a leader that the register has not confirmed yet, and when it arrived.
     pub(super) claim: Option<(Arc<Entry<I>>, Timestamp)>,
-    /// That leader has offered shares, which must wait for the register.
+    /// When the first claim came after the newest token of the register. Once the register has refuted a claim, no other one counts.
+    pub(super) claimed_at: Option<Timestamp>,
+    /// That leader has sent an order that must wait for the register.
     pub(super) has_offer: bool,
     /// The replicas to which the leader hands over, the last one first.
     heirs: Vec<I>,
@@ -42,6 +45,7 @@ impl<I: Id> Trust<I> {
         Self {
             named: None,
             claim: None,
+            claimed_at: None,
             has_offer: false,
             heirs: Vec::new(),
             verifies_at: None,
@@ -73,6 +77,7 @@ impl<I: Id> Trust<I> {
         self.claim.take_if(|it| it.0.record.token <= record.token);
         self.has_offer &= self.claim.is_some();
         self.named.clone_from(&record.leader);
+        self.claimed_at.take_if(|_| has_new_token);
         if has_new_token && !is_claimed {
             self.heirs.clear();
         }
@@ -109,7 +114,25 @@ impl<I: Id> Election<I> {
         let is_member = self.followed().is_some_and(|it| it.0.members.contains(id));
         let heard_at = self.pace.heard.as_ref().map(|(_, at, _)| *at);
         let missed_at = heard_at.map(|at| at + self.settings.heartbeat() * MISSES);
-        self.trust.heirs.contains(id) || is_member && self.silent_at.min(missed_at) <= Some(now)
+        let is_overdue = self.silent_at.min(missed_at) <= Some(now);
+        let was_refuted = self.trust.claim.is_none() && self.trust.claimed_at.is_some();
+        !was_refuted && (self.trust.heirs.contains(id) || is_member && is_overdue)
+    }
+
+    /// Whether this replica may answer an unconfirmed leader with this record. A promise of a day would delay each takeover for a day.
+    pub(super) fn is_modest(&self, record: &Record<I>) -> bool {
+        !record.is_free && record.promise <= self.settings.lifetime
+    }
+
+    /// A guest that leads has sent this record. Reads the register soon if it is news.
+    pub(super) fn catch_up(&mut self, now: Timestamp, record: &Record<I>) {
+        if record.rank() > self.newest {
+            let is_member = self.is_in_line() || record.members.contains(&self.me);
+            let wait = hash(&self.me) % (self.settings.lifetime() / 6).max(1);
+            let at = if is_member { now } else { now + wait };
+            let rested_at = self.read_at.map_or(now, |at| at + self.settings.promise());
+            self.trust.verify_by(at.max(rested_at));
+        }
     }
 
     /// Follows the leader of this record until the next read.
@@ -126,6 +149,7 @@ impl<I: Id> Election<I> {
         let is_member = record.members.contains(&self.me);
         self.trust
             .verify_by(if is_member { now } else { now + wait });
+        self.trust.claimed_at.get_or_insert(now);
         self.trust.claim = Some((entry, now));
     }
 

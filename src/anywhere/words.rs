@@ -4,18 +4,22 @@ use std::fmt;
 
 use super::election::Election;
 use super::record::Record;
+use super::settings::tokens_in;
+use crate::election::timestamp::nanos;
 use crate::id::Id;
 
-/// The field of [`Record::more`] with the token and the words, in hexadecimal digits.
-const FIELD: &str = "words";
+/// The field of [`Record::more`] with these numbers in hexadecimal digits: the token, the token that brought the first word, and the words.
+pub(super) const FIELD: &str = "words";
 
-/// Each leader adds a word, and a record keeps the newest ones. So followers can connect with a new leader before they have read its word.
+/// A new leader adds a word, and a record keeps the newest ones. So followers can connect with a new leader before they have read its word.
 const KEPT: usize = 3;
 
 #[derive(Clone, Default)]
 pub(super) struct Words {
     /// The newest first. Empty while an earlier release leads.
     known: Vec<u128>,
+    /// The token that brought the newest word. Tokens follow the date.
+    since: u64,
     /// The word for this replica's next takeover. `None`: its transport checks no words.
     next: Option<u128>,
 }
@@ -23,19 +27,15 @@ pub(super) struct Words {
 impl Words {
     /// Adopts the words of a record that has come from the register itself.
     pub(super) fn adopt<I: Id>(&mut self, record: &Record<I>) {
-        self.known = record.words();
+        (self.since, self.known) = record.words();
     }
 
-    /// Adds the words of a record that is older than the newest one. Its leader may be the real one, with a token that has fallen.
+    /// Adds the words of a record that may be the real one: a write that is under way, or the record of a leader whose token has fallen.
     pub(super) fn add<I: Id>(&mut self, record: &Record<I>) {
-        let mut words = record.words();
+        let (_, mut words) = record.words();
         self.known.retain(|word| !words.contains(word));
         words.extend(self.known.iter().take(KEPT));
         self.known = words;
-    }
-
-    pub(super) fn forget(&mut self) {
-        self.known.clear();
     }
 
     /// Whether the members of the known record may be guests, on whom this replica must not count.
@@ -47,10 +47,13 @@ impl Words {
     pub(super) fn write<I: Id>(&self, record: Record<I>, takes_over: bool) -> Record<I> {
         let mut record = record.without_words();
         if let Some(next) = self.next {
-            let new = (takes_over || self.known.is_empty()).then_some(next);
+            // In a rolling update, leaders change faster than the followers read. They must still share a word.
+            let is_old = record.token.abs_diff(self.since) >= tokens_in(nanos(record.lifetime));
+            let new = (takes_over && is_old || self.known.is_empty()).then_some(next);
+            let since = new.map_or(self.since, |_| record.token);
             let words = new.iter().chain(&self.known).take(KEPT);
             let words: Vec<String> = words.map(|word| format!("{word:x}")).collect();
-            let field = format!("\"{:x} {}\"", record.token, words.join(" "));
+            let field = format!("\"{:x} {since:x} {}\"", record.token, words.join(" "));
             record.more.insert(FIELD.to_owned(), field);
         }
         record
@@ -65,12 +68,14 @@ impl fmt::Debug for Words {
 
 impl<I: Id> Record<I> {
     /// A leader of an earlier release keeps the field, and sends it to anybody. That leader has another token, so those words never count.
-    fn words(&self) -> Vec<u128> {
+    fn words(&self) -> (u64, Vec<u128>) {
         let field = self.more.get(FIELD).map_or("", |it| it.trim_matches('"'));
         let parts = field.split(' ');
         let mut numbers = parts.map_while(|it| u128::from_str_radix(it, 16).ok());
         let is_secret = numbers.next() == Some(self.token.into());
-        numbers.take(if is_secret { KEPT } else { 0 }).collect()
+        let since = numbers.next().and_then(|it| it.try_into().ok());
+        let words = numbers.take(if is_secret { KEPT } else { 0 });
+        (since.unwrap_or(0), words.collect())
     }
 
     pub(super) fn without_words(mut self) -> Self {

@@ -498,7 +498,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
                 until
             }
         };
-        while this.peers.poll_close(cx).is_pending() && now() < until {
+        while this.peers.poll_close(&this.settings, cx).is_pending() && now() < until {
             ready!(this.alarm.poll(until, cx));
         }
         this.peers.clear();

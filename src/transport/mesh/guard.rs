@@ -7,7 +7,7 @@
 //! | any other | a **guest**: an earlier release, or a stranger | none |
 //!
 //! A **word** is a secret in the register. It is never sent. A hello carries **passes** instead: a MAC of both ids under each word.
-//! The dialling side shows its passes first, and dials only addresses from the register. So a stranger can get only the pass for an
+//! The dialling side shows its passes first, and dials only addresses of replicas. So a stranger can get only the pass for an
 //! address that it has taken over, and nobody else accepts that one.
 //!
 //! Absent here: who may lead, and what a guest may do.
@@ -35,6 +35,9 @@ const KEYED: usize = 16;
 
 /// The length of the suffix in a build without rustls.
 const PLAIN: usize = 12;
+
+/// The longest frame of a guest. A report of 10,000 shares takes 2.6 KB. A record of 64 KB would take 9 ms to parse.
+const GUEST_FRAME_LEN: usize = 4_096;
 
 #[derive(Clone)]
 pub(crate) struct Guard<I> {
@@ -170,7 +173,12 @@ impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
             check(&peer, &agreement.passes)?;
             (peer, agreement, connection)
         };
-        Ok((peer, framed(connection, agreement, settings)))
+        let limit = if self.is_guest(&peer) {
+            GUEST_FRAME_LEN
+        } else {
+            settings.max_frame_len
+        };
+        Ok((peer, framed(connection, agreement, limit)))
     }
 }
 

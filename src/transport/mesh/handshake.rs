@@ -213,17 +213,17 @@ where
     M: Wire,
 {
     let (peer, agreement, connection) = settings.hello.exchange(io).await?;
-    Ok((peer, framed(connection, agreement, settings)))
+    Ok((peer, framed(connection, agreement, settings.max_frame_len)))
 }
 
 /// Makes a connection ready for messages, after the hellos.
-pub(super) fn framed<I, M: Wire>(
+pub(super) fn framed<M: Wire>(
     connection: Framed<Box<dyn Io>, MessageCodec<M>>,
     agreement: Agreement,
-    settings: &MeshSettings<I>,
+    max_frame_len: usize,
 ) -> FramedSocket<M> {
     connection.map_codec(|messages| {
-        let messages = messages.max_frame_len(settings.max_frame_len);
+        let messages = messages.max_frame_len(max_frame_len);
         FrameCodec::new(messages, agreement)
     })
 }

@@ -23,6 +23,9 @@ use crate::transport::turns::poll_in_turn;
 /// The limit for connections with guests. With the pending handshakes, they leave most of the usual 1,024 file descriptors free.
 const MOST_GUESTS: usize = 256;
 
+/// After this many items from guests, the mesh yields. The job of a replica runs in the same task.
+const GUEST_ITEMS: usize = 4;
+
 /// An output of a mesh: a message and its sender, or an error.
 pub(super) type MeshItem<I, M> = Result<(I, M), MeshError<I>>;
 
@@ -33,6 +36,7 @@ pub(super) struct MeshPeers<I, M: Payload> {
     last_polled: Option<I>,
     last_sent: Option<I>,
     last_guest: Option<I>,
+    guest_items: usize,
 }
 
 impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
@@ -42,6 +46,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
             last_polled: None,
             last_sent: None,
             last_guest: None,
+            guest_items: 0,
         }
     }
 
@@ -130,7 +135,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
         cx: &mut Context<'_>,
     ) -> Poll<MeshItem<I, M>> {
         let settings = mesh.settings;
-        let is_guest = |it: &MeshPeer<I, M>| it.addr().is_none() && settings.is_guest(it.id());
+        let is_guest = |it: &MeshPeer<I, M>| it.is_guest(settings);
         let mut has_guests = false;
         let mut polled = poll_in_turn(&mut self.by_id, &mut self.last_polled, |_, peer| {
             if is_guest(peer) {
@@ -140,6 +145,11 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
             peer.poll(mesh, cx)
         });
         if polled.is_pending() && has_guests {
+            if self.guest_items == GUEST_ITEMS {
+                self.guest_items = 0;
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             polled = poll_in_turn(&mut self.by_id, &mut self.last_guest, |_, peer| {
                 if is_guest(peer) {
                     peer.poll(mesh, cx)
@@ -147,6 +157,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
                     Poll::Pending
                 }
             });
+            self.guest_items += usize::from(polled.is_ready());
         }
         let (id, received) = ready!(polled);
         if self.by_id.get(&id).is_some_and(MeshPeer::is_forgotten) {
@@ -163,10 +174,15 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
         });
     }
 
-    /// Closes all connections, and drops each peer whose connection is closed. Ready when no peer is left.
-    pub(super) fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    /// Closes all connections, and drops each peer whose connection is closed. Ready when no peer is left. Guests get no
+    /// time for their part, because a stranger would use all of it.
+    pub(super) fn poll_close(
+        &mut self,
+        settings: &MeshSettings<I>,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
         self.by_id
-            .retain(|_, peer| peer.poll_close(cx).is_pending());
+            .retain(|_, peer| peer.poll_close(cx).is_pending() && !peer.is_guest(settings));
         if self.by_id.is_empty() {
             Poll::Ready(())
         } else {

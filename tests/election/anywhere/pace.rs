@@ -170,3 +170,15 @@ fn a_long_promise_delays_neither_a_handover_nor_a_proven_end() {
         assert!(next != leader && world.replicas.values().all(|it| it.leader() == Some(&next)));
     }
 }
+
+#[test]
+fn a_leader_that_stops_does_not_wait_for_a_dead_member_with_a_long_promise() {
+    let mut world = World::new(2, 0);
+    world.now += ms(1_000);
+    world.run(200);
+    world.kill(world.another());
+    world.run(500);
+    world.stop(world.leader());
+    world.run(20);
+    assert!(world.replicas.is_empty() && world.value.expect("a record").record.is_free);
+}

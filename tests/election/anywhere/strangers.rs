@@ -7,7 +7,7 @@ use crate::cluster::ms;
 /// A record as a leader of this release writes it.
 fn guarded(token: u64, leader: u8, members: &[u8]) -> Record<u8> {
     let mut record = record(token, leader, members);
-    let words = format!("\"{token:x} c b a\"");
+    let words = format!("\"{token:x} 0 c b a\"");
     record.more.insert("words".into(), words);
     record
 }
@@ -52,10 +52,7 @@ impl Replica {
 fn no_heartbeat_gives_a_right_before_the_register_names_its_sender() {
     let real = guarded(1_000, 9, &[1, 2]);
     for sender in [2, 7] {
-        let forged = Record {
-            is_free: true,
-            ..record(1 << 61, sender, &[1])
-        };
+        let forged = record(1 << 61, sender, &[1]);
         let mut leader = Replica::succeeding(&real);
         assert_eq!(leader.hears_that(&forged, true), None);
         assert_eq!(leader.lease(), Some(450));
@@ -139,11 +136,12 @@ fn a_guest_may_take_over_only_when_the_leader_stops() {
 }
 
 #[test]
-fn each_leader_adds_a_word_and_sends_none() {
-    let leader = Replica::succeeding(&guarded(1_000, 9, &[1, 2]));
+fn a_new_leader_adds_a_word_and_sends_none() {
+    let leader = Replica::succeeding(&guarded(30 * 512, 9, &[1, 2]));
     assert_eq!(leader.election.words(), [0xd, 0xc, 0xb]);
     assert!(leader.last_heartbeat(2).is_some());
     assert!(!format!("{:?}", leader.sent).contains("words"));
+    assert!(!format!("{:?}", leader.election).contains("d c b"));
 }
 
 /// It has sent the words to anybody, and has made anybody a member.
@@ -248,4 +246,65 @@ fn guests_get_shares_only_from_the_last_leader_that_stops() {
         assert!(!world.replicas.contains_key(&1), "it has ended");
         assert_eq!(world.loads()[&guest], if is_real { 4 } else { 0 });
     }
+}
+
+#[test]
+fn followers_keep_their_shares_while_leaders_change_faster_than_they_read() {
+    let mut world = World::new(10, 10);
+    for _ in 0..4 {
+        world.tell(world.leader(), Input::Resign);
+        world.run(2_200);
+    }
+    assert_eq!((world.leases.len(), world.longest_gap), (5, ms(0)));
+}
+
+/// The stranger has learned the version from the next leader, whose heartbeats go to guests, too.
+#[test]
+fn the_id_of_an_earlier_releases_leader_is_worthless_once_it_is_replaced() {
+    let old = record(1_000, 9, &[]);
+    let mut replica = Replica::guarding(&old);
+    replica.is_changed_to(&guarded(2_000, 2, &[]));
+    let version = replica.value.as_ref().and_then(|it| it.version.clone());
+    for round in 1..60 {
+        replica.at(round * 100);
+        let record = Record {
+            number: round,
+            ..old.clone()
+        };
+        let (version, is_over) = (version.clone(), round == 59);
+        let entry = Arc::new(Entry { version, record });
+        replica.handle(Input::Guest(
+            9,
+            Message::Heartbeat {
+                round,
+                entry,
+                is_over,
+            },
+        ));
+    }
+    assert_eq!((replica.writes(), replica.election.token()), (None, 2_000));
+}
+
+#[test]
+fn no_claim_counts_after_the_register_has_refuted_one() {
+    let mut replica = Replica::guarding(&guarded(1_000, 9, &[2]));
+    for time in (0..20_000).step_by(100) {
+        replica.at(time);
+        let is_followed = replica.hears(&record(2_000, 2, &[3])).is_some();
+        assert!(is_followed || time > 0);
+        assert!(!is_followed || time < 17_000);
+    }
+}
+
+#[test]
+fn an_unconfirmed_leader_gets_no_promise_beyond_the_lifetime() {
+    let mut member = Replica::guarding(&guarded(1_000, 9, &[1, 2]));
+    let promise = ms(LIFETIME + 1);
+    assert_eq!(
+        member.hears(&Record {
+            promise,
+            ..record(2_000, 2, &[1])
+        }),
+        None
+    );
 }

@@ -100,6 +100,7 @@ impl World {
         let settings = Settings {
             shares,
             drain_timeout: ms(3_000),
+            date: self.now.as_secs() * 512,
             ..Settings::default()
         };
         let replica = Election::new(self.started, settings, self.start + self.now);
@@ -217,6 +218,12 @@ impl World {
         }
     }
 
+    fn can_connect(&self, from: u8, to: u8) -> bool {
+        let words = |id| self.replicas.get(&id).map_or(&[][..], Election::words);
+        let has_guest = self.guests.contains(&from) || self.guests.contains(&to);
+        has_guest || words(from).iter().any(|word| words(to).contains(word))
+    }
+
     fn take_outputs(&mut self, id: u8) {
         let now = self.start + self.now;
         loop {
@@ -232,6 +239,7 @@ impl World {
             match replica.poll_output() {
                 Some(Output::Send(_, message))
                     if self.now < self.lost.0 && (self.lost.1)(&message) => {}
+                Some(Output::Send(to, _)) if !self.can_connect(id, to) => {}
                 Some(Output::Send(to, message)) => {
                     let is_guest = self.guests.contains(&id) && !self.guests.contains(&to);
                     let input = if is_guest {

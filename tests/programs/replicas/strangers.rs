@@ -156,7 +156,7 @@ async fn lead_elsewhere(service: &Service, seats: &[Seat]) -> Option<()> {
     let token = follow(&seats[0], 1).await?.record.token + 1_000_000;
     let record = json!({
         "form": 1, "service": "orders", "free": true, "token": token, "number": 1, "members": seats,
-        "promise": 500, "lifetime": 2_000, "words": format!("{token:x} 1234"),
+        "promise": 500, "lifetime": 2_000, "words": format!("{token:x} 0 1234"),
     });
     Service::start(1, &record.to_string()).await.settle().await;
     service

@@ -2,7 +2,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{FutureExt, SinkExt, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::time::timeout;
 
@@ -204,5 +204,27 @@ async fn hellos_and_passes_keep_their_format() {
         open(node, near, side).await.unwrap();
         far.read_to_end(&mut sent).await.unwrap();
         assert_eq!(sent, sends);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_guest_cannot_hold_up_the_task_or_the_end_of_a_mesh() {
+    for is_long in [false, true] {
+        let (near, far) = duplex(1 << 16);
+        let incoming = futures::stream::iter([Ok(std::future::ready(Ok(far)))]);
+        let mesh = keyed(&[1]).build_over(incoming, |_| std::future::pending());
+        let (mut mesh, guest) = (mesh.unwrap(), unguarded("01234567"));
+        let (_, mut connection) = tokio::select! {
+            opened = guest.settings.hello.handshake_carrying::<Message, _>(near) => opened.unwrap(),
+            _ = mesh.next() => unreachable!("nothing was sent"),
+        };
+        let mut heir = id(&guest);
+        heir.address = "a".repeat(if is_long { GUEST_FRAME_LEN } else { 1 }).into();
+        for _ in 0..8 {
+            connection.send(Message::Heir(heir.clone())).await.unwrap();
+        }
+        let at_once = std::iter::from_fn(|| mesh.next().now_or_never()).count();
+        assert_eq!(at_once, if is_long { 0 } else { 4 });
+        assert!(mesh.close().now_or_never().is_some());
     }
 }

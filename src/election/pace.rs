@@ -163,6 +163,15 @@ impl<I: Id> Election<I> {
             return;
         } else if matches!(&self.role, Role::Candidate(campaign) if campaign.saves_nothing()) {
             self.on_pause(now, late);
+        } else if matches!(&self.role, Role::Candidate(campaign) if campaign.transfer)
+            && self.pace.as_ref().is_some_and(|pace| now < pace.calm_at)
+        {
+            // Delays have just cost the lease, and the next one must outlast them. This may also be a slow save, so it counts half.
+            self.need(
+                now,
+                self.extra_for(late.saturating_mul(PAUSES / 2)),
+                Some(Cause::SlowAnswers),
+            );
         }
         // In other cases, the owner may have been starting or saving. That is no reason for a longer lease.
         let more = self.be_patient(now, late.saturating_mul(PAUSES));

@@ -6,6 +6,7 @@ use streamraft::MessageKind;
 
 use crate::one::{
     HEARTBEAT, LEASE_SPAN, One, WITHHELD, ask_pre_vote, config, granted, heartbeat_response, saved,
+    vote,
 };
 
 const fn ms(millis: u64) -> Duration {
@@ -58,6 +59,18 @@ fn an_old_heartbeat_does_not_free_the_vote_of_a_restarted_voter() {
         one.wait(ms(7_999));
         assert_eq!(granted(&one.receive(3, 1, ask_pre_vote(1)).to(3)), [false]);
     }
+}
+
+#[test]
+fn a_pause_counts_while_a_leader_is_elected_again() {
+    let mut one = One::leader_with_lease(3);
+    one.wait(ms(500));
+    one.receive(2, 1, heartbeat_response(200_000));
+    one.wait(Duration::ZERO);
+    one.now += ms(400);
+    one.wait(Duration::ZERO);
+    one.receive(2, 2, vote(true));
+    assert_eq!(one.state().lease_duration(), Some(ms(1_000)));
 }
 
 #[test]

@@ -48,7 +48,14 @@ impl<I: Id> Election<I> {
         let Role::Leader(lead) = &self.role else {
             return;
         };
-        self.calm_down(now, lead.last_quorum_contact());
+        let acked = lead.last_quorum_contact();
+        // The voters are about to be bound for longer. If this leader stepped down sooner, nobody could lead meanwhile.
+        if self.timers.get(Timer::CheckQuorum)
+            < Some(acked + self.settings.leadership_timeout + self.asked())
+        {
+            self.expect_quorum(acked);
+        }
+        self.calm_down(now, acked);
         let wanted = self.wanted();
         let end = self.pace.as_ref().and_then(|pace| pace.lease_end);
         if wanted < self.asked() && end <= Some(now + self.settings.span_with(wanted)) {

@@ -74,6 +74,15 @@ fn a_pause_counts_while_a_leader_is_elected_again() {
 }
 
 #[test]
+fn a_leader_that_asks_for_more_waits_longer_for_the_answers() {
+    let mut one = paused();
+    one.wait(ms(1_000));
+    assert_eq!(one.state().leader(), Some(&1));
+    one.wait(HEARTBEAT);
+    assert_eq!(one.state().leader(), None);
+}
+
+#[test]
 fn durations_that_a_program_has_chosen_are_fixed() {
     assert_eq!(config(1, 3).get_max_lease_duration(), ms(8_000));
     for tuned in [

@@ -19,7 +19,6 @@ mod links;
 mod memberships;
 mod message;
 mod node;
-mod pace;
 mod quiescence;
 mod receive;
 mod slots;
@@ -28,10 +27,10 @@ mod timers;
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::config::{Config, ConfigError, Settings};
-use crate::election::{Cause, CommonSettings, Election, Start};
+use crate::election::{CommonSettings, Election, Start};
 use crate::error::Error;
 use crate::id::Id;
 use crate::leadership::lease_extension::AnsweredRound;
@@ -101,10 +100,6 @@ pub struct Elections<K, I> {
     answered_links: Vec<u32>,
     /// The answers that views read, by session of the speaker.
     answered_rounds: HashMap<u64, Arc<AnsweredRound>>,
-    /// When the groups were last told of a pause, and its length.
-    last_pause: Option<(Instant, Duration)>,
-    /// The cause of longer leases that the log has named.
-    cause: Option<Cause>,
     is_stopped: bool,
     stats: Stats,
 }
@@ -166,8 +161,6 @@ impl<K: Id, I: Id> Elections<K, I> {
             changed_groups: Vec::new(),
             answered_links: Vec::new(),
             answered_rounds: HashMap::new(),
-            last_pause: None,
-            cause: None,
             is_stopped: false,
             stats: Stats::default(),
         })
@@ -418,7 +411,7 @@ impl<K, I> Elections<K, I> {
     ) -> (
         (&Settings<I>, u64, u64, bool, &Stats),
         (&Slots<Box<Group<K, I>>>, &Slots<Link<K, I>>),
-        (&Timers, &Ready, Option<(Instant, Duration)>),
+        (&Timers, &Ready),
     ) {
         let (incarnation, sessions) = (self.incarnation, self.sessions);
         (
@@ -430,7 +423,7 @@ impl<K, I> Elections<K, I> {
                 &self.stats,
             ),
             (&self.groups, &self.links),
-            (&self.timers, &self.ready, self.last_pause),
+            (&self.timers, &self.ready),
         )
     }
 }

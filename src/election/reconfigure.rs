@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::peer::{Delivery, Peer, Reply, update_peers};
+use super::timer::Timer;
 use super::timestamp::Timestamp;
 use super::{Election, Role};
 use crate::config::MAX_TERM;
@@ -251,7 +252,8 @@ impl<I: Id> Election<I> {
     pub(super) fn install(&mut self, now: Timestamp, next: Membership<I>) {
         if self.is_confirmed() {
             // A quorum answers, and cannot answer again before this node has saved the new membership.
-            self.expect_quorum(now);
+            let end = now + self.settings.leadership_timeout;
+            self.timers.set(Timer::CheckQuorum, end);
         }
         if self.is_alone() {
             self.renew_lone_lease(now);

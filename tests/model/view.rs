@@ -13,16 +13,12 @@ use streamraft::Election;
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
 /// Fields that no rule reads after a node's start, within the bounds of a run.
-const NEVER: [(&str, &str); 10] = [
+const NEVER: [(&str, &str); 7] = [
     // Constant for a node's whole life, or read only at its start.
     ("Election", "settings"),
     ("Election", "stats"),
     // Whether a line was logged.
     ("Election", "has_warned"),
-    ("Pace", "cause"),
-    // No run lasts until a lease gets shorter.
-    ("Pace", "calm_at"),
-    ("Pace", "needed"),
     // The random part is a nanosecond, which is less than the clocks can tell.
     ("Election", "campaign_delay"),
     ("Rng", "seed"),
@@ -35,7 +31,7 @@ const NEVER: [(&str, &str); 10] = [
 /// The `Debug` text of a default `Extra`. A peer without an `Extra` is equivalent.
 const NO_EXTRA: &str = "Extra { withheld: None, deferred_to: None, position: LogPosition { term: 0, index: 0 }, \
     priority: Some(0), preferred_since: None, transfer_attempts: 0, short_leaderships: 0, leads_since: None, \
-    lost_disk: None, has_resigned: false, granted: 0, bound_until: None, is_untold: false }";
+    lost_disk: None, has_resigned: false }";
 
 /// One value in a `Debug` text.
 #[derive(Debug)]
@@ -142,7 +138,7 @@ impl Writer<'_> {
         }
         match (parent, field) {
             ("Election", "withhold_until") => Show::Window,
-            ("NodeState", "lease") | ("Election", "restored_until") => Show::Deadline,
+            ("NodeState", "lease") => Show::Deadline,
             // Only read while the node asks for pre-votes, for a part of a tick.
             ("Campaign", "since") => Show::Since(1),
             ("Progress", "last_heard") => Show::Since(self.timeout),

@@ -5,7 +5,6 @@ mod broken;
 mod by_hand;
 mod groups;
 mod layer;
-mod pace;
 mod random;
 mod repeated;
 mod replay;

@@ -96,7 +96,10 @@ impl<I: Id> Election<I> {
     pub(super) fn contacts(&self) -> impl Iterator<Item = &I> {
         let record = self.followed().into_iter();
         let named = record.flat_map(|(it, _)| it.leader.iter().chain(&it.members));
-        named.chain(&self.trust.heirs).filter(|id| **id != self.me)
+        // The handshakes of many followers would delay the heir's write. So they wait until the leader has left.
+        let is_due = self.is_in_line() || self.missed_at() <= self.called_at;
+        let heirs = self.trust.heirs.iter().filter(move |_| is_due);
+        named.chain(heirs).filter(|id| **id != self.me)
     }
 
     /// Whether the register has named this process as the leader.
@@ -109,12 +112,19 @@ impl<I: Id> Election<I> {
         self.trust.is_claimant(id) || self.trust.claim.is_none() && self.is_named(id)
     }
 
+    /// When three heartbeats of the leader will have been missed. `None`: it is silent.
+    fn missed_at(&self) -> Option<Timestamp> {
+        let (_, heard_at, _) = self.pace.heard.as_ref()?;
+        Some(
+            self.silent_at?
+                .min(*heard_at + self.settings.heartbeat() * MISSES),
+        )
+    }
+
     /// Whether it is to be expected that this replica has taken over.
     pub(super) fn may_claim(&self, now: Timestamp, id: &I) -> bool {
         let is_member = self.followed().is_some_and(|it| it.0.members.contains(id));
-        let heard_at = self.pace.heard.as_ref().map(|(_, at, _)| *at);
-        let missed_at = heard_at.map(|at| at + self.settings.heartbeat() * MISSES);
-        let is_overdue = self.silent_at.min(missed_at) <= Some(now);
+        let is_overdue = self.missed_at() <= Some(now);
         let was_refuted = self.trust.claim.is_none() && self.trust.claimed_at.is_some();
         !was_refuted && (self.trust.heirs.contains(id) || is_member && is_overdue)
     }

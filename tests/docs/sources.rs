@@ -14,8 +14,11 @@ fn module(path: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The code of a source file without its comments, and without the unit tests at its end.
+/// The code of a source file without its comments, and without unit tests: at its end, or in a file of their own.
 fn code(path: &Path) -> String {
+    if path.ends_with("tests.rs") {
+        return String::new();
+    }
     let text =
         fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     let code = text
@@ -67,7 +70,6 @@ fn the_election_core_uses_no_clock_os_randomness_io_or_async() {
     ];
     sources.extend(anywhere.map(|name| root().join(format!("src/anywhere/{name}.rs"))));
     sources.extend(module("src/anywhere/shares"));
-    sources.retain(|source| !source.ends_with("tests.rs"));
     assert!(sources.len() > 15, "{sources:?}");
     let words = [
         "Instant::now",

@@ -135,10 +135,19 @@ impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
 
     fn check_passes(&self, peer: &I, shown: &[u64], valid: &[u64]) -> Result<(), HandshakeError> {
         let is_admitted = self.is_guest(peer) || shown.iter().any(|pass| valid.contains(pass));
+        // Otherwise one of the two may have yet to read its first word.
+        let needs_owner = !shown.is_empty() && !valid.is_empty();
+        let problem = match needs_owner {
+            true => {
+                "it has not read the same register as this replica: if it belongs to this service, give both the same register"
+            }
+            false => {
+                "it has not read the same register as this replica yet, which is normal for a moment after an update"
+            }
+        };
         is_admitted.then_some(()).ok_or(HandshakeError::Unproven {
-            problem: "it has not read the same register as this replica: if it belongs to this service, give both the same register",
-            // Otherwise one of the two has yet to read its first word.
-            needs_owner: !shown.is_empty() && !valid.is_empty(),
+            problem,
+            needs_owner,
         })
     }
 

@@ -308,3 +308,16 @@ fn an_unconfirmed_leader_gets_no_promise_beyond_the_lifetime() {
         None
     );
 }
+
+#[test]
+fn unsent_messages_to_guests_do_not_pile_up() {
+    let mut leader = Replica::leading(&[]);
+    for guest in 2..92 {
+        leader.now += ms(100);
+        leader
+            .election
+            .handle(leader.now, Input::Guest(guest, Message::Hello));
+    }
+    leader.take_outputs();
+    assert!(leader.sent.len() < 40, "{}", leader.sent.len());
+}

@@ -125,6 +125,12 @@ impl<I: Id> TinyRaft<I> {
         self.election.lease_span()
     }
 
+    /// How long the next leader would wait if the present one fell silent.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn promise(&self) -> std::time::Duration {
+        self.election.promise()
+    }
+
     /// Why this node does not win its campaign; see [`Election::explain_failure`].
     #[cfg(all(feature = "tcp", feature = "file"))]
     pub(crate) fn explain_failure(&self) -> Option<String> {

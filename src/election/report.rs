@@ -18,6 +18,16 @@ pub(crate) enum LeaseEnd {
 }
 
 impl<I: Id> Election<I> {
+    /// How long the next leader would wait if the present one fell silent.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn promise(&self) -> std::time::Duration {
+        let millis = match self.state.hard_state.lease_ms {
+            asked if asked > 0 && !self.leads() => asked,
+            _ => self.settings.lease_ms,
+        };
+        std::time::Duration::from_millis(millis.into())
+    }
+
     /// Tells the node that another layer heard from the leader at this instant. Resets the election timer and withholds the vote,
     /// like a heartbeat. No effect if the node follows no leader, or has heard the leader since.
     pub fn mark_alive(&mut self, at: Instant) {

@@ -17,6 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Reporter {
     /// How long a lease lasts after its heartbeat was sent.
     lease_span: Duration,
+    /// How long the next leader would wait now.
+    promise: Duration,
     leader: Option<NodeId>,
     /// Since when this replica has known no leader.
     leaderless_since: Option<Instant>,
@@ -32,11 +34,19 @@ impl Reporter {
         let now = now();
         Self {
             lease_span,
+            promise: Duration::ZERO,
             leader: None,
             leaderless_since: Some(now),
             lease: None,
             due: now,
             shares: None,
+        }
+    }
+
+    /// A lease lasts for `lease_span` of the promise.
+    pub(crate) fn set_promise(&mut self, promise: Duration, lease_span: Duration) {
+        if self.promise != promise {
+            (self.promise, self.lease_span, self.due) = (promise, lease_span, now());
         }
     }
 
@@ -82,6 +92,7 @@ impl Reporter {
         if has_changed || now >= self.due {
             self.due = now + INTERVAL;
             set_gauges(state, stats, now);
+            gauge!("streamraft_promise_seconds").set(self.promise);
             set_connections(mesh);
         }
     }

@@ -14,8 +14,8 @@ const SHORTEST: Duration = Duration::from_millis(100);
 const LONGEST: Duration = Duration::from_secs(60);
 
 impl MemberConfig {
-    /// How long the other replicas wait for a silent leader. Default 500 ms, and [more by itself](crate::guide::timing) on a busy machine or
-    /// a slow network.
+    /// How long the other replicas wait for a silent leader. Default 500 ms. With a register, it gets
+    /// [longer by itself](crate::guide::timing) on a busy machine or a slow network.
     ///
     /// With a longer promise, the job survives even the first pause of up to about 80 % of it. **The price:** after each crash of the
     /// leader, nobody works for that long. A planned handover takes no longer. The leader's value counts, so a rolling update can change it.

@@ -218,6 +218,8 @@ impl Anchored {
             .show_leader(address, leader == Some(&mesh.hello().node_id));
         #[cfg(feature = "metrics")]
         {
+            let sure = node.promise() / 100 * u32::from(100 - self.settings.clock_drift);
+            self.reporter.set_promise(node.promise(), sure);
             self.reporter.report(node.state(), &Stats::NONE, mesh);
             let node = self.node.get_mut();
             if let Some((owned, free)) = node.count_shares() {

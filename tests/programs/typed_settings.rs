@@ -138,3 +138,80 @@ fn a_vote_of_a_cluster_with_a_line_end_in_its_name_still_opens() {
     let new = with(&Folder::new(), &[("ORDERS_CLUSTER", name)]).expect("a new replica");
     assert_eq!(new.cluster, "orders");
 }
+
+#[tokio::test]
+async fn a_promise_sets_the_lease_or_is_refused_by_name() {
+    use futures::TryStreamExt;
+    use streamraft::Replica;
+
+    let folder = Folder::new();
+    let file = format!("file:{}", folder.join("orders").display());
+    let config = |promise: &str, register: &str| {
+        let peers = if register.is_empty() {
+            "a=127.0.0.1:0"
+        } else {
+            ""
+        };
+        let all = BTreeMap::from([
+            ("ORDERS_ID", "a"),
+            ("ORDERS_LISTEN", "127.0.0.1:0"),
+            ("ORDERS_PEERS", peers),
+            ("ORDERS_DATA_DIR", folder.to_str().expect("a plain path")),
+            ("ORDERS_REGISTER", register),
+            ("ORDERS_PROMISE", promise),
+        ]);
+        MemberConfig::from_variables("ORDERS", |name| all.get(name).map(ToString::to_string))
+    };
+    let with_own = |promise| {
+        Replica::with_register(
+            &config(promise, &file)?,
+            streamraft::register::open(&file, "orders").unwrap(),
+        )
+    };
+    for (promise, millis) in [(" \"20 s\"\r", 20_000), ("100ms", 100)] {
+        let (election, ..) = config(promise, "").unwrap().parts().unwrap();
+        assert_eq!(election.get_lease_duration().as_millis(), millis);
+        assert!(streamraft::TinyRaft::new(election).is_ok());
+    }
+    let mut replica = config("1s", &file).and_then(Replica::new).unwrap();
+    while replica
+        .try_next()
+        .await
+        .unwrap()
+        .unwrap()
+        .leader()
+        .is_none()
+    {}
+    let register = streamraft::register::open(&file, "orders").unwrap();
+    let value = streamraft::Register::read(&register)
+        .await
+        .unwrap()
+        .unwrap()
+        .value;
+    assert!(String::from_utf8_lossy(&value).contains("\"promise\":1000,"));
+    for (error, cure) in [
+        (config("5", "").err(), "such as 5s"),
+        (
+            config("0s", "").and_then(Replica::new).err(),
+            "100ms to 60s",
+        ),
+        (
+            config("2s", &file).and_then(Replica::new).err(),
+            "`file:` register, choose 100ms to 1s",
+        ),
+        (with_own("16s").err(), "100ms to 15s"),
+        (
+            with_own("2s").unwrap().shares(4).err(),
+            "shares, choose 100ms to 1s",
+        ),
+    ] {
+        let error = error.expect(cure).to_string();
+        assert!(
+            error.contains("ORDERS_PROMISE") && error.contains(cure),
+            "{error}"
+        );
+    }
+    let text = r#"{ "cluster": "orders", "promise": "5s" }"#;
+    let read: MemberConfig = serde_json::from_str(text).unwrap();
+    assert_eq!(serde_json::to_value(read).unwrap()["promise"], "5s");
+}

@@ -59,6 +59,10 @@ fn a_service_reports_health_and_finishes_its_round_on_sigterm() {
     let (_, metrics) = ask(web.address(), "GET /metrics");
     let bucket = "streamraft_leaderless_seconds_bucket{le=\"60\"} 1";
     assert!(metrics.contains(bucket), "{metrics}");
+    assert!(
+        metrics.contains("\nstreamraft_promise_seconds 0.5\n"),
+        "{metrics}"
+    );
     let id = process.0.id().to_string();
     let sent = Command::new("kill").args(["-TERM", &id]).status();
     assert!(sent.expect("kill").success());

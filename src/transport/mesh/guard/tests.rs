@@ -135,7 +135,7 @@ async fn a_stranger_at_the_address_of_a_dead_replica_gets_a_useless_pass() {
         refused(near, NO_WORD);
         let (_, pass) = far.unwrap();
         let (as_node, as_dead) = (posing_as(&node, &pass), posing_as(&dead, &pass));
-        meet(&as_node, &dead).await.1.expect("the pass is real");
+        meet(&as_node, &dead).await.1.unwrap();
         let third = plain(&[1]);
         let as_third = posing_as(&third, &pass);
         for (stranger, to) in [

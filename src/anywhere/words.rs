@@ -30,7 +30,7 @@ impl Words {
         (self.since, self.known) = record.words();
     }
 
-    /// Adds the words of a record that may be the real one: a write that is under way, or the record of a leader whose token has fallen.
+    /// Adds the words of a record that is older than the newest one. Its leader may be the real one, with a token that has fallen.
     pub(super) fn add<I: Id>(&mut self, record: &Record<I>) {
         let (_, mut words) = record.words();
         self.known.retain(|word| !words.contains(word));

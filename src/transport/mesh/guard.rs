@@ -142,7 +142,7 @@ impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
                 "it has not read the same register as this replica: if it belongs to this service, give both the same register"
             }
             false => {
-                "it has not read the same register as this replica yet, which is normal for a moment after an update"
+                "it has not read the same register as this replica yet, which is normal for a moment after a start or an update"
             }
         };
         is_admitted.then_some(()).ok_or(HandshakeError::Unproven {

@@ -140,5 +140,12 @@ fn flaw(secret: &str) -> Option<&'static str> {
     if ["$(", "${", "{{"].iter().any(|it| secret.starts_with(it)) {
         return Some("a placeholder that was not filled in");
     }
+    // Base64 can begin with a slash too, but has capitals.
+    let is_rooted = ["/", "./", "../", "~/"]
+        .iter()
+        .any(|it| secret.starts_with(it));
+    if is_rooted && !secret.contains(char::is_uppercase) {
+        return Some("the path of a file, and not its text");
+    }
     (secret.len() < MIN_LEN).then_some("too short")
 }

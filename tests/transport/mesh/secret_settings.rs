@@ -130,3 +130,12 @@ fn a_wrong_setting_is_named_with_its_cause_and_without_the_secret() {
     let error = both.build().unwrap_err().to_string();
     assert!(error.contains("together with certificates"), "{error}");
 }
+
+/// All replicas would agree on it, and anybody could guess it.
+#[test]
+fn the_path_of_a_file_is_no_secret() {
+    let build = |secret| Mesh::builder("orders", 1_u64).secret(secret).build();
+    let error = build("/run/secrets/orders-service/peers-secret").unwrap_err();
+    assert!(error.to_string().contains("path of a file"), "{error}");
+    assert!(build("/k3Jd9/QmZp0vXr7Tb2LwYc5Hn8sGf1AeUo4Ri6MxVg=").is_ok());
+}

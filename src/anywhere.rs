@@ -80,7 +80,7 @@ pub enum Message<I> {
     /// A kind that only a newer release knows.
     Unknown,
     /// From a leader that hands over: this replica is to lead next. So the followers find it without the register.
-    Heir(I),
+    Heir(Arc<I>),
 }
 
 /// How well a replica can lead.

@@ -57,7 +57,7 @@ impl<I> Pace<I> {
 }
 
 impl<I: Id> Election<I> {
-    /// How long the next leader would wait if the present one fell silent now. It is longer than [the setting](super::Settings::promise) on
+    /// How long the next leader would wait if the present one fell silent now. It is longer than [the setting](super::Settings) on
     /// a slow network, and for a while after replicas stood still.
     #[must_use]
     pub fn promise(&self) -> Duration {

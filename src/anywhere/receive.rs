@@ -46,10 +46,10 @@ impl<I: Id> Election<I> {
             }
             Message::Ended => self.receive_end(now, from, is_guest),
             Message::Heir(heir) if self.follows(&from) && !is_guest => {
-                if heir == self.me && self.trust.claim.is_some() {
+                if *heir == self.me && self.trust.claim.is_some() {
                     self.trust.verify_by(now);
                 }
-                self.trust.add_heir(heir);
+                self.trust.add_heir(I::clone(&heir));
             }
             Message::Order(order) => self.receive_order(now, &from, &order),
             Message::Report(report) if !is_guest || self.shares_with_guests(now) => {

@@ -117,7 +117,7 @@ impl<I: Id> Strangers<I> {
                 (record.leader, record.members) = (Some(me), vec![self.victim.clone()]);
                 (record.is_free, *is_over) = (self.rng.chance(500), self.rng.chance(500));
             }
-            Message::Hello | Message::Heir(_) => message = Message::Heir(me),
+            Message::Hello | Message::Heir(_) => message = Message::Heir(me.into()),
             Message::Answer { .. } if self.rng.chance(50) => message = Message::Ended,
             _ => {}
         }

@@ -206,7 +206,7 @@ fn orders_of_a_false_leader_block_no_later_ones() {
 
     let (version, record) = (None, record(1 << 40, member, &[victim]));
     let (round, entry, is_over) = (1, Arc::new(Entry { version, record }), false);
-    world.tell(victim, Input::Message(leader, Message::Heir(member)));
+    world.tell(victim, Input::Message(leader, Message::Heir(member.into())));
     world.tell(
         victim,
         Input::Message(

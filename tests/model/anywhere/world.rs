@@ -301,7 +301,7 @@ impl World {
             Input::Message
         };
         for message in [
-            Message::Heir(from),
+            Message::Heir(from.into()),
             Message::Heartbeat {
                 round,
                 entry,

@@ -115,8 +115,8 @@ fn forgeries(me: &Seat, to: &Seat, real: &Entry<Seat>) -> Vec<Message> {
     vec![
         Message::Hello,
         best_answer(round),
-        Message::Heir(me.clone()),
-        Message::Heir(to.clone()),
+        Message::Heir(me.clone().into()),
+        Message::Heir(to.clone().into()),
         report(token, round, 0xff),
         report(token, round + 1, 0),
         order(token, 0xff),

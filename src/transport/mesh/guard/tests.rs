@@ -221,7 +221,10 @@ async fn a_guest_cannot_hold_up_the_task_or_the_end_of_a_mesh() {
         let mut heir = id(&guest);
         heir.address = "a".repeat(if is_long { GUEST_FRAME_LEN } else { 1 }).into();
         for _ in 0..8 {
-            connection.send(Message::Heir(heir.clone())).await.unwrap();
+            connection
+                .send(Message::Heir(heir.clone().into()))
+                .await
+                .unwrap();
         }
         let at_once = std::iter::from_fn(|| mesh.next().now_or_never()).count();
         assert_eq!(at_once, if is_long { 0 } else { 4 });

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-PATIENCE = 120  # nothing takes that long
+PATIENCE = 60  # nothing takes that long
 KINDS = ["postgres", "list"]
 
 
@@ -95,7 +95,7 @@ async def until(holds: Callable[[], object]) -> None:
     end = time.time() + PATIENCE
     while not holds():
         if time.time() > end:
-            sys.exit("nobody works: keep the logs with --logs FOLDER")
+            raise TimeoutError("nobody works: keep the logs with --logs FOLDER")
         await asyncio.sleep(0.25)
 
 
@@ -140,7 +140,7 @@ async def proxy(port: int, target: int, delay: float) -> asyncio.Server:
 
 
 async def far(options: argparse.Namespace, kind: str, delay: int) -> str:
-    with ExitStack() as stack:
+    with ExitStack() as stack, suppress(TimeoutError):
         inside, outside = [[next(PORTS) for _ in "abc"] for _ in range(2)]
         for port, target in zip(outside, inside):
             stack.callback((await proxy(port, target, delay / 1000)).close)
@@ -153,6 +153,7 @@ async def far(options: argparse.Namespace, kind: str, delay: int) -> str:
         await until(lambda: crew.rounds()[-1][1] != leader)
         failover = next(at for at, index, _ in crew.rounds(frozen) if index != leader) - frozen
         return f"| {delay} | {crew.report(since, options.seconds)} | {failover:.2f} |"
+    return f"| {delay} | {kind} | nobody works for {PATIENCE} s | | |"
 
 
 async def main() -> None:

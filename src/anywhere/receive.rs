@@ -105,7 +105,7 @@ impl<I: Id> Election<I> {
         let may_lead = self.followed().is_some_and(|(known, since)| {
             now < since + self.settings.surely(nanos(known.lifetime))
         });
-        // The leader counts as there until shortly before its promise ends. The setting of this replica may be another one.
+        // The leader is not taken for silent until shortly before its promise ends. The setting of this replica may be another one.
         let beat = self.settings.heartbeat();
         let silent_at = now + (promise - heartbeat(promise).min(beat) * 2);
         self.silent_at = (may_lead && !is_over).then_some(silent_at);

@@ -27,7 +27,7 @@ const GUEST: &str = "stranger.01234567";
 const PLAIN: &str = "stranger.0123456789ab";
 const KEYED: &str = "stranger.0123456789abcdef";
 
-/// A replica has places for so many guests.
+/// A replica has places for this many guests.
 const PLACES: usize = 256;
 
 /// A leader's lease that a stranger has harmed is over after this time.
@@ -72,7 +72,7 @@ fn order(token: u64, shares: u8) -> Message {
     Message::Order(from_value(order).unwrap())
 }
 
-/// Follows the leader as the best replica of all, for so many heartbeats. Returns the last record, with its real version.
+/// Follows the leader as the best replica of all, for this many heartbeats. Returns the last record, with its real version.
 async fn follow(leader: &Seat, heartbeats: usize) -> Option<Arc<Entry<Seat>>> {
     let mut connection = connect(&seat(GUEST, leader), leader).await?;
     connection.send(Message::Hello).await.ok()?;

@@ -84,6 +84,8 @@ pub struct Config<I = NodeId> {
     #[cfg_attr(feature = "serde", serde(default))]
     bootstrap: bool,
     #[cfg_attr(feature = "serde", serde(skip))]
+    max_lease_duration: Option<Duration>,
+    #[cfg_attr(feature = "serde", serde(skip))]
     first_term: u64,
     #[cfg_attr(feature = "serde", serde(skip))]
     has_store: bool,
@@ -168,6 +170,7 @@ impl<I: Id> Config<I> {
             heartbeat_interval: default_heartbeat_interval(),
             leadership_timeout: None,
             lease_duration: None,
+            max_lease_duration: None,
             drain_timeout: Duration::ZERO,
             can_lead: true,
             witness: None,
@@ -233,6 +236,18 @@ impl<I: Id> Config<I> {
     /// Heartbeats carry this duration, so nodes may have different ones. You can safely change the setting one node at a time.
     pub fn lease_duration(mut self, value: Duration) -> Self {
         self.lease_duration = Some(value);
+        self
+    }
+
+    /// How long [`lease_duration`](Self::lease_duration) may get on a [busy machine or a slow network](crate::guide::timing).
+    /// `leadership_timeout` grows by as much, except for the flush of a log. Values below `lease_duration` or above 1 day count as these.
+    ///
+    /// Default: 8 s. If you set `lease_duration` or `leadership_timeout`, or change `election_timeout` or `heartbeat_interval`, the
+    /// default is `lease_duration`, so your durations are fixed. Without a store, a lease grows to `election_timeout` at most.
+    ///
+    /// This setting is not serialized.
+    pub fn max_lease_duration(mut self, value: Duration) -> Self {
+        self.max_lease_duration = Some(value);
         self
     }
 
@@ -384,6 +399,12 @@ impl<I: Id> Config<I> {
         let default = (self.election_timeout / 2).max(self.heartbeat_interval.saturating_mul(5));
         self.lease_duration
             .unwrap_or_else(|| default.min(self.election_timeout))
+    }
+
+    /// The value of [`max_lease_duration`](Self::max_lease_duration), or its default.
+    #[must_use]
+    pub fn get_max_lease_duration(&self) -> Duration {
+        settings::max_lease_duration(self)
     }
 
     /// The value of [`drain_timeout`](Self::drain_timeout).

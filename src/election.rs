@@ -5,6 +5,7 @@
 //! | Which messages are accepted? | `receive.rs` |
 //! | Who gets this node's vote? | `vote.rs` |
 //! | When does a lease begin and end, and who withholds votes for it? | `lease.rs` |
+//! | When does a lease get longer, and why is that safe? | `pace.rs`, `long_lease.rs` |
 //! | How does a candidate win? | `campaign.rs` |
 //! | Who may lead, and who campaigns first? | `succession.rs` |
 //! | How is a cluster founded, and how are clusters and disks told apart? | `founding.rs` |
@@ -20,7 +21,9 @@ mod follow;
 mod founding;
 mod lead;
 mod lease;
+mod long_lease;
 mod outbox;
+mod pace;
 mod peer;
 mod receive;
 mod reconfigure;
@@ -49,6 +52,11 @@ use campaign::Campaign;
 use drain::Then;
 use lead::Lead;
 use outbox::Outbox;
+#[cfg(any(feature = "groups", feature = "sim"))]
+pub(crate) use pace::CALM_LEASES;
+#[cfg(feature = "groups")]
+pub(crate) use pace::Cause;
+use pace::Pace;
 use peer::Peer;
 #[cfg(feature = "raft")]
 pub(crate) use receive::trace_unsupported;
@@ -96,6 +104,9 @@ pub struct Election<I = NodeId> {
     heard: (u64, u64),
     /// Until when this node withholds its vote, for a leader that it has heard.
     withhold_until: Option<Timestamp>,
+    /// Until when a lease may rely on an ack from before the restart. `None`: the term has changed since.
+    restored_until: Option<Timestamp>,
+    pace: Option<Box<Pace>>,
     /// This node's rank among the successors, as its leader last told it.
     rank: Option<u32>,
     /// How long this node waits for a leader before it campaigns.
@@ -154,6 +165,8 @@ impl<I: Id> Election<I> {
             outbox: Outbox::default(),
             heard: (0, 0),
             withhold_until: None,
+            restored_until: None,
+            pace: None,
             rank: None,
             campaign_delay: 0,
             has_failed: false,
@@ -235,6 +248,7 @@ impl<I: Id> Election<I> {
         } else {
             // Before a restart, it may have acked a heartbeat, and a lease may rely on that (thesis 6.4.1).
             self.withhold_until = Some(now + self.withhold_span());
+            self.restored_until = self.withhold_until.filter(|_| self.state.lease_ms > 0);
         }
     }
 
@@ -289,6 +303,9 @@ impl<I: Id> Election<I> {
     pub fn handle_timeout(&mut self, now: Instant) {
         let now = self.timestamp(now);
         self.check_lease(now);
+        if !self.leads() {
+            self.note_late_timer(now);
+        }
         while let Some(timer) = self.timers.take_due(now) {
             match timer {
                 Timer::CheckQuorum => self.check_quorum(now),
@@ -388,6 +405,7 @@ impl<I: Id> Election<I> {
         self.state.hard_state.voted_for = None;
         self.discard(Slot::Reply);
         self.reset(now);
+        self.restored_until = None;
     }
 
     /// Becomes a follower without a leader, in the current term. Every change of role begins with this.

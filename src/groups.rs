@@ -19,6 +19,7 @@ mod links;
 mod memberships;
 mod message;
 mod node;
+mod pace;
 mod quiescence;
 mod receive;
 mod slots;
@@ -27,10 +28,10 @@ mod timers;
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::config::{Config, ConfigError, Settings};
-use crate::election::{CommonSettings, Election, Start};
+use crate::election::{Cause, CommonSettings, Election, Start};
 use crate::error::Error;
 use crate::id::Id;
 use crate::leadership::lease_extension::AnsweredRound;
@@ -100,6 +101,10 @@ pub struct Elections<K, I> {
     answered_links: Vec<u32>,
     /// The answers that views read, by session of the speaker.
     answered_rounds: HashMap<u64, Arc<AnsweredRound>>,
+    /// When the groups were last told of a pause, and its length.
+    last_pause: Option<(Instant, Duration)>,
+    /// The cause of longer leases that the log has named.
+    cause: Option<Cause>,
     is_stopped: bool,
     stats: Stats,
 }
@@ -161,6 +166,8 @@ impl<K: Id, I: Id> Elections<K, I> {
             changed_groups: Vec::new(),
             answered_links: Vec::new(),
             answered_rounds: HashMap::new(),
+            last_pause: None,
+            cause: None,
             is_stopped: false,
             stats: Stats::default(),
         })
@@ -411,7 +418,7 @@ impl<K, I> Elections<K, I> {
     ) -> (
         (&Settings<I>, u64, u64, bool, &Stats),
         (&Slots<Box<Group<K, I>>>, &Slots<Link<K, I>>),
-        (&Timers, &Ready),
+        (&Timers, &Ready, Option<(Instant, Duration)>),
     ) {
         let (incarnation, sessions) = (self.incarnation, self.sessions);
         (
@@ -423,7 +430,7 @@ impl<K, I> Elections<K, I> {
                 &self.stats,
             ),
             (&self.groups, &self.links),
-            (&self.timers, &self.ready),
+            (&self.timers, &self.ready, self.last_pause),
         )
     }
 }

@@ -4,7 +4,7 @@
 pub(crate) mod stored;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::id::{Id, NodeId};
 use crate::membership::{Membership, SharedMembership};
@@ -58,8 +58,8 @@ pub struct HardState<I = NodeId> {
     pub(crate) term: u64,
     pub(crate) voted_for: Option<I>,
     pub(crate) membership: SharedMembership<I>,
-    /// How long the node withholds its vote after it has heard a leader, in milliseconds. Set by its last leader; 0 if none has
-    /// asked.
+    /// How long the node withholds its vote after a restart, in milliseconds: at least what its last leader has asked for; 0 if none
+    /// has asked.
     pub(crate) lease_ms: u32,
     /// `None` if there is nothing in it, so that equal states have equal parts.
     pub(crate) own: Option<Arc<Own<I>>>,
@@ -197,6 +197,8 @@ pub struct NodeState<I = NodeId> {
     pub(crate) node_type: NodeType,
     pub(crate) leader: Option<I>,
     pub(crate) lease: Option<Instant>,
+    /// How long the last leader has asked voters to withhold their votes, in milliseconds; 0 if none has asked.
+    pub(crate) lease_ms: u32,
     pub(crate) hard_state: HardState<I>,
     /// `None` if there is nothing in it to show, so that equal states have equal parts.
     leading: Option<Arc<Leading<I>>>,
@@ -218,6 +220,7 @@ impl<I: Id> NodeState<I> {
             node_type: NodeType::Follower,
             leader: None,
             lease: None,
+            lease_ms: hard_state.lease_ms,
             hard_state,
             leading: None,
         }
@@ -315,6 +318,15 @@ impl<I: Id> NodeState<I> {
     #[must_use]
     pub fn lease(&self) -> Option<Instant> {
         self.lease
+    }
+
+    /// How long the next leader would wait if the present one fell silent now. `None`: this node has not known a leader yet.
+    ///
+    /// This is the leader's [`lease_duration`](crate::Config::lease_duration), or [more](crate::Config::max_lease_duration) on a busy
+    /// machine or a slow network.
+    #[must_use]
+    pub fn lease_duration(&self) -> Option<Duration> {
+        (self.lease_ms > 0).then(|| Duration::from_millis(self.lease_ms.into()))
     }
 
     /// Whether the node leads at `now`: it was elected, and its lease holds.

@@ -12,6 +12,9 @@ use crate::state::{HardState, Request};
 /// The longest timeout. A few of them can be added to an instant without overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The default of `max_lease_duration`.
+const MAX_LEASE: Duration = Duration::from_secs(8);
+
 /// The resolution of tokio's timer.
 const MIN_TIMEOUT: Duration = Duration::from_millis(1);
 
@@ -35,6 +38,9 @@ pub(crate) struct Settings<I> {
     pub(crate) lease_span: Duration,
     /// How long this node's followers withhold their votes from others. The lease itself lasts for `lease_span`.
     pub(crate) lease_duration: Duration,
+    pub(crate) max_lease_duration: Duration,
+    /// A millisecond on a voter's clock lasts at least so long on this node's.
+    pub(crate) sure_millisecond: Duration,
     pub(crate) drain_timeout: Duration,
     pub(crate) can_lead: bool,
     pub(crate) witness: Option<I>,
@@ -56,6 +62,7 @@ impl<I: Id> Settings<I> {
         let random_timeout = config.get_random_timeout();
         let lease_span = lease_span(&config);
         let lease_duration = config.get_lease_duration();
+        let max_lease_duration = max_lease_duration(&config);
         let saved = config.restore.as_ref();
         let is_new_disk = config.has_store && saved.is_none_or(HardState::lacks_disk);
         let membership = if config.joining {
@@ -76,6 +83,9 @@ impl<I: Id> Settings<I> {
             leadership_timeout,
             lease_span,
             lease_duration,
+            max_lease_duration,
+            // Rounded down.
+            sure_millisecond: Duration::from_secs(1).mul_f64(1.0 - config.max_clock_drift) / 1_000,
             drain_timeout: config.drain_timeout,
             can_lead: config.can_lead,
             witness: config.witness,
@@ -177,6 +187,11 @@ impl<I: Id> Settings<I> {
                 self.lease_span,
                 other.lease_span,
             ),
+            (
+                "max_lease_duration",
+                self.max_lease_duration,
+                other.max_lease_duration,
+            ),
         ];
         same("can_lead", &self.can_lead, &other.can_lead)?;
         same("witness", &self.witness, &other.witness)?;
@@ -273,6 +288,20 @@ fn lease_span<I: Id>(config: &Config<I>) -> Duration {
         .get_lease_duration()
         .mul_f64(1.0 - config.max_clock_drift);
     config.get_leadership_timeout().min(shortened)
+}
+
+/// A program that has chosen its own durations relies on them, so its lease grows only if it says so.
+pub(super) fn max_lease_duration<I: Id>(config: &Config<I>) -> Duration {
+    let is_default = config.lease_duration.is_none()
+        && config.leadership_timeout.is_none()
+        && config.election_timeout == super::default_election_timeout()
+        && config.heartbeat_interval == super::default_heartbeat_interval();
+    let most = config
+        .max_lease_duration
+        .or(is_default.then_some(MAX_LEASE));
+    most.unwrap_or_default()
+        .min(MAX_TIMEOUT)
+        .max(config.get_lease_duration())
 }
 
 pub(super) fn check_nodes<I: Id>(nodes: &[I]) -> Result<(), ConfigError> {

@@ -30,6 +30,11 @@ pub(super) struct Campaign {
 }
 
 impl Campaign {
+    /// A pre-vote needs no save, and the owner has called since any earlier one.
+    pub(super) fn saves_nothing(&self) -> bool {
+        self.ballot == Ballot::PreVote && self.attempts > 1
+    }
+
     /// Every voter that can answer the pre-vote has done so.
     fn is_in_vain(&self) -> bool {
         self.ballot == Ballot::PreVote && self.attempts >= QUICK_ATTEMPTS
@@ -72,6 +77,7 @@ impl<I: Id> Election<I> {
         } else {
             0
         };
+        self.restored_until = None;
         let hard_state = &mut self.state.hard_state;
         hard_state.term = first_term.max(hard_state.term + 1);
         hard_state.voted_for = Some(self.settings.me.clone());
@@ -104,6 +110,7 @@ impl<I: Id> Election<I> {
         if ballot == Ballot::Vote && !is_successor {
             self.wait_for_election(now);
         }
+        self.delay_campaign(self.patience());
         self.state.node_type = NodeType::Candidate;
         self.state.leader = leader;
         if ballot == Ballot::PreVote && before.node_type == NodeType::Candidate {
@@ -208,6 +215,16 @@ impl<I: Id> Election<I> {
         granted: bool,
         leader: Option<I>,
     ) -> Result<(), Rejection> {
+        if let Role::Candidate(campaign) = &self.role
+            && (campaign.round != round || campaign.ballot == Ballot::Vote)
+            && campaign.attempts > QUICK_ATTEMPTS
+        {
+            let intervals = u64::from(campaign.attempts - QUICK_ATTEMPTS);
+            self.on_late_ballot(
+                now,
+                self.settings.heartbeat_interval.saturating_mul(intervals),
+            );
+        }
         match &self.role {
             Role::Candidate(campaign) if campaign.round == round => {}
             _ => return Err(Rejection::Stale),

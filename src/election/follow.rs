@@ -56,10 +56,8 @@ impl<I: Id> Election<I> {
             self.rank = succession;
             self.draw_campaign_delay();
         }
-        if self.state.hard_state.lease_ms != lease_ms {
-            // Saved before the response leaves. The leader relies on it even if this node restarts.
-            self.state.hard_state.lease_ms = lease_ms;
-            self.outbox.state_changed = true;
+        if self.state.lease_ms != lease_ms || !is_known {
+            self.take_lease_ms(lease_ms);
         }
         if is_news {
             self.heard = (term, sent_micros);

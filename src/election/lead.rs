@@ -63,8 +63,6 @@ impl<I: Id> Election<I> {
     pub(super) fn become_leader(&mut self, now: Timestamp) {
         self.reset(now);
         self.timers.stop(Timer::Campaign);
-        self.timers
-            .set(Timer::CheckQuorum, now + self.settings.leadership_timeout);
         self.role = Role::Leader(Lead {
             since: now,
             last_sent: now,
@@ -85,6 +83,8 @@ impl<I: Id> Election<I> {
             peer.progress.live = peer.vote == Some(true);
             peer.progress.last_heard = peer.progress.live.then_some(now);
         }
+        self.inherit_pace(now);
+        self.expect_quorum(now);
         self.update_followers();
         self.advance_membership(now);
         self.send_heartbeats(now);
@@ -93,6 +93,9 @@ impl<I: Id> Election<I> {
     /// A leader sends heartbeats, and a candidate asks again.
     pub(super) fn on_heartbeat_due(&mut self, now: Timestamp) {
         if self.leads() {
+            if self.pace.is_some() {
+                self.shorten_lease(now);
+            }
             self.allow_for_save(now);
             self.advance_membership(now);
             self.send_heartbeats(now);
@@ -107,8 +110,7 @@ impl<I: Id> Election<I> {
         let is_new =
             matches!(&self.role, Role::Leader(lead) if lead.quorum_acked < Some(lead.installed_at));
         if is_new && self.peers.iter().all(|peer| peer.request.is_some()) {
-            self.timers
-                .set(Timer::CheckQuorum, now + self.settings.leadership_timeout);
+            self.expect_quorum(now);
         }
     }
 
@@ -176,10 +178,14 @@ impl<I: Id> Election<I> {
         if sent > lead.last_sent {
             return Err(Rejection::Malformed);
         }
-        if !self.on_ack(index, sent, now) {
-            return Err(Rejection::Stale);
+        let before = lead.quorum_acked;
+        let is_late = now.since(lead.last_quorum_contact()) > self.settings.lease_span / 2;
+        let is_news = self.on_ack(index, sent, now);
+        // With groups, a peer can return after the lease has changed, and gets heartbeats only until it has acked that.
+        if is_late || self.pace.is_some() || self.settings.has_groups {
+            self.on_slow_ack(now, index, sent, before);
         }
-        Ok(())
+        is_news.then_some(()).ok_or(Rejection::Stale)
     }
 
     /// A peer has acked the heartbeat that was sent at `sent`. `false`: it has already acked this one or a newer one.
@@ -230,6 +236,11 @@ impl<I: Id> Election<I> {
 
     /// Checks who has acked the last heartbeat, and who has been silent for an election timeout.
     fn check_followers(&mut self, now: Timestamp) {
+        let extra = self
+            .pace
+            .as_ref()
+            .map_or(0, |pace| pace.wanted.max(pace.patience));
+        let timeout = self.settings.election_timeout + extra;
         let Role::Leader(lead) = &mut self.role else {
             return;
         };
@@ -243,7 +254,6 @@ impl<I: Id> Election<I> {
                 progress.steadiness / 2
             };
             lead.ranks_stale |= before != progress.steadiness_class();
-            let timeout = self.settings.election_timeout;
             let is_silent = progress.last_heard.is_none_or(|at| at + timeout < now);
             if is_silent && (progress.live || peer.membership == Delivery::Confirmed) {
                 is_one_gone |= progress.live;

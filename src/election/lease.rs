@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::lead::Lead;
 use super::timer::Timer;
-use super::timestamp::{MICROSECOND, MILLISECOND, Nanos, Timestamp};
+use super::timestamp::{MICROSECOND, MILLISECOND, Nanos, Timestamp, nanos};
 use super::{Election, Role};
 use crate::id::Id;
 
@@ -23,7 +23,7 @@ impl<I: Id> Election<I> {
     pub(super) fn withholds_vote(&self, now: Timestamp) -> bool {
         match &self.role {
             Role::Leader(lead) => {
-                !lead.is_handing_over && now < lead.last_quorum_contact() + self.settings.lease_span
+                !lead.is_handing_over && now < self.lease_end(lead.last_quorum_contact())
             }
             Role::Follower | Role::Candidate(_) => self.withhold_until.is_some_and(|end| now < end),
         }
@@ -32,7 +32,7 @@ impl<I: Id> Election<I> {
     /// How long this node withholds its vote after it has heard its leader: for as long as that leader asks. After a restart, a
     /// leader may still rely on what the node promised before.
     pub(super) fn withhold_span(&self) -> Nanos {
-        match self.state.hard_state.lease_ms {
+        match self.state.lease_ms {
             0 => self.settings.election_timeout,
             lease_ms => u64::from(lease_ms) * MILLISECOND,
         }
@@ -45,7 +45,7 @@ impl<I: Id> Election<I> {
 
     /// A leader was heard at this instant, by a heartbeat or by a layer above.
     pub(super) fn hear_leader(&mut self, at: Timestamp) {
-        self.withhold_until = Some(at + self.withhold_span());
+        self.withhold_until = Some(at + self.withhold_span()).max(self.restored_until);
         if self.is_settled() {
             self.timers.set(Timer::Campaign, at + self.silence());
         } else {
@@ -85,9 +85,27 @@ impl<I: Id> Election<I> {
             // Answers that waited for the owner while it stood still do not count: they are to older heartbeats.
             lead.pause = None;
         }
-        self.timers
-            .set(Timer::CheckQuorum, sent + self.settings.leadership_timeout);
+        self.expect_quorum(sent);
         self.show_lease(now);
+    }
+
+    /// The end of the lease, if a quorum has acked the heartbeat from `sent`.
+    fn lease_end(&self, sent: Timestamp) -> Timestamp {
+        let end = sent + self.settings.lease_span;
+        let longer = self.pace.as_ref().and_then(|pace| pace.lease_end);
+        longer.map_or(end, |longer| longer.max(end))
+    }
+
+    /// Starts the timeout for a quorum at this instant. It never ends before the lease.
+    #[inline]
+    pub(super) fn expect_quorum(&mut self, from: Timestamp) {
+        let mut due = from + self.settings.leadership_timeout;
+        if let Some(pace) = &self.pace {
+            due = self
+                .lease_end(from)
+                .max(due + self.asked().max(pace.patience));
+        }
+        self.timers.set(Timer::CheckQuorum, due);
     }
 
     /// This leader was the only voter until now, so nobody else could lead. Its last heartbeat may be long past. So its lease
@@ -102,13 +120,11 @@ impl<I: Id> Election<I> {
     }
 
     /// Shows the lease in the state, if an answer came in time. If the lease of this term is over, the leader is elected again.
-    fn show_lease(&mut self, now: Timestamp) {
+    pub(super) fn show_lease(&mut self, now: Timestamp) {
         let Role::Leader(lead) = &self.role else {
             return;
         };
-        let end = lead
-            .quorum_acked
-            .map(|sent| sent + self.settings.lease_span);
+        let end = lead.quorum_acked.map(|sent| self.lease_end(sent));
         let Some(end) = end.filter(|end| now < *end) else {
             return;
         };
@@ -141,8 +157,8 @@ impl<I: Id> Election<I> {
         let Role::Leader(lead) = &self.role else {
             return false;
         };
-        let end = lead.last_quorum_contact() + self.settings.lease_span;
-        self.state.lease.is_some() && end <= now && !self.is_alone()
+        let end = self.lease_end(lead.last_quorum_contact());
+        end <= now && self.state.lease.is_some() && !self.is_alone()
     }
 
     pub(super) fn give_up_lease(&mut self) {
@@ -186,9 +202,11 @@ impl<I: Id> Election<I> {
             // It is the quorum, and has missed only its own heartbeats.
             self.send_heartbeats(now);
         } else {
+            let timeout = Duration::from_nanos(self.settings.leadership_timeout + self.asked());
             self.note_pause(now);
-            let timeout = Duration::from_nanos(self.settings.leadership_timeout);
-            let pause = self.pause().filter(|pause| *pause >= timeout / 2);
+            let pause = self
+                .pause()
+                .filter(|pause| nanos(*pause) >= self.settings.leadership_timeout / 2);
             let reason = format_args!("no quorum has answered for {timeout:?}");
             self.trace_loss(self.term(), pause, reason);
             self.reset(now);
@@ -205,6 +223,10 @@ impl<I: Id> Election<I> {
             && let Role::Leader(lead) = &mut self.role
         {
             lead.pause = Some((now, now.since(due)));
+            // An owner does not call while it saves a new membership either.
+            if lead.quorum_acked >= Some(lead.installed_at) {
+                self.on_pause(now, now.since(due));
+            }
         }
     }
 
@@ -217,7 +239,7 @@ impl<I: Id> Election<I> {
         Some(Duration::from_millis(pause / MILLISECOND))
     }
 
-    /// How long a lease lasts after its heartbeat was sent.
+    /// How long a lease lasts at least, after its heartbeat was sent.
     pub(crate) fn lease_span(&self) -> Duration {
         Duration::from_nanos(self.settings.lease_span)
     }
@@ -230,7 +252,7 @@ impl<I: Id> Election<I> {
 
 impl Lead {
     /// When a heartbeat that a quorum has acked was last sent, or when this node was elected.
-    fn last_quorum_contact(&self) -> Timestamp {
+    pub(super) fn last_quorum_contact(&self) -> Timestamp {
         self.quorum_acked.unwrap_or(self.since)
     }
 }

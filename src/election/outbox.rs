@@ -120,7 +120,7 @@ impl<I: Id> Election<I> {
             (Some(Request::Heartbeat), Role::Leader(lead)) => MessageKind::Heartbeat {
                 round: lead.sent_micros(),
                 succession: peer.voter.then_some(peer.progress.rank),
-                lease_ms: self.settings.lease_ms,
+                lease_ms: self.state.lease_ms,
             },
             (Some(request), _) => self.build_request(request)?,
             (None, _) => match peer.reply.take()? {

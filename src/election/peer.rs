@@ -1,6 +1,6 @@
 //! The state that a node keeps per peer.
 
-use super::timestamp::Timestamp;
+use super::timestamp::{Nanos, Timestamp};
 use crate::id::Id;
 use crate::membership::{Membership, MembershipVersion};
 use crate::message::LogPosition;
@@ -89,7 +89,7 @@ pub(super) struct PreVoteRequest {
     pub(super) priority: Option<u64>,
 }
 
-/// Facts about few peers, or for a short time. They are boxed: inline, they would grow every peer from 64 to 160 bytes, and a
+/// Facts about few peers, or for a short time. They are boxed: inline, they would grow every peer from 64 to over 160 bytes, and a
 /// node may have thousands of groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Extra {
@@ -113,6 +113,11 @@ pub(super) struct Extra {
     pub(super) lost_disk: Option<Timestamp>,
     /// The peer has handed leadership to this node.
     pub(super) has_resigned: bool,
+    /// For a leader: the peer withholds its vote for at least so much longer than `lease_duration`, and surely until then.
+    pub(super) granted: Nanos,
+    pub(super) bound_until: Option<Timestamp>,
+    /// For a leader: the peer has not acked a heartbeat since the length of the lease has changed.
+    pub(super) is_untold: bool,
 }
 
 impl Extra {
@@ -127,6 +132,9 @@ impl Extra {
         leads_since: None,
         lost_disk: None,
         has_resigned: false,
+        granted: 0,
+        bound_until: None,
+        is_untold: false,
     };
 }
 

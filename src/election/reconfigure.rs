@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use super::peer::{Delivery, Peer, Reply, update_peers};
-use super::timer::Timer;
 use super::timestamp::Timestamp;
 use super::{Election, Role};
 use crate::config::MAX_TERM;
@@ -252,8 +251,7 @@ impl<I: Id> Election<I> {
     pub(super) fn install(&mut self, now: Timestamp, next: Membership<I>) {
         if self.is_confirmed() {
             // A quorum answers, and cannot answer again before this node has saved the new membership.
-            let end = now + self.settings.leadership_timeout;
-            self.timers.set(Timer::CheckQuorum, end);
+            self.expect_quorum(now);
         }
         if self.is_alone() {
             self.renew_lone_lease(now);

@@ -47,13 +47,18 @@ impl<I: Id> Election<I> {
     /// answer arrived at `heard`. Both must belong to the current term and the current membership.
     ///
     /// The answer counts like a response to a heartbeat that was sent at `sent`. No effect if this node does not lead, if `from`
-    /// is not a member, or if the message was sent before the election.
+    /// is not a member, or if the message was sent before the election. It extends the lease by
+    /// [`lease_duration`](crate::Config::lease_duration), even while heartbeats ask for more.
     pub fn mark_answered(&mut self, from: &I, sent: Instant, heard: Instant) {
         let (sent, heard) = (self.timestamp(sent), self.timestamp(heard));
         if let (Role::Leader(lead), Some(index)) = (&self.role, self.index_of(from))
             && sent >= lead.since
         {
             self.on_ack(index, sent, heard);
+            // Only `Groups` makes sure that the member still knows of the extra time.
+            if self.pace.is_some() && self.settings.has_groups {
+                self.bind(heard, index, sent);
+            }
         }
     }
 

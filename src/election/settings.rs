@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::timestamp::{Nanos, nanos};
+use super::timestamp::{MILLISECOND, Nanos, nanos};
 use crate::config::Settings;
 use crate::id::Id;
 use crate::message::ClusterTag;
@@ -18,6 +18,10 @@ pub(crate) struct CommonSettings<I> {
     pub(super) heartbeat_interval: Nanos,
     pub(super) leadership_timeout: Nanos,
     pub(super) lease_span: Nanos,
+    /// By how much `lease_ms` may grow, in whole milliseconds.
+    pub(super) max_extra: Nanos,
+    /// A millisecond on a voter's clock lasts at least so long on this node's.
+    pub(super) sure_millisecond: Nanos,
     /// How long the owner of a leader has to finish its work before a transfer.
     pub(super) drain_timeout: Nanos,
     /// The voter without a process.
@@ -45,6 +49,13 @@ impl<I: Id> CommonSettings<I> {
             heartbeat_interval: nanos(settings.heartbeat_interval),
             leadership_timeout: nanos(settings.leadership_timeout),
             lease_span: nanos(settings.lease_span),
+            max_extra: nanos(
+                settings
+                    .max_lease_duration
+                    .saturating_sub(settings.lease_duration),
+            ) / MILLISECOND
+                * MILLISECOND,
+            sure_millisecond: nanos(settings.sure_millisecond),
             drain_timeout: nanos(settings.drain_timeout),
             can_lead: settings.can_lead,
             witness: settings.witness.clone(),
@@ -62,6 +73,25 @@ impl<I: Id> CommonSettings<I> {
 }
 
 impl<I: PartialEq> CommonSettings<I> {
+    /// `lease_ms` as a duration.
+    pub(super) fn lease(&self) -> Nanos {
+        Nanos::from(self.lease_ms) * MILLISECOND
+    }
+
+    pub(super) fn lease_ms_with(&self, extra: Nanos) -> u32 {
+        u32::try_from((self.lease() + extra) / MILLISECOND).unwrap_or(u32::MAX)
+    }
+
+    /// How long a lease lasts after its heartbeat was sent, if the voters have granted this extra time.
+    pub(super) fn span_with(&self, extra: Nanos) -> Nanos {
+        self.lease_span + extra / MILLISECOND * self.sure_millisecond
+    }
+
+    /// A third of the time that a lease leaves for the answers to a heartbeat.
+    pub(super) fn margin(&self) -> Nanos {
+        self.lease_span.saturating_sub(self.heartbeat_interval) / 3
+    }
+
     /// Whether this voter is the witness, which has no process.
     pub(super) fn is_witness(&self, id: &I) -> bool {
         self.witness.as_ref() == Some(id)

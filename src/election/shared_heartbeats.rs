@@ -1,10 +1,11 @@
 //! For `Groups`, which shares heartbeats between elections that need nothing else.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::peer::{Delivery, Request};
 use super::timer::Timer;
-use super::{Election, Role};
+use super::timestamp::nanos;
+use super::{Cause, Election, Role};
 use crate::id::Id;
 use crate::membership::{MembershipVersion, SharedMembership};
 use crate::message::ClusterTag;
@@ -45,7 +46,8 @@ impl<I: Id> Election<I> {
                 let are_content = self.peers.iter().all(|peer| {
                     let has_membership = peer.membership == Delivery::Confirmed;
                     let is_content = has_membership && peer.extra().priority <= self.fit_priority();
-                    !peer.removed && (!peer.progress.live || is_content)
+                    let is_told = !peer.extra().is_untold && peer.extra().granted == self.wanted();
+                    !peer.removed && (!peer.progress.live || is_content && is_told)
                 });
                 // A cluster is founded, and a disk listed, only after responses to the group's own heartbeats. A leader that is a
                 // quorum by itself has no acks to rely on. If a shared heartbeat began the lease, the state must come out.
@@ -91,6 +93,60 @@ impl<I: Id> Election<I> {
     /// Whether this leader's lease has run out. An answer that counts only now must not extend it.
     pub(crate) fn has_lapsed(&self, now: Instant) -> bool {
         self.has_expired_lease(self.timestamp(now))
+    }
+
+    /// When this leader must be called to shorten its lease, even if it is quiescent.
+    pub(crate) fn shortens_at(&self) -> Option<Instant> {
+        let pace = self.pace.as_ref().filter(|_| self.leads())?;
+        let origin = self.settings.origin;
+        if pace.wanted == self.asked() {
+            return Some(pace.calm_at.instant(origin));
+        }
+        let span = Duration::from_nanos(self.settings.span_with(pace.wanted));
+        let at = pace
+            .lease_end
+            .and_then(|end| end.instant(origin).checked_sub(span));
+        at.or(Some(origin))
+    }
+
+    /// By how much longer than usual an answer of this member extends the lease.
+    pub(crate) fn extra_span(&self, id: &I) -> Duration {
+        let peer = self.index_of(id).and_then(|index| self.peers.get(index));
+        let span = self
+            .settings
+            .span_with(peer.map_or(0, |peer| peer.extra().granted));
+        Duration::from_nanos(span - self.settings.lease_span)
+    }
+
+    /// Whether this leader asks for a longer lease than its setting.
+    pub(crate) fn asks_for_more(&self) -> bool {
+        self.asked() > 0
+    }
+
+    /// When the newest heartbeat was sent that this member has acked.
+    pub(crate) fn acked_by(&self, id: &I) -> Option<Instant> {
+        let acked = self.peers.get(self.index_of(id)?)?.progress.acked?;
+        Some(acked.instant(self.settings.origin))
+    }
+
+    /// Why this node wants a longer lease.
+    pub(crate) fn cause(&self) -> Option<Cause> {
+        self.pace.as_ref()?.cause
+    }
+
+    /// The node has stood still for so long.
+    pub(crate) fn mark_pause(&mut self, now: Instant, pause: Duration) {
+        self.on_pause(self.timestamp(now), nanos(pause));
+    }
+
+    /// The answer to a shared heartbeat from `sent` has come too late for this leader's lease.
+    pub(crate) fn mark_late(&mut self, now: Instant, sent: Instant) {
+        let now = self.timestamp(now);
+        self.check_quorum(now);
+        if let Role::Leader(lead) = &self.role {
+            let before = lead.last_quorum_contact();
+            self.on_delay(now, before, self.timestamp(sent).max(before));
+        }
     }
 
     /// Whether this node may campaign when its next timer is due.

@@ -74,11 +74,18 @@ impl<I: Id> Election<I> {
             .rank
             .filter(|_| self.is_fit && self.state.leader.is_some());
         let Some(rank) = rank else {
-            return self.campaign_delay;
+            return self.campaign_delay + self.asked();
         };
         let turn = self.settings.heartbeat_interval / SILENT_TURNS;
         let silence = self.withhold_span() + turn.saturating_mul(rank.into());
-        silence.min(self.campaign_delay)
+        if self.state.lease_ms <= self.settings.lease_ms {
+            return silence.min(self.campaign_delay);
+        }
+        // On a slow network, a turn lasts about until the requests of the successor before have arrived.
+        let turns = (self.patience() / 2).saturating_mul(rank.into());
+        silence
+            .saturating_add(turns)
+            .min(self.campaign_delay + self.asked())
     }
 
     /// Draws how long this node waits for a leader before it campaigns: an election timeout, then its turn.
@@ -123,7 +130,10 @@ impl<I: Id> Election<I> {
         let turn = self
             .campaign_delay
             .saturating_sub(self.settings.election_timeout);
-        self.timers.set(Timer::Campaign, now + turn);
+        // On a slow network, a turn lasts until the requests of the candidate before have arrived.
+        let extra = self.patience().min(self.settings.election_timeout * 2);
+        let extra = extra * Nanos::from(self.place_in_list().unwrap_or(0));
+        self.timers.set(Timer::Campaign, now + turn + extra);
     }
 
     /// Waits for the outcome of an election before it campaigns: one election timeout longer than for a silent leader.

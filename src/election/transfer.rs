@@ -96,8 +96,8 @@ impl<I: Id> Election<I> {
         self.give_up_lease();
         self.state.set_transferring_to(Some(to));
         self.outbox.state_changed = true;
-        self.timers
-            .set(Timer::Handover, now + self.settings.election_timeout);
+        let timeout = self.settings.election_timeout + self.patience();
+        self.timers.set(Timer::Handover, now + timeout);
         self.order_handover();
     }
 

@@ -50,6 +50,7 @@ impl<I: Id> Election<I> {
             if !is_successor {
                 self.wait_for_election(now);
             }
+            self.delay_campaign(self.patience());
         }
         self.reply(index, Reply::Vote { granted });
     }
@@ -96,12 +97,17 @@ impl<I: Id> Election<I> {
         }
         let outranks = self.outranks(&request);
         let granted = !outranks && self.would_vote_for(index, &request);
-        if granted && self.wins_tie(index, &request) {
+        let wins_tie = granted && self.wins_tie(index, &request);
+        if wins_tie && !self.has_failed {
             // A refusal would be wrong, too. Without an answer, the candidate asks again or lets this node go first.
             return false;
         }
         self.reply(index, Reply::PreVote { round, granted });
-        if granted {
+        // On a slow network, a campaign seems to have failed before any answer can arrive. Two such candidates must not both give way.
+        // A request that the vote has overtaken does not show a failure either.
+        let is_overtaken = request.term < self.term() && self.has_voted_for(index);
+        let stays = (wins_tie || is_overtaken) && self.settings.max_extra > 0;
+        if granted && !stays {
             self.defer_campaign(now, index, round);
         } else if outranks && matches!(self.role, Role::Follower) {
             self.campaign(now);
@@ -135,7 +141,7 @@ impl<I: Id> Election<I> {
         };
         let own = (self.fit_priority(), self.position, &peer.id);
         let other = (request.priority, request.position, &self.settings.me);
-        own > other && !self.has_failed && campaign.ballot == Ballot::PreVote
+        own > other && campaign.ballot == Ballot::PreVote
     }
 
     /// Lets the candidate go first: its request for the vote leaves only when it has saved its new term, which may take
@@ -146,12 +152,13 @@ impl<I: Id> Election<I> {
         if asks_for_votes || self.leads() || !self.is_promotable() {
             return;
         }
+        let extra = self.patience();
         let Some(peer) = self.peers.get_mut(index) else {
             return;
         };
         if self.has_deferred {
             let last = peer.extra().deferred_to;
-            let patience = self.settings.heartbeat_interval / 2;
+            let patience = self.settings.heartbeat_interval / 2 + extra;
             let in_vain =
                 last.is_some_and(|(last, since)| last == round && now.since(since) >= patience);
             if in_vain && matches!(self.role, Role::Follower) {
@@ -168,7 +175,7 @@ impl<I: Id> Election<I> {
             self.reset(now);
             self.timers.stop(Timer::Campaign);
         }
-        let earliest = now + self.settings.election_timeout;
+        let earliest = now + self.settings.election_timeout + extra;
         let due = self.timers.get(Timer::Campaign).unwrap_or(earliest);
         self.timers.set(Timer::Campaign, due.max(earliest));
     }

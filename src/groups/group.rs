@@ -41,6 +41,9 @@ pub(super) struct GroupAttachment {
 pub(super) enum AttachmentState {
     /// The follower's node may have attached the group already. If `must_send` is set, the offer is to be sent now.
     Offered { must_send: bool },
+    /// The follower's node has agreed, while the lease is longer than usual. It may have restarted, and know only an old heartbeat
+    /// that asked for less. So it must first answer a later heartbeat of the group.
+    Agreed { at: Instant },
     /// Responses to link heartbeats count for this group from this round on.
     Leading { from_round: u64 },
     /// Link heartbeats count as heartbeats of the group's leader. If `must_send` is set, the agreement is to be sent now.
@@ -51,7 +54,9 @@ impl GroupAttachment {
     /// The end of the link that the group is attached to.
     pub(super) fn end(&self) -> End {
         match self.state {
-            AttachmentState::Offered { .. } | AttachmentState::Leading { .. } => End::Speaker,
+            AttachmentState::Offered { .. }
+            | AttachmentState::Agreed { .. }
+            | AttachmentState::Leading { .. } => End::Speaker,
             AttachmentState::Following { .. } => End::Listener,
         }
     }
@@ -97,7 +102,7 @@ impl<K: Id, I: Id> Group<K, I> {
             AttachmentState::Offered { must_send } | AttachmentState::Following { must_send } => {
                 must_send
             }
-            AttachmentState::Leading { .. } => false,
+            AttachmentState::Agreed { .. } | AttachmentState::Leading { .. } => false,
         };
         self.election.has_output() || self.attachments.iter().any(must_send)
     }
@@ -126,7 +131,7 @@ impl<K: Id, I: Id> Group<K, I> {
                     let agreement = take(must_send).then(|| link.listener.attachment(number));
                     agreement.flatten().map(LinkMessage::Attached)
                 }
-                AttachmentState::Leading { .. } => None,
+                AttachmentState::Agreed { .. } | AttachmentState::Leading { .. } => None,
             };
             if let Some(message) = message {
                 let message = Message::new(term, membership_version, MessageKind::Link(message))
@@ -160,7 +165,7 @@ pub(super) fn catch_up<K, I: Id>(
                     election.mark_alive(heard_at);
                 }
             }
-            AttachmentState::Offered { .. } => {}
+            AttachmentState::Offered { .. } | AttachmentState::Agreed { .. } => {}
         }
     }
 }

@@ -44,7 +44,7 @@ impl<K: Id, I: Id> Elections<K, I> {
         }
     }
 
-    /// How long a lease lasts after its heartbeat was sent.
+    /// How long a lease lasts at least, after its heartbeat was sent.
     pub(crate) fn lease_span(&self) -> Duration {
         self.common.lease_span
     }
@@ -69,13 +69,12 @@ impl<K: Id, I: Id> Elections<K, I> {
                     .or_insert_with(|| {
                         Arc::new(AnsweredRound::new(speaker.origin, speaker.answered_round))
                     });
-                links.push((Arc::clone(round), from_round));
+                let span = self.common.lease_span + group.election.extra_span(&link.node);
+                links.push((Arc::clone(round), from_round, span));
             }
         }
         let is_quorum = quorum > 0 && links.len() >= quorum;
-        is_quorum.then(|| {
-            LeaseExtension::new(state.term(), self.common.lease_span, quorum, links.into())
-        })
+        is_quorum.then(|| LeaseExtension::new(state.term(), quorum, links.into()))
     }
 
     /// Shows the newest answers to all views. Call it after the lease extensions of all changed groups were replaced: an answer

@@ -71,6 +71,8 @@ pub(super) struct Speaker {
     /// When its response came, or when this node began to send. Kept in a new session.
     heard_at: Instant,
     pub(super) attachments: Attachments,
+    /// A response extends the lease of every attached group by at least so much more than the settings say.
+    pub(super) extra: Duration,
     /// For each attached group, responses count from some round on. This is the latest of these rounds.
     last_from_round: u64,
     /// The number of the last attachment.
@@ -163,7 +165,7 @@ impl<K, I> Link<K, I> {
                 // The earlier of two times: the follower no longer counts as live, or the leader must check its quorum.
                 Some(
                     (heard_at + settings.election_timeout)
-                        .min(sent_at + settings.leadership_timeout),
+                        .min(sent_at + settings.leadership_timeout + self.speaker.extra),
                 )
             }
         }
@@ -193,6 +195,7 @@ impl Speaker {
             sent_at: None,
             heard_at: now,
             attachments: Attachments::default(),
+            extra: Duration::ZERO,
             last_from_round: 0,
             last_number: 0,
             waiting_groups: BTreeSet::new(),
@@ -239,6 +242,11 @@ impl Speaker {
         self.must_send = true;
     }
 
+    /// When the last heartbeat was sent.
+    pub(super) fn last_sent(&self) -> Instant {
+        self.origin + Duration::from_micros(self.round)
+    }
+
     /// Attaches a group, and returns the number of the attachment.
     pub(super) fn attach(&mut self, group: u32) -> u64 {
         self.last_number += 1;
@@ -261,7 +269,7 @@ impl Speaker {
     /// Whether the lease of an attached group can have run out, and a response would extend it: the last response came too long
     /// ago, or does not count for every group.
     pub(super) fn can_revive_lease(&self, lease_span: Duration, now: Instant) -> bool {
-        let has_lapsed = |sent_at| sent_at + lease_span <= now;
+        let has_lapsed = |sent_at| sent_at + lease_span + self.extra <= now;
         self.answered_round < Some(self.last_from_round) || self.sent_at.is_none_or(has_lapsed)
     }
 

@@ -1,7 +1,7 @@
 //! The links of a node: when they are created, when they send heartbeats, and which groups are attached to them.
 
 use std::collections::{BTreeSet, HashSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Elections;
 use super::group::GroupAttachment;
@@ -150,17 +150,26 @@ impl<K: Id, I: Id> Elections<K, I> {
         }
     }
 
-    /// Ends the leases that have run out, before a response counts for the attached groups.
-    pub(super) fn end_lapsed_leases(&mut self, index: u32, now: Instant) {
+    /// Ends the leases that have run out, before the response to this round counts for the attached groups.
+    pub(super) fn end_lapsed_leases(&mut self, index: u32, round: u64, now: Instant) {
         let Some(link) = self.links.get(index) else {
             return;
         };
         let groups: Vec<u32> = link.speaker.attachments.groups().collect();
+        let sent = link.speaker.origin + Duration::from_micros(round);
+        let attached = groups.iter().filter_map(|group| self.groups.get(*group));
+        let extra = attached
+            .map(|group| group.election.extra_span(&link.node))
+            .min();
+        if let Some(link) = self.links.get_mut(index) {
+            link.speaker.extra = extra.unwrap_or_default();
+        }
         for index in groups {
             if let Some(group) = self.groups.get_mut(index) {
                 group.catch_up(&self.links);
                 if group.election.has_lapsed(now) {
                     self.call(index, now, |election| {
+                        election.mark_late(now, sent);
                         election.end_lease(now, LeaseEnd::Expired);
                     });
                 }

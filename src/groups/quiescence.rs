@@ -27,8 +27,16 @@ impl<K: Id, I: Id> Elections<K, I> {
         for _ in 0..MAX_TIMERS {
             match self.timers.take_due(now) {
                 None => return,
-                Some(Timer::Heartbeat(link)) => self.send_heartbeat(link, now),
-                Some(Timer::Silence(link, end)) => self.check_silence(link, end, now),
+                Some(Timer::Heartbeat(link)) => {
+                    self.note_pause(link, End::Speaker, now);
+                    self.send_heartbeat(link, now);
+                }
+                Some(Timer::Silence(link, end)) => {
+                    if end == End::Listener {
+                        self.note_pause(link, end, now);
+                    }
+                    self.check_silence(link, end, now);
+                }
                 Some(Timer::Group(index)) => {
                     let is_busy = self.ready.groups.len() + self.ready.turn.len() >= MAX_BUSY;
                     if let Some(group) = self.groups.get_mut(index) {
@@ -42,6 +50,12 @@ impl<K: Id, I: Id> Elections<K, I> {
                     }
                     if !self.is_quiescent(index, now) {
                         self.call(index, now, |election| election.handle_timeout(now));
+                    } else if self
+                        .groups
+                        .get(index)
+                        .is_some_and(|it| it.election.shortens_at().is_some())
+                    {
+                        self.settle(index, now);
                     }
                 }
             }
@@ -72,6 +86,7 @@ impl<K: Id, I: Id> Elections<K, I> {
     /// Call this after a group may have changed. Updates its views, its outputs, its link heartbeats and its timer.
     pub(super) fn settle(&mut self, index: u32, now: Instant) {
         self.mark_changed(index);
+        self.follow_pace(index);
         let is_quiescent = self.is_quiescent(index, now);
         if !is_quiescent {
             self.request_heartbeats(index, now);
@@ -83,7 +98,11 @@ impl<K: Id, I: Id> Elections<K, I> {
             group.is_ready = true;
             self.ready.groups.push(index);
         }
-        let next = group.election.poll_timeout().filter(|_| !is_quiescent);
+        let next = if is_quiescent {
+            group.election.shortens_at()
+        } else {
+            group.election.poll_timeout()
+        };
         if let Some(at) = next.filter(|at| group.deadline.is_none_or(|deadline| *at < deadline)) {
             if let Some(deadline) = group.deadline.replace(at) {
                 self.timers.cancel(deadline, Timer::Group(index));
@@ -101,7 +120,9 @@ impl<K: Id, I: Id> Elections<K, I> {
             return true;
         };
         group.catch_up(&self.links);
-        if !group.election.is_quiescent() {
+        if !group.election.is_quiescent()
+            || group.election.shortens_at().is_some_and(|at| at <= now)
+        {
             return false;
         }
         if let Some(attachment) = group.attachments.first()

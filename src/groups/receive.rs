@@ -125,10 +125,15 @@ impl<K: Id, I: Id> Elections<K, I> {
         if !group.election.is_answered_by(to) || !link.speaker.knows_listener() {
             return;
         }
+        let acked = group.election.acked_by(to);
         let offered = AttachmentState::Offered { must_send: true };
         match group.attachment_to(link_index) {
             Some(attachment) => match attachment.state {
                 AttachmentState::Offered { .. } => attachment.state = offered,
+                AttachmentState::Agreed { at } if acked > Some(at) => {
+                    let from_round = link.speaker.next_round();
+                    attachment.state = AttachmentState::Leading { from_round };
+                }
                 _ => return,
             },
             None => group.attach(link_index, link.speaker.attach(index), offered),
@@ -170,7 +175,10 @@ impl<K: Id, I: Id> Elections<K, I> {
         }
         // A heartbeat for an earlier session of this node gets a response too. It tells the sender about the current session.
         self.answer(index, heartbeat.round);
-        self.watch_link(index, End::Listener);
+        // After an old heartbeat, the timer would be due long ago, and look like a pause of this node.
+        if self.link_mut(index)?.listener.heard_at >= Some(now) {
+            self.watch_link(index, End::Listener);
+        }
         Ok(())
     }
 
@@ -214,7 +222,7 @@ impl<K: Id, I: Id> Elections<K, I> {
             .speaker
             .can_revive_lease(lease_span, now)
         {
-            self.end_lapsed_leases(index, now);
+            self.end_lapsed_leases(index, response.round, now);
         }
         let speaker = &mut self.link_mut(index)?.speaker;
         if speaker.session != response.session {
@@ -325,10 +333,15 @@ impl<K: Id, I: Id> Elections<K, I> {
         let from_round = speaker.next_round();
         let index = index?;
         let group = self.groups.get_mut(index).ok_or(Rejection::UnknownGroup)?;
+        let agreed = if group.election.asks_for_more() {
+            AttachmentState::Agreed { at: now }
+        } else {
+            AttachmentState::Leading { from_round }
+        };
         match group.attachment_to(link_index) {
             Some(attachment) if attachment.number == agreement.number => {
                 if let AttachmentState::Offered { .. } = attachment.state {
-                    attachment.state = AttachmentState::Leading { from_round };
+                    attachment.state = agreed;
                     self.settle(index, now);
                 }
                 Ok(())

@@ -11,12 +11,10 @@ use std::time::{Duration, Instant};
 pub(crate) struct LeaseExtension {
     /// The term whose lease is extended.
     pub(super) term: u64,
-    /// How long a lease lasts after an answered heartbeat was sent.
-    lease_span: Duration,
     /// How many links must have answered.
     quorum: usize,
-    /// The links to voters. Each comes with the first round that counts for this group.
-    links: Box<[(Arc<AnsweredRound>, u64)]>,
+    /// The links to voters. Each comes with the first round that counts for this group, and for how long an answered round counts.
+    links: Box<[(Arc<AnsweredRound>, u64, Duration)]>,
     is_valid: AtomicBool,
 }
 
@@ -53,13 +51,11 @@ impl AnsweredRound {
 impl LeaseExtension {
     pub(crate) fn new(
         term: u64,
-        lease_span: Duration,
         quorum: usize,
-        links: Box<[(Arc<AnsweredRound>, u64)]>,
+        links: Box<[(Arc<AnsweredRound>, u64, Duration)]>,
     ) -> Self {
         Self {
             term,
-            lease_span,
             quorum,
             links,
             is_valid: AtomicBool::new(true),
@@ -75,15 +71,15 @@ impl LeaseExtension {
     pub(super) fn lease_end(&self) -> Option<Instant> {
         let answered = || {
             let links = self.links.iter();
-            links.filter_map(|(link, first)| link.sent_at(*first))
+            links.filter_map(|(link, first, span)| Some(link.sent_at(*first)? + *span))
         };
         let has_quorum =
-            |sent: &Instant| answered().filter(|other| other >= sent).count() >= self.quorum;
-        let sent = answered().filter(has_quorum).max()?;
+            |end: &Instant| answered().filter(|other| other >= end).count() >= self.quorum;
+        let end = answered().filter(has_quorum).max()?;
         // A reader can load this value just before it is replaced, and the rounds after. Those rounds may belong to a group
         // that has lost its leadership meanwhile. So validity is checked last.
         let is_valid = self.is_valid.load(Ordering::Acquire);
-        is_valid.then(|| sent + self.lease_span)
+        is_valid.then_some(end)
     }
 }
 
@@ -96,8 +92,8 @@ mod tests {
     fn an_invalidated_extension_never_gives_a_lease() {
         let (origin, lease_span) = (Instant::now(), Duration::from_secs(1));
         let link = Arc::new(AnsweredRound::new(origin, None));
-        let links = Box::new([(Arc::clone(&link), 5)]);
-        let extension = LeaseExtension::new(3, lease_span, 1, links);
+        let links = Box::new([(Arc::clone(&link), 5, lease_span)]);
+        let extension = LeaseExtension::new(3, 1, links);
         link.set(4);
         assert_eq!(extension.lease_end(), None, "before its first round");
         link.set(5);

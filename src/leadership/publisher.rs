@@ -22,7 +22,7 @@ use crate::state::NodeState;
 pub(super) struct LeaseCell {
     /// The instant from which `end` counts.
     origin: Instant,
-    /// How long a lease lasts after its heartbeat was sent.
+    /// The shortest lease, which a lone leader has left at any time.
     lease_span: Duration,
     /// The last term of which a lease was shown, or 0.
     term: AtomicU64,

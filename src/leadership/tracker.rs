@@ -23,7 +23,7 @@ pub(crate) struct LeadershipTracker<I> {
     unconfirmed: Option<NodeState<I>>,
     /// The term that the node leads by the last confirmed state.
     confirmed_term: Option<u64>,
-    /// How long a lease lasts after its heartbeat was sent.
+    /// The shortest lease. Only a leader that is a quorum by itself shows it: all other leases, of any length, come with the states.
     lease_span: Duration,
     /// For `Groups`, which all share it: a lease must end.
     must_end: Option<Arc<AtomicBool>>,

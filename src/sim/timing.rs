@@ -19,6 +19,8 @@ pub(super) struct Timing {
     pub(super) heartbeat_interval: Duration,
     pub(super) leadership_timeout: Duration,
     pub(super) lease_duration: Duration,
+    /// By how much the lease, and the timeouts with it, may grow.
+    pub(super) extra: Duration,
     random_timeout: Duration,
     max_clock_drift: f64,
 }
@@ -30,6 +32,9 @@ impl Timing {
             heartbeat_interval: config.get_heartbeat_interval(),
             leadership_timeout: config.get_leadership_timeout(),
             lease_duration: config.get_lease_duration(),
+            extra: config
+                .get_max_lease_duration()
+                .saturating_sub(config.get_lease_duration()),
             random_timeout: config.get_random_timeout(),
             max_clock_drift: config.get_max_clock_drift(),
         }
@@ -43,6 +48,7 @@ impl Timing {
             heartbeat_interval: self.heartbeat_interval.min(other.heartbeat_interval),
             leadership_timeout: self.leadership_timeout.max(other.leadership_timeout),
             lease_duration: self.lease_duration.max(other.lease_duration),
+            extra: self.extra.max(other.extra),
             random_timeout: self.random_timeout.max(other.random_timeout),
             max_clock_drift: self.max_clock_drift.min(other.max_clock_drift),
         }
@@ -69,5 +75,6 @@ impl Timing {
     /// How long a cluster may take to settle after its last fault: ten campaigns, by the slowest clock.
     pub(super) fn settling_limit(&self) -> Duration {
         (self.election_timeout + self.random_timeout).mul_f64(1.0 + self.max_clock_drift) * 10
+            + self.extra * 4
     }
 }

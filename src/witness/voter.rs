@@ -76,6 +76,7 @@ pub(crate) struct Voter<I> {
     config: Config<I>,
     election_timeout: Duration,
     lease_span: Duration,
+    lease_duration: Duration,
     /// The seed for the disk ids of empty registers.
     seed: u32,
     /// The register's content at the last read or write. The outer `None`: not known.
@@ -93,8 +94,8 @@ pub(crate) struct Voter<I> {
     number: u64,
     action: Option<(u64, Action<I>)>,
     answer: Option<Message<I>>,
-    /// When the newest heartbeat came that the witness has answered.
-    relied_at: Option<Instant>,
+    /// No lease relies on the witness's answers after this instant.
+    relied_until: Option<Instant>,
     /// The register may hold a promise to this node.
     owes: bool,
     /// After a failure: when to try again to take back a promise.
@@ -110,6 +111,7 @@ impl<I: Id> Voter<I> {
             .cluster(node.get_cluster())
             .election_timeout(node.get_election_timeout())
             .heartbeat_interval(node.get_heartbeat_interval())
+            .max_lease_duration(Duration::ZERO)
             .can_lead(false)
             .seed(0);
         let drift = 1.0 - node.get_max_clock_drift();
@@ -119,6 +121,7 @@ impl<I: Id> Voter<I> {
             config,
             election_timeout: node.get_election_timeout(),
             lease_span: lease.min(node.get_leadership_timeout()),
+            lease_duration: node.get_lease_duration(),
             seed,
             known: None,
             seen: None,
@@ -130,7 +133,7 @@ impl<I: Id> Voter<I> {
             number: u64::from(seed) << 32,
             action: None,
             answer: None,
-            relied_at: None,
+            relied_until: None,
             owes: false,
             retry_at: now,
             look_at: now,
@@ -170,10 +173,10 @@ impl<I: Id> Voter<I> {
         }
     }
 
-    /// When to take back the promise: two leases after the witness last answered a heartbeat.
+    /// When to take back the promise: two leases after the witness last answered a heartbeat, plus the extra time that it asked for.
     fn release_at(&self) -> Instant {
-        let free = self.relied_at.map(|at| at + self.lease_span * 2);
-        free.map_or(self.retry_at, |at| at.max(self.retry_at))
+        self.relied_until
+            .map_or(self.retry_at, |at| at.max(self.retry_at))
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
@@ -199,7 +202,14 @@ impl<I: Id> Voter<I> {
         );
     }
 
-    fn begin(&mut self, now: Instant, swap: Option<Swap<I>>) {
+    fn begin(&mut self, now: Instant, mut swap: Option<Swap<I>>) {
+        if let Some(Swap { next, .. }) = &mut swap
+            && next.promised.is_none()
+            && next.lease() > self.election_timeout * 2
+        {
+            // With so long a lease in the register, an earlier release would never find the vote free.
+            next.hard_state.lease_ms = 0;
+        }
         self.number += 1;
         self.look_at = now + LOOK;
         let action = swap
@@ -237,7 +247,8 @@ impl<I: Id> Voter<I> {
             None if !is_heartbeat => return,
             None => Content::empty(self.new_disk()),
         };
-        let free = now.checked_sub(self.election_timeout * 2).unwrap_or(now);
+        let long_ago = before.lease().max(self.election_timeout * 2);
+        let free = now.checked_sub(long_ago).unwrap_or(now);
         let boot = match (&before.promised, self.seen) {
             (Some(_), Some((_, since))) => since,
             (Some(_), None) => now,
@@ -296,6 +307,7 @@ impl<I: Id> Voter<I> {
     ) -> Option<(HardState<I>, Option<Message<I>>)> {
         let config = self.config.clone().restore(before.hard_state.clone());
         let mut election = Election::new(config, boot).ok()?;
+        election.trust_order();
         let input = Inbound::FromNode(self.me.clone(), message.clone());
         election.handle(now, input).ok()?;
         let mut answer = None;
@@ -341,7 +353,9 @@ impl<I: Id> Voter<I> {
             }
             (Some(swap), Outcome::Swapped) => {
                 if let (Some(request), true) = (&swap.request, swap.next.is_promised_to(&self.me)) {
-                    self.relied_at = Some(request.at);
+                    let extra = swap.next.lease().saturating_sub(self.lease_duration);
+                    let until = request.at + self.lease_span * 2 + extra;
+                    self.relied_until = self.relied_until.max(Some(until));
                 }
                 self.learn(now, Some(swap.next));
                 self.answer = swap.answer;
@@ -425,6 +439,11 @@ impl<I: Id> Content<I> {
         }
     }
 
+    /// How long a promise lasts.
+    fn lease(&self) -> Duration {
+        Duration::from_millis(self.hard_state.lease_ms.into())
+    }
+
     fn full_version(&self) -> (u32, u64) {
         (self.hard_state.disk(), self.version)
     }
@@ -496,6 +515,29 @@ mod tests {
     #[test]
     fn an_empty_register_answers_no_candidate() {
         assert_eq!(answers(None, [0, 5_000]), [None, None]);
+    }
+
+    #[test]
+    fn a_longer_promise_is_taken_back_later_and_then_binds_nobody() {
+        let now = Instant::now();
+        let mut content = Content::empty(7);
+        content.hard_state.membership = Membership::initial([1, 2, 9]).into();
+        let version = content.hard_state.membership.version;
+        let mut voter = Voter::new(&Config::with_id(1_u64, [1, 2]).unwrap(), 9, 1, now);
+        voter.handle(now, voter.number, Outcome::Read(Some(content)));
+        let heartbeat = MessageKind::Heartbeat {
+            round: 1,
+            succession: None,
+            lease_ms: 8_000,
+        };
+        voter.receive(now, Message::new(1, version, heartbeat));
+        voter.handle(now, voter.number, Outcome::Swapped);
+        assert!(voter.gives_lease());
+        assert!(voter.poll_timeout() >= now + Duration::from_secs(8));
+
+        let mut free = Content::empty(7);
+        free.hard_state.lease_ms = 8_000;
+        assert_eq!(answers(Some(&free), [0]), [Some(true)]);
     }
 
     #[test]

@@ -192,7 +192,7 @@ async fn an_idle_node_keeps_little_more_than_half_a_kibibyte() {
     }
     let kept = counted.bytes_current / cluster.nodes.len() as i64;
     assert!(kept > 0, "the count counts");
-    assert_at_most("bytes of heap", 552, kept);
+    assert_at_most("bytes of heap", 568, kept);
 }
 
 /// Nodes that run through their streams and sinks, and have had a leader for long.

@@ -16,6 +16,7 @@ mod judge;
 mod knowledge;
 mod known_bugs;
 mod leadership;
+mod long_lease;
 mod membership;
 mod newer;
 mod node;

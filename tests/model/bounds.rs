@@ -23,6 +23,8 @@ pub(crate) struct Bounds {
     pub(crate) timeouts: [u8; MOST_NODES],
     /// How many ticks the followers of each node withhold their votes. At most the node's `timeouts`.
     pub(crate) leases: [u8; MOST_NODES],
+    /// To how many ticks a lease may grow, or 0. A leader wants that as soon as its clock ticks, because its heartbeat is late then.
+    pub(crate) longest_lease: u8,
     pub(crate) drift: Drift,
     /// Whether node 1 leads at the start, and all nodes have heard and confirmed it. Otherwise, all nodes have just booted.
     pub(crate) led: bool,
@@ -59,6 +61,7 @@ impl Bounds {
             joiners: Vec::new(),
             timeouts: [1; MOST_NODES],
             leases: [1; MOST_NODES],
+            longest_lease: 0,
             drift: Drift::Any,
             led: false,
             unaware: None,
@@ -90,6 +93,9 @@ impl Bounds {
             .election_timeout(TICK * u32::from(self.timeouts[times]) - Duration::from_nanos(2))
             // A campaign after the end of a connection begins up to half a millisecond later.
             .lease_duration(TICK * u32::from(lease) - Duration::from_millis(2))
+            .max_lease_duration(
+                (TICK * u32::from(self.longest_lease)).saturating_sub(Duration::from_millis(2)),
+            )
             .random_timeout(Duration::from_nanos(1))
             .heartbeat_interval(TICK / 2)
             .max_clock_drift(match self.drift {

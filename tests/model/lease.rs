@@ -84,6 +84,20 @@ fn leases_never_overlap_when_voters_restart() {
     });
 }
 
+/// A leader that has stood still asks for four ticks, and its lease grows from one to two.
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn leases_never_overlap_while_pauses_make_them_longer() {
+    check(Bounds {
+        name: "lease-longer",
+        timeouts: [4; MOST_NODES],
+        longest_lease: 4,
+        ticks: if is_large() { 6 } else { 5 },
+        restarts: u8::from(is_large()),
+        ..small()
+    });
+}
+
 #[test]
 fn leases_of_different_lengths_never_overlap_after_disconnects() {
     check(uneven());

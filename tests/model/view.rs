@@ -13,12 +13,16 @@ use streamraft::Election;
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
 /// Fields that no rule reads after a node's start, within the bounds of a run.
-const NEVER: [(&str, &str); 7] = [
+const NEVER: [(&str, &str); 10] = [
     // Constant for a node's whole life, or read only at its start.
     ("Election", "settings"),
     ("Election", "stats"),
     // Whether a line was logged.
     ("Election", "has_warned"),
+    ("Pace", "cause"),
+    // No run lasts until a lease gets shorter.
+    ("Pace", "calm_at"),
+    ("Pace", "needed"),
     // The random part is a nanosecond, which is less than the clocks can tell.
     ("Election", "campaign_delay"),
     ("Rng", "seed"),
@@ -31,7 +35,7 @@ const NEVER: [(&str, &str); 7] = [
 /// The `Debug` text of a default `Extra`. A peer without an `Extra` is equivalent.
 const NO_EXTRA: &str = "Extra { withheld: None, deferred_to: None, position: LogPosition { term: 0, index: 0 }, \
     priority: Some(0), preferred_since: None, transfer_attempts: 0, short_leaderships: 0, leads_since: None, \
-    lost_disk: None, has_resigned: false }";
+    lost_disk: None, has_resigned: false, granted: 0, bound_until: None, is_untold: false }";
 
 /// One value in a `Debug` text.
 #[derive(Debug)]
@@ -138,7 +142,7 @@ impl Writer<'_> {
         }
         match (parent, field) {
             ("Election", "withhold_until") => Show::Window,
-            ("NodeState", "lease") => Show::Deadline,
+            ("NodeState", "lease") | ("Election", "restored_until") => Show::Deadline,
             // Only read while the node asks for pre-votes, for a part of a tick.
             ("Campaign", "since") => Show::Since(1),
             ("Progress", "last_heard") => Show::Since(self.timeout),

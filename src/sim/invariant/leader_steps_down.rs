@@ -77,7 +77,8 @@ impl<P: Protocol> Invariant<P> for LeaderStepsDown<P::Id> {
             }
             // Two timeouts, because the timeout starts again when the leader saves a membership, perhaps behind other groups on the
             // same disk. Hand-written tests check the exact time.
-            let timeout = world.timing_of(leader).leadership_timeout * 2;
+            let timing = world.timing_of(leader);
+            let timeout = (timing.leadership_timeout + timing.extra) * 2;
             let is_late = |heard| {
                 let end = world.clock_at(leader, heard).map(|clock| clock + timeout);
                 let end = end.and_then(|end| world.time_when(leader, end));

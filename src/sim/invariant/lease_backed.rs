@@ -1,16 +1,17 @@
 //! While a lease lasts, no quorum is free to elect another leader (thesis 6.4.1).
 
 use std::collections::HashMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{Event, Invariant};
 use crate::id::Id;
+use crate::message::MessageKind;
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
 
 /// No quorum can elect another leader while a lease lasts, because enough voters withhold their votes.
 ///
-/// Each voter withholds its vote for the leader's `lease_duration` on its own clock, since it last heard the leader. This rule keeps leases
+/// Each voter withholds its vote for as long as its newest heartbeat asks, on its own clock, since it last heard the leader. This rule keeps leases
 /// apart. A mistake breaks this rule far more often than it makes two leases overlap, so the rule finds mistakes sooner.
 ///
 /// [`Protocol::may_have_heard`] tells which messages count.
@@ -18,12 +19,14 @@ use crate::sim::world::World;
 pub(super) struct LeaseBacked<I> {
     /// By group, leader and voter: the leader's term, and when the voter last heard it, on the voter's clock.
     heard: HashMap<(u64, I, I), (u64, Instant)>,
+    /// By group and voter: the term and the round of the newest heartbeat that has arrived, and its `lease_ms`.
+    asked: HashMap<(u64, I), (u64, u64, u32)>,
 }
 
 impl<I> Default for LeaseBacked<I> {
     fn default() -> Self {
-        let heard = HashMap::new();
-        Self { heard }
+        let (heard, asked) = (HashMap::new(), HashMap::new());
+        Self { heard, asked }
     }
 }
 
@@ -39,6 +42,15 @@ impl<P: Protocol> Invariant<P> for LeaseBacked<P::Id> {
                 let Some(now) = world.clock_at(to, world.now()) else {
                     return Ok(());
                 };
+                for (group, message) in P::messages(message) {
+                    if let MessageKind::Heartbeat {
+                        round, lease_ms, ..
+                    } = message.kind
+                    {
+                        let asked = self.asked.entry((group, (*to).clone())).or_default();
+                        *asked = (message.term, round, lease_ms).max(*asked);
+                    }
+                }
                 let heard = node.map(|node| node.may_have_heard(from, message));
                 for (group, term) in heard.into_iter().flatten() {
                     let link = (group, (*from).clone(), (*to).clone());
@@ -61,7 +73,8 @@ impl<I: Id> LeaseBacked<I> {
         world: &World<P>,
         leader: &I,
     ) -> Result<(), String> {
-        let span = world.timing_of(leader).lease_duration;
+        let timing = world.timing_of(leader);
+        let (span, extra) = (timing.lease_duration, timing.extra);
         for (group, state) in world.led_by(leader) {
             let end = state.lease().and_then(|end| world.time_when(leader, end));
             let Some(end) = end.filter(|end| *end > world.now()) else {
@@ -71,6 +84,10 @@ impl<I: Id> LeaseBacked<I> {
                 let link = (group, leader.clone(), (*voter).clone());
                 let heard = self.heard.get(&link);
                 let heard = heard.filter(|(term, _)| *term == state.term());
+                let asked = self.asked.get(&(group, (*voter).clone()));
+                let asked = asked.map(|(.., lease_ms)| Duration::from_millis((*lease_ms).into()));
+                // The heartbeats for a witness do not cross the network.
+                let span = asked.map_or(span + extra, |asked| asked.max(span));
                 let until = heard.and_then(|(_, at)| world.time_when(voter, *at + span));
                 *voter != leader && until.is_none_or(|until| until < end)
             };

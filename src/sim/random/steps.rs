@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::election::CALM_LEASES;
 use crate::sim::builder::Builder;
 use crate::sim::cluster::Cluster;
 use crate::sim::conditions::Conditions;
@@ -10,6 +11,7 @@ use crate::sim::failure::Failure;
 use crate::sim::protocol::Protocol;
 use crate::sim::rng::{Purpose, Rng, nanos};
 use crate::sim::timing::Timing;
+use crate::sim::world::World;
 
 /// The steps of a run, in order.
 pub(super) type Steps<P> = Vec<Step<P>>;
@@ -60,6 +62,8 @@ enum Kind {
     Clock,
     Conditions,
     Input,
+    Busy,
+    Far,
 }
 
 struct Draw<'a, P: Protocol> {
@@ -154,6 +158,7 @@ impl<P: Protocol> Draw<'_, P> {
     /// The kinds of faults to draw from. Some occur several times, others not at all.
     fn mixture(&mut self) -> Vec<Kind> {
         let faults = self.builder.faults;
+        let varies = !self.timing.extra.is_zero();
         let kinds = [
             (Kind::Crash, faults.crashes),
             (Kind::LostDisk, faults.lost_disks),
@@ -165,6 +170,8 @@ impl<P: Protocol> Draw<'_, P> {
             (Kind::Conditions, faults.conditions),
             (Kind::Input, faults.inputs),
             (Kind::Input, faults.inputs),
+            (Kind::Busy, faults.pauses && varies),
+            (Kind::Far, faults.conditions && varies),
         ];
         let chosen = kinds.into_iter().filter(|(_, is_chosen)| *is_chosen);
         let chosen: Vec<Kind> = chosen.map(|(kind, _)| kind).collect();
@@ -225,6 +232,9 @@ impl<P: Protocol> Draw<'_, P> {
             }
             Kind::Conditions => self.conditions(),
             Kind::Input => self.input(),
+            Kind::Busy if self.rng.chance(200) => self.calm(),
+            Kind::Busy => self.busy(),
+            Kind::Far => self.far(),
         }
     }
 
@@ -329,6 +339,49 @@ impl<P: Protocol> Draw<'_, P> {
             self.each(target.clone(), Cluster::mute);
         }
         self.each(target, move |cluster, id| cluster.pause(id, time));
+    }
+
+    /// A busy machine: one node or all of them stand still several times in a row.
+    fn busy(&mut self) {
+        let target = if self.rng.chance(500) {
+            Target::Running
+        } else {
+            Target::Leader
+        };
+        for _ in 0..=self.rng.up_to(3) {
+            let (pause, work) = (self.duration(150), self.duration(50));
+            self.each(target.clone(), move |cluster, id| cluster.pause(id, pause));
+            self.add(move |cluster| cluster.run(pause + work));
+        }
+    }
+
+    /// No faults until a leader asks for a shorter lease. So the next ones strike while only some voters know that.
+    fn calm(&mut self) {
+        let lease = self.timing.lease_duration;
+        self.add(move |cluster| {
+            cluster.recover()?;
+            cluster.run(cluster.world().timing.two_campaigns())?;
+            let longest = |world: &World<P>| {
+                let leaders = world.all_leaders();
+                leaders
+                    .filter_map(|(.., state)| state.lease_duration())
+                    .max()
+            };
+            let before = longest(cluster.world());
+            if before > Some(lease) {
+                cluster.run_until(lease * CALM_LEASES * 2, |world| longest(world) < before)?;
+            }
+            Ok(())
+        });
+    }
+
+    /// A slow network, for some round trips: each message takes up to an election timeout.
+    fn far(&mut self) {
+        let (delay, jitter) = (self.duration(100), self.duration(20));
+        self.add(move |cluster| {
+            cluster.set_conditions(Conditions::good().delay(delay, delay + jitter));
+            cluster.run(delay * 8)
+        });
     }
 
     /// Changes a clock's rate. Half of the clocks are as fast or as slow as the bound allows.

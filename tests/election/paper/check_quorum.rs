@@ -132,7 +132,11 @@ fn a_quorum_confirms_the_oldest_heartbeat_it_answered() {
         node.wait(HEARTBEAT);
 
         assert_eq!(node.state().lease(), Some(start + ms(200) + LEASE_SPAN));
-        node.wait(just_before(start + ms(200) + ELECTION_TIMEOUT - node.now));
+        // The answers were late, so the leader asks for more time, and waits as much longer.
+        let extra = node.state().lease_duration().expect("it leads") - ms(500);
+        node.wait(just_before(
+            start + ms(200) + ELECTION_TIMEOUT + extra - node.now,
+        ));
         assert!(is_leader(&node));
         node.wait(MOMENT);
         assert!(!is_leader(&node));

@@ -10,7 +10,7 @@ use support::cores::run_random;
 const FEW: u64 = 25;
 
 /// A different cluster for every seed: one to four groups on one to five voters, and up to four other nodes.
-fn cluster(seed: u64) -> Builder<impl Protocol<Id = u64>> {
+pub(crate) fn cluster(seed: u64) -> Builder<impl Protocol<Id = u64>> {
     let voters = 1 + seed % 5;
     let joiners = [0, 1, 2][seed as usize / 3 % 3];
     let spares = seed / 9 % 3;

@@ -5,6 +5,7 @@ mod broken;
 mod by_hand;
 mod groups;
 mod layer;
+mod pace;
 mod random;
 mod repeated;
 mod replay;

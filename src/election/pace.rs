@@ -1,0 +1,265 @@
+//! How long a lease is: longer on a busy machine or a slow network, and as set otherwise.
+//!
+//! This file only decides how much extra time a node wants. No decision here can make two leases overlap: `long_lease.rs` says when a
+//! leader may count on that time.
+
+use super::timer::Timer;
+use super::timestamp::{MILLISECOND, Nanos, Timestamp};
+use super::{Election, Role};
+use crate::id::Id;
+
+/// Pauses vary widely. So the lease gets this many times as long as a pause.
+const PAUSES: Nanos = 8;
+
+/// The lease is halved after this many times `lease_duration` without a need for it.
+pub(crate) const CALM_LEASES: u32 = 60;
+
+/// Why a node wants a longer lease. A pause also delays answers, so it is the better explanation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Cause {
+    SlowAnswers,
+    Pause,
+}
+
+impl Cause {
+    pub(crate) fn trace<I: Id>(self, node: &I) {
+        let (cause, cure) = match self {
+            Self::SlowAnswers => (
+                "the other voters answer late",
+                "look for a slow network, or for voters that wait for their CPU or disk",
+            ),
+            Self::Pause => (
+                "this node was not run in time",
+                "give it a CPU request, and do not block its thread",
+            ),
+        };
+        tracing::warn!(
+            ?node,
+            "{cause}, so leases and failovers take longer while that lasts: {cure}"
+        );
+    }
+}
+
+/// The delays that a node has seen lately. A calm node has none. Durations are in addition to the settings.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Pace {
+    /// The extra time that this node wants as a leader, in whole milliseconds. It counts on no more.
+    pub(super) wanted: Nanos,
+    /// The most that a delay has called for in this period.
+    needed: Nanos,
+    /// The end of this period.
+    pub(super) calm_at: Timestamp,
+    /// The extra time for ballots, until a leader has measured the round trip.
+    pub(super) patience: Nanos,
+    /// The cause that the log has named.
+    pub(super) cause: Option<Cause>,
+    /// For a leader: all heartbeats after this one ask for at least `wanted`. `None`: all of this term do.
+    pub(super) asked_after: Option<Timestamp>,
+    /// For a leader: until when a quorum is bound by the extra time.
+    pub(super) lease_end: Option<Timestamp>,
+}
+
+impl<I: Id> Election<I> {
+    pub(super) fn wanted(&self) -> Nanos {
+        self.pace.as_ref().map_or(0, |pace| pace.wanted)
+    }
+
+    /// The extra time that the last leader has asked for. That may be this node.
+    pub(super) fn asked(&self) -> Nanos {
+        let extra = self.state.lease_ms.saturating_sub(self.settings.lease_ms);
+        (Nanos::from(extra) * MILLISECOND).min(self.settings.max_extra)
+    }
+
+    /// The extra time for each step of an election: about a round trip. It has a lower limit than the lease, because a failed election costs as much.
+    pub(super) fn patience(&self) -> Nanos {
+        let own = self.pace.as_ref().map_or(0, |pace| pace.patience);
+        own.max(self.asked())
+            .min(self.settings.election_timeout * 4)
+    }
+
+    /// A voter without a store forgets what it was asked for. After a restart, it withholds its vote for an election timeout.
+    pub(super) fn max_extra(&self) -> Nanos {
+        let settings = &self.settings;
+        let mut peers = self.peers.iter();
+        if self.disk() != 0 && !peers.any(|peer| peer.disk == 0 && peer.progress.live) {
+            return settings.max_extra;
+        }
+        let extra = settings.election_timeout.saturating_sub(settings.lease());
+        settings.max_extra.min(extra / MILLISECOND * MILLISECOND)
+    }
+
+    fn calm_period(&self) -> Nanos {
+        self.settings.lease() * Nanos::from(CALM_LEASES)
+    }
+
+    /// `None`: the lease is fixed, or nobody else could lead.
+    fn pace_mut(&mut self, now: Timestamp) -> Option<&mut Pace> {
+        if self.settings.max_extra == 0 || self.is_alone() {
+            return None;
+        }
+        let pace = Pace {
+            wanted: 0,
+            needed: 0,
+            calm_at: now + self.calm_period(),
+            patience: 0,
+            cause: None,
+            asked_after: None,
+            lease_end: None,
+        };
+        Some(self.pace.get_or_insert_with(|| Box::new(pace)))
+    }
+
+    /// A delay calls for this much extra time.
+    fn need(&mut self, now: Timestamp, extra: Nanos, cause: Option<Cause>) {
+        if !self.leads() {
+            self.pace.take_if(|pace| pace.calm_at <= now);
+        }
+        // Each step costs the voters a save, so jitter must not cause any.
+        let step = cause.map_or(0, |_| self.settings.margin());
+        let is_step = extra > self.wanted() + step;
+        let extra = extra.min(self.max_extra());
+        let (calm_at, has_groups) = (now + self.calm_period(), self.settings.has_groups);
+        let Some(pace) = self.pace_mut(now) else {
+            return;
+        };
+        pace.needed = pace.needed.max(extra);
+        if !is_step && extra < pace.wanted {
+            return;
+        }
+        (pace.needed, pace.calm_at) = (0, calm_at);
+        if is_step && extra > pace.wanted {
+            let news = cause.filter(|_| cause > pace.cause && !has_groups);
+            pace.cause = pace.cause.max(cause);
+            if let Some(cause) = news {
+                cause.trace(&self.settings.me);
+            }
+            self.want(extra);
+        }
+    }
+
+    /// The owner has called this node so much too late.
+    #[cold]
+    pub(super) fn on_pause(&mut self, now: Timestamp, pause: Nanos) {
+        let lease = self.settings.lease();
+        // No lease is long enough for a machine that was asleep.
+        if pause <= lease + self.settings.max_extra {
+            let leases = (pause * PAUSES).div_ceil(lease).next_power_of_two();
+            self.need(now, lease * (leases - 1), Some(Cause::Pause));
+        }
+    }
+
+    /// Notes a pause of a node that does not lead. It may be the next leader, and its election takes longer, too.
+    #[cold]
+    pub(super) fn note_late_timer(&mut self, now: Timestamp) {
+        let late = self.timers.next().map_or(0, |due| now.since(due));
+        let span = self.settings.lease_span;
+        if late <= span / 4 || self.settings.has_groups {
+            return;
+        }
+        if self.rank.is_some() {
+            // The only timer of a follower is due after a lease of silence.
+            self.on_pause(now, late + span);
+        } else if late < span / 2 {
+            return;
+        } else if matches!(&self.role, Role::Candidate(campaign) if campaign.saves_nothing()) {
+            self.on_pause(now, late);
+        } else if matches!(&self.role, Role::Candidate(campaign) if campaign.transfer)
+            && self.pace.as_ref().is_some_and(|pace| now < pace.calm_at)
+        {
+            // Delays have just cost the lease, and the next one must outlast them. This may also be a slow save, so it counts half.
+            self.need(
+                now,
+                self.extra_for(late.saturating_mul(PAUSES / 2)),
+                Some(Cause::SlowAnswers),
+            );
+        }
+        // In other cases, the owner may have been starting or saving. That is no reason for a longer lease.
+        let more = self.be_patient(now, late.saturating_mul(PAUSES));
+        if self.ballot().is_some() {
+            self.delay_campaign(more);
+        }
+    }
+
+    /// A quorum has answered the heartbeat from `sent`. Until now, the lease ran from `before`.
+    pub(super) fn on_delay(&mut self, now: Timestamp, before: Timestamp, sent: Timestamp) {
+        let silence = sent.since(before + self.settings.heartbeat_interval);
+        let mut delay = now.since(sent);
+        if self.extra_for(delay + silence) == 0 {
+            return;
+        }
+        // One silence is a partition that has healed. Several come from busy voters or lost messages, and vary more than round trips.
+        if self.pace.is_some() {
+            delay += silence + silence.saturating_sub(self.settings.margin() * 2);
+        }
+        self.need(now, self.extra_for(delay), Some(Cause::SlowAnswers));
+    }
+
+    /// The extra time that leaves two margins after this delay. None if one is left anyway, as after a lost packet.
+    fn extra_for(&self, delay: Nanos) -> Nanos {
+        let margin = self.settings.margin();
+        if delay <= margin * 2 {
+            return 0;
+        }
+        let millis = (delay - margin).div_ceil(self.settings.sure_millisecond.max(1));
+        millis.saturating_mul(MILLISECOND)
+    }
+
+    /// An answer to an earlier ballot shows that a round trip takes at least so long. This ballot gets that much more time. The lease
+    /// does not: the answer may have waited for the end of a partition.
+    pub(super) fn on_late_ballot(&mut self, now: Timestamp, round_trip: Nanos) {
+        let more = self.be_patient(now, self.extra_for(round_trip));
+        self.delay_campaign(more);
+    }
+
+    /// Gives ballots at least this extra time. Returns how much more that is than before.
+    fn be_patient(&mut self, now: Timestamp, extra: Nanos) -> Nanos {
+        let (before, extra) = (self.patience(), extra.min(self.settings.max_extra));
+        if extra > before
+            && let Some(pace) = self.pace_mut(now)
+        {
+            pace.patience = extra;
+        }
+        self.patience() - before
+    }
+
+    pub(super) fn delay_campaign(&mut self, by: Nanos) {
+        if let Some(due) = self.timers.get(Timer::Campaign) {
+            self.timers.set(Timer::Campaign, due + by);
+        }
+    }
+
+    /// A new leader goes on with the lease of the last one, or with a longer one if it has stood still itself.
+    pub(super) fn inherit_pace(&mut self, now: Timestamp) {
+        // The value from a store is the longest of its term, and may be days old.
+        let asked = if self.heard.0 > 0 { self.asked() } else { 0 };
+        let patience = self.patience();
+        self.state.lease_ms = self.settings.lease_ms;
+        self.pace.take_if(|pace| pace.calm_at <= now);
+        let extra = asked.max(self.wanted());
+        if extra > 0 || patience > 0 {
+            self.need(now, extra, None);
+            self.want(extra.min(self.max_extra()));
+        }
+        if let Some(pace) = &mut self.pace {
+            (pace.asked_after, pace.lease_end, pace.patience) = (None, None, patience);
+        }
+    }
+
+    /// Ends a period: halves the lease, as far as the delays allow. `acked`: the heartbeat from which the lease runs.
+    pub(super) fn calm_down(&mut self, now: Timestamp, acked: Timestamp) {
+        // Shared heartbeats are not measured one by one.
+        let present = self.extra_for(now.since(acked));
+        let (calm_at, asked) = (now + self.calm_period(), self.asked());
+        let Some(pace) = self.pace.as_mut().filter(|pace| pace.calm_at <= now) else {
+            return;
+        };
+        let needed = std::mem::take(&mut pace.needed).max(present);
+        pace.calm_at = calm_at;
+        let half = pace.wanted.saturating_sub(self.settings.lease()) / 2;
+        if asked == 0 {
+            self.pace = None;
+        } else if needed == 0 || needed + self.settings.margin() < pace.wanted {
+            self.want(needed.max(half / MILLISECOND * MILLISECOND));
+        }
+    }
+}

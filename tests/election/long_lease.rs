@@ -1,0 +1,97 @@
+//! The rules that make a longer lease safe, one election by hand. Without a store, a lease grows to 1 s.
+
+use std::time::Duration;
+
+use streamraft::MessageKind;
+
+use crate::one::{
+    HEARTBEAT, LEASE_SPAN, One, WITHHELD, ask_pre_vote, config, granted, heartbeat_response, saved,
+    vote,
+};
+
+const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+/// A leader that has sent a heartbeat after 100 ms, and has then stood still until just before the end of its lease.
+fn paused() -> One {
+    let mut one = One::leader_with_lease(3);
+    one.wait(HEARTBEAT);
+    one.now += ms(340);
+    one.wait(Duration::ZERO);
+    assert_eq!(one.state().lease_duration(), Some(ms(1_000)));
+    one
+}
+
+#[test]
+fn a_longer_lease_counts_only_from_a_heartbeat_that_asked_for_it() {
+    let mut one = paused();
+    one.receive(2, 1, heartbeat_response(100_000));
+    assert_eq!(one.state().lease(), Some(one.now - ms(340) + LEASE_SPAN));
+    one.receive(2, 1, heartbeat_response(440_000));
+    assert_eq!(one.state().lease(), Some(one.now + ms(900)));
+}
+
+#[test]
+fn a_leader_asks_for_less_only_when_its_lease_needs_no_more() {
+    let mut one = paused();
+    one.receive(2, 1, heartbeat_response(440_000));
+    for _ in 0..700 {
+        one.wait_answered(HEARTBEAT, &[2]);
+        let asked = one.state().lease_duration().unwrap();
+        assert!(one.state().lease().unwrap() <= one.now + asked * 9 / 10);
+    }
+    assert_eq!(one.state().lease_duration(), Some(WITHHELD));
+}
+
+#[test]
+fn an_old_heartbeat_does_not_free_the_vote_of_a_restarted_voter() {
+    let heartbeat = |round, lease_ms| MessageKind::Heartbeat {
+        round,
+        succession: None,
+        lease_ms,
+    };
+    let mut one = One::new(config(2, 3).restore(saved(1, None, 3)));
+    one.receive(1, 1, heartbeat(2, 8_000));
+    for _ in 0..2 {
+        one = One::new(config(2, 3).restore(one.state().hard_state().clone()));
+        one.receive(1, 1, heartbeat(1, 500));
+        one.wait(ms(7_999));
+        assert_eq!(granted(&one.receive(3, 1, ask_pre_vote(1)).to(3)), [false]);
+    }
+}
+
+#[test]
+fn a_pause_counts_while_a_leader_is_elected_again() {
+    let mut one = One::leader_with_lease(3);
+    one.wait(ms(500));
+    one.receive(2, 1, heartbeat_response(200_000));
+    one.wait(Duration::ZERO);
+    one.now += ms(400);
+    one.wait(Duration::ZERO);
+    one.receive(2, 2, vote(true));
+    assert_eq!(one.state().lease_duration(), Some(ms(1_000)));
+}
+
+#[test]
+fn a_leader_that_asks_for_more_waits_longer_for_the_answers() {
+    let mut one = paused();
+    one.wait(ms(1_000));
+    assert_eq!(one.state().leader(), Some(&1));
+    one.wait(HEARTBEAT);
+    assert_eq!(one.state().leader(), None);
+}
+
+#[test]
+fn durations_that_a_program_has_chosen_are_fixed() {
+    assert_eq!(config(1, 3).get_max_lease_duration(), ms(8_000));
+    for tuned in [
+        config(1, 3).lease_duration(WITHHELD),
+        config(1, 3).leadership_timeout(ms(1_000)),
+        config(1, 3).election_timeout(ms(2_000)),
+        config(1, 3).heartbeat_interval(ms(50)),
+        config(1, 3).max_lease_duration(Duration::ZERO),
+    ] {
+        assert_eq!(tuned.get_max_lease_duration(), tuned.get_lease_duration());
+    }
+}

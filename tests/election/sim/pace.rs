@@ -1,0 +1,165 @@
+//! Leases that get longer on busy machines and slow networks, and shorter again.
+
+use std::time::Duration;
+
+use streamraft::Config;
+use streamraft::sim::{Builder, Cluster, Conditions, Protocol, Rng, World};
+use support::cores::run_random;
+use support::seeds::seeds;
+use support::traces::listen;
+use tracing::Level;
+
+use crate::sim::{groups, ms, random};
+
+const LIMIT: Duration = Duration::from_secs(40);
+
+/// The defaults of a `Config`, in place of those of the simulator.
+fn defaults(config: Config<u64>) -> Config<u64> {
+    config
+        .election_timeout(ms(1_000))
+        .heartbeat_interval(ms(100))
+}
+
+fn short(config: Config<u64>) -> Config<u64> {
+    config.lease_duration(ms(100)).max_lease_duration(ms(400))
+}
+
+/// The node that has the lease, and its term.
+fn holder<P: Protocol<Id = u64>>(world: &World<P>) -> Option<(u64, u64)> {
+    world
+        .lease_holders()
+        .map(|(id, state)| (*id, state.term()))
+        .next()
+}
+
+fn elect<P: Protocol<Id = u64>>(cluster: &mut Cluster<P>) -> (u64, u64) {
+    cluster
+        .run_until(LIMIT, |world| holder(world).is_some())
+        .unwrap();
+    holder(cluster.world()).expect("a node leads")
+}
+
+/// The time from the silent death of the leader until the next lease.
+fn failover<P: Protocol<Id = u64>>(cluster: &mut Cluster<P>) -> Duration {
+    let (leader, _) = elect(cluster);
+    let began = cluster.world().now();
+    cluster.lose_power(&leader).unwrap();
+    elect(cluster);
+    cluster.start(&leader).unwrap();
+    cluster.world().now() - began
+}
+
+fn busy<P: Protocol<Id = u64>>(nodes: Builder<P>) {
+    let nodes = nodes.config(defaults);
+    for seed in seeds(1) {
+        let (log, _guard) = listen(Level::WARN);
+        let (mut cluster, mut rng) = (nodes.build(seed).unwrap(), Rng::new(seed));
+        cluster.run(ms(5_000)).unwrap();
+        let mut runs = vec![elect(&mut cluster)];
+        for _ in 0..20 {
+            let pause = ms(700 + rng.up_to(2_000));
+            (1..=3).for_each(|id| cluster.pause(&id, pause));
+            cluster.run(pause + ms(300)).unwrap();
+            runs.push(elect(&mut cluster));
+        }
+        runs.dedup();
+        assert!(runs.len() <= 2, "seed {seed}: {runs:?}");
+        assert!(
+            (1..=3).contains(&log.count("CPU request")),
+            "{:?}",
+            log.lines()
+        );
+
+        cluster.run(ms(160_000)).unwrap();
+        assert_eq!(holder(cluster.world()), runs.pop(), "seed {seed}");
+        assert!(failover(&mut cluster) < ms(700), "seed {seed}");
+    }
+}
+
+#[test]
+fn only_the_first_pause_costs_the_lease_and_calm_minutes_make_up_for_all() {
+    busy(Cluster::elections(1..=3));
+    busy(Cluster::groups(1..=3, 1));
+    busy(Cluster::witnessed(1..=2, 3));
+}
+
+#[test]
+fn a_cluster_is_founded_on_a_machine_that_is_busy_from_the_start() {
+    let nodes = Cluster::elections(1..=3)
+        .config(defaults)
+        .conditions(Conditions::good().disk(ms(5), ms(20)));
+    for seed in seeds(3) {
+        let (mut cluster, mut rng) = (nodes.build(seed).unwrap(), Rng::new(seed));
+        // Each node runs for a moment now and then.
+        while holder(cluster.world()).is_none() {
+            for id in 1..=3 {
+                if cluster.world().well_for(&id) >= ms(10) {
+                    cluster.pause(&id, ms(300 + rng.up_to(1_200)));
+                }
+            }
+            cluster.run(ms(5)).unwrap();
+            assert!(cluster.world().now() < LIMIT, "seed {seed}");
+        }
+    }
+}
+
+fn far<P: Protocol<Id = u64>>(nodes: Builder<P>, delay: u64) {
+    let conditions = Conditions::good().delay(ms(delay), ms(delay + 50));
+    let nodes = nodes.config(defaults).conditions(conditions);
+    for seed in 0..2 {
+        let mut cluster = nodes.build(seed).unwrap();
+        let first = elect(&mut cluster);
+        cluster.run(ms(35_000)).unwrap();
+        assert_eq!(
+            holder(cluster.world()),
+            Some(first),
+            "seed {seed}, {delay} ms"
+        );
+        let (took, round_trip) = (failover(&mut cluster), ms(delay * 2 + 50));
+        assert!(
+            took <= ms(500) + round_trip * 5,
+            "seed {seed}, {delay} ms: {took:?}"
+        );
+    }
+}
+
+#[test]
+fn a_far_leader_stays_and_is_replaced_after_half_a_second_and_five_round_trips() {
+    for delay in [50, 100, 250, 500, 1_000] {
+        far(Cluster::elections(1..=3), delay);
+        far(Cluster::elections(1..=5), delay);
+    }
+    far(Cluster::groups(1..=3, 1), 1_000);
+    far(Cluster::logs(1..=3), 500);
+}
+
+#[test]
+fn deaths_and_partitions_do_not_slow_the_next_failover() {
+    let mut cluster = Cluster::elections(1..=3).config(defaults).build(0).unwrap();
+    for time in [0, 350, 700, 5_000] {
+        let (leader, _) = elect(&mut cluster);
+        cluster.isolate(&leader);
+        cluster.run(ms(time)).unwrap();
+        cluster.heal();
+        cluster.run(ms(2_000)).unwrap();
+        assert!(failover(&mut cluster) < ms(550), "{time} ms");
+        cluster.run(ms(2_000)).unwrap();
+    }
+}
+
+#[test]
+fn no_random_fault_breaks_an_invariant_while_leases_vary() {
+    run_random("simulation of varying leases", 30, |seed| {
+        random::cluster(seed).config(short)
+    });
+    run_random("simulation of varying leases of groups", 5, |seed| {
+        groups::cluster(seed).config(short)
+    });
+    run_random("simulation of varying leases with a witness", 5, |_| {
+        // The register needs more than the short lease leaves.
+        Cluster::witnessed(1..=2, 9).config(|config| config.max_lease_duration(ms(600)))
+    });
+    run_random("simulation of varying leases with a log", 3, |_| {
+        Cluster::logs(1..=3).config(short)
+    });
+}

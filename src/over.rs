@@ -50,6 +50,11 @@ pub trait Node:
 
     /// The state that [`Over`] shows first, before anything has changed. `None` if the node has no single state, like `Groups`.
     fn state(&self) -> Option<&Self::State>;
+
+    /// How many waiting messages [`Over`] hands to the node before it takes one output. Default 1.
+    fn inputs_per_output(&self) -> usize {
+        1
+    }
 }
 
 /// Messages among which [`Over`] can recognize a handover of leadership.
@@ -109,8 +114,8 @@ pin_project! {
     ///   state is saved first.
     /// - **A full transport** stops neither timers nor states. Messages that do not fit wait in a bounded queue per peer; see
     ///   [`Payload`](crate::transport::Payload).
-    /// - **Fairness.** Each round handles one message in, one output of the node, and everything that waits to leave. After 64
-    ///   rounds a poll wakes its own task and lets others run.
+    /// - **Fairness.** Each round handles one message in (`Groups`: up to 8), one output of the node, and everything that waits to
+    ///   leave. After 64 rounds a poll wakes its own task and lets others run.
     /// - **Errors** are items of the stream:
     ///   - [`OverError::Receive`] and [`OverError::Send`]: the transport failed, and the stream goes on. `Send` discards the messages
     ///     that wait, or only the one that the transport refused. `Mesh` repairs lost connections by itself and does not report them,
@@ -302,7 +307,12 @@ where
         if let Poll::Ready(Err(error)) = sent {
             return Poll::Ready(Some(Err(OverError::Send(error))));
         }
-        let received = self.as_mut().poll_receive(cx);
+        let mut received = self.as_mut().poll_receive(cx);
+        for _ in 1..self.node.inputs_per_output() {
+            if matches!(received, Poll::Ready(Ok(()))) {
+                received = self.as_mut().poll_receive(cx);
+            }
+        }
         if self.progress == Progress::Draining {
             if sent.is_ready() {
                 *self.project().progress = Progress::Ended;

@@ -357,6 +357,12 @@ impl<K: Id, I: Id> Node for Groups<K, I> {
         self.poll_next(cx).map(|item| item.map(Ok))
     }
 
+    /// Thousands of groups always have a request to repeat. If each node sent as much as it reads, a backlog in the sockets would never
+    /// shrink, and every answer would come too late. Inside the node, a newer message replaces an older one, and links go first.
+    fn inputs_per_output(&self) -> usize {
+        8
+    }
+
     /// `None`: each group has its own state.
     fn state(&self) -> Option<&(K, NodeState<I>)> {
         None

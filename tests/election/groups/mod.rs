@@ -1,6 +1,7 @@
 //! Tests of `Groups`: its contract as a stream and a sink, link heartbeats, faults, outsiders, mistakes, and the cost at rest.
 //! Time is virtual, except in one test that blocks a thread.
 
+mod backlog;
 mod bad_input;
 mod beats;
 mod busy;

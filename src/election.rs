@@ -267,6 +267,9 @@ impl<I: Id> Election<I> {
         if self.leads() {
             self.check_quorum(now);
             self.check_lease(now);
+        } else if self.withhold_until < Some(now) && self.rank.is_some() {
+            // After a pause, a message may be handled first, and set the timer anew.
+            self.note_late_timer(now);
         }
         match input {
             Inbound::FromNode(from, ref message) => {

@@ -203,7 +203,8 @@ impl Member {
         #[cfg(feature = "metrics")]
         {
             let (node, mesh) = (self.node.get_ref().get_ref(), self.node.transport());
-            self.reporter.set_promise(node.promise(), self.lease_span);
+            let (promise, lease_span) = node.promise();
+            self.reporter.set_promise(promise, lease_span);
             self.reporter
                 .report(node.state(), node.stats(), mesh.get_ref());
         }

@@ -125,9 +125,9 @@ impl<I: Id> TinyRaft<I> {
         self.election.lease_span()
     }
 
-    /// How long the next leader would wait if the present one fell silent.
+    /// How long the next leader would wait if the present one fell silent, and how long a lease of this node lasts now.
     #[cfg(feature = "metrics")]
-    pub(crate) fn promise(&self) -> std::time::Duration {
+    pub(crate) fn promise(&self) -> (std::time::Duration, std::time::Duration) {
         self.election.promise()
     }
 

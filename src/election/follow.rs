@@ -35,6 +35,9 @@ impl<I: Id> Election<I> {
             return Err(Rejection::Malformed);
         }
         if term < self.term() {
+            if term + 1 == self.term() {
+                self.on_replaced_leader(now, lease_ms);
+            }
             // The sender may lead the current term as well, and have sent a heartbeat with the same time in it.
             // Repeating the time would ack that one.
             let sent_micros = NO_HEARTBEAT;

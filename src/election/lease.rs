@@ -90,7 +90,7 @@ impl<I: Id> Election<I> {
     }
 
     /// The end of the lease, if a quorum has acked the heartbeat from `sent`.
-    fn lease_end(&self, sent: Timestamp) -> Timestamp {
+    pub(super) fn lease_end(&self, sent: Timestamp) -> Timestamp {
         let end = sent + self.settings.lease_span;
         let longer = self.pace.as_ref().and_then(|pace| pace.lease_end);
         longer.map_or(end, |longer| longer.max(end))

@@ -8,7 +8,7 @@ use super::timestamp::{MILLISECOND, Nanos, Timestamp};
 use super::{Election, Role};
 use crate::id::Id;
 
-/// Pauses vary widely. So the lease gets this many times as long as a pause.
+/// Pauses vary widely. So the lease gets this many times as long as a pause, and at least as many times its setting.
 const PAUSES: Nanos = 8;
 
 /// The lease is halved after this many times `lease_duration` without a need for it.
@@ -140,11 +140,16 @@ impl<I: Id> Election<I> {
     /// The owner has called this node so much too late.
     #[cold]
     pub(super) fn on_pause(&mut self, now: Timestamp, pause: Nanos) {
+        self.outlast(now, pause, Cause::Pause);
+    }
+
+    /// Some node has stood still for so long. Its next pause may be much longer.
+    fn outlast(&mut self, now: Timestamp, pause: Nanos, cause: Cause) {
         let lease = self.settings.lease();
         // No lease is long enough for a machine that was asleep.
         if pause <= lease + self.settings.max_extra {
             let leases = (pause * PAUSES).div_ceil(lease).next_power_of_two();
-            self.need(now, lease * (leases - 1), Some(Cause::Pause));
+            self.need(now, lease * (leases.max(PAUSES) - 1), Some(cause));
         }
     }
 
@@ -167,16 +172,20 @@ impl<I: Id> Election<I> {
             && self.pace.as_ref().is_some_and(|pace| now < pace.calm_at)
         {
             // Delays have just cost the lease, and the next one must outlast them. This may also be a slow save, so it counts half.
-            self.need(
-                now,
-                self.extra_for(late.saturating_mul(PAUSES / 2)),
-                Some(Cause::SlowAnswers),
-            );
+            self.outlast(now, late / 2, Cause::SlowAnswers);
         }
         // In other cases, the owner may have been starting or saving. That is no reason for a longer lease.
         let more = self.be_patient(now, late.saturating_mul(PAUSES));
         if self.ballot().is_some() {
             self.delay_campaign(more);
+        }
+    }
+
+    /// The leader of the last term lives, and asks for this lease. If it has stood still, this node probably will, too.
+    #[cold]
+    pub(super) fn on_replaced_leader(&mut self, now: Timestamp, lease_ms: u32) {
+        if let Some(extra @ 1..) = lease_ms.checked_sub(self.settings.lease_ms) {
+            self.need(now, Nanos::from(extra) * MILLISECOND, None);
         }
     }
 
@@ -186,6 +195,12 @@ impl<I: Id> Election<I> {
         let mut delay = now.since(sent);
         if self.extra_for(delay + silence) == 0 {
             return;
+        }
+        // Slow answers have cost the lease, so they vary more than any margin. A quick answer after a silence only shows lost messages.
+        let has_lapsed = matches!(&self.role, Role::Leader(lead) if lead.has_lost_lease)
+            && now >= self.lease_end(before);
+        if has_lapsed && delay > self.settings.margin() / 8 {
+            return self.outlast(now, delay, Cause::SlowAnswers);
         }
         // One silence is a partition that has healed. Several come from busy voters or lost messages, and vary more than round trips.
         if self.pace.is_some() {

@@ -18,14 +18,13 @@ pub(crate) enum LeaseEnd {
 }
 
 impl<I: Id> Election<I> {
-    /// How long the next leader would wait if the present one fell silent.
+    /// How long the next leader would wait if the present one fell silent, and how long a lease of this node lasts now.
     #[cfg(feature = "metrics")]
-    pub(crate) fn promise(&self) -> std::time::Duration {
-        let millis = match self.state.hard_state.lease_ms {
-            asked if asked > 0 && !self.leads() => asked,
-            _ => self.settings.lease_ms,
-        };
-        std::time::Duration::from_millis(millis.into())
+    pub(crate) fn promise(&self) -> (std::time::Duration, std::time::Duration) {
+        use std::time::Duration;
+        let setting = Duration::from_nanos(self.settings.lease());
+        let span = Duration::from_nanos(self.settings.span_with(self.wanted()));
+        (self.state.lease_duration().unwrap_or(setting), span)
     }
 
     /// Tells the node that another layer heard from the leader at this instant. Resets the election timer and withholds the vote,

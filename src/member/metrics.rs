@@ -45,7 +45,7 @@ impl Reporter {
 
     /// A lease lasts for `lease_span` of the promise.
     pub(crate) fn set_promise(&mut self, promise: Duration, lease_span: Duration) {
-        if self.promise != promise {
+        if (self.promise, self.lease_span) != (promise, lease_span) {
             (self.promise, self.lease_span, self.due) = (promise, lease_span, now());
         }
     }

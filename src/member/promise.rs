@@ -14,7 +14,7 @@ const SHORTEST: Duration = Duration::from_millis(100);
 const LONGEST: Duration = Duration::from_secs(60);
 
 impl MemberConfig {
-    /// How long the other replicas wait for a silent leader. Default 500 ms. With a register, it gets
+    /// How long the other replicas wait for a silent leader. Default 500 ms. It gets
     /// [longer by itself](crate::guide::timing) on a busy machine or a slow network.
     ///
     /// With a longer promise, the job survives even the first pause of up to about 80 % of it. **The price:** after each crash of the
@@ -57,7 +57,9 @@ impl MemberConfig {
         let heartbeat = config.get_heartbeat_interval().min(promise / 5);
         let election = config.get_election_timeout().max(promise);
         let random = config.get_random_timeout();
+        let longest = config.get_max_lease_duration();
         Ok(config
+            .max_lease_duration(longest)
             .lease_duration(promise)
             .heartbeat_interval(heartbeat)
             .election_timeout(election)

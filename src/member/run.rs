@@ -151,7 +151,7 @@ fn note_pause(pauses: &mut u32, time: Duration, lease_span: Duration) {
         let time = Duration::from_millis(time.as_millis().try_into().unwrap_or(u64::MAX));
         tracing::warn!(
             times = *pauses,
-            "the job has blocked its thread for {time:?}, and with it this replica: use `Term::spawn_blocking` for such work"
+            "the job has blocked its thread for {time:?}, and with it this replica: use `Term::spawn_blocking` for such work, unless the whole process was short of CPU"
         );
     }
 }

@@ -74,6 +74,22 @@ fn a_pause_counts_while_a_leader_is_elected_again() {
 }
 
 #[test]
+fn a_follower_notices_its_pause_even_if_a_heartbeat_comes_before_its_timer() {
+    let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+    let mut one = One::new(config(2, 3));
+    for round in [1, 2] {
+        let heartbeat = MessageKind::Heartbeat {
+            round,
+            succession: Some(0),
+            lease_ms: 500,
+        };
+        one.receive(1, 1, heartbeat);
+        one.now += ms(800);
+    }
+    assert_eq!(log.count("CPU request"), 1);
+}
+
+#[test]
 fn a_leader_that_asks_for_more_waits_longer_for_the_answers() {
     let mut one = paused();
     one.wait(ms(1_000));

@@ -163,3 +163,27 @@ fn no_random_fault_breaks_an_invariant_while_leases_vary() {
         Cluster::logs(1..=3).config(short)
     });
 }
+
+#[test]
+fn nodes_that_stand_still_at_different_times_keep_their_leader() {
+    let nodes = Cluster::elections(1..=3)
+        .config(defaults)
+        .conditions(Conditions::good().disk(ms(5), ms(20)));
+    // About one seed in a hundred has a third run. The first three have one if late answers or a replaced leader do not count.
+    for (longest, seed) in [(400, 24), (800, 1), (800, 17), (1_500, 0), (2_500, 0)] {
+        let (mut cluster, mut rng) = (nodes.build(seed).unwrap(), Rng::new(seed));
+        cluster.run(ms(5_000)).unwrap();
+        let mut runs = vec![elect(&mut cluster)];
+        while cluster.world().now() < LIMIT {
+            for id in 1..=3 {
+                if cluster.world().well_for(&id) >= ms(10) {
+                    cluster.pause(&id, ms(1 + rng.up_to(longest)));
+                }
+            }
+            cluster.run(ms(10)).unwrap();
+            runs.extend(holder(cluster.world()));
+        }
+        runs.dedup();
+        assert_eq!(runs.len(), 2, "{longest} ms, seed {seed}: {runs:?}");
+    }
+}

@@ -11,7 +11,7 @@ async fn main() -> Result<(), MemberError> {
     let replica = Replica::from_env("ORDERS")?;
     let job = replica.leadership().each(async |mut term| {
         while term.tick(Duration::from_secs(1)).await {
-            println!("your job, with fencing token {}", term.token());
+            println!("your job, with fencing token {}", term.token().to_text());
         }
     });
     replica.run(job, Replica::stop_signal()).await

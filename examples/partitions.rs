@@ -15,7 +15,7 @@ async fn main() -> Result<(), MemberError> {
     let queues = replica.shares(QUEUES)?;
     let consume = queues.each(async |_queue, mut term| {
         while term.tick(Duration::from_secs(1)).await {
-            // Take messages from the queue here. Send `term.token()` along with every write.
+            // Take messages from the queue here. Send `term.token().to_text()` along with every write.
         }
     });
     let show = async {

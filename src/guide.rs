@@ -7,6 +7,7 @@
 //! | run a service whose replicas elect a leader | [`anywhere`], or [`production`] with a list of peers |
 //! | divide queues, tenants or partitions over all replicas | [`shares`] |
 //! | do that with two replicas and no third machine | [`two_replicas`] |
+//! | survive errors, panics and hangs of a job, end a service cleanly, and test a job | [`jobs`] |
 //! | know what a leader may do, and until when | [`leadership`] |
 //! | add, remove or replace nodes | [`membership`] |
 //! | keep strangers out, and encrypt the connections | [`security`] |
@@ -27,6 +28,13 @@
     doc = "The chapter on running a service comes with the features `tcp` and `file`."
 )]
 pub mod production {}
+
+#[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/jobs.md"))]
+#[cfg_attr(
+    not(all(feature = "tcp", feature = "file")),
+    doc = "The chapter on jobs comes with the features `tcp` and `file`."
+)]
+pub mod jobs {}
 
 #[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/anywhere.md"))]
 #[cfg_attr(

@@ -1,9 +1,12 @@
 //! Views of a node's leadership for the rest of the program.
 
 mod each;
+mod jobs;
 #[cfg(feature = "groups")]
 pub(crate) mod lease_extension;
+mod manual;
 mod publisher;
+mod runs;
 mod term;
 mod threads;
 mod tracker;
@@ -25,6 +28,9 @@ use crate::clock::now;
 use crate::id::{Id, NodeId};
 use crate::state::NodeState;
 
+#[cfg(all(feature = "tcp", feature = "file"))]
+pub(crate) use jobs::Jobs;
+pub use manual::ManualLeadership;
 use publisher::LeaseCell;
 #[cfg(any(feature = "raft", all(feature = "tcp", feature = "file")))]
 pub(crate) use publisher::Publisher;
@@ -39,17 +45,38 @@ pub use while_leader::WhileLeader;
 /// Let the receiver refuse every token that is smaller than the greatest one it has seen. Then no late write of an old leader
 /// gets through. The token is the term of the leadership, so each leadership in the cluster has a greater token than all before
 /// it.
+///
+/// Send it [as text](Self::to_text), unless the receiver has integers of 64 bits. With serde, a token is that text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(u64);
 
 impl Token {
-    /// The number to send along with every write. Never zero.
+    /// The token as a number. Never zero.
+    ///
+    /// **Never send this number in JSON.** The token of a share is above 2^53, so JavaScript, `jq` and scripts in Redis round it.
+    /// The tokens of two owners then look equal, and a late write passes. Send [`to_text`](Self::to_text) there.
     #[must_use]
     pub fn get(self) -> u64 {
         self.0
     }
+
+    /// The token as 20 digits, with zeros in front. These strings sort like the numbers, so the receiver compares them as text.
+    ///
+    /// Pad a token that was stored as a number in the same way before you compare it.
+    #[must_use]
+    pub fn to_text(self) -> String {
+        format!("{:020}", self.0)
+    }
 }
 
+#[cfg(feature = "serde")]
+impl serde::Serialize for Token {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&self.to_text())
+    }
+}
+
+/// Writes the bare number, which some receivers [round](Token::get).
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
@@ -167,6 +194,21 @@ impl<I: Id> Leadership<I> {
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.states.has_changed().is_ok()
+    }
+
+    /// Makes the jobs of this view count for a replica. Call it before anybody else has the view.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn belong_to(&self, jobs: &Arc<Jobs>, share: Option<u32>) {
+        let _ = self.lease.owner.set(Box::new(jobs::Owner {
+            jobs: Arc::clone(jobs),
+            share,
+            manual: std::sync::Weak::new(),
+        }));
+    }
+
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn jobs(&self) -> &Arc<Jobs> {
+        &self.lease.owner().jobs
     }
 
     /// Whether the jobs of this node can do their work, as far as they know.

@@ -157,7 +157,7 @@ pub use config::{Config, ConfigError};
 pub use election::Election;
 pub use error::Error;
 pub use id::{Id, NodeId};
-pub use leadership::{Leadership, Term, Token, WhileLeader};
+pub use leadership::{Leadership, ManualLeadership, Term, Token, WhileLeader};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub use member::{Member, MemberConfig, MemberError, MemberHandle};
 pub use membership::{Membership, MembershipVersion};

@@ -2,7 +2,7 @@
 //!
 //! It combines public parts of this crate. A program that needs more can combine them itself.
 
-mod host;
+pub(crate) mod host;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod open;
@@ -10,6 +10,7 @@ mod promise;
 mod run;
 mod secret;
 mod settings;
+mod signals;
 mod typed;
 
 use std::pin::Pin;
@@ -21,6 +22,7 @@ use std::{error, fmt};
 
 use futures_core::Stream;
 use futures_sink::Sink;
+use tracing::Span;
 
 use crate::config::{Config, ConfigError};
 use crate::error::{Error, debug_as_display};
@@ -87,6 +89,8 @@ pub struct Member {
     drain_timeout: Duration,
     lease_span: Duration,
     waiting: Waiting,
+    /// `None`: nobody has polled this replica yet.
+    span: Option<Span>,
     #[cfg(feature = "metrics")]
     reporter: Reporter,
 }
@@ -126,6 +130,7 @@ impl Member {
         config: MemberConfig,
         tune: impl FnOnce(Config) -> Config,
     ) -> Result<Self, MemberError> {
+        let _span = host::span(typed::tidy(&config.cluster)).entered();
         let (node, mesh) = config.open(tune)?;
         Ok(Self::from_parts(node, Witnessed::without(mesh)))
     }
@@ -143,6 +148,7 @@ impl Member {
         register: R,
         tune: impl FnOnce(Config) -> Config,
     ) -> Result<Self, MemberError> {
+        let _span = host::span(typed::tidy(&config.cluster)).entered();
         let witness = NodeId::new(WITNESS)?;
         let mut settings = None;
         let (node, mesh) = config.open(|election| {
@@ -159,7 +165,11 @@ impl Member {
     fn from_parts(node: Durable<TinyRaft, FileStore>, transport: Witnessed<Mesh>) -> Self {
         let leadership = node.get_ref().leadership();
         let lease_span = node.get_ref().lease_span();
+        host::set_up(&leadership, &transport.get_ref().hello().cluster);
         Self {
+            #[cfg(feature = "metrics")]
+            reporter: Reporter::new(lease_span, leadership.jobs()),
+            span: None,
             drain_timeout: node.get_ref().drain_timeout(),
             lease_span,
             waiting: Waiting::default(),
@@ -167,8 +177,6 @@ impl Member {
             leadership,
             shared: Arc::new(Shared::new()),
             is_fit: true,
-            #[cfg(feature = "metrics")]
-            reporter: Reporter::new(lease_span),
         }
     }
 
@@ -220,6 +228,12 @@ impl Host for Member {
         &self.leadership
     }
 
+    fn start(&mut self) -> Span {
+        let id = &self.node.transport().get_ref().hello().node_id;
+        let start = || host::start(&self.leadership, id, None);
+        self.span.get_or_insert_with(start).clone()
+    }
+
     fn stop(&mut self) {
         self.node.get_mut().get_mut().stop();
     }
@@ -242,6 +256,7 @@ impl Stream for Member {
     type Item = Result<NodeState, MemberError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let _span = self.start().entered();
         loop {
             self.share();
             let this = &mut *self;
@@ -332,6 +347,12 @@ impl MemberHandle {
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.leadership.is_alive()
+    }
+
+    /// A future that resolves when the replica has ended. Stop your web server by it; see [the guide](crate::guide::jobs#end-the-whole-service).
+    pub fn ended(&self) -> impl Future<Output = ()> + Send + Sync + 'static + use<> {
+        let mut leadership = self.leadership.clone();
+        async move { while leadership.changed().await.is_some() {} }
     }
 
     /// A view of this replica's leadership: whether it leads, its token and its state.

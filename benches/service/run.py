@@ -94,7 +94,7 @@ class Replica:
     def is_calm(self) -> bool:
         """Whether the next leader would wait for only half a second. After a busy moment, it is more for a while."""
         ask = ["ip", "netns", "exec", self.space, "curl", "-s", "--noproxy", "*", "http://127.0.0.1:8080/metrics"]
-        return b"streamraft_promise_seconds 0.5\n" in subprocess.run(ask, capture_output=True).stdout
+        return b'streamraft_promise_seconds{service="orders"} 0.5\n' in subprocess.run(ask, capture_output=True).stdout
 
     def stop_using_address(self):
         if self.space:

@@ -19,7 +19,7 @@ pub(crate) async fn run(id: u64, register: Opened) -> Result<(), Failure> {
     let (leadership, queues) = (replica.leadership(), replica.shares(QUEUES)?);
     let work = queues.each(async |_queue, mut term| {
         while term.tick(Duration::from_secs(1)).await {
-            // Take messages from the queue here. Send `term.token()` along with every write.
+            // Take messages from the queue here. Send `term.token().to_text()` along with every write.
         }
     });
     let (mut last, mut changes) = (None, leadership.clone());

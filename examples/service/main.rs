@@ -40,6 +40,7 @@ const BUCKETS: [f64; 9] = [0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 5.0, 20.0, 60.0];
 
 /// One round of the job. Send the token along with every write, and let the receiver refuse older tokens.
 async fn work(token: Token, round: u64) {
+    let token = token.to_text();
     println!("token {token} round {round} begins");
     sleep(Duration::from_secs(2)).await;
     println!("token {token} round {round} ends");
@@ -105,14 +106,18 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .route("/fit", put(fit))
         .route("/metrics", get(move || async move { metrics.render() }))
         .with_state(replica.handle());
-    tokio::spawn(axum::serve(web, routes).into_future());
+    let web = axum::serve(web, routes).with_graceful_shutdown(replica.handle().ended());
 
     let job = replica.leadership().each(async |mut term| {
+        term.set_round_timeout(Duration::from_secs(60));
         let mut round = 0;
         while term.tick(Duration::from_secs(1)).await {
             round += 1;
             work(term.token(), round).await;
         }
     });
-    Ok(replica.run(job, Replica::stop_signal()).await?)
+    // After SIGTERM, the job finishes its round, another replica takes over, and then the web server answers its last requests.
+    let (ran, served) = tokio::join!(replica.run(job, Replica::stop_signal()), web);
+    ran?;
+    Ok(served?)
 }

@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::election::LeaseEnd;
 use crate::id::NodeId;
-use crate::leadership::{Leadership, Publisher, Term};
+use crate::leadership::{Jobs, Leadership, ManualLeadership, Publisher, Term};
 use crate::membership::Membership;
 use crate::state::{HardState, NodeState, NodeType};
 
@@ -30,6 +30,8 @@ impl Shares {
     /// The `Term` is as in [`Leadership::each`], but for one share: its token fences the writes for this share, and
     /// [`tick`](Term::tick) returns `false` when the work should finish, because the share is to move. If the work returns by itself, the
     /// share rests until it has another owner. All work runs in one task, so it must not block.
+    ///
+    /// A panic counts like an error in [`try_each`](Self::try_each), and the other shares go on.
     pub fn each<W>(&self, work: W) -> impl Future<Output = ()> + use<W>
     where
         W: AsyncFn(u32, Term),
@@ -41,7 +43,7 @@ impl Shares {
         })
     }
 
-    /// Does the same for work that can fail: it is tried again after a pause, with another token, and moves to another replica if it keeps
+    /// Runs work that can fail for each share: it is tried again after a pause, with another token, and moves to another replica if it keeps
     /// failing; see [`Leadership::try_each`].
     pub fn try_each<W>(&self, work: W) -> impl Future<Output = ()> + use<W>
     where
@@ -52,6 +54,19 @@ impl Shares {
             let work = Arc::clone(&work);
             leadership.try_each(async move |term| work(number, term).await)
         })
+    }
+
+    /// [`try_each`](Self::try_each) for a closure that returns a future. The result is always `Send`; see [`Leadership::try_each_boxed`].
+    pub fn try_each_boxed<'a, W, F>(&self, work: W) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>>
+    where
+        W: Fn(u32, Term) -> F + Send + Sync + 'a,
+        F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send + 'a,
+    {
+        let work = Arc::new(work);
+        Box::pin(self.all(move |number, leadership| {
+            let work = Arc::clone(&work);
+            leadership.try_each_boxed(move |term| work(number, term))
+        }))
     }
 
     /// The numbers of the shares that this replica owns now.
@@ -83,6 +98,17 @@ impl Shares {
     }
 }
 
+impl ManualLeadership {
+    /// Creates shares for a test, and for each one the value that grants, ends and revokes it. No share is granted yet.
+    pub fn shares(count: u32) -> (Shares, Vec<Self>) {
+        let manual: Vec<Self> = (0..count).map(Some).map(Self::of_share).collect();
+        (
+            Shares(manual.iter().map(Self::leadership).collect()),
+            manual,
+        )
+    }
+}
+
 /// The state of one share, as its views show it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Shown {
@@ -106,13 +132,15 @@ pub(super) struct ShareViews {
 }
 
 impl ShareViews {
-    pub(super) fn new(count: u32, me: NodeId, lease_span: Duration) -> Self {
+    pub(super) fn new(count: u32, me: NodeId, lease_span: Duration, jobs: &Arc<Jobs>) -> Self {
         let mut idle = NodeState::new(HardState::new(0, None, Membership::initial([])));
         idle.leader = Some(me);
         let must_end = Arc::new(AtomicBool::new(false));
-        let publisher = |_| {
+        let publisher = |number| {
             let must_end = Some(Arc::clone(&must_end));
-            (Publisher::new(&idle, None, lease_span, must_end), None)
+            let publisher = Publisher::new(&idle, None, lease_span, must_end);
+            publisher.view().belong_to(jobs, Some(number));
+            (publisher, None)
         };
         Self {
             publishers: (0..count).map(publisher).collect(),
@@ -169,7 +197,7 @@ impl ShareViews {
                 self.ending.push(number);
             }
             let end = publisher.lease_end(&state);
-            if end == Some(LeaseEnd::Spent) {
+            if !publisher.is_fit() {
                 self.failed.insert(number);
             }
             let must_finish = is_ending || end == Some(LeaseEnd::Spent);

@@ -1,13 +1,14 @@
 //! The node's side of its views: what a node writes and every [`Leadership`] reads.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 #[cfg(feature = "groups")]
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 
+use super::jobs::Owner;
 #[cfg(feature = "groups")]
 use super::lease_extension::LeaseExtension;
 use super::threads::Threads;
@@ -38,6 +39,7 @@ pub(super) struct LeaseCell {
     pub(super) threads: Threads,
     /// Until when a job of this node cannot do its work, in nanoseconds since `origin`.
     unfit_until: AtomicU64,
+    pub(super) owner: OnceLock<Box<Owner>>,
     /// For a group of `Groups`: what extends the lease besides the node's own heartbeats.
     #[cfg(feature = "groups")]
     extension: ArcSwapOption<LeaseExtension>,
@@ -54,6 +56,10 @@ const ALONE: u64 = u64::MAX;
 const OVER: u64 = 0;
 
 impl LeaseCell {
+    pub(super) fn owner(&self) -> &Owner {
+        self.owner.get_or_init(Box::default)
+    }
+
     /// The term and the end of its lease, as written together. `None`: there is no lease, or it is over.
     fn load(&self) -> Option<(u64, u64)> {
         let term = self.term.load(Ordering::Acquire);
@@ -131,12 +137,14 @@ impl LeaseCell {
     pub(super) fn set_unfit_for(&self, time: Duration) {
         let until = self.since_origin(now() + time);
         self.unfit_until.fetch_max(until, Ordering::Relaxed);
+        self.call_groups();
     }
 
     /// Whether the jobs of this node can do their work, as far as they know.
     #[cfg(all(feature = "tcp", feature = "file"))]
     pub(super) fn is_fit(&self) -> bool {
-        self.since_origin(now()) >= self.unfit_until.load(Ordering::Relaxed)
+        let until = self.unfit_until.load(Ordering::Relaxed);
+        until == 0 || self.since_origin(now()) >= until
     }
 
     fn since_origin(&self, at: Instant) -> u64 {
@@ -197,6 +205,7 @@ impl<I: Id> Publisher<I> {
             jobs: AtomicUsize::new(0),
             threads: Threads::default(),
             unfit_until: AtomicU64::new(0),
+            owner: OnceLock::new(),
             #[cfg(feature = "groups")]
             extension: ArcSwapOption::empty(),
         };

@@ -12,8 +12,8 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::each::Run;
 use super::publisher::LeaseCell;
+use super::runs::Run;
 use super::{Leadership, Token};
 use crate::blocking::Worker;
 use crate::clock::now;
@@ -36,6 +36,7 @@ pub struct Term<I = NodeId> {
     states: watch::Receiver<NodeState<I>>,
     /// When `tick` returns next.
     next: Option<Instant>,
+    round_timeout: Option<Duration>,
     run: Arc<Run>,
     /// For blocking work: gone when nobody waits for its result any more.
     caller: Option<Weak<()>>,
@@ -58,6 +59,7 @@ impl<I: Id> Term<I> {
             lease: Arc::clone(lease),
             states: states.clone(),
             next: None,
+            round_timeout: None,
             run: Arc::clone(run),
             caller: None,
         }
@@ -72,14 +74,43 @@ impl<I: Id> Term<I> {
     /// Waits until the work should finish: a handover is planned, leadership was lost, another job
     /// [needs a new token](Leadership::try_each), or the node was dropped. Returns at once if that has already happened.
     ///
-    /// Cancel safe.
+    /// Cancel safe. For a library that takes such a future, use [`shutdown_signal`](Self::shutdown_signal).
     pub async fn ending(&mut self) {
+        let _break = self.round_timeout.map(|it| Break::new(&self.run, it));
         let (lease, token) = (&self.lease, Some(self.token));
         // Work in a task of its own is not dropped when leadership is lost.
         let is_over = |state: &NodeState<I>| state.is_draining() || lease.token_at(now()) != token;
         // An error: the node was dropped.
         let _ = self.states.wait_for(is_over).await;
         self.run.was_told_to_finish.store(true, Ordering::Relaxed);
+    }
+
+    /// A future that resolves when the work should finish: for axum's `with_graceful_shutdown`, kube's `graceful_shutdown_on` and the like.
+    ///
+    /// After this call, a planned handover waits until the work has returned, even if the `Term` and this future are gone. So await
+    /// your server within the work. [`drain_timeout`](crate::Config::drain_timeout) still limits the wait.
+    ///
+    /// ```
+    /// # async fn serve_until(_: impl Future<Output = ()> + Send + Sync + 'static) {}
+    /// # async fn job(leadership: streamraft::Leadership) {
+    /// leadership.each(async |term| serve_until(term.shutdown_signal()).await).await;
+    /// # }
+    /// ```
+    pub fn shutdown_signal(&self) -> impl Future<Output = ()> + Send + Sync + 'static + use<I> {
+        self.run.hold(&self.lease);
+        let mut term = Self::create(self.token, &self.lease, &self.states, &self.run);
+        async move { term.ending().await }
+    }
+
+    /// Limits how long a round of the work may take. Without a limit, work that hangs keeps the leadership forever.
+    ///
+    /// A round begins now, and after each [`tick`](Self::tick) or [`ending`](Self::ending). The time within these two does not count. Work
+    /// without them calls this method again after each step. The limit ends with this `Term`. Set it on only one `Term` of a run.
+    ///
+    /// Work that takes longer is dropped, and another fit replica takes over. Without one, the work is tried again here, with a new token.
+    pub fn set_round_timeout(&mut self, limit: Duration) {
+        self.round_timeout = Some(limit);
+        drop(Break::new(&self.run, limit));
     }
 
     /// Whether the work should finish now: a handover is planned, leadership was lost, the node was dropped, or nobody waits for
@@ -189,6 +220,24 @@ impl<I: Id> Term<I> {
     }
 }
 
+/// The time between two rounds. The next round begins when this value is dropped, even if that cancels a wait.
+struct Break<'a>(&'a Run, Duration);
+
+impl<'a> Break<'a> {
+    fn new(run: &'a Run, limit: Duration) -> Self {
+        run.round.send_replace(None);
+        Self(run, limit)
+    }
+}
+
+impl Drop for Break<'_> {
+    fn drop(&mut self) {
+        let Self(run, limit) = *self;
+        run.round
+            .send_replace(Some((Instant::now() + limit.min(FOREVER), limit)));
+    }
+}
+
 /// Blocking work that has not ended.
 struct Thread {
     run: Arc<Run>,
@@ -228,6 +277,9 @@ async fn yield_now() {
 
 impl<I> Drop for Term<I> {
     fn drop(&mut self) {
+        if self.round_timeout.is_some() {
+            self.run.round.send_replace(None);
+        }
         self.lease.jobs.fetch_sub(1, Ordering::AcqRel);
     }
 }

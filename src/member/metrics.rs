@@ -1,11 +1,14 @@
 //! The metrics of a member, for the `metrics` facade. The guide's page on production lists them.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use metrics::{counter, gauge, histogram};
+use metrics::{Label, counter, gauge, histogram};
 
 use crate::clock::now;
 use crate::id::{Id, NodeId};
+use crate::leadership::Jobs;
 use crate::message::Payload;
 use crate::state::{NodeState, Stats};
 use crate::transport::Mesh;
@@ -15,6 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Reporter {
+    jobs: Arc<Jobs>,
     /// How long a lease lasts after its heartbeat was sent.
     lease_span: Duration,
     /// How long the next leader would wait now.
@@ -30,9 +34,10 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    pub(crate) fn new(lease_span: Duration) -> Self {
+    pub(crate) fn new(lease_span: Duration, jobs: &Arc<Jobs>) -> Self {
         let now = now();
         Self {
+            jobs: Arc::clone(jobs),
             lease_span,
             promise: Duration::ZERO,
             leader: None,
@@ -60,14 +65,14 @@ impl Reporter {
     ) {
         let has_changed = self.shares.replace((owned, free)) != Some((owned, free));
         if has_changed {
-            gauge!("streamraft_shares_owned").set(owned as f64);
-            gauge!("streamraft_shares_free").set(free.unwrap_or(0) as f64);
+            gauge!("streamraft_shares_owned", self.labels()).set(owned as f64);
+            gauge!("streamraft_shares_free", self.labels()).set(free.unwrap_or(0) as f64);
         }
         if has_changed || !gaps.is_empty() {
             // Even 0: a counter must be there before its first step, or no graph shows that step.
             let moves = gaps.iter().filter(|(_, has_moved)| *has_moved).count();
-            counter!("streamraft_share_moves_total").increment(moves as u64);
-            let times = histogram!("streamraft_share_free_seconds");
+            counter!("streamraft_share_moves_total", self.labels()).increment(moves as u64);
+            let times = histogram!("streamraft_share_free_seconds", self.labels());
             gaps.iter().for_each(|(time, _)| times.record(*time));
         }
     }
@@ -86,14 +91,15 @@ impl Reporter {
             let sent = self.lease.and_then(|end| end.checked_sub(self.lease_span));
             if let Some(sent) = sent {
                 let round_trip = now.saturating_duration_since(sent);
-                histogram!("streamraft_heartbeat_seconds").record(round_trip);
+                histogram!("streamraft_heartbeat_seconds", self.labels()).record(round_trip);
             }
         }
         if has_changed || now >= self.due {
             self.due = now + INTERVAL;
-            set_gauges(state, stats, now);
-            gauge!("streamraft_promise_seconds").set(self.promise);
-            set_connections(mesh);
+            self.set_gauges(state, stats, now);
+            gauge!("streamraft_promise_seconds", self.labels()).set(self.promise);
+            self.set_connections(mesh);
+            self.set_jobs();
         }
     }
 
@@ -106,46 +112,82 @@ impl Reporter {
         if self.leader.is_none() {
             self.leaderless_since.get_or_insert(now);
         } else {
-            counter!("streamraft_leader_changes_total").increment(1);
+            counter!("streamraft_leader_changes_total", self.labels()).increment(1);
             if let Some(since) = self.leaderless_since.take() {
                 let time = now.saturating_duration_since(since);
-                histogram!("streamraft_leaderless_seconds").record(time);
+                histogram!("streamraft_leaderless_seconds", self.labels()).record(time);
             }
         }
         true
     }
-}
 
-fn set_gauges(state: &NodeState, stats: &Stats, now: Instant) {
-    let lease = state.lease().map(|end| end.saturating_duration_since(now));
-    gauge!("streamraft_is_leader").set(u8::from(state.leads_at(now)));
-    gauge!("streamraft_lease_seconds").set(lease.unwrap_or_default());
-    gauge!("streamraft_term").set(state.term() as f64);
-    gauge!("streamraft_voters").set(state.voters().len() as f64);
-    for (reason, count) in [
-        ("foreign_cluster", stats.foreign_cluster),
-        ("strangers", stats.strangers),
-        ("other_disks", stats.other_disks),
-        ("malformed", stats.malformed),
-        ("unsupported", stats.unsupported),
-        ("conflicting", stats.conflicting),
-        ("stale", stats.stale),
-    ] {
-        counter!("streamraft_dropped_messages_total", "reason" => reason).absolute(count);
+    fn set_gauges(&self, state: &NodeState, stats: &Stats, now: Instant) {
+        let lease = state.lease().map(|end| end.saturating_duration_since(now));
+        gauge!("streamraft_is_leader", self.labels()).set(u8::from(state.leads_at(now)));
+        gauge!("streamraft_lease_seconds", self.labels()).set(lease.unwrap_or_default());
+        gauge!("streamraft_term", self.labels()).set(state.term() as f64);
+        gauge!("streamraft_voters", self.labels()).set(state.voters().len() as f64);
+        for (reason, count) in [
+            ("foreign_cluster", stats.foreign_cluster),
+            ("strangers", stats.strangers),
+            ("other_disks", stats.other_disks),
+            ("malformed", stats.malformed),
+            ("unsupported", stats.unsupported),
+            ("conflicting", stats.conflicting),
+            ("stale", stats.stale),
+        ] {
+            counter!(
+                "streamraft_dropped_messages_total",
+                self.with_reason(reason)
+            )
+            .absolute(count);
+        }
     }
-}
 
-fn set_connections<I: Id, M: Payload>(mesh: &Mesh<I, M>) {
-    gauge!("streamraft_connected_peers").set(mesh.connected().count() as f64);
-    for (reason, count) in [
-        ("unroutable", mesh.stats().unroutable),
-        ("not_sent", mesh.stats().not_sent),
-    ] {
-        counter!("streamraft_dropped_messages_total", "reason" => reason).absolute(count);
+    fn set_connections<I: Id, M: Payload>(&self, mesh: &Mesh<I, M>) {
+        gauge!("streamraft_connected_peers", self.labels()).set(mesh.connected().count() as f64);
+        for (reason, count) in [
+            ("unroutable", mesh.stats().unroutable),
+            ("not_sent", mesh.stats().not_sent),
+        ] {
+            counter!(
+                "streamraft_dropped_messages_total",
+                self.with_reason(reason)
+            )
+            .absolute(count);
+        }
+        counter!("streamraft_refused_connections_total", self.labels())
+            .absolute(mesh.stats().refused());
+        #[cfg(feature = "tls")]
+        if let Some(left) = mesh.certificate_expires_in() {
+            gauge!("streamraft_certificate_expiry_seconds", self.labels()).set(left);
+        }
     }
-    counter!("streamraft_refused_connections_total").absolute(mesh.stats().refused());
-    #[cfg(feature = "tls")]
-    if let Some(left) = mesh.certificate_expires_in() {
-        gauge!("streamraft_certificate_expiry_seconds").set(left);
+
+    fn set_jobs(&self) {
+        let jobs = &self.jobs;
+        gauge!("streamraft_jobs_returned", self.labels()).set(jobs.returned.load(Relaxed) as f64);
+        for (reason, count) in [
+            ("error", &jobs.errors),
+            ("panic", &jobs.panics),
+            ("timeout", &jobs.timeouts),
+        ] {
+            counter!("streamraft_job_failures_total", self.with_reason(reason))
+                .absolute(count.load(Relaxed));
+        }
+    }
+
+    /// Two services in one process must not overwrite each other's values.
+    fn labels(&self) -> Vec<Label> {
+        vec![Label::new(
+            "service",
+            self.jobs.service.clone().unwrap_or_default(),
+        )]
+    }
+
+    fn with_reason(&self, reason: &'static str) -> Vec<Label> {
+        let mut labels = self.labels();
+        labels.push(Label::new("reason", reason));
+        labels
     }
 }

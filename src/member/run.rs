@@ -1,44 +1,20 @@
 //! Runs a replica with its job until it is told to stop.
 
 use std::future::{Future, pending, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
+use super::signals::{Listener, another_signal, are_caught};
 use super::{Host, Member, MemberError};
 use crate::clock::now;
 
-/// Set by the first call of [`Member::stop_signal`]: signals no longer end the process by themselves.
-static CATCHES_SIGNALS: AtomicBool = AtomicBool::new(false);
-
 impl Member {
-    /// Waits for SIGTERM, which Kubernetes and systemd send to stop a process, or for Ctrl-C.
-    ///
-    /// After the first call, these signals no longer end the process by themselves. [`run`](Self::run) takes a second signal as
-    /// the order to end at once.
-    pub async fn stop_signal() {
-        CATCHES_SIGNALS.store(true, Ordering::Relaxed);
-        let mut interrupt = pin!(tokio::signal::ctrl_c());
-        #[cfg(unix)]
-        let mut terminate =
-            tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate());
-        poll_fn(|cx| {
-            #[cfg(unix)]
-            if let Ok(terminate) = &mut terminate
-                && terminate.poll_recv(cx).is_ready()
-            {
-                return Poll::Ready(());
-            }
-            // An error means that the signal cannot be observed.
-            interrupt.as_mut().poll(cx).map(drop)
-        })
-        .await;
-    }
-
     /// Runs the replica and its job until `shutdown` resolves.
     ///
     /// Then the job can finish ([`drain_timeout`](crate::MemberConfig::drain_timeout)), another replica takes over, and this
@@ -53,6 +29,9 @@ impl Member {
     ///
     /// # Errors
     /// The vote cannot be saved. End the process, and let the platform restart it.
+    ///
+    /// # Panics
+    /// `job` has panicked. The replica gives leadership up first, so that the next one need not wait.
     pub async fn run(self, job: impl Future, shutdown: impl Future) -> Result<(), MemberError> {
         run(self, job, shutdown).await
     }
@@ -64,23 +43,39 @@ pub(crate) async fn run(
     job: impl Future,
     shutdown: impl Future,
 ) -> Result<(), MemberError> {
-    let mut job = pin!(async {
+    let (_listener, span) = (Listener::for_run(), host.start());
+    let jobs = Arc::clone(host.leadership().jobs());
+    let mut job = pin!(Some(async {
         job.await;
-        tracing::warn!("the job has returned: this replica goes on without it");
+        span.in_scope(|| tracing::warn!("the job has returned: this replica goes on without it"));
+        let _returned = jobs.count_returned();
         pending::<()>().await;
-    });
+    }));
+    let mut panic = None;
     let mut shutdown = pin!(shutdown);
     let mut stop = None;
     // How often the job has blocked its thread for long.
     let mut pauses = 0;
-    poll_fn(|cx| {
+    let driven = poll_fn(|cx| {
         while poll_order(&mut stop, shutdown.as_mut(), cx).is_ready() {
+            let _span = span.enter();
             stop = Some(begin_stop(&mut host, stop.is_some(), cx));
         }
         // The job sees a state before the node goes on, and never resolves.
         let began = now();
-        let _ = job.as_mut().poll(cx);
-        note_pause(&mut pauses, now() - began, host.lease_span());
+        let poll_job = || job.as_mut().as_pin_mut().map(|job| job.poll(cx));
+        if let Err(payload) = catch_unwind(AssertUnwindSafe(poll_job)) {
+            job.set(None);
+            panic = Some(payload);
+            let _span = span.enter();
+            tracing::error!("the job has panicked: this replica hands over, and ends");
+            // The second call does not wait for other work.
+            host.stop();
+            host.stop();
+            stop = Some(Stop::within(Duration::ZERO));
+        } else {
+            span.in_scope(|| note_pause(&mut pauses, now() - began, host.lease_span()));
+        }
         let drive = poll_fn(|cx| {
             while let Some(state) = ready!(Pin::new(&mut host).poll_next(cx)) {
                 state?;
@@ -91,16 +86,18 @@ pub(crate) async fn run(
         // get through.
         pin!(unconstrained(drive)).poll(cx)
     })
-    .await?;
-    let mut stop = stop.unwrap_or_else(|| Stop::within(host.drain_timeout()));
-    let mut end = pin!(end(&mut host, stop.until));
-    poll_fn(|cx| match stop.again.as_mut().poll(cx) {
-        Poll::Ready(()) => Poll::Ready(()),
-        Poll::Pending => end.as_mut().poll(cx),
-    })
     .await;
-    tracing::info!("this replica has stopped");
-    Ok(())
+    if driven.is_ok() {
+        let mut stop = stop.unwrap_or_else(|| Stop::within(host.drain_timeout()));
+        let mut end = pin!(end(&mut host, stop.until));
+        poll_fn(|cx| match stop.again.as_mut().poll(cx) {
+            Poll::Ready(()) => Poll::Ready(()),
+            Poll::Pending => span.in_scope(|| end.as_mut().poll(cx)),
+        })
+        .await;
+        span.in_scope(|| tracing::info!("this replica has stopped"));
+    }
+    panic.map_or(driven, |panic| resume_unwind(panic))
 }
 
 /// Stops the node. It waits for its job, unless it was told to stop before.
@@ -120,7 +117,7 @@ fn begin_stop(host: &mut impl Host, is_repeated: bool, cx: &mut Context<'_>) -> 
         return stop;
     }
     if host.has_work() || host.leadership().has_work() {
-        let hint = if CATCHES_SIGNALS.load(Ordering::Relaxed) {
+        let hint = if are_caught() {
             "; another signal ends it at once"
         } else {
             ""
@@ -166,7 +163,7 @@ struct Stop {
 
 impl Stop {
     fn within(time: Duration) -> Self {
-        let is_caught = CATCHES_SIGNALS.load(Ordering::Relaxed);
+        let is_caught = are_caught();
         Self {
             until: Instant::now() + time,
             again: if is_caught {
@@ -174,19 +171,6 @@ impl Stop {
             } else {
                 Box::pin(pending())
             },
-        }
-    }
-}
-
-/// Signals so close together are one. `timeout` and some process managers send them to a process, and again to its group.
-const ONE_SIGNAL: Duration = Duration::from_millis(100);
-
-async fn another_signal() {
-    let first = Instant::now();
-    loop {
-        Member::stop_signal().await;
-        if first.elapsed() > ONE_SIGNAL {
-            return;
         }
     }
 }

@@ -10,6 +10,7 @@ use std::{fmt, io};
 
 use futures_core::Stream;
 use futures_sink::Sink;
+use tracing::Span;
 
 use super::address;
 use crate::anywhere::{
@@ -20,7 +21,7 @@ use crate::id::NodeId;
 use crate::leadership::Leadership;
 #[cfg(feature = "metrics")]
 use crate::member::Reporter;
-use crate::member::{Host, MemberConfig, MemberError, MemberHandle, Shared, wrong};
+use crate::member::{Host, MemberConfig, MemberError, MemberHandle, Shared, host, wrong};
 use crate::message::Command;
 use crate::over::{Over, OverError};
 use crate::register::{Opened, Register};
@@ -45,6 +46,8 @@ pub(super) struct Anchored {
     config: MemberConfig,
     settings: Settings,
     waiting: Waiting,
+    /// `None`: nobody has polled this replica yet.
+    span: Option<Span>,
     #[cfg(feature = "metrics")]
     reporter: Reporter,
 }
@@ -65,6 +68,7 @@ impl Anchored {
         }
         config.refuse_secret()?;
         let cluster = config.cluster.trim();
+        let _span = host::span(cluster).entered();
         let opened = (&register as &dyn Any).downcast_ref::<Opened>();
         let server = opened.and_then(Opened::server).map(ToOwned::to_owned);
         let host = address::host(config, opened);
@@ -131,10 +135,10 @@ impl Anchored {
             mesh = mesh.tls_named(tls, move |_| service.clone());
         }
         let mesh = mesh.carrying::<Message<Seat>>().build()?;
-        tracing::info!(id = %me.id, address = %me.address, "this replica has started");
         let node = Registered::new(cluster, me, settings, register, server).promising(promise);
+        let leadership = node.leadership();
+        host::set_up(&leadership, cluster);
         Ok(Self {
-            leadership: node.leadership(),
             node: Over::new(node, mesh),
             shared: Arc::new(Shared::new()),
             fitness: (true, true),
@@ -142,7 +146,9 @@ impl Anchored {
             settings,
             waiting,
             #[cfg(feature = "metrics")]
-            reporter: Reporter::new(settings.promise),
+            reporter: Reporter::new(settings.promise, leadership.jobs()),
+            leadership,
+            span: None,
         })
     }
 
@@ -260,6 +266,7 @@ impl Stream for Anchored {
     type Item = Result<NodeState, MemberError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let _span = self.start().entered();
         loop {
             self.share();
             let this = &mut *self;
@@ -291,6 +298,12 @@ impl Host for Anchored {
 
     fn leadership(&self) -> &Leadership {
         &self.leadership
+    }
+
+    fn start(&mut self) -> Span {
+        let me = &self.node.transport().hello().node_id;
+        let start = || host::start(&self.leadership, &me.id, Some(&me.address));
+        self.span.get_or_insert_with(start).clone()
     }
 
     fn stop(&mut self) {

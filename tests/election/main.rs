@@ -8,6 +8,7 @@ mod cluster;
 mod config;
 mod details;
 mod end_of_terms;
+mod failing_work;
 mod failover;
 mod faults;
 mod fitness;

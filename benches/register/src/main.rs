@@ -15,7 +15,8 @@ async fn replica(service: &str, address: &str) {
     let metrics = PrometheusBuilder::new().install_recorder().expect("the first recorder");
     thread::spawn(move || {
         for _ in io::stdin().lines() {
-            while !metrics.render().contains("streamraft_promise_seconds 0.5\n") {
+            let is_calm = |line: &str| line.starts_with("streamraft_promise_seconds") && line.ends_with(" 0.5");
+            while !metrics.render().lines().any(is_calm) {
                 thread::sleep(Duration::from_millis(200));
             }
             println!("calm");

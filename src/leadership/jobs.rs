@@ -1,0 +1,78 @@
+//! The facts about the jobs of one replica that its log and its metrics show.
+
+use std::any::Any;
+use std::error::Error;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::manual::Control;
+
+/// All views of a replica share one value, also those of its shares.
+#[derive(Debug, Default)]
+pub(crate) struct Jobs {
+    /// `None`: the node is not a replica of a service.
+    pub(crate) service: Option<Arc<str>>,
+    /// Nobody has polled the replica yet, and no job has warned of that.
+    pub(crate) is_unstarted: AtomicBool,
+    pub(crate) errors: AtomicU64,
+    pub(crate) panics: AtomicU64,
+    pub(crate) timeouts: AtomicU64,
+    /// The number of jobs that have returned although they could still work.
+    pub(crate) returned: AtomicU64,
+}
+
+impl Jobs {
+    pub(crate) fn count(&self, failure: &Failure) {
+        let count = match failure {
+            Failure::Error(_) => &self.errors,
+            Failure::Panic(_) => &self.panics,
+            Failure::Timeout(_) => &self.timeouts,
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts a job as returned until the result is dropped.
+    pub(crate) fn count_returned(&self) -> Returned<'_> {
+        self.returned.fetch_add(1, Ordering::Relaxed);
+        Returned(self)
+    }
+}
+
+pub(crate) struct Returned<'a>(&'a Jobs);
+
+impl Drop for Returned<'_> {
+    fn drop(&mut self) {
+        self.0.returned.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The replica, share or test to which a view belongs.
+#[derive(Debug, Default)]
+pub(super) struct Owner {
+    pub(super) jobs: Arc<Jobs>,
+    pub(super) share: Option<u32>,
+    pub(super) manual: Weak<Control>,
+}
+
+/// Why a run of a job has failed.
+pub(crate) enum Failure {
+    Error(Box<dyn Error + Send + Sync>),
+    Panic(Box<dyn Any + Send>),
+    Timeout(Duration),
+}
+
+impl Failure {
+    pub(super) fn into_error(self) -> Box<dyn Error + Send + Sync> {
+        match self {
+            Self::Error(error) => error,
+            Self::Panic(panic) => {
+                let text = panic.downcast_ref::<String>().map(String::as_str);
+                let text = text.or(panic.downcast_ref::<&str>().copied());
+                // Quoted, because a panic often repeats the bad message that has caused it.
+                format!("it panicked: {:?}", text.unwrap_or("no text")).into()
+            }
+            Self::Timeout(limit) => format!("a round took more than {limit:?}").into(),
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Work that panics, hangs, or leaves its `Term` to a server.
+
+use std::cell::{Cell, RefCell};
+use std::error::Error;
+use std::future::pending;
+use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use futures::FutureExt;
+use streamraft::{ManualLeadership, Term};
+use support::traces::listen;
+use tokio::join;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::Level;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn granted() -> ManualLeadership {
+    let manual = ManualLeadership::new();
+    manual.grant();
+    manual
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_is_tried_again_with_a_new_token_after_other_jobs_have_finished() {
+    let (log, _guard) = listen(Level::WARN);
+    let (manual, mut tokens, mut finished) = (granted(), Vec::new(), 0);
+    let failing = manual.leadership().try_each(|term: Term| {
+        tokens.push(term.token());
+        assert!(tokens.len() > 1, "before the future");
+        async { panic!("bad\nmessage") }
+    });
+    let other = manual.leadership().each(async |mut term| {
+        term.ending().await;
+        sleep(SECOND).await;
+        finished += 1;
+    });
+    let _ = timeout(6 * SECOND, async { join!(failing, other) }).await;
+    assert!(tokens.is_sorted_by(|a, b| a < b));
+    assert_eq!((tokens.len(), finished), (3, 2));
+    assert_eq!(
+        log.count(r#"it panicked: "bad\nmessage""#),
+        2,
+        "{:?}",
+        log.lines()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_passes_a_panic_on_except_for_a_share() {
+    let manual = granted();
+    let job = manual.leadership().each(async |_| panic!("bad"));
+    assert!(
+        AssertUnwindSafe(timeout(SECOND, job))
+            .catch_unwind()
+            .await
+            .is_err()
+    );
+
+    let ((shares, manual), runs) = (ManualLeadership::shares(2), RefCell::new([0; 2]));
+    manual.iter().for_each(|it| _ = it.grant());
+    let job = shares.each(async |share, _term| {
+        runs.borrow_mut()[share as usize] += 1;
+        assert_eq!(share, 0);
+        pending().await
+    });
+    let _ = timeout(4 * SECOND, job).await;
+    assert_eq!(runs.take(), [1, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handover_waits_for_a_server_that_has_only_the_shutdown_signal() {
+    let manual = ManualLeadership::new();
+    tokio::spawn(manual.leadership().each(|term: Term| {
+        let signals = (term.shutdown_signal(), term.shutdown_signal());
+        async {
+            join!(signals.0, signals.1);
+            sleep(3 * SECOND).await;
+        }
+    }));
+    // Work that was cut off does not hold up the next handover.
+    for (limit, took, has_finished) in [(2, 2, false), (20, 3, true), (20, 3, true)] {
+        manual.grant();
+        sleep(SECOND).await;
+        let began = Instant::now();
+        assert_eq!(manual.hand_over(limit * SECOND).await, has_finished);
+        assert_eq!(began.elapsed().as_secs(), took);
+    }
+}
+
+/// How often this work begins in ten minutes, if a round may take 100 s.
+async fn runs_of(work: impl AsyncFn(&mut Term)) -> u32 {
+    let (manual, runs) = (granted(), Cell::new(0));
+    let job = manual.leadership().each(async |mut term| {
+        runs.set(runs.get() + 1);
+        term.set_round_timeout(100 * SECOND);
+        work(&mut term).await;
+    });
+    let _ = timeout(600 * SECOND, job).await;
+    runs.get()
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_time_within_a_round_counts_for_its_timeout() {
+    for (period, round, runs) in [(250, 99, 1), (1, 99, 1), (250, 101, 6)] {
+        let rounds = async |term: &mut Term| {
+            while term.tick(period * SECOND).await {
+                sleep(round * SECOND).await;
+            }
+        };
+        assert_eq!(runs_of(rounds).await, runs, "{period}, {round}");
+    }
+    assert_eq!(runs_of(async |term| term.ending().await).await, 1);
+    assert_eq!(runs_of(async |_| ()).await, 1);
+    let after_a_cancelled_wait = async |term: &mut Term| {
+        let _ = timeout(SECOND, term.ending()).await;
+        pending().await
+    };
+    assert_eq!(runs_of(after_a_cancelled_wait).await, 6);
+    let unlimited = async |term: &mut Term| {
+        term.set_round_timeout(Duration::MAX);
+        pending().await
+    };
+    assert_eq!(runs_of(unlimited).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_can_fail_and_borrows_runs_in_a_task_of_its_own() {
+    async fn work(runs: &AtomicU32, _: Term) -> Result<(), Box<dyn Error + Send + Sync>> {
+        runs.fetch_add(1, Ordering::Relaxed);
+        Err("no connection".into())
+    }
+    let (manual, (shares, owners)) = (granted(), ManualLeadership::shares(1));
+    owners[0].grant();
+    tokio::spawn(shares.try_each(async |_, _| Ok(())));
+    let task = tokio::spawn(async move {
+        let runs = AtomicU32::new(0);
+        let one = manual.leadership().try_each_boxed(|term| work(&runs, term));
+        let many = shares.try_each_boxed(|_, term| work(&runs, term));
+        let _ = timeout(2 * SECOND, async { join!(one, many) }).await;
+        runs.into_inner()
+    });
+    assert_eq!(task.await.unwrap(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tokens_in_json_are_text_that_sorts_like_their_numbers() {
+    let mut node = streamraft::TinyRaft::new(
+        streamraft::Config::new("a", ["a"])
+            .unwrap()
+            .restore(None)
+            .first_term(9)
+            .bootstrap(),
+    )
+    .unwrap();
+    while futures::StreamExt::next(&mut node).now_or_never().is_some() {}
+    let (small, manual) = (node.leadership().token().unwrap(), ManualLeadership::new());
+    assert_eq!(small.to_string(), "9");
+    let json = serde_json::to_string(&[small, manual.grant(), manual.grant()]).unwrap();
+    let texts: [String; 3] = serde_json::from_str(&json).unwrap();
+    assert!(texts.is_sorted_by(|a, b| a < b), "{json}");
+    assert_eq!(texts[0], "00000000000000000009");
+}

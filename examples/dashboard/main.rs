@@ -34,6 +34,8 @@ use axum::extract::State;
 use axum::response::sse::{Event, Sse};
 use axum::response::{Html, IntoResponse};
 use axum::routing::{get, post};
+use example_support::folder::Folder;
+use example_support::process::signal;
 use futures::{Stream, StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -99,7 +101,7 @@ async fn main() -> Result<(), Failure> {
 async fn serve(address: &str) -> Result<(), Failure> {
     let listener = TcpListener::bind(address).await;
     let listener = listener.map_err(|error| format!("cannot listen on {address}: {error}"))?;
-    let folder = env::temp_dir().join(format!("dashboard-{}", std::process::id()));
+    let folder = Folder::inside(env::temp_dir(), "dashboard")?;
     let listed = Cluster::start(folder.join("list"), 5, false).await?;
     let sharing = Cluster::start(folder.join("shared"), 3, true).await?;
     let router = Router::new()
@@ -118,7 +120,6 @@ async fn serve(address: &str) -> Result<(), Failure> {
             let _ = process.child.kill().await;
         }
     }
-    std::fs::remove_dir_all(folder)?;
     Ok(())
 }
 
@@ -236,12 +237,10 @@ impl Cluster {
                     return Err(format!("node {id} does not run").into());
                 };
                 if what == "stop" {
-                    process.signal("-TERM").await?;
+                    process.signal("TERM")?;
                 } else if what == "pause" {
                     process.is_paused = !process.is_paused;
-                    process
-                        .signal(if process.is_paused { "-STOP" } else { "-CONT" })
-                        .await?;
+                    process.signal(if process.is_paused { "STOP" } else { "CONT" })?;
                     if process.is_paused {
                         self.report(&json!({ "id": id, "role": "paused" }));
                     }
@@ -349,13 +348,8 @@ impl Process {
         Ok(commands.flush().await?)
     }
 
-    async fn signal(&self, name: &str) -> Result<(), Failure> {
+    fn signal(&self, name: &str) -> Result<(), Failure> {
         let id = self.child.id().ok_or("the process has ended")?;
-        Command::new("kill")
-            .arg(name)
-            .arg(id.to_string())
-            .status()
-            .await?;
-        Ok(())
+        Ok(signal(id, name)?)
     }
 }

@@ -39,7 +39,6 @@ pub(crate) async fn run() -> Result<(), Failure> {
     if told.is_err() {
         eprintln!("{}", processes.last_words());
     }
-    processes.end().await;
     told
 }
 
@@ -105,7 +104,7 @@ async fn kill_one(
 ) -> Result<(), Failure> {
     let before = processes.leader(0).await?;
     let killed = Instant::now();
-    processes.kill(id).await?;
+    processes.kill(id)?;
     let writes = ledger.writes();
     if before.id == id {
         teller.say(&format!(
@@ -140,7 +139,7 @@ async fn kill_all(
     let before = processes.leader(0).await?;
     let killed = Instant::now();
     for id in 1..=NODES {
-        processes.kill(id).await?;
+        processes.kill(id)?;
     }
     let writes = ledger.writes();
     teller.say(&format!(

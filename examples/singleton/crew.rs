@@ -1,14 +1,12 @@
 //! Members as processes: starts, kills, pauses and restarts them, and reads their output. Dropping a `Crew` kills its members.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
 use std::time::{Duration, Instant};
+
+use example_support::process::{self, Output, Process};
 
 use super::Failure;
 use super::report::Report;
@@ -55,7 +53,7 @@ pub(crate) type Starter = Box<dyn Fn(&str, usize) -> Command>;
 /// The processes of one cluster.
 pub(crate) struct Crew {
     starter: Starter,
-    children: BTreeMap<String, Child>,
+    children: BTreeMap<String, Process>,
     lives: BTreeMap<String, usize>,
     started: Instant,
     sender: Sender<Heard>,
@@ -88,51 +86,26 @@ impl Crew {
         let life = self.lives.entry(id.to_owned()).or_default();
         *life += 1;
         let life = *life;
-        let mut child = (self.starter)(id, life)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()?;
-        let (out, err) = (child.stdout.take(), child.stderr.take());
-        if let (Some(out), Some(err)) = (out, err) {
-            let open = Arc::new(AtomicUsize::new(2));
-            self.listen(id, life, err, Event::Grumbled, &open);
-            self.listen(id, life, out, said, &open);
-        }
-        if let Some(mut ended) = self.children.insert(id.to_owned(), child) {
-            ended.wait()?; // otherwise it would remain as a zombie process
-        }
-        Ok(())
-    }
-
-    /// Starts a thread that turns each line of an output into an event. `open` counts the outputs that are still open. The thread
-    /// of the last one reports the end of the process.
-    fn listen(
-        &self,
-        id: &str,
-        life: usize,
-        pipe: impl Read + Send + 'static,
-        event: impl Fn(String) -> Event + Send + 'static,
-        open: &Arc<AtomicUsize>,
-    ) {
-        let (id, sender, open) = (id.to_owned(), self.sender.clone(), Arc::clone(open));
-        thread::spawn(move || {
-            let lines = BufReader::new(pipe).lines().map_while(Result::ok);
-            let send = |event| {
-                let (at, id) = (Instant::now(), id.clone());
-                // Nobody listens any more when the crew is gone.
-                let _ = sender.send(Heard {
-                    at,
-                    id,
-                    life,
-                    event,
-                });
+        let mut command = (self.starter)(id, life);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = Process::try_start(command.stdin(Stdio::null()))?;
+        let (name, sender) = (id.to_owned(), self.sender.clone());
+        child.watch(move |output| {
+            let event = match output {
+                Output::Out(line) => said(line),
+                Output::Err(line) => Event::Grumbled(line),
+                Output::Closed => Event::Fell,
             };
-            lines.map(event).for_each(send);
-            if open.fetch_sub(1, Ordering::AcqRel) == 1 {
-                send(Event::Fell);
-            }
+            // Nobody listens any more when the crew is gone.
+            let _ = sender.send(Heard {
+                at: Instant::now(),
+                id: name.clone(),
+                life,
+                event,
+            });
         });
+        self.children.insert(id.to_owned(), child);
+        Ok(())
     }
 
     /// Kills a process without a warning, and waits until its outputs are read to the end.
@@ -150,16 +123,10 @@ impl Crew {
         })
     }
 
-    /// Sends a signal by its name, such as `STOP`. The shell can do that on every Unix.
+    /// Sends a signal by its name, such as `STOP`.
     pub(crate) fn signal(&self, id: &str, signal: &str) -> Result<(), Failure> {
         let pid = self.children.get(id).ok_or("no such process")?.id();
-        let status = Command::new("sh")
-            .args(["-c", "kill -s \"$0\" \"$1\"", signal, &pid.to_string()])
-            .status()?;
-        if !status.success() {
-            return Err(format!("cannot send {signal} to {id}").into());
-        }
-        Ok(())
+        Ok(process::signal(pid, signal)?)
     }
 
     /// How often a member was started.
@@ -230,16 +197,6 @@ impl Crew {
                 (token > after).then(|| (heard.id.clone(), token))
             })
         })
-    }
-}
-
-impl Drop for Crew {
-    fn drop(&mut self) {
-        for child in self.children.values_mut() {
-            // Both fail only for a process that is gone already.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }
 

@@ -1,8 +1,10 @@
 //! The demonstration with three processes. One is killed and one is paused while it leads. Then their file is checked.
 
-use std::path::{Path, PathBuf};
+use std::env;
+use std::path::Path;
 use std::time::Duration;
-use std::{env, fs};
+
+use example_support::folder::Folder;
 
 use super::Failure;
 use super::audit::audit;
@@ -23,10 +25,10 @@ const OPTIONS: &[&str] = &[
 ];
 
 pub(crate) fn run() -> Result<(), Failure> {
-    let folder = Folder::new()?;
+    let folder = Folder::inside(env::temp_dir(), "singleton")?;
     let ids = ["a", "b", "c"];
     let program = env::current_exe()?;
-    let starter = on_this_machine(&program, &folder.0, &ids, OPTIONS)?;
+    let starter = on_this_machine(&program, &folder, &ids, OPTIONS)?;
     let mut crew = Crew::start(&ids, starter)?;
 
     let (first, token) = crew.leader(0)?;
@@ -47,7 +49,7 @@ pub(crate) fn run() -> Result<(), Failure> {
     for id in ids {
         crew.kill(id)?;
     }
-    summary(&crew, &folder.0)
+    summary(&crew, &folder)
 }
 
 /// Pauses the leader until another node leads, resumes it, and shows that its late write is refused.
@@ -89,21 +91,4 @@ fn summary(crew: &Crew, folder: &Path) -> Result<(), Failure> {
         println!("  token {token}: {} entries by {writer}", entries.count());
     }
     Ok(())
-}
-
-/// A temporary folder, removed at the end of the example.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new() -> Result<Self, Failure> {
-        let path = env::temp_dir().join(format!("streamraft-singleton-{}", std::process::id()));
-        fs::create_dir(&path)?;
-        Ok(Self(path))
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
 }

@@ -7,15 +7,16 @@
 use std::env;
 use std::error::Error;
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use streamraft::{Member, MemberConfig, register};
 
+use example_support::folder::Folder;
+use example_support::process::{Output, Process};
 use example_support::reserved_port::ReservedPort;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -42,16 +43,6 @@ async fn replica(register: &str) -> Result<(), Failure> {
         }
     });
     Ok(member.run(job, Member::stop_signal()).await?)
-}
-
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both fail only for a process that is gone already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 /// One round of the job, done by one replica.
@@ -89,24 +80,21 @@ impl Story {
         let peers: Vec<_> = peers
             .map(|(id, port)| format!("{id}={}", port.address()))
             .collect();
-        let mut child = Command::new(env::current_exe()?)
+        let mut command = Command::new(env::current_exe()?);
+        command
             .arg(format!("file:{}/register/vote", self.folder.display()))
             .env("DEMO_PEERS", peers.join(","))
             .env("DEMO_ID", IDS[index])
-            .env("DEMO_DATA_DIR", &self.folder)
-            .stdout(Stdio::piped())
-            .spawn()?;
-        let lines = BufReader::new(child.stdout.take().ok_or("no output")?).lines();
+            .env("DEMO_DATA_DIR", &self.folder);
+        let mut process = Process::try_start(command.stdout(Stdio::piped()))?;
         let sender = self.sender.clone();
-        thread::spawn(move || {
-            for line in lines.map_while(Result::ok) {
+        process.watch(move |output| {
+            if let Output::Out(line) = output {
                 let voters = line.parse().unwrap_or(0);
-                if sender.send(Round { index, voters }).is_err() {
-                    return;
-                }
+                let _ = sender.send(Round { index, voters });
             }
         });
-        self.running[index] = Some(Process(child));
+        self.running[index] = Some(process);
         Ok(())
     }
 
@@ -211,8 +199,6 @@ fn main() -> Result<(), Failure> {
     if let Some(register) = env::args().nth(1) {
         return replica(&register);
     }
-    let folder = env::temp_dir().join(format!("two-replicas-{}", std::process::id()));
-    let told = Story::new(&folder).and_then(|mut story| story.run());
-    fs::remove_dir_all(&folder)?;
-    told
+    let folder = Folder::inside(env::temp_dir(), "two-replicas")?;
+    Story::new(&folder)?.run()
 }

@@ -330,9 +330,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_pod_trusts_the_ca_of_its_account_and_reads_a_new_token() {
-        let account =
-            std::env::temp_dir().join(format!("streamraft-account-{}", std::process::id()));
-        fs::create_dir_all(&account).unwrap();
+        let account = example_support::folder::Folder::new();
         let key = KeyPair::generate().unwrap();
         let certificate = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         let certificate = certificate.self_signed(&key).unwrap();
@@ -355,6 +353,5 @@ mod tests {
             let error = read.unwrap_err().to_string();
             assert!(error.contains("check the service account"), "{error}");
         }
-        fs::remove_dir_all(account).unwrap();
     }
 }

@@ -1,21 +1,17 @@
 //! The Postgres fence from the guide's page on production, on a real server.
-#![cfg(unix)]
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdin, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::thread;
+use std::process::Stdio;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use support::PATIENCE;
 use support::postgres::Server;
-
-/// The limit of every wait. Nothing takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+use support::process::Process;
 
 fn session(server: &Server) -> Session {
     let mut command = server.command("psql");
-    let mut child = command
+    command
         .args([
             "--no-psqlrc",
             "--username=test",
@@ -24,50 +20,23 @@ fn session(server: &Server) -> Session {
         ])
         .arg(&*server.folder)
         .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("psql");
-    let (sender, answers) = channel();
-    let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-    thread::spawn(move || {
-        for line in lines.map_while(Result::ok) {
-            if sender.send(line).is_err() {
-                return;
-            }
-        }
-    });
-    let input = child.stdin.take().expect("piped");
-    Session {
-        child,
-        input,
-        answers,
-    }
+        .stdout(Stdio::piped());
+    let mut process = Process::start(&mut command);
+    let answers = process.lines();
+    Session { process, answers }
 }
 
 /// A replica's connection with the database.
 struct Session {
-    child: Child,
-    input: ChildStdin,
+    process: Process,
     answers: Receiver<String>,
 }
 
 impl Session {
-    fn send(&mut self, sql: &str) {
-        writeln!(self.input, "{sql}").expect("psql listens");
-    }
-
     /// Sends a command, and returns the answer, such as `UPDATE 1`.
     fn ask(&mut self, sql: &str) -> String {
-        self.send(sql);
+        self.process.tell(sql);
         self.answers.recv_timeout(PATIENCE).expect("an answer")
-    }
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already ended.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -103,7 +72,7 @@ fn the_guides_fence_refuses_older_tokens_and_locks_until_commit() {
     // The old leader writes. The new leader's update waits until that is committed.
     assert_eq!(old.ask("begin;"), "BEGIN");
     assert_eq!(old.ask(&update(7)), "UPDATE 1");
-    new.send(&update(8));
+    new.process.tell(&update(8));
     let early = new.answers.recv_timeout(Duration::from_millis(200));
     assert_eq!(early, Err(RecvTimeoutError::Timeout));
     assert_eq!(old.ask("commit;"), "COMMIT");

@@ -3,21 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
-use std::thread;
-use std::time::Duration;
 
+use support::PATIENCE;
 use support::folder::Folder;
-use support::program::name_of_test;
+use support::process::{Output, Process};
+use support::program::own_test;
 use support::reserved_port::ReservedPort;
 
 /// Set in the processes that run the program.
 const NODE: &str = "STREAMRAFT_TEST_NODE";
-
-/// The limit of every wait. Nothing takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The program, word for word as in the guide.
 mod shown {
@@ -41,16 +37,6 @@ mod shown {
             println!("shard {shard}: {}", state.node_type()); // save its hard state before you take the next one
         }
         Ok(())
-    }
-}
-
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
@@ -83,35 +69,26 @@ fn groups_start_from_the_variables_of_any_service_and_replace_a_dead_node() {
     let (folder, (sender, told)) = (Folder::new(), channel());
     let name = "groups_start_from_the_variables_of_any_service_and_replace_a_dead_node";
     let start = |id: &'static str| {
-        let mut child = Command::new(env::current_exe().expect("a test has a path"))
-            .args([
-                "--exact",
-                &name_of_test(module_path!(), name),
-                "--nocapture",
-            ])
+        let mut command = own_test(module_path!(), name);
+        command
             .envs([
                 ("ORDERS_ID", id),
                 ("ORDERS_PEERS", &peers.join(",")),
                 (NODE, "yes"),
             ])
-            .env("ORDERS_DATA_DIR", &*folder)
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("a process");
-        let stdout = BufReader::new(child.stdout.take().expect("piped"));
+            .env("ORDERS_DATA_DIR", &*folder);
+        let mut process = Process::start(command.stdout(Stdio::piped()));
         let sender = sender.clone();
-        thread::spawn(move || {
-            for line in stdout.lines().map_while(Result::ok) {
-                let state = line
-                    .split_once("shard ")
-                    .and_then(|it| it.1.split_once(": "));
-                if let Some((shard, state)) = state {
-                    let shard = shard.parse().expect("a number");
-                    let _ = sender.send((shard, id, state == "leader"));
-                }
+        process.watch(move |output| {
+            if let Output::Out(line) = output
+                && let Some((_, rest)) = line.split_once("shard ")
+                && let Some((shard, state)) = rest.split_once(": ")
+            {
+                let shard = shard.parse().expect("a number");
+                let _ = sender.send((shard, id, state == "leader"));
             }
         });
-        (id, Process(child))
+        (id, process)
     };
     let mut nodes = BTreeMap::from(ports.each_ref().map(|(id, _)| start(id)));
     let mut led = BTreeMap::new();

@@ -7,7 +7,6 @@
 
 use std::env;
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -19,7 +18,7 @@ use crate::singleton::crew::{Crew, Event, Heard, Starter, file_in};
 use crate::singleton::ledger::{Outcome, append};
 use crate::singleton::report::Report;
 use support::folder::Folder;
-use support::program::name_of_test;
+use support::program::own_test;
 use support::reserved_port::ReservedPort;
 use support::seeds::number;
 
@@ -87,9 +86,7 @@ async fn replica() {
 }
 
 fn starter(folder: &Folder, test: &str, shared: Shared) -> Result<Starter, Failure> {
-    let program = env::current_exe()?;
-    let name = name_of_test(module_path!(), test);
-    let folder = folder.to_path_buf();
+    let (folder, test) = (folder.to_path_buf(), test.to_owned());
     let ports = [
         ReservedPort::new()?,
         ReservedPort::new()?,
@@ -100,8 +97,7 @@ fn starter(folder: &Folder, test: &str, shared: Shared) -> Result<Starter, Failu
         let peers: Vec<_> = peers
             .map(|(id, port)| format!("{id}={}", port.address()))
             .collect();
-        let mut command = Command::new(&program);
-        command.args(["--exact", &name, "--nocapture"]);
+        let mut command = own_test(module_path!(), &test);
         command.env(WRITER, id).env(FOLDER, &folder);
         match shared {
             Shared::List => {

@@ -2,7 +2,7 @@
 #![cfg(unix)]
 #![expect(
     clippy::duplicate_mod,
-    reason = "two tests read the files of the example `singleton`"
+    reason = "the examples of transports share files"
 )]
 
 mod certs;

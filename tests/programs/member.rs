@@ -15,11 +15,9 @@ use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 use tracing::Level;
 
+use support::PATIENCE;
 use support::folder::{Folder, when_free};
 use support::reserved_port::ReservedPort;
-
-/// The limit of every wait. Nothing takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 const ROUND: Duration = Duration::from_millis(20);
 

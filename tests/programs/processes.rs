@@ -1,6 +1,5 @@
 //! The example `node` as real processes over real sockets and files: killed, paused, restarted, stopped and
 //! reconfigured. These tests check that the parts work together. The rules are checked elsewhere, on virtual time.
-#![cfg(unix)]
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};

@@ -2,17 +2,16 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use futures::FutureExt;
 use streamraft::register::{self, Opened, Register};
+use support::PATIENCE;
 use support::folder::Folder;
-use support::program::name_of_test;
+use support::process::Process;
+use support::program::own_test;
 use tokio::time::{sleep, timeout};
-
-/// The limit of every wait. Nothing takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 #[tokio::test]
 async fn a_file_is_a_register() {
@@ -74,25 +73,6 @@ async fn add_one(file: &Opened) -> Option<u64> {
     swapped.await.unwrap().map(|_| sum)
 }
 
-/// A process that is killed when this value is dropped.
-struct Writer(Child);
-
-impl Writer {
-    fn signal(&self, signal: &str) {
-        let id = self.0.id().to_string();
-        let sent = Command::new("kill").args([signal, &id]).status();
-        assert!(sent.unwrap().success());
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The test starts itself as the other writer. Both count, and each number must be confirmed to exactly one of them.
 #[tokio::test]
 async fn a_frozen_writer_blocks_nobody_and_overwrites_nothing() {
@@ -112,33 +92,31 @@ async fn a_frozen_writer_blocks_nobody_and_overwrites_nothing() {
     let file = open(&path);
     file.swap(None, vec![0; 8]).await.unwrap();
     let test = "a_frozen_writer_blocks_nobody_and_overwrites_nothing";
-    let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--nocapture", "--exact"])
-        .arg(name_of_test(module_path!(), test))
-        .env(REGISTER, &path)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(File::create(&output).unwrap())
-        .spawn();
-    let mut writer = Writer(child.unwrap());
+    let mut writer = Process::start(
+        own_test(module_path!(), test)
+            .env(REGISTER, &path)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(File::create(&output).unwrap()),
+    );
     let lock = File::open(folder.join("orders.lock")).unwrap();
     let (mut sums, mut frozen_in_a_write) = (Vec::new(), 0);
     soon(async {
         while frozen_in_a_write < 20 {
             sleep(Duration::from_millis(2)).await;
-            writer.signal("-STOP");
+            writer.signal("STOP");
             // A writer of commit 591148c asks for this lock, and must not get it during a write.
             frozen_in_a_write += u32::from(lock.try_lock().is_err());
             lock.unlock().unwrap();
             for _ in 0..2 {
                 sums.extend(add_one(&file).await);
             }
-            writer.signal("-CONT");
+            writer.signal("CONT");
         }
     })
     .await;
     // This closes the writer's input.
-    let status = writer.0.wait().unwrap();
+    let status = writer.wait().unwrap();
     let theirs = std::fs::read_to_string(output).unwrap();
     assert!(status.success() && !sums.is_empty(), "{theirs}");
     sums.extend(theirs.lines().map(|sum| sum.parse::<u64>().unwrap()));

@@ -1,5 +1,4 @@
 //! Replicas that share a register: their settings, and the example `job` as processes that are killed and stopped.
-#![cfg(unix)]
 
 mod stores;
 mod strangers;
@@ -8,9 +7,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::future::pending;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::Duration;
@@ -19,22 +17,21 @@ use futures::TryStreamExt;
 use serde_json::Value;
 use streamraft::anywhere::{Record, Seat};
 use streamraft::{Member, MemberConfig, MemberError, Replica};
+use support::PATIENCE;
 use support::folder::Folder;
+use support::process::{Output, Process};
 use support::program::of_example;
 use support::row::Row;
 use support::sample::sample;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Level;
 
-/// The limit of every wait. Nothing takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
-
 /// A round of the job: the number of the process, and its token.
 type Round = (usize, u64);
 
 struct Replicas {
     register: String,
-    running: BTreeMap<usize, Child>,
+    running: BTreeMap<usize, Process>,
     started: usize,
     tell: Sender<Round>,
     rounds: Receiver<Round>,
@@ -55,18 +52,14 @@ impl Replicas {
     fn start(&mut self) -> usize {
         self.started += 1;
         let number = self.started;
-        let child = Command::new(of_example("job"))
-            .env("ORDERS_REGISTER", &self.register)
-            .stdout(Stdio::piped())
-            .spawn();
-        let mut child = child.expect("a program");
-        let output = BufReader::new(child.stdout.take().expect("a pipe"));
+        let mut command = Command::new(of_example("job"));
+        command.env("ORDERS_REGISTER", &self.register);
+        let mut child = Process::start(command.stdout(Stdio::piped()));
         let tell = self.tell.clone();
-        thread::spawn(move || {
-            for line in output.lines().map_while(Result::ok) {
-                let Some((_, token)) = line.split_once("your job, with fencing token ") else {
-                    continue;
-                };
+        child.watch(move |output| {
+            if let Output::Out(line) = output
+                && let Some((_, token)) = line.split_once("your job, with fencing token ")
+            {
                 let _ = tell.send((number, token.parse().expect("a number")));
             }
         });
@@ -84,28 +77,10 @@ impl Replicas {
         }
     }
 
-    fn signal(&mut self, number: usize, signal: &str) {
-        let child = &self.running[&number];
-        let sent = Command::new("kill")
-            .args([signal, &child.id().to_string()])
-            .status();
-        assert!(sent.expect("`kill` exists").success());
-    }
-
     fn end(&mut self, number: usize, signal: &str) -> ExitStatus {
-        self.signal(number, signal);
+        self.running[&number].signal(signal);
         let mut child = self.running.remove(&number).expect("a process");
         child.wait().expect("an end")
-    }
-}
-
-impl Drop for Replicas {
-    fn drop(&mut self) {
-        for child in self.running.values_mut() {
-            // Both calls fail only if the process has already ended.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }
 
@@ -118,23 +93,23 @@ fn replicas_with_a_register_replace_a_leader_that_is_killed_paused_or_stopped() 
     }
     let mut leader = replicas.next((0, 0));
 
-    replicas.end(leader.0, "-KILL");
+    replicas.end(leader.0, "KILL");
     replicas.start();
     leader = replicas.next(leader);
 
-    assert!(replicas.end(leader.0, "-TERM").success());
+    assert!(replicas.end(leader.0, "TERM").success());
     replicas.start();
     leader = replicas.next(leader);
 
-    replicas.signal(leader.0, "-STOP");
+    replicas.running[&leader.0].signal("STOP");
     let paused = leader.0;
     leader = replicas.next(leader);
-    replicas.signal(paused, "-CONT");
+    replicas.running[&paused].signal("CONT");
 
     // All replicas are told to stop, in any order, and each must end.
     let all: Vec<usize> = replicas.running.keys().copied().collect();
     for number in &all {
-        replicas.signal(*number, "-TERM");
+        replicas.running[number].signal("TERM");
     }
     for number in all {
         let mut child = replicas.running.remove(&number).expect("a process");
@@ -156,7 +131,7 @@ fn rolling_update() -> Vec<usize> {
         replicas.start();
         // The time of `minReadySeconds`, and a bit more.
         thread::sleep(Duration::from_secs(3));
-        assert!(replicas.end(number, "-TERM").success());
+        assert!(replicas.end(number, "TERM").success());
         if number == leader.0 {
             leader = replicas.next(leader);
             leaders.push(leader.0);

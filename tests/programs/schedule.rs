@@ -1,28 +1,16 @@
 //! The example `schedule` on a real Postgres: each round runs once, even if replicas are killed and restarted.
-#![cfg(unix)]
 
 use std::collections::BTreeMap;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use support::PATIENCE;
 use support::folder::Folder;
 use support::postgres::Server;
+use support::process::Process;
 use support::program::of_example;
 use support::reserved_port::ReservedPort;
 use tokio_postgres::{Client, NoTls};
-
-/// The limit of every wait. Nothing takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
-
-struct Replica(Child);
-
-impl Drop for Replica {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Waits until another round is done. Returns the hour and the token of each.
 async fn one_more(database: &Client, before: usize) -> Vec<(i64, i64)> {
@@ -56,14 +44,14 @@ async fn each_round_runs_once_though_leaders_are_killed() {
         .map(|(id, port)| format!("{id}={}", port.address()));
     let program = of_example("schedule");
     let start = |id: &str| {
-        let child = Command::new(&program)
-            .envs([("ORDERS_ID", id), ("ORDERS_PEERS", &peers.join(","))])
-            .env("ORDERS_DATA_DIR", &*folder)
-            // Long enough for a new leader to take over before the next round is due.
-            .envs([("DATABASE", &*address), ("PERIOD", "4")])
-            .stdout(Stdio::null())
-            .spawn();
-        Replica(child.expect("a program"))
+        Process::start(
+            Command::new(&program)
+                .envs([("ORDERS_ID", id), ("ORDERS_PEERS", &peers.join(","))])
+                .env("ORDERS_DATA_DIR", &*folder)
+                // Long enough for a new leader to take over before the next round is due.
+                .envs([("DATABASE", &*address), ("PERIOD", "4")])
+                .stdout(Stdio::null()),
+        )
     };
     let mut replicas: BTreeMap<_, _> = ports.iter().map(|(id, _)| (*id, start(id))).collect();
     let mut done = Vec::new();

@@ -12,15 +12,17 @@ use std::collections::BTreeMap;
 use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use streamraft::{MemberConfig, Replica, Term};
+use support::PATIENCE;
 use support::folder::Folder;
-use support::program::name_of_test;
+use support::process::Process;
+use support::program::own_test;
 use support::seeds::number;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -36,9 +38,6 @@ const WRITER: &str = "STREAMRAFT_TEST_WRITER";
 
 /// The path prefix of the files with each replica's metrics.
 const METRICS: &str = "STREAMRAFT_TEST_METRICS";
-
-/// The limit of every wait. Nothing takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 fn shares() -> u32 {
     number(SHARES).map_or(20, |shares| shares as u32)
@@ -147,10 +146,10 @@ fn receive(stream: TcpStream, ledger: &Mutex<Ledger>) -> std::io::Result<()> {
 }
 
 struct Service {
-    folder: Folder,
     receiver: String,
     ledger: Arc<Mutex<Ledger>>,
-    running: BTreeMap<usize, Child>,
+    running: BTreeMap<usize, Process>,
+    folder: Folder,
     started: usize,
 }
 
@@ -177,19 +176,17 @@ impl Service {
 
     fn start(&mut self) {
         self.started += 1;
-        let test = name_of_test(module_path!(), "each_share_has_one_writer_whatever_happens");
-        let child = Command::new(env::current_exe().expect("a path"))
-            .args(["--exact", &test, "--nocapture"])
+        let mut command = own_test(module_path!(), "each_share_has_one_writer_whatever_happens");
+        command
             .env(
                 "ORDERS_REGISTER",
                 format!("file:{}", self.folder.join("orders").display()),
             )
             .env(METRICS, self.folder.join("metrics"))
             .env(RECEIVER, &self.receiver)
-            .env(WRITER, self.started.to_string())
-            .stdout(Stdio::null())
-            .spawn();
-        self.running.insert(self.started, child.expect("a program"));
+            .env(WRITER, self.started.to_string());
+        let process = Process::start(command.stdout(Stdio::null()));
+        self.running.insert(self.started, process);
     }
 
     /// Waits until these replicas write for all shares, counting writes since `from`. With `is_even`, each must have
@@ -214,12 +211,6 @@ impl Service {
         }
     }
 
-    fn signal(&self, id: usize, signal: &str) {
-        let process = self.running[&id].id().to_string();
-        let sent = Command::new("kill").args([signal, &process]).status();
-        assert!(sent.expect("`kill` exists").success());
-    }
-
     /// The sum of a metric over all replicas that have ever run.
     fn metric(&self, name: &str) -> f64 {
         let files = (1..=self.started).map(|id| self.folder.join(format!("metrics{id}")));
@@ -237,16 +228,6 @@ impl Service {
     }
 }
 
-impl Drop for Service {
-    fn drop(&mut self) {
-        for child in self.running.values_mut() {
-            // Both calls fail only if the process has already ended.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
 #[test]
 fn each_share_has_one_writer_whatever_happens() {
     if env::var_os(WRITER).is_some() {
@@ -259,12 +240,12 @@ fn each_share_has_one_writer_whatever_happens() {
     service.settle(Instant::now(), &service.all(), true);
     let rounds = number(ROUNDS);
     for round in 0..rounds.unwrap_or(1) as usize {
-        for (step, signal) in ["-TERM", "-STOP", "-KILL"].into_iter().enumerate() {
+        for (step, signal) in ["TERM", "STOP", "KILL"].into_iter().enumerate() {
             let all = service.all();
             let victim = all[(round + step) % all.len()];
             service.ledger.lock().expect("no panic").gaps.clear();
             let from = Instant::now();
-            service.signal(victim, signal);
+            service.running[&victim].signal(signal);
             let others: Vec<usize> = all.into_iter().filter(|id| *id != victim).collect();
             // The last writes of the victim may still arrive.
             service.settle(from + Duration::from_millis(100), &others, false);
@@ -276,16 +257,16 @@ fn each_share_has_one_writer_whatever_happens() {
                 gaps.get(gaps.len() / 2).unwrap_or(&Duration::ZERO),
                 gaps.last().unwrap_or(&Duration::ZERO),
             );
-            if signal == "-STOP" {
-                service.signal(victim, "-CONT");
+            if signal == "STOP" {
+                service.running[&victim].signal("CONT");
             } else {
                 let mut child = service.running.remove(&victim).expect("it ran");
                 let status = child.wait().expect("an end");
-                assert_eq!(status.success(), signal == "-TERM");
+                assert_eq!(status.success(), signal == "TERM");
                 service.start();
             }
             // After a replica is lost, new replicas wait for 20 s.
-            let is_even = rounds.is_some() || signal == "-TERM";
+            let is_even = rounds.is_some() || signal == "TERM";
             service.settle(Instant::now(), &service.all(), is_even);
         }
     }
@@ -306,7 +287,7 @@ fn metrics_show_that_shares_have_moved_and_how_long_they_had_no_owner() {
     let moves = || service.metric("streamraft_share_moves_total");
     let gaps = || service.metric("streamraft_share_free_seconds_count");
     let before = (moves(), gaps());
-    service.signal(2, "-KILL");
+    service.running[&2].signal("KILL");
     let (end, moved) = (Instant::now() + PATIENCE, f64::from(shares() / 2));
     while moves() < before.0 + moved || gaps() < before.1 + moved {
         assert!(

@@ -1,6 +1,5 @@
 //! The example `singleton`: real processes are killed and stopped while the leader writes to a file. The file shows
 //! whether two ever wrote with the same token. A file with two writers must also fail the check.
-#![cfg(unix)]
 
 #[path = "../../examples/singleton/audit.rs"]
 pub(crate) mod audit;

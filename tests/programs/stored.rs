@@ -7,13 +7,11 @@ use futures::TryStreamExt;
 use streamraft::anywhere::{Record, Seat};
 use streamraft::store::FileStore;
 use streamraft::{Member, MemberConfig, NodeId, Register, Replica, register};
+use support::PATIENCE;
 use support::folder::Folder;
 use support::reserved_port::ReservedPort;
 use support::sample::unpack;
 use tokio::time::timeout;
-
-/// The limit of every wait. Nothing takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 fn id(name: &str) -> NodeId {
     name.parse().unwrap()

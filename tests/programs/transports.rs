@@ -1,6 +1,5 @@
 //! Runs the examples of other transports as a user does: as processes whose exit status shows the result. NATS runs
 //! with a real server if one is installed. `examples/nats/run` installs it, this test does not.
-#![cfg(unix)]
 
 /// The examples have their own unit tests. As a target with `test = true`, cargo would not build them as programs.
 #[expect(dead_code, reason = "the program runs as a process")]
@@ -10,55 +9,38 @@ mod quic;
 #[path = "../../examples/transports/websocket.rs"]
 mod websocket;
 
-use std::io::{BufRead, BufReader, Read};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::process::Process;
 use support::reserved_port::ReservedPort;
 
 /// The time limit of a process. None takes that long, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// A process and all lines of both its outputs.
-struct Process {
-    child: Child,
+struct Run {
+    child: Process,
     lines: Receiver<String>,
     said: Vec<String>,
     until: Instant,
 }
 
-impl Process {
+impl Run {
     fn start(command: &mut Command) -> Self {
         let command = command
             .env_remove("RUST_LOG")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        let mut child = command
-            .spawn()
-            .unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
-        let (sender, lines) = channel();
-        let outputs: [Option<Box<dyn Read + Send>>; 2] = [
-            child.stdout.take().map(|it| Box::new(it) as _),
-            child.stderr.take().map(|it| Box::new(it) as _),
-        ];
-        for output in outputs.into_iter().flatten() {
-            let sender = sender.clone();
-            thread::spawn(move || {
-                for line in BufReader::new(output).lines().map_while(Result::ok) {
-                    if sender.send(line).is_err() {
-                        return;
-                    }
-                }
-            });
-        }
+        let mut child = Process::start(command);
         Self {
+            lines: child.lines(),
             child,
-            lines,
             said: Vec::new(),
             until: Instant::now() + PATIENCE,
         }
@@ -107,14 +89,6 @@ impl Process {
     }
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already ended.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// The summary table at the end: every event happened, and a leader was known after each.
 const SUMMARY: [&str; 8] = [
     "until known",
@@ -133,7 +107,7 @@ fn websocket() {
         "a node of another cluster dials b",
         "b  the transport reported an error: refused a connection: the peer belongs to cluster \"bills\"",
     ];
-    Process::start(&mut Command::new(support::program::of_example("websocket")))
+    Run::start(&mut Command::new(support::program::of_example("websocket")))
         .succeeds(&[&refusals[..], &SUMMARY].concat());
 }
 
@@ -145,7 +119,7 @@ fn quic() {
         "somebody dials b with a certificate for node a by another authority",
         "refused: aborted by peer: the cryptographic handshake failed",
     ];
-    Process::start(&mut Command::new(support::program::of_example("quic")))
+    Run::start(&mut Command::new(support::program::of_example("quic")))
         .succeeds(&[&refusals[..], &SUMMARY].concat());
 }
 
@@ -156,7 +130,7 @@ fn the_nats_example_survives_a_server_restart() {
     }
     let script = support::root().join("examples/nats/run");
     let mut command = Command::new(script);
-    let mut run = Process::start(command.env("NATS_EXAMPLE", support::program::of_example("nats")));
+    let mut run = Run::start(command.env("NATS_EXAMPLE", support::program::of_example("nats")));
     run.says("Start a NATS server on port ");
     let asked = run.said.last().and_then(|line| line.rsplit(' ').next());
     let port: u16 = asked.and_then(|port| port.parse().ok()).expect("a port");
@@ -179,7 +153,7 @@ fn nats_nodes_without_a_server_report_it_and_keep_trying() {
     let port = ReservedPort::new().expect("a free port");
     let url = format!("nats://{}", port.address());
     let mut command = Command::new(program);
-    let mut nodes = Process::start(command.args(["--url", &url]).env_remove("NATS_PASSWORD"));
+    let mut nodes = Run::start(command.args(["--url", &url]).env_remove("NATS_PASSWORD"));
     let mut silent = vec!["a", "b", "c"];
     while !silent.is_empty() {
         let line = nodes.line().expect("all of them say it").to_owned();
@@ -190,7 +164,7 @@ fn nats_nodes_without_a_server_report_it_and_keep_trying() {
     thread::sleep(Duration::from_millis(300));
     let mut command = Command::new(server);
     let port = port.address().port().to_string();
-    let mut server = Process::start(command.args(["-a", "127.0.0.1", "-p", &port]));
+    let mut server = Run::start(command.args(["-a", "127.0.0.1", "-p", &port]));
     server.says("Server is ready");
     nodes.says("a  is connected to");
     let told = nodes

@@ -6,12 +6,13 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use example_support::reserved_port::ReservedPort;
 use serde_json::{Value, json};
 use support::kubernetes::Api;
+use support::process::Process;
 
 const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/shop/deployments/orders";
 const MACHINES: &str = "/api/v1/nodes";
@@ -21,7 +22,7 @@ struct Pod {
     name: String,
     /// The template of the Deployment when this pod started.
     template: Value,
-    process: Child,
+    process: Process,
     /// The port for the pod's probes.
     web: ReservedPort,
     ready_since: Option<Instant>,
@@ -48,9 +49,8 @@ impl Pod {
             program.env(variable["name"].as_str().expect("a name"), value);
         }
         program.env("HTTP", web.address().to_string());
-        let process = program.stdout(output).stderr(Stdio::null()).spawn();
         Self {
-            process: process.expect("a program"),
+            process: Process::start(program.stdout(output).stderr(Stdio::null())),
             name,
             template,
             web,
@@ -73,19 +73,9 @@ impl Pod {
     }
 
     fn end(&mut self, grace: &Value) {
-        let id = self.process.id().to_string();
-        let sent = Command::new("kill").args(["-TERM", &id]).status();
-        assert!(sent.expect("`kill` exists").success());
+        self.process.signal("TERM");
         let grace = Duration::from_secs(grace.as_u64().expect("seconds"));
         self.ends_by = Some(Instant::now() + grace);
-    }
-}
-
-impl Drop for Pod {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already ended.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -1,6 +1,6 @@
 //! A Lease in Kubernetes, on a real API server. A stand-in shows the errors of an overloaded one.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -8,11 +8,11 @@ use streamraft::register::open;
 use streamraft::{Register, Replica};
 use support::folder::Folder;
 use support::kubernetes::{Api, Fault};
-use support::program::name_of_test;
+use support::program::own_test;
 use support::sample::sample;
 use tokio::time::sleep;
 
-use crate::servers::{Kind, Process, Server, installed};
+use crate::servers::{Guarded, Kind, Server, installed};
 use crate::{leaders, refusal, rules};
 
 /// The limit of every wait. Nothing takes that long, even on a busy machine.
@@ -157,11 +157,9 @@ async fn leader(server: &Server, holds: impl Fn(&Value) -> bool) -> usize {
 
 async fn replicas_share_a_lease_that_names_the_leader(server: &Server) {
     create(server, "shared", &json!({}));
-    let test = name_of_test(module_path!(), "a_lease_is_a_register");
     let start = |number| {
-        Process::start(
-            Command::new(std::env::current_exe().unwrap())
-                .args(["--exact", &test])
+        Guarded::start(
+            own_test(module_path!(), "a_lease_is_a_register")
                 .env("ORDERS_REGISTER", server.address("shared"))
                 .env("ORDERS_ID", format!("r{number}"))
                 .stdout(Stdio::null()),

@@ -1,7 +1,6 @@
 //! Whole replicas as processes on real servers: never do two work at once.
 
 use std::fs::{self, File};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -10,13 +9,13 @@ use streamraft::anywhere::{Record, Seat};
 use streamraft::register::open;
 use streamraft::{Register, Replica};
 use support::folder::Folder;
-use support::program::name_of_test;
+use support::program::own_test;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
 use crate::kubernetes::PATIENCE;
-use crate::servers::{Kind, Process, Server};
+use crate::servers::{Guarded, Kind, Server};
 
 /// A replica without any proof waits for so long.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -39,7 +38,7 @@ async fn replica() {
 }
 
 pub(crate) struct Running {
-    pub(crate) process: Process,
+    pub(crate) process: Guarded,
     folder: Folder,
 }
 
@@ -50,14 +49,12 @@ impl Running {
     }
 
     pub(crate) fn with_variables(address: &str, variables: &[(&str, String)]) -> Self {
-        let (folder, test) = (Folder::new(), name_of_test(module_path!(), "replica"));
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", &test, "--ignored", "--nocapture"]);
+        let (folder, mut command) = (Folder::new(), own_test(module_path!(), "replica"));
         command.env_clear();
         command.envs([("ORDERS_REGISTER", address), ("POD_NAME", "orders-0")]);
         command.envs(variables.iter().cloned());
         command.stdout(File::create(folder.join("log")).unwrap());
-        let process = Process::start(&mut command);
+        let process = Guarded::start(&mut command);
         Self { process, folder }
     }
 
@@ -94,7 +91,7 @@ pub(crate) async fn only_the_end_of_its_process_frees_the_place_of_a_leader(addr
     prepare(address).await;
     let first = Running::start(address);
     first.says(WORKS).await;
-    first.process.signal("-STOP");
+    first.process.signal("STOP");
     let second = Running::start(address);
     second.says("is silent").await;
     second.has_not_worked();
@@ -140,14 +137,14 @@ async fn a_deletion_brings_no_version_back(server: &Server) {
     let address = server.address("deleted");
     let sleeper = Running::start(&address);
     sleeper.says("the register was empty").await;
-    sleeper.process.signal("-STOP");
+    sleeper.process.signal("STOP");
     let leader = Running::start(&address);
     leader.says(WORKS).await;
     // Otherwise it may repair the register too early for this test.
-    leader.process.signal("-STOP");
+    leader.process.signal("STOP");
     server.delete("deleted");
     Running::start(&address).says("was empty").await;
-    sleeper.process.signal("-CONT");
+    sleeper.process.signal("CONT");
     sleep(Duration::from_secs(2)).await;
     sleeper.has_not_worked();
 }
@@ -158,10 +155,10 @@ async fn a_leader_without_a_lease_restores_no_deleted_record(server: &Server) {
     prepare(&address).await;
     let leader = Running::start(&address);
     leader.says(WORKS).await;
-    leader.process.signal("-STOP");
+    leader.process.signal("STOP");
     sleep(LIFETIME).await;
     server.delete("outdated");
-    leader.process.signal("-CONT");
+    leader.process.signal("CONT");
     leader.says("the register was empty").await;
 }
 

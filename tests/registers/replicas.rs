@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use streamraft::{MemberConfig, Replica};
+use support::PATIENCE;
 use support::postgres::Server;
-use support::program::name_of_test;
+use support::process::Process;
+use support::program::own_test;
 use support::seeds;
 use tokio::time::sleep;
 use tokio_postgres::{Client, NoTls};
-
-/// The limit of every wait. Nothing takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Set in the processes that run as replicas. The value is the folder with the database's socket.
 const DATABASE: &str = "STREAMRAFT_TEST_DATABASE";
@@ -46,34 +45,6 @@ async fn replica(folder: &str) {
     ended.expect("there is no store that fails");
 }
 
-struct Process(Child);
-
-impl Process {
-    fn start(folder: &str) -> Self {
-        let test = name_of_test(module_path!(), "only_one_leader_counts_at_a_time");
-        let child = Command::new(env::current_exe().expect("a test has a path"))
-            .args(["--exact", &test, "--nocapture"])
-            .env(DATABASE, folder)
-            .stdout(Stdio::null())
-            .spawn();
-        Self(child.expect("a process"))
-    }
-
-    fn signal(&self, signal: &str) {
-        let id = self.0.id().to_string();
-        let sent = Command::new("kill").args([signal, &id]).status();
-        assert!(sent.expect("`kill` exists").success());
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The newest leader after this token that has counted.
 async fn newest(database: &Client, after: i64) -> (i64, u32) {
     let query = "select token, process from counts where token > $1 order by number desc limit 1";
@@ -100,8 +71,9 @@ async fn only_one_leader_counts_at_a_time() {
         create table counts (number bigint primary key, token bigint, process bigint); insert into counts values (0, 0, 0)";
     database.batch_execute(tables).await.expect("new tables");
     let start = || {
-        let process = Process::start(folder);
-        (process.0.id(), process)
+        let mut command = own_test(module_path!(), "only_one_leader_counts_at_a_time");
+        let process = Process::start(command.env(DATABASE, folder).stdout(Stdio::null()));
+        (process.id(), process)
     };
     let mut replicas: BTreeMap<u32, Process> = (0..3).map(|_| start()).collect();
     let mut token = 0;
@@ -113,11 +85,11 @@ async fn only_one_leader_counts_at_a_time() {
         let process = replicas.remove(&leader).expect("it runs");
         match round % 3 {
             0 => drop(process),
-            1 => process.signal("-TERM"),
+            1 => process.signal("TERM"),
             _ => {
-                process.signal("-STOP");
+                process.signal("STOP");
                 newest(&database, token).await;
-                process.signal("-CONT");
+                process.signal("CONT");
                 // The paused leader finds out that another one leads.
                 sleep(Duration::from_millis(200)).await;
             }

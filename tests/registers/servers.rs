@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
@@ -13,6 +13,7 @@ use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::azure::{AzureAccessKey, AzureAuthorizer, AzureCredential};
 use object_store::client::{HttpRequest, HttpRequestBody};
 use support::folder::Folder;
+use support::process::Process;
 use support::reserved_port::ReservedPort;
 
 use crate::kubernetes::PATIENCE;
@@ -38,7 +39,7 @@ pub(crate) enum Kind {
 /// A server with the bucket, container or namespace `votes`. Its methods block.
 pub(crate) struct Server {
     kind: Kind,
-    processes: Vec<Process>,
+    processes: Vec<Guarded>,
     /// The port for clients. Kubernetes also needs one for its API server, and two for etcd.
     ports: [ReservedPort; 4],
     pub(crate) folder: Folder,
@@ -101,11 +102,11 @@ impl Server {
 
     /// Stops the server. Clients still connect, but get no answer.
     pub(crate) fn freeze(&self) {
-        self.signal("-STOP");
+        self.signal("STOP");
     }
 
     pub(crate) fn thaw(&self) {
-        self.signal("-CONT");
+        self.signal("CONT");
     }
 
     /// Waits until Azurite has saved this version. The other servers save a write before they confirm it.
@@ -172,7 +173,7 @@ impl Server {
             let log = log.open(self.folder.join("log")).unwrap();
             let mut command = self.command(&line);
             command.stdout(log.try_clone().unwrap()).stderr(log);
-            self.processes.push(Process::start(&mut command));
+            self.processes.push(Guarded::start(&mut command));
         }
     }
 
@@ -242,7 +243,7 @@ impl Server {
             if answer.as_ref().is_ok_and(|it| it.starts_with(&expected)) {
                 return;
             }
-            let runs = |process: &mut Process| process.child.try_wait().unwrap().is_none();
+            let runs = |process: &mut Guarded| process.child.try_wait().unwrap().is_none();
             assert!(
                 self.processes.iter_mut().all(runs) && began.elapsed() < PATIENCE,
                 "{:?} does not start: {answer:?}\n{}",
@@ -313,37 +314,22 @@ pub(crate) fn installed(name: &str) -> Command {
 }
 
 /// A process that ends when this value is dropped, or when the test is killed.
-pub(crate) struct Process {
-    pub(crate) child: Child,
+pub(crate) struct Guarded {
     /// Kills the child when its input closes. It has its own process group, so it survives a Ctrl-C that a frozen child cannot handle.
-    guard: Child,
+    _guard: Process,
+    pub(crate) child: Process,
 }
 
-impl Process {
+impl Guarded {
     pub(crate) fn start(command: &mut Command) -> Self {
-        let child = command.spawn().unwrap();
-        let guard = Command::new("sh")
-            .args(["-c", &format!("read line; kill -KILL {}", child.id())])
-            .stdin(Stdio::piped())
-            .process_group(0)
-            .spawn()
-            .unwrap();
-        Self { child, guard }
+        let child = Process::start(command);
+        let mut guard = Command::new("sh");
+        guard.args(["-c", &format!("read line; kill -KILL {}", child.id())]);
+        let _guard = Process::start(guard.stdin(Stdio::piped()).process_group(0));
+        Self { _guard, child }
     }
 
     pub(crate) fn signal(&self, signal: &str) {
-        let id = self.child.id().to_string();
-        let sent = Command::new("kill").args([signal, &id]).status();
-        assert!(sent.unwrap().success());
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        for process in [&mut self.guard, &mut self.child] {
-            // Both calls fail only if the process has already ended.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        self.child.signal(signal);
     }
 }

@@ -1,19 +1,16 @@
 //! Processes of the example `node`. A test can start, watch, signal and restart them, and they are killed at its end.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use crate::PATIENCE;
+use crate::process::{Output, Process};
 use crate::reserved_port::ReservedPort;
-
-/// Limit for every wait. Nothing takes that long, however busy the machine is.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A line of a node's standard output, as the example's head describes it.
 #[derive(Clone, Debug)]
@@ -24,7 +21,7 @@ pub struct Line {
 }
 
 impl Line {
-    fn parse(line: &str) -> Option<Self> {
+    fn parse(line: &str, at: Instant) -> Option<Self> {
         let mut words = line.split(' ');
         let _seconds: f64 = words.next()?.strip_suffix('s')?.parse().ok()?;
         let role = words.next()?.to_owned();
@@ -33,7 +30,7 @@ impl Line {
             Some((key.to_owned(), value.to_owned()))
         });
         Some(Self {
-            at: Instant::now(),
+            at,
             role,
             fields: fields.collect::<Option<_>>()?,
         })
@@ -57,16 +54,6 @@ impl Line {
     }
 }
 
-/// An event of a process: it writes a line, or closes one of its two outputs for good.
-enum Event {
-    Out(String, Option<Line>),
-    Err(String),
-    Closed,
-}
-
-/// Standard output and standard error.
-const OUTPUTS: usize = 2;
-
 /// How a node joins its cluster, which decides its argument.
 #[derive(Clone, Copy, PartialEq)]
 enum Start {
@@ -87,38 +74,23 @@ impl Start {
     }
 }
 
-struct Process {
-    child: Child,
-    stdin: Option<ChildStdin>,
+struct Node {
+    process: Process,
     lines: Vec<Line>,
     errors: Vec<String>,
-    closed: usize,
-}
-
-impl Process {
-    /// Whether the process has ended and all its output has been recorded.
-    fn is_over(&self) -> bool {
-        self.closed == OUTPUTS
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already ended.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+    /// The process has ended, and all its output has been recorded.
+    is_over: bool,
 }
 
 /// The nodes of one test.
 pub struct Fleet {
     options: Vec<String>,
     ports: BTreeMap<String, ReservedPort>,
-    processes: BTreeMap<String, Process>,
+    nodes: BTreeMap<String, Node>,
     /// The output of nodes before their last restart, in order.
     past: Vec<(String, Line)>,
-    sender: Sender<(String, Event)>,
-    events: Receiver<(String, Event)>,
+    sender: Sender<(String, Instant, Output)>,
+    events: Receiver<(String, Instant, Output)>,
     log: Vec<String>,
 }
 
@@ -136,7 +108,7 @@ impl Fleet {
         let mut fleet = Self {
             options: options.iter().map(ToString::to_string).collect(),
             ports: BTreeMap::new(),
-            processes: BTreeMap::new(),
+            nodes: BTreeMap::new(),
             past: Vec::new(),
             sender,
             events,
@@ -156,8 +128,8 @@ impl Fleet {
     pub fn start_again(&mut self, ids: &[&str]) {
         for id in ids {
             self.end_of(id);
-            let process = self.processes.remove(*id).expect("it had begun");
-            let said = process.lines.iter().cloned();
+            let node = self.nodes.remove(*id).expect("it had begun");
+            let said = node.lines.iter().cloned();
             self.past.extend(said.map(|line| ((*id).to_owned(), line)));
         }
         for id in ids {
@@ -191,7 +163,8 @@ impl Fleet {
         let peers = self.ports.iter().filter(|(peer, _)| knows(peer));
         let peers = peers
             .flat_map(|(peer, port)| ["--peer".to_owned(), format!("{peer}={}", port.address())]);
-        let mut child = Command::new(&*PROGRAM)
+        let mut command = Command::new(&*PROGRAM);
+        command
             .args(["--id", id, "--listen", &listen])
             .args(peers)
             .args(&self.options)
@@ -199,52 +172,31 @@ impl Fleet {
             .env_remove("RUST_LOG")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap_or_else(|error| panic!("cannot start {}: {error}", PROGRAM.display()));
-        let stdout = child.stdout.take().expect("piped");
-        let stderr = child.stderr.take().expect("piped");
-        self.listen(id, stdout, |line| {
-            let parsed = Line::parse(&line);
-            Event::Out(line, parsed)
-        });
-        self.listen(id, stderr, Event::Err);
-        let process = Process {
-            stdin: child.stdin.take(),
-            child,
+            .stderr(Stdio::piped());
+        let mut process = Process::start(&mut command);
+        let (name, sender) = (id.to_owned(), self.sender.clone());
+        process.watch(move |output| drop(sender.send((name.clone(), Instant::now(), output))));
+        let node = Node {
+            process,
             lines: Vec::new(),
             errors: Vec::new(),
-            closed: 0,
+            is_over: false,
         };
-        self.processes.insert(id.to_owned(), process);
+        self.nodes.insert(id.to_owned(), node);
     }
 
-    /// Starts a thread that passes on the output of a process until the process ends.
-    fn listen(
-        &self,
-        id: &str,
-        pipe: impl Read + Send + 'static,
-        event: impl Fn(String) -> Event + Send + 'static,
-    ) {
-        let (id, sender) = (id.to_owned(), self.sender.clone());
-        thread::spawn(move || {
-            for line in BufReader::new(pipe).lines().map_while(Result::ok) {
-                if sender.send((id.clone(), event(line))).is_err() {
-                    return;
-                }
-            }
-            let _ = sender.send((id, Event::Closed));
-        });
+    fn process(&mut self, id: &str) -> &mut Process {
+        &mut self.nodes.get_mut(id).expect("it has begun").process
     }
 
     /// Waits for the first line of each of these nodes.
     fn have_begun(&mut self, ids: &[&str]) {
         for id in ids {
             self.until(&format!("{id}'s first line"), |fleet| {
-                let process = &fleet.processes[*id];
+                let node = &fleet.nodes[*id];
                 let log = || fleet.log.join("\n");
-                assert!(!process.is_over(), "{id} has ended\n{}", log());
-                (!process.lines.is_empty()).then_some(())
+                assert!(!node.is_over, "{id} has ended\n{}", log());
+                (!node.lines.is_empty()).then_some(())
             });
         }
     }
@@ -257,35 +209,35 @@ impl Fleet {
                 return it;
             }
             let left = end.saturating_duration_since(Instant::now());
-            let Ok((id, event)) = self.events.recv_timeout(left) else {
+            let Ok((id, at, output)) = self.events.recv_timeout(left) else {
                 panic!("{what}: not within {PATIENCE:?}\n{}", self.log.join("\n"));
             };
-            self.note(&id, event);
+            self.note(&id, at, output);
         }
     }
 
-    fn note(&mut self, id: &str, event: Event) {
-        let Some(process) = self.processes.get_mut(id) else {
+    fn note(&mut self, id: &str, at: Instant, output: Output) {
+        let Some(node) = self.nodes.get_mut(id) else {
             return;
         };
-        match event {
-            Event::Out(text, line) => {
+        match output {
+            Output::Out(text) => {
                 self.log.push(format!("{id}  {text}"));
-                let line = line
+                let line = Line::parse(&text, at)
                     .unwrap_or_else(|| panic!("not a line of the form that is promised: {text}"));
-                process.lines.push(line);
+                node.lines.push(line);
             }
-            Event::Err(text) => {
+            Output::Err(text) => {
                 self.log.push(format!("{id}! {text}"));
-                process.errors.push(text);
+                node.errors.push(text);
             }
-            Event::Closed => process.closed += 1,
+            Output::Closed => node.is_over = true,
         }
     }
 
     /// All states that a node has printed.
     pub fn lines(&self, id: &str) -> &[Line] {
-        &self.processes[id].lines
+        &self.nodes[id].lines
     }
 
     /// The last state that a node has printed.
@@ -295,7 +247,7 @@ impl Fleet {
 
     /// All lines that a node has printed on standard error.
     pub fn errors(&self, id: &str) -> &[String] {
-        &self.processes[id].errors
+        &self.nodes[id].errors
     }
 
     /// The address on which a node listens, as printed by the node.
@@ -323,49 +275,34 @@ impl Fleet {
 
     /// Writes a line to a node's standard input.
     pub fn tell(&mut self, id: &str, line: &str) {
-        let process = self.processes.get_mut(id).expect("it has begun");
-        let stdin = process.stdin.as_mut().expect("still open");
-        writeln!(stdin, "{line}").expect("the node reads its standard input");
+        self.process(id).tell(line);
     }
 
     /// Closes a node's standard input.
     pub fn hang_up(&mut self, id: &str) {
-        self.processes.get_mut(id).expect("it has begun").stdin = None;
+        self.process(id).stdin = None;
     }
 
-    /// Sends a signal by its name, such as `STOP`. The shell can do that on every Unix.
+    /// Sends a signal by its name, such as `STOP`.
     pub fn signal(&self, id: &str, signal: &str) {
-        let pid = self.processes[id].child.id().to_string();
-        let status = Command::new("sh")
-            .args(["-c", "kill -s \"$0\" \"$1\"", signal, &pid])
-            .status();
-        assert!(
-            status.is_ok_and(|status| status.success()),
-            "kill -s {signal} {pid}"
-        );
+        self.nodes[id].process.signal(signal);
     }
 
     /// Kills a node as a power failure would.
     pub fn kill(&mut self, id: &str) {
-        let process = self.processes.get_mut(id).expect("it has begun");
-        process.child.kill().expect("it runs");
+        self.process(id).kill().expect("it runs");
     }
 
     pub fn runs(&mut self, id: &str) -> bool {
-        let process = self.processes.get_mut(id).expect("it has begun");
-        process
-            .child
-            .try_wait()
-            .is_ok_and(|status| status.is_none())
+        matches!(self.process(id).try_wait(), Ok(None))
     }
 
     /// Waits for a node to end by itself.
     pub fn end_of(&mut self, id: &str) -> ExitStatus {
         self.until(&format!("{id}'s end"), |fleet| {
-            fleet.processes[id].is_over().then_some(())
+            fleet.nodes[id].is_over.then_some(())
         });
-        let process = self.processes.get_mut(id).expect("it has begun");
-        process.child.wait().expect("it has ended")
+        self.process(id).wait().expect("it has ended")
     }
 
     /// Checks that no two nodes ever led in one term, and that no node's term ever fell, even across restarts.
@@ -373,9 +310,8 @@ impl Fleet {
         let mut leaders = BTreeMap::new();
         let mut terms = BTreeMap::new();
         let past = self.past.iter().map(|(id, line)| (id, line));
-        let present = self.processes.iter();
-        let present =
-            present.flat_map(|(id, process)| process.lines.iter().map(move |it| (id, it)));
+        let present = self.nodes.iter();
+        let present = present.flat_map(|(id, node)| node.lines.iter().map(move |it| (id, it)));
         for (id, line) in past.chain(present) {
             let term = line.term();
             let before = terms.insert(id, term).unwrap_or(0);

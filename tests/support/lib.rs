@@ -9,6 +9,7 @@
 )]
 
 use std::path::Path;
+use std::time::Duration;
 
 pub mod cores;
 pub mod fleet;
@@ -23,7 +24,10 @@ pub mod sample;
 pub mod seeds;
 pub mod traces;
 
-pub use example_support::reserved_port;
+pub use example_support::{process, reserved_port};
+
+/// The limit of every wait. Nothing takes that long, even on a busy machine.
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The folder with the crate's sources.
 #[must_use]

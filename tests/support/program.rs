@@ -13,6 +13,15 @@ pub fn name_of_test(module: &str, test: &str) -> String {
     format!("{inside}::{test}")
 }
 
+/// A command that runs one test of this program, even an ignored one, and shows its output.
+#[must_use]
+pub fn own_test(module: &str, test: &str) -> Command {
+    let mut command = Command::new(std::env::current_exe().expect("a test has a path"));
+    command.args(["--include-ignored", "--nocapture", "--exact"]);
+    command.arg(name_of_test(module, test));
+    command
+}
+
 /// The path of an example's program, which is built again if its sources are newer.
 pub fn of_example(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test has a path");

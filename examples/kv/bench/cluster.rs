@@ -2,16 +2,17 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
 use super::Failure;
 use super::kv::Kv;
 use super::load::{Ask, Target};
+use example_support::folder::Folder;
+use example_support::process::Process;
 use example_support::reserved_port::ReservedPort;
 
 /// How long it may take until there is a leader.
@@ -21,7 +22,7 @@ const SIZE: usize = 3;
 
 /// The processes, and their folder, which is removed with them.
 pub(crate) struct Cluster {
-    children: Vec<Child>,
+    children: Vec<Process>,
     nodes: Vec<String>,
     /// The ports of all meshes, then those for HTTP.
     ports: Vec<ReservedPort>,
@@ -35,7 +36,7 @@ impl Cluster {
             Some(program) => program,
             None => build().await?,
         };
-        let folder = Folder::new()?;
+        let folder = Folder::inside(std::env::temp_dir(), "kv-bench")?;
         let ports = (0..2 * SIZE).map(|_| ReservedPort::new());
         let ports = ports.collect::<Result<Vec<_>, _>>()?;
         let nodes = ports[SIZE..].iter().map(|port| port.address().to_string());
@@ -57,8 +58,8 @@ impl Cluster {
         &self.nodes
     }
 
-    fn spawn(&self, program: &Path, number: usize) -> Result<Child, Failure> {
-        let data = self.folder.0.join(number.to_string());
+    fn spawn(&self, program: &Path, number: usize) -> Result<Process, Failure> {
+        let data = self.folder.join(number.to_string());
         fs::create_dir(&data)?;
         let mesh = |node: usize| self.ports[node].address();
         let http = |node: usize| &self.nodes[node];
@@ -70,14 +71,12 @@ impl Cluster {
             .arg("--data")
             .arg(&data)
             .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .kill_on_drop(true);
+            .stdout(Stdio::null());
         for peer in (0..SIZE).filter(|peer| *peer != number) {
             let peer = format!("{peer}={},{}", mesh(peer), http(peer));
             command.args(["--peer", &peer]);
         }
-        let child = command.spawn();
-        Ok(child.map_err(|error| format!("{}: {error}", program.display()))?)
+        Ok(Process::try_start(&mut command)?)
     }
 
     async fn wait(&mut self) -> Result<(), Failure> {
@@ -99,13 +98,6 @@ impl Cluster {
                     return Err(format!("a node has ended too early: {status}").into());
                 }
             }
-        }
-    }
-
-    pub(crate) async fn end(mut self) {
-        for child in &mut self.children {
-            // Ignore errors: the process may have ended already.
-            let _ = child.kill().await;
         }
     }
 }
@@ -131,7 +123,7 @@ async fn build() -> Result<PathBuf, Failure> {
     if profile.is_some_and(|folder| folder.ends_with("release")) {
         command.arg("--release");
     }
-    let built = command.output().await;
+    let built = tokio::process::Command::from(command).output().await;
     let built = built.map_err(|error| format!("cargo cannot build the example kv: {error}"))?;
     let messages = built.stdout.split(|byte| *byte == b'\n');
     let found = messages
@@ -139,25 +131,4 @@ async fn build() -> Result<PathBuf, Failure> {
         .filter(|message| message["target"]["name"] == "kv")
         .find_map(|message| Some(message["executable"].as_str()?.into()));
     Ok(found.ok_or("cargo did not build the example kv; use --kv PATH to name its program")?)
-}
-
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new() -> Result<Self, Failure> {
-        let name = format!(
-            "kv-bench-{}-{:08x}",
-            std::process::id(),
-            rand::random::<u32>()
-        );
-        let path = std::env::temp_dir().join(name);
-        fs::create_dir(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        Ok(Self(path))
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
 }

@@ -65,9 +65,5 @@ async fn measure(
     };
     let nodes = own.as_ref().map_or(&side.at, Cluster::nodes);
     let figures = load.run(|number| Kv::new(nodes, number, load.stale));
-    let figures = figures.await;
-    if let Some(own) = own {
-        own.end().await;
-    }
-    Ok(("kv over HTTP", figures?))
+    Ok(("kv over HTTP", figures.await?))
 }

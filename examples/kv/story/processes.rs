@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
 use super::super::Failure;
 use super::super::client::{Ask, Cluster};
+use example_support::folder::Folder;
+use example_support::process::Process;
 use example_support::reserved_port::ReservedPort;
 
 const OPTIONS: &[&str] = &[
@@ -45,7 +46,7 @@ pub(crate) struct Processes {
 struct Node {
     mesh: ReservedPort,
     http: ReservedPort,
-    child: Option<Child>,
+    child: Option<Process>,
     /// The length of the node's output file when the process started.
     log_before: usize,
 }
@@ -59,10 +60,10 @@ pub(crate) struct Leader {
 impl Processes {
     /// Prepares this number of nodes on ports of this machine. None runs yet.
     pub(crate) fn new(count: u64) -> Result<Self, Failure> {
-        let folder = Folder::new()?;
+        let folder = Folder::inside(std::env::temp_dir(), "kv")?;
         let mut nodes = BTreeMap::new();
         for id in 1..=count {
-            fs::create_dir(folder.0.join(id.to_string()))?;
+            fs::create_dir(folder.join(id.to_string()))?;
             let node = Node {
                 mesh: ReservedPort::new()?,
                 http: ReservedPort::new()?,
@@ -98,9 +99,7 @@ impl Processes {
         command
             .args(["serve", "--id", &id.to_string()])
             .args(OPTIONS);
-        command
-            .arg("--data")
-            .arg(self.folder.0.join(id.to_string()));
+        command.arg("--data").arg(self.folder.join(id.to_string()));
         for (peer, node) in &self.nodes {
             let (mesh, http) = (node.mesh.address(), node.http.address());
             if *peer == id {
@@ -110,30 +109,21 @@ impl Processes {
             }
         }
         let log_before = log_file.metadata()?.len() as usize;
-        let child = command
+        command
             .env("RUST_LOG", "warn,kv=info")
             .stdin(Stdio::null())
             .stdout(Stdio::from(log_file.try_clone()?))
-            .stderr(Stdio::from(log_file))
-            .kill_on_drop(true)
-            .spawn()?;
+            .stderr(Stdio::from(log_file));
         let node = self.nodes.get_mut(&id).ok_or("no such node")?;
-        node.child = Some(child);
+        node.child = Some(Process::try_start(&mut command)?);
         node.log_before = log_before;
         Ok(())
     }
 
     /// Kills a node as a power failure would.
-    pub(crate) async fn kill(&mut self, id: u64) -> Result<(), Failure> {
+    pub(crate) fn kill(&mut self, id: u64) -> Result<(), Failure> {
         self.all_run()?;
-        self.put_out(id).await
-    }
-
-    async fn put_out(&mut self, id: u64) -> Result<(), Failure> {
-        let node = self.nodes.get_mut(&id).ok_or("no such node")?;
-        if let Some(mut child) = node.child.take() {
-            child.kill().await?;
-        }
+        self.nodes.get_mut(&id).ok_or("no such node")?.child = None;
         Ok(())
     }
 
@@ -147,13 +137,6 @@ impl Processes {
             }
         }
         Ok(())
-    }
-
-    pub(crate) async fn end(mut self) {
-        for id in 1..=self.nodes.len() as u64 {
-            // Ignore errors: the node may have ended by itself.
-            let _ = self.put_out(id).await;
-        }
     }
 
     /// Waits for a leader in this term or a later one.
@@ -216,7 +199,7 @@ impl Processes {
     }
 
     fn log(&self, id: u64) -> PathBuf {
-        self.folder.0.join(format!("{id}.log"))
+        self.folder.join(format!("{id}.log"))
     }
 
     /// The end of each node's output, for error messages.
@@ -232,22 +215,5 @@ impl Processes {
             );
         }
         words
-    }
-}
-
-/// A temporary folder, removed at the end of the demonstration.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new() -> Result<Self, Failure> {
-        let path = std::env::temp_dir().join(format!("streamraft-kv-{}", std::process::id()));
-        fs::create_dir(&path)?;
-        Ok(Self(path))
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }

@@ -174,14 +174,9 @@ mod tests {
 
     /// Runs a test with the path of a new register. Afterwards, only the register and its lock may be left.
     fn in_a_folder(test: impl FnOnce(&Path)) {
-        // A busy disk can take seconds for each sync.
-        let name = format!("streamraft-{}", new_version());
-        let folders = ["/dev/shm".into(), std::env::temp_dir()].map(|it| it.join(&name));
-        let folder = folders.iter().find(|it| fs::create_dir(it).is_ok());
-        let folder = folder.unwrap();
+        let folder = example_support::folder::Folder::new();
         test(&folder.join("orders"));
         let left: Vec<_> = folder.read_dir().unwrap().collect();
-        fs::remove_dir_all(folder).unwrap();
         assert_eq!(left.len(), 2, "{left:?}");
     }
 

@@ -9,7 +9,7 @@ use streamraft::raft::{
 use streamraft::{Config, LogPosition, MembershipVersion, Message, MessageKind, MsgRouter, NodeId};
 use tokio::time::timeout;
 
-use crate::disk::tools::{CLUSTER, Folder, batch, me, noise, parts, snapshot, when_free};
+use crate::disk::tools::{CLUSTER, NodeFolder, batch, me, noise, parts, snapshot, when_free};
 
 type Node = Raft<DiskLog, NodeId>;
 
@@ -19,7 +19,7 @@ fn leader() -> NodeId {
     "b".parse().unwrap()
 }
 
-fn node(folder: &Folder) -> Node {
+fn node(folder: &NodeFolder) -> Node {
     let store = when_free(|| DiskLog::open(&**folder, &me(), CLUSTER)).unwrap();
     let config = Config::new("a", ["a", "b"]).unwrap().cluster(CLUSTER);
     // The node must not campaign during the test.
@@ -76,7 +76,7 @@ async fn answer(node: &mut Node) -> (Option<u64>, Option<u64>) {
 
 #[tokio::test]
 async fn a_node_killed_mid_snapshot_keeps_its_log_and_starts_over() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut raft = node(&folder);
     let entries = batch(1, 3, &vec![b"entry".to_vec(); 10]);
     let append = AppendEntries::new(head(), LogPosition::default(), 4, Some(entries));

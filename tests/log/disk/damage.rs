@@ -8,11 +8,11 @@ use std::path::Path;
 use streamraft::LogPosition;
 use streamraft::raft::{DiskLogError, Entry, LogStore, LogStoreError, Recovered};
 
-use crate::disk::tools::{Folder, Store, batch, hard_state, noise, parts, snapshot};
+use crate::disk::tools::{NodeFolder, Store, batch, hard_state, noise, parts, snapshot};
 
 /// A small log after several flushes, and its content.
-fn written() -> (Folder, Store, Recovered, Vec<Entry>) {
-    let folder = Folder::new();
+fn written() -> (NodeFolder, Store, Recovered, Vec<Entry>) {
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     let mut next = 1;
     for term in 1..=6 {
@@ -237,7 +237,7 @@ fn an_older_log_with_a_newer_flush_count_is_refused() {
 fn another_nodes_log_is_refused_with_or_without_its_other_files() {
     let (folder, store, ..) = written();
     drop(store);
-    let other = Folder::new();
+    let other = NodeFolder::new();
     let b: streamraft::NodeId = "b".parse().unwrap();
     drop(streamraft::raft::DiskLog::open(&*other, &b, crate::disk::tools::CLUSTER).unwrap());
     let before = fs::read(folder.log()).unwrap();
@@ -257,7 +257,7 @@ fn another_nodes_log_is_refused_with_or_without_its_other_files() {
 #[test]
 fn a_folder_where_a_file_should_be_is_named_in_the_error() {
     for name in ["lock", "log", "flushed", "snapshot.part", "log.new"] {
-        let folder = Folder::new();
+        let folder = NodeFolder::new();
         let is_new = name == "log.new";
         if !is_new {
             drop(Store::open(&folder));
@@ -291,7 +291,7 @@ fn places_of(bytes: &[u8], needle: &[u8]) -> Vec<usize> {
 /// The page is no longer in the database's cache, and the disk has damaged it in the meantime.
 #[test]
 fn an_entry_damaged_while_the_store_is_open_is_not_returned() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     let data = vec![noise(3000); 5000];
     for (first, data) in (1..).step_by(1000).zip(data.chunks(1000)) {
@@ -332,7 +332,7 @@ fn an_entry_damaged_while_the_store_is_open_is_not_returned() {
 
 #[test]
 fn a_damaged_snapshot_is_reported_and_a_truncated_one_is_refused() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let data = noise(150_000);
     let snapshot = snapshot(1, 10, &data);
     let mut store = Store::open(&folder);

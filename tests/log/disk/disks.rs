@@ -15,7 +15,7 @@ use streamraft::raft::{
 use streamraft::{Config, Leadership, MsgRouter};
 use tokio::sync::mpsc;
 
-use crate::disk::tools::{CLUSTER, Folder, Store, batch, noise, parts, snapshot, when_free};
+use crate::disk::tools::{CLUSTER, NodeFolder, Store, batch, noise, parts, snapshot, when_free};
 
 const DISK: &str = "STREAMRAFT_TEST_DISK";
 
@@ -55,7 +55,7 @@ fn child_process_fills_its_disk() {
     assert!(matches!(again, LogStoreError::Full(_)), "still");
 
     // The files that a kill would leave now hold everything that was acknowledged.
-    let copy = Folder::new();
+    let copy = NodeFolder::new();
     for file in ["log", "flushed", "journal"] {
         fs::copy(folder.join(file), copy.join(file)).unwrap();
     }
@@ -90,7 +90,7 @@ fn child_process_fills_its_disk() {
 
 /// Runs a test of this file in a namespace with a small disk. Returns false if the system does not allow that.
 fn on_a_small_disk(test: &str) -> bool {
-    let disk = Folder::new();
+    let disk = NodeFolder::new();
     let inside =
         r#"mount -t tmpfs -o size=16m none "$0" && exec "$1" --exact "$2" --ignored --nocapture"#;
     let namespace = ["--user", "--map-root-user", "--mount"];
@@ -238,7 +238,7 @@ fn child_process_leads_on_a_disk_that_fills_up() {
     fs::create_dir(&small).unwrap();
     let ballast = disk.join("ballast");
     fs::write(&ballast, vec![1; 10 << 20]).unwrap();
-    let roomy = [Folder::new(), Folder::new()];
+    let roomy = [NodeFolder::new(), NodeFolder::new()];
     let runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = { runtime }.enable_all().build().unwrap();
     let acknowledged = runtime.block_on(async {

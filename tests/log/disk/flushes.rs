@@ -10,7 +10,7 @@ use streamraft::LogPosition;
 use streamraft::raft::{DiskLog, LogStore};
 use tokio::runtime::Builder;
 
-use crate::disk::tools::{Folder, Store, batch, hard_state, parts, snapshot};
+use crate::disk::tools::{NodeFolder, Store, batch, hard_state, parts, snapshot};
 
 #[test]
 fn a_disk_log_can_be_moved_to_another_thread() {
@@ -22,7 +22,7 @@ fn a_disk_log_can_be_moved_to_another_thread() {
 /// current one.
 #[test]
 fn writes_during_a_flush_are_covered_by_the_next_flush() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     let mut last = 0;
     for round in 1..50 {
@@ -44,7 +44,7 @@ fn writes_during_a_flush_are_covered_by_the_next_flush() {
 
 #[test]
 fn an_empty_flush_completes_at_once_without_a_runtime() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     let mut cx = std::task::Context::from_waker(noop_waker_ref());
     assert!(matches!(store.log.poll_flush(&mut cx), Poll::Ready(Ok(()))));
@@ -54,7 +54,7 @@ fn an_empty_flush_completes_at_once_without_a_runtime() {
 /// leader.
 #[test]
 fn flushes_and_reads_do_not_wait_for_a_full_blocking_pool() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     let runtime = Builder::new_current_thread()
         .max_blocking_threads(1)
@@ -73,7 +73,7 @@ fn flushes_and_reads_do_not_wait_for_a_full_blocking_pool() {
 
 #[test]
 fn a_read_with_new_arguments_replaces_the_pending_read() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     let data: Vec<Vec<u8>> = (0..100).map(|size| vec![7; size * 100]).collect();
     store.log.append(&batch(1, 1, &data));
@@ -95,7 +95,7 @@ fn a_read_with_new_arguments_replaces_the_pending_read() {
 /// Reads and flushes never delay each other for long.
 #[test]
 fn reads_and_flushes_run_concurrently() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     store.log.append(&batch(1, 1, &vec![vec![3; 1000]; 1000]));
     store.flush();
@@ -117,7 +117,7 @@ fn reads_and_flushes_run_concurrently() {
 /// A read returns the entries that exist when it completes, not those that existed when it began.
 #[test]
 fn a_read_restarts_when_its_entries_are_truncated() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     let old = vec![b"old".to_vec(); 10];
     for (cut, last) in [(2, 10), (0, 4)] {
@@ -141,7 +141,7 @@ fn a_read_restarts_when_its_entries_are_truncated() {
 
 #[test]
 fn a_read_restarts_when_its_snapshot_is_replaced() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     for index in 1..4 {
         let data = vec![index as u8; 10_000];

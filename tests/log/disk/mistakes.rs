@@ -5,7 +5,7 @@ use std::fs;
 use streamraft::raft::{DiskLog, DiskLogError, LogStore, LogStoreError, Write};
 use streamraft::{LogPosition, NodeId};
 
-use crate::disk::tools::{CLUSTER, Folder, Store, batch, hard_state, me, when_free};
+use crate::disk::tools::{CLUSTER, NodeFolder, Store, batch, hard_state, me, when_free};
 
 #[test]
 fn an_out_of_order_write_ends_the_store_and_writes_nothing() {
@@ -19,7 +19,7 @@ fn an_out_of_order_write_ends_the_store_and_writes_nothing() {
         Write::Save(hard_state(4)),
     ];
     for mistake in mistakes {
-        let folder = Folder::new();
+        let folder = NodeFolder::new();
         let mut store = Store::open(&folder);
         store.log.append(&batch(1, 4, &vec![b"entry".to_vec(); 10]));
         store.log.purge(LogPosition::new(4, 3));
@@ -47,7 +47,7 @@ fn an_out_of_order_write_ends_the_store_and_writes_nothing() {
 
 #[test]
 fn reading_a_missing_entry_is_an_error() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     let entries = vec![b"entry".to_vec(); 10];
     store.log.append(&batch(1, 4, &entries));
@@ -63,7 +63,7 @@ fn reading_a_missing_entry_is_an_error() {
 
 #[test]
 fn a_folder_has_one_store_at_a_time() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let store = Store::open(&folder);
     let refused = Store::try_open(&folder).unwrap_err();
     assert!(matches!(refused, DiskLogError::Locked { .. }), "{refused}");
@@ -79,7 +79,7 @@ fn a_folder_has_one_store_at_a_time() {
 
 #[test]
 fn a_folder_of_another_node_or_cluster_is_refused() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     drop(Store::open(&folder));
     let refused = when_free(|| DiskLog::open(&*folder, &me(), "invoices")).unwrap_err();
     assert!(matches!(refused, DiskLogError::ForeignCluster { .. }));
@@ -107,7 +107,7 @@ fn a_folder_of_another_node_or_cluster_is_refused() {
 
 #[test]
 fn a_folder_that_is_missing_is_not_created() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let missing = folder.join("unmounted");
     let refused = Store::try_open(&missing).unwrap_err();
     assert!(matches!(refused, DiskLogError::Io { .. }), "{refused}");
@@ -120,7 +120,7 @@ fn a_folder_that_is_missing_is_not_created() {
 
 #[test]
 fn a_file_written_by_another_program_is_left_alone() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let text = "the log of a ship, many years ago".repeat(10);
     fs::write(folder.log(), &text).unwrap();
     let refused = Store::open_when_free(&folder).unwrap_err();
@@ -130,7 +130,7 @@ fn a_file_written_by_another_program_is_left_alone() {
 
 #[test]
 fn a_folder_with_a_snapshot_but_no_log_is_refused() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     fs::write(folder.join("snapshot-1-2-00000000"), b"of a node that was").unwrap();
     let refused = Store::try_open(&folder).unwrap_err();
     assert!(matches!(refused, DiskLogError::Damaged { .. }), "{refused}");

@@ -5,13 +5,13 @@ use proptest::prelude::*;
 use streamraft::LogPosition;
 use streamraft::raft::{Entry, LogStore, MemoryLog, Recovered, Write};
 
-use crate::disk::tools::{Folder, Store, batch, hard_state, parts, snapshot};
+use crate::disk::tools::{NodeFolder, Store, batch, hard_state, parts, snapshot};
 
 /// An action, as numbers that are valid for any content of the log.
 type Act = (u8, u16, u16);
 
 struct World {
-    folder: Folder,
+    folder: NodeFolder,
     store: Option<Store>,
     /// All writes so far, flushed or not.
     now: MemoryLog,
@@ -23,7 +23,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let folder = Folder::new();
+        let folder = NodeFolder::new();
         let store = Some(Store::open(&folder));
         Self {
             folder,

@@ -1,17 +1,18 @@
 //! Real processes. Some are killed at random points, and two open the same folder.
 
-use std::io::{BufRead, BufReader, Write as _};
+use std::io::Write as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
-use support::program::name_of_test;
+use support::process::Process;
+use support::program::own_test;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use streamraft::LogPosition;
 use streamraft::raft::{Batch, LogStore, MemoryLog, Write};
 
-use crate::disk::tools::{Folder, Store, batch, hard_state, parts, snapshot};
+use crate::disk::tools::{NodeFolder, Store, batch, hard_state, parts, snapshot};
 
 const FOLDER: &str = "STREAMRAFT_TEST_FOLDER";
 const SEED: &str = "STREAMRAFT_TEST_SEED";
@@ -125,38 +126,25 @@ fn child_process_reports_whether_the_folder_opens() {
     writeln!(std::io::stderr(), "{said}").unwrap();
 }
 
-fn start(what: &str, folder: &Path, seed: u64) -> Child {
-    Command::new(std::env::current_exe().unwrap())
-        .args([
-            "--exact",
-            &name_of_test(module_path!(), what),
-            "--ignored",
-            "--nocapture",
-        ])
-        .env(FOLDER, folder)
-        .env(SEED, seed.to_string())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap()
+fn start(what: &str, folder: &Path, seed: u64) -> Process {
+    let mut command = own_test(module_path!(), what);
+    command.env(FOLDER, folder).env(SEED, seed.to_string());
+    Process::start(command.stdout(Stdio::null()).stderr(Stdio::piped()))
 }
 
 #[test]
 fn flushed_data_survives_a_kill_at_any_point() {
     for seed in 0..8 {
-        let folder = Folder::new();
+        let folder = NodeFolder::new();
         let mut child = start("child_process_writes_until_it_is_killed", &folder, seed);
-        let lines = BufReader::new(child.stderr.take().unwrap()).lines();
-        let mut counts = lines
-            .map_while(Result::ok)
-            .filter_map(|line| line.strip_prefix("flushed ")?.parse().ok());
+        let lines = child.lines().into_iter();
+        let mut counts = lines.filter_map(|line| line.strip_prefix("flushed ")?.parse().ok());
         let mut dice = SmallRng::seed_from_u64(seed);
         let flushes = dice.random_range(1..60_usize);
         let mut flushed: usize = counts.by_ref().take(flushes).last().unwrap();
         assert_eq!(flushed, flushes);
         std::thread::sleep(Duration::from_micros(dice.random_range(0..3000)));
-        child.kill().unwrap();
-        child.wait().unwrap();
+        drop(child);
         // Adds the flushes that the process reported before it died.
         flushed = counts.last().unwrap_or(flushed);
 
@@ -184,11 +172,10 @@ fn flushed_data_survives_a_kill_at_any_point() {
 
 #[test]
 fn another_process_finds_the_folder_locked() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let said = || {
-        let child = start("child_process_reports_whether_the_folder_opens", &folder, 0);
-        let output = child.wait_with_output().unwrap();
-        String::from_utf8_lossy(&output.stderr).into_owned()
+        let mut child = start("child_process_reports_whether_the_folder_opens", &folder, 0);
+        String::from_iter(child.lines())
     };
     let store = Store::open(&folder);
     let text = said();

@@ -5,11 +5,11 @@ use std::fs;
 use streamraft::LogPosition;
 use streamraft::raft::{LogStore, LogStoreError, SnapshotPart, Write};
 
-use crate::disk::tools::{Folder, Store, batch, noise, parts, snapshot};
+use crate::disk::tools::{NodeFolder, Store, batch, noise, parts, snapshot};
 
 #[test]
 fn an_incomplete_snapshot_is_gone_after_a_restart() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let data = noise(200_000);
     let snapshot = snapshot(3, 50, &data);
     let mut store = Store::open(&folder);
@@ -35,7 +35,7 @@ fn a_snapshot_file_truncated_during_writing_is_detected() {
     let data = noise(200_000);
     let whole = snapshot(3, 50, &data);
     for cut in [0, 1, 90_000, 119_999] {
-        let folder = Folder::new();
+        let folder = NodeFolder::new();
         let mut store = Store::open(&folder);
         store.log.append(&batch(1, 1, &vec![b"entry".to_vec(); 10]));
         let parts = parts(whole, &data, 30_000);
@@ -69,7 +69,7 @@ fn a_snapshot_file_truncated_during_writing_is_detected() {
         );
 
         // The file is truncated after its last part, before the snapshot is installed.
-        let folder = Folder::new();
+        let folder = NodeFolder::new();
         let mut store = Store::open(&folder);
         store.log.append(&batch(1, 1, &vec![b"entry".to_vec(); 10]));
         for part in &parts {
@@ -99,7 +99,7 @@ fn a_snapshot_file_truncated_during_writing_is_detected() {
 
 #[test]
 fn a_new_snapshot_replaces_the_old_one_and_the_log_continues() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     store.log.append(&batch(1, 1, &vec![vec![1; 100]; 50]));
     for (term, index, len) in [(1, 20, 70_000), (3, 60, 300_000)] {
@@ -153,7 +153,7 @@ fn a_new_snapshot_replaces_the_old_one_and_the_log_continues() {
 /// On a slow disk, one flush can cover both snapshots.
 #[test]
 fn one_flush_can_install_two_snapshots() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let mut store = Store::open(&folder);
     let (old, new) = (noise(1000), noise(90_000));
     for (index, data) in [(10, &old), (20, &new)] {
@@ -171,7 +171,7 @@ fn one_flush_can_install_two_snapshots() {
 
 #[test]
 fn installing_a_snapshot_again_changes_nothing() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let data = noise(1000);
     let snapshot = snapshot(1, 10, &data);
     let mut store = Store::open(&folder);
@@ -191,7 +191,7 @@ fn installing_a_snapshot_again_changes_nothing() {
 
 #[test]
 fn a_repeated_snapshot_part_changes_nothing() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let data = noise(1000);
     let snapshot = snapshot(1, 10, &data);
     let mut store = Store::open(&folder);
@@ -219,7 +219,7 @@ fn a_snapshot_with_missing_or_wrong_parts_is_not_installed() {
         changed,
     ];
     for parts in cases {
-        let folder = Folder::new();
+        let folder = NodeFolder::new();
         let mut store = Store::open(&folder);
         for part in &parts {
             store.log.write_snapshot(part);
@@ -236,7 +236,7 @@ fn a_snapshot_with_missing_or_wrong_parts_is_not_installed() {
 /// A crash can leave snapshot files that the log does not name.
 #[test]
 fn leftover_snapshot_files_are_removed_at_the_next_start() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     drop(Store::open(&folder));
     fs::write(folder.join("snapshot-3-10-0badcafe"), b"left").unwrap();
     fs::write(folder.join("snapshot.part"), b"left").unwrap();

@@ -21,9 +21,9 @@ pub(crate) fn me() -> NodeId {
 }
 
 /// A node's folder, which is removed after its test.
-pub(crate) struct Folder(support::folder::Folder);
+pub(crate) struct NodeFolder(support::folder::Folder);
 
-impl Folder {
+impl NodeFolder {
     pub(crate) fn new() -> Self {
         Self(support::folder::Folder::new())
     }
@@ -66,7 +66,7 @@ impl Folder {
     }
 }
 
-impl Deref for Folder {
+impl Deref for NodeFolder {
     type Target = Path;
 
     fn deref(&self) -> &Path {

@@ -8,9 +8,9 @@ use futures::future::join_all;
 use streamraft::raft::{Applied, DiskLog, LogLimits, Raft};
 use streamraft::{Config, NodeId};
 
-use crate::disk::tools::{CLUSTER, Folder, me, when_free};
+use crate::disk::tools::{CLUSTER, NodeFolder, me, when_free};
 
-fn node(folder: &Folder) -> Raft<DiskLog, NodeId> {
+fn node(folder: &NodeFolder) -> Raft<DiskLog, NodeId> {
     let store = when_free(|| DiskLog::open(&**folder, &me(), CLUSTER)).unwrap();
     let config = Config::new("a", ["a"])
         .unwrap()
@@ -25,7 +25,7 @@ fn node(folder: &Folder) -> Raft<DiskLog, NodeId> {
 /// disk does not cost the node its lease.
 #[tokio::test(start_paused = true)]
 async fn committed_entries_are_applied_again_after_a_restart() {
-    let folder = Folder::new();
+    let folder = NodeFolder::new();
     let (mut settled, mut log) = (Vec::new(), Vec::new());
     for life in 0..3_u8 {
         let mut raft = node(&folder);

@@ -15,19 +15,11 @@
 //! stays, with the log.
 #![cfg(target_os = "linux")]
 
-#[path = "../../../examples/singleton/audit.rs"]
-mod audit;
-#[path = "../../../examples/singleton/crew.rs"]
-mod crew;
-#[path = "../../../examples/singleton/entry.rs"]
-mod entry;
 mod members;
 mod network;
 mod notes;
 mod plan;
 mod proxy;
-#[path = "../../../examples/singleton/report.rs"]
-mod report;
 mod sandbox;
 mod trial;
 
@@ -37,6 +29,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::singleton::{audit, crew, report};
 use network::NODES;
 use plan::{Kind, Plan};
 use trial::Trial;

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::json;
 
-use super::node::{Node, run, texts};
+use super::node::{Node, run, texts, until};
 use support::folder::Folder;
 
 /// The start of a request that writes a key.
@@ -293,13 +293,13 @@ fn a_follower_redirects_to_the_leader_or_answers_no_leader() {
     // A single node of three knows no leader, but can still return its own data.
     let stale = &get.replace("k%20k", "k%20k?stale");
     let mut killed = nodes.remove(leader);
-    killed.until("the other's news of what is committed", || {
+    until("the other's news of what is committed", || {
         (nodes[0].ask(stale).body == "v").then_some(())
     });
     killed.child.kill().unwrap();
     killed.child.wait().unwrap();
     let alone = &nodes[0];
-    let told = alone.until("503", || {
+    let told = until("503", || {
         let told = alone.ask(put);
         (told.status == 503).then_some(told)
     });

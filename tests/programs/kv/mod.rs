@@ -13,8 +13,9 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use node::{Node, PROGRAM, run, serve, signal, texts};
+use node::{Node, PROGRAM, run, serve, texts};
 use support::folder::Folder;
+use support::process::Process;
 use support::reserved_port::ReservedPort;
 use support::sample;
 
@@ -92,23 +93,22 @@ fn a_node_without_a_majority_says_so_with_the_time_of_day() {
 #[test]
 fn an_interrupted_story_stops_its_nodes_and_removes_its_folder() {
     let place = Folder::new();
-    let mut story = Command::new(&*PROGRAM)
-        .env("TMPDIR", &*place)
-        .arg("story")
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut story = Process::start(
+        Command::new(&*PROGRAM)
+            .env("TMPDIR", &*place)
+            .arg("story")
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped()),
+    );
     let out = story.stdout.take().unwrap();
     let mut lines = BufReader::new(out).lines().map_while(Result::ok);
     lines.find(|line| line.contains("clients write")).unwrap();
-    let folder = place.join(format!("streamraft-kv-{}", story.id()));
+    let folder = place.join(format!("streamraft-kv-{}-0", story.id()));
     assert!(folder.is_dir());
-    signal(&story, "INT");
-    let told = story.wait_with_output().unwrap();
-    let (_, errors) = texts(&told);
-    assert_eq!(told.status.code(), Some(1), "{errors}");
+    story.signal("INT");
+    let errors = std::io::read_to_string(story.stderr.take().unwrap()).unwrap();
+    assert_eq!(story.wait().unwrap().code(), Some(1), "{errors}");
     assert!(errors.ends_with("kv: interrupted\n"), "{errors}");
     assert!(!folder.exists());
     // Each node has logged its HTTP address. None of them may answer any more.

@@ -3,48 +3,46 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
-use std::thread::JoinHandle;
+use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use serde_json::Value;
 
+use support::PATIENCE;
 use support::folder::Folder;
+use support::process::Process;
 use support::reserved_port::ReservedPort;
-
-/// The limit of every wait. Nothing takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(crate) static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| support::program::of_example("kv"));
 
 /// A node of the example as a process. It is killed when dropped.
 pub(crate) struct Node {
-    pub(crate) child: Child,
+    pub(crate) child: Process,
     pub(crate) http: SocketAddr,
-    /// The last line that the node has written.
-    last: Option<JoinHandle<String>>,
+    /// The node's output after its first line.
+    lines: Receiver<String>,
 }
 
 impl Node {
     pub(crate) fn start(mut command: Command) -> Self {
-        let mut child = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let first = lines.next().expect("it says where it serves").unwrap();
+        let mut child = Process::start(command.stdin(Stdio::null()).stdout(Stdio::piped()));
+        // A test that pipes standard error reads it apart.
+        let errors = child.stderr.take();
+        let lines = child.lines();
+        child.stderr = errors;
+        let first = lines
+            .recv_timeout(PATIENCE)
+            .expect("it says where it serves");
         let http = first
             .split(" http=")
             .nth(1)
             .and_then(|rest| rest.split(' ').next());
         let http = http.and_then(|http| http.parse().ok());
-        let last = thread::spawn(move || lines.map_while(Result::ok).last().unwrap_or_default());
         let http = http.unwrap_or_else(|| panic!("{first}"));
-        let last = Some(last);
-        Self { child, http, last }
+        Self { child, http, lines }
     }
 
     /// A cluster of one node. It leads when this returns.
@@ -52,7 +50,7 @@ impl Node {
         let mut command = serve("1", "127.0.0.1:0", "127.0.0.1:0", folder);
         command.args(options);
         let node = Self::start(command);
-        node.until("leadership", || node.leads().then_some(()));
+        until("leadership", || node.leads().then_some(()));
         node
     }
 
@@ -84,7 +82,7 @@ impl Node {
 
     /// The index of the leader, once all nodes know it.
     pub(crate) fn leader_of(nodes: &[Self]) -> usize {
-        nodes[0].until("a leader whom all know", || {
+        until("a leader whom all know", || {
             let leader = nodes.iter().position(Self::leads)?;
             let known = nodes.iter().map(|node| {
                 let status = node.ask("GET /status HTTP/1.1\r\nhost: x\r\n\r\n").json();
@@ -98,17 +96,6 @@ impl Node {
         })
     }
 
-    pub(crate) fn until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-        let until = Instant::now() + PATIENCE;
-        loop {
-            if let Some(found) = look() {
-                return found;
-            }
-            assert!(Instant::now() < until, "{what} does not come");
-            thread::sleep(Duration::from_millis(10));
-        }
-    }
-
     /// Sends a request over a new connection.
     pub(crate) fn ask(&self, request: &str) -> Answer {
         let mut stream = TcpStream::connect(self.http).unwrap();
@@ -119,26 +106,10 @@ impl Node {
 
     /// Tells the node to stop, as a service manager does. Returns its last line.
     pub(crate) fn end(mut self) -> String {
-        signal(&self.child, "TERM");
-        let until = Instant::now() + PATIENCE;
-        let status = loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                break status;
-            }
-            assert!(Instant::now() < until, "it does not end");
-            thread::sleep(Duration::from_millis(10));
-        };
+        self.child.signal("TERM");
+        let status = until("its end", || self.child.try_wait().unwrap());
         assert!(status.success(), "{status}");
-        self.last
-            .take()
-            .map_or_else(String::new, |last| last.join().unwrap())
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.lines.iter().last().unwrap_or_default()
     }
 }
 
@@ -203,10 +174,13 @@ pub(crate) fn texts(told: &Output) -> (String, String) {
     (text(&told.stdout), text(&told.stderr))
 }
 
-pub(crate) fn signal(child: &Child, signal: &str) {
-    let id = child.id().to_string();
-    let sent = Command::new("sh")
-        .args(["-c", "kill -s \"$0\" \"$1\"", signal, &id])
-        .status();
-    assert!(sent.unwrap().success());
+pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    let until = Instant::now() + PATIENCE;
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        assert!(Instant::now() < until, "{what} does not come");
+        thread::sleep(Duration::from_millis(10));
+    }
 }

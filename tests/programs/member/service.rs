@@ -1,18 +1,10 @@
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
+
+use support::process::Process;
 
 use super::*;
-
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Sends a request. Returns the status line and the body of the answer.
 fn ask(at: SocketAddr, request: &str) -> (String, String) {
@@ -34,18 +26,16 @@ fn ask(at: SocketAddr, request: &str) -> (String, String) {
 fn a_service_reports_health_and_finishes_its_round_on_sigterm() {
     let folder = Folder::new();
     let [peers, web] = [(); 2].map(|()| ReservedPort::new().expect("a free port"));
-    let child = Command::new(support::program::of_example("service"))
+    let mut command = Command::new(support::program::of_example("service"));
+    command
         .env("ORDERS_PEERS", format!("a={}", peers.address()))
         .env("ORDERS_DATA_DIR", &*folder)
         .env("ORDERS_ID", "a")
         .env("HTTP", web.address().to_string())
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("a program");
-    let mut process = Process(child);
-    let stdout = process.0.stdout.take().expect("piped");
-    let mut lines = BufReader::new(stdout).lines().map_while(Result::ok);
+        .stderr(Stdio::null());
+    let mut process = Process::start(&mut command);
+    let mut lines = process.lines().into_iter();
     assert!(lines.next().expect("a round").ends_with("round 1 begins"));
 
     for (path, expected) in [
@@ -63,9 +53,7 @@ fn a_service_reports_health_and_finishes_its_round_on_sigterm() {
         metrics.contains("\nstreamraft_promise_seconds 0.5\n"),
         "{metrics}"
     );
-    let id = process.0.id().to_string();
-    let sent = Command::new("kill").args(["-TERM", &id]).status();
-    assert!(sent.expect("kill").success());
+    process.signal("TERM");
     assert!(
         lines
             .next()
@@ -73,5 +61,5 @@ fn a_service_reports_health_and_finishes_its_round_on_sigterm() {
             .ends_with("round 1 ends")
     );
     assert_eq!(lines.next(), None, "no other round begins");
-    assert!(process.0.wait().expect("it has ended").success());
+    assert!(process.wait().expect("it has ended").success());
 }

@@ -1,8 +1,8 @@
 use std::env;
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use support::program::name_of_test;
+use support::process::Process;
+use support::program::own_test;
 
 use super::*;
 
@@ -31,32 +31,18 @@ fn the_first_signal_says_what_is_waited_for_and_the_second_ends_at_once() {
     }
     let folder = Folder::new();
     let test = "the_first_signal_says_what_is_waited_for_and_the_second_ends_at_once";
-    let mut child = Command::new(env::current_exe().expect("a test has a path"))
-        .args([
-            "--exact",
-            &name_of_test(module_path!(), test),
-            "--nocapture",
-        ])
-        .env(REPLICA, &*folder)
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("a process");
-    let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-    let mut lines = lines.map_while(Result::ok);
-    let id = child.id().to_string();
-    let stop = |signal: &str| {
-        let sent = Command::new("kill").args([signal, &*id]).status();
-        assert!(sent.expect("kill").success());
-    };
+    let mut command = own_test(module_path!(), test);
+    let mut child = Process::start(command.env(REPLICA, &*folder).stdout(Stdio::piped()));
+    let mut lines = child.lines().into_iter();
     assert!(lines.any(|line| line.contains("it begins")));
-    stop("-TERM");
+    child.signal("TERM");
     let first = lines.find(|line| line.contains("stopping"));
     let first = first.expect("a line about the first signal");
     assert!(first.contains("at most 120s"), "{first}");
     // Signals that arrive together count as one.
     std::thread::sleep(Duration::from_millis(300));
     let began = std::time::Instant::now();
-    stop("-INT");
+    child.signal("INT");
     assert!(child.wait().expect("it has ended").success());
     assert!(began.elapsed() < PATIENCE / 2, "{:?}", began.elapsed());
 }

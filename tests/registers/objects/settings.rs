@@ -1,6 +1,5 @@
 //! Variables and settings of object stores, as people write them.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
@@ -9,7 +8,7 @@ use streamraft::Register;
 use streamraft::register::open;
 use support::folder::Folder;
 use support::http::{Response, serve};
-use support::program::name_of_test;
+use support::program::own_test;
 use support::reserved_port::ReservedPort;
 
 use super::{GOOGLE, S3};
@@ -39,9 +38,7 @@ async fn reader() {
 fn read(address: &str, variables: &str) -> String {
     // A request to any other machine, such as a metadata server, ends at this closed port.
     let closed = ReservedPort::new().unwrap();
-    let output = Command::new(env::current_exe().unwrap())
-        .args(["--ignored", "--nocapture", "--exact"])
-        .arg(name_of_test(module_path!(), "reader"))
+    let output = own_test(module_path!(), "reader")
         .env_clear()
         .env("ALL_PROXY", format!("http://{}", closed.address()))
         .env("NO_PROXY", "127.0.0.1")

@@ -1,6 +1,6 @@
 //! Passwords, idle connections and `pgbouncer`.
 
-use std::process::{Child, Command};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -10,6 +10,7 @@ use example_support::reserved_port::ReservedPort;
 use streamraft::Register;
 use streamraft::register::{check, open};
 use support::postgres::{Server, is_root};
+use support::process::Process;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::time;
@@ -162,45 +163,33 @@ async fn a_dropped_operation_stops_connecting() {
     assert!(end.await.is_ok());
 }
 
-struct Pgbouncer(Child);
-
-impl Pgbouncer {
-    async fn start(server: &Server, port: &ReservedPort) -> Self {
-        let (folder, number) = (server.folder.display(), port.address().port());
-        let settings = format!(
-            "[databases]\npostgres = host={folder}\n\
-             [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {number}\nunix_socket_dir =\n\
-             auth_type = md5\nauth_file = {folder}/users\npool_mode = transaction\ndefault_pool_size = 2\nmax_client_conn = 20\n"
-        );
-        let file = server.folder.join("pgbouncer.ini");
-        fs::write(&file, settings).unwrap();
-        fs::write(server.folder.join("users"), "\"test\" \"secret\"\n").unwrap();
-        server.take_folder();
-        let mut command = Command::new("pgbouncer");
-        command.env("PATH", env::var("PATH").unwrap() + ":/usr/sbin");
-        if is_root() {
-            command.args(["-u", "postgres"]);
-        }
-        let child = command.arg("-q").arg(file).spawn();
-        let pgbouncer = Self(child.expect("`apt-get install pgbouncer` installs it"));
-        let listens = async || TcpStream::connect(port.address()).await.is_ok();
-        until("pgbouncer listens", listens).await;
-        pgbouncer
+async fn pgbouncer(server: &Server, port: &ReservedPort) -> Process {
+    let (folder, number) = (server.folder.display(), port.address().port());
+    let settings = format!(
+        "[databases]\npostgres = host={folder}\n\
+         [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {number}\nunix_socket_dir =\n\
+         auth_type = md5\nauth_file = {folder}/users\npool_mode = transaction\ndefault_pool_size = 2\nmax_client_conn = 20\n"
+    );
+    let file = server.folder.join("pgbouncer.ini");
+    fs::write(&file, settings).unwrap();
+    fs::write(server.folder.join("users"), "\"test\" \"secret\"\n").unwrap();
+    server.take_folder();
+    let mut command = Command::new("pgbouncer");
+    command.env("PATH", env::var("PATH").unwrap() + ":/usr/sbin");
+    if is_root() {
+        command.args(["-u", "postgres"]);
     }
-}
-
-impl Drop for Pgbouncer {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    let child = Process::try_start(command.arg("-q").arg(file));
+    let pgbouncer = child.expect("`apt-get install pgbouncer` installs it");
+    let listens = async || TcpStream::connect(port.address()).await.is_ok();
+    until("pgbouncer listens", listens).await;
+    pgbouncer
 }
 
 #[tokio::test]
 async fn a_row_behind_pgbouncer_is_a_register_and_its_errors_have_cures() {
     let (server, port) = (Server::require(""), ReservedPort::new().unwrap());
-    let _pgbouncer = Pgbouncer::start(&server, &port).await;
+    let _pgbouncer = pgbouncer(&server, &port).await;
     let at = |user, rest| format!("postgres://{user}@{}/{rest}", port.address());
     let pooled = at("test:secret", "postgres");
     let neighbor = session(&pooled).await;

@@ -80,7 +80,7 @@ async fn run(address: &str, tls: Option<&Folder>) -> (Vec<Vec<u8>>, String, BTre
     for _ in 0..3 {
         running.push(start(address, tls, Arc::clone(&capture)).await);
     }
-    for signal in ["-TERM", "-KILL", "-KILL"] {
+    for signal in ["TERM", "KILL", "KILL"] {
         let leader = RefCell::new(None);
         until("a leader works, and all others are members", async || {
             let Ok(Some(found)) = register.read().await else {

@@ -11,29 +11,16 @@ use streamraft::NodeId;
 use streamraft::store::{FileStore, FileStoreError};
 
 use super::*;
-use support::program::name_of_test;
+use support::folder::Folder;
+use support::program::own_test;
 
-/// A folder for one test.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new(test: &str) -> Self {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR"))
-            .join(format!("durable-{test}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-
-    fn file(&self) -> PathBuf {
-        self.0.join("a.vote")
-    }
+/// A folder on a real disk.
+fn folder_for(test: &str) -> Folder {
+    Folder::inside(env!("CARGO_TARGET_TMPDIR"), test).unwrap()
 }
 
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+fn file(folder: &Path) -> PathBuf {
+    folder.join("a.vote")
 }
 
 type Opened = Result<(FileStore<u64>, Option<HardState<u64>>), FileStoreError>;
@@ -61,15 +48,15 @@ fn save(store: &mut FileStore<u64>, state: &HardState<u64>) -> Result<(), FileSt
 
 /// A folder with a file that holds this vote.
 fn with_vote(test: &str, state: &HardState<u64>) -> Folder {
-    let folder = Folder::new(test);
-    let (mut store, none) = open(&folder.file()).unwrap();
+    let folder = folder_for(test);
+    let (mut store, none) = open(&file(&folder)).unwrap();
     assert_eq!(none, None);
     save(&mut store, state).unwrap();
     folder
 }
 
-fn saved_in(folder: &Folder) -> Option<HardState<u64>> {
-    open(&folder.file()).unwrap().1
+fn saved_in(folder: &Path) -> Option<HardState<u64>> {
+    open(&file(folder)).unwrap().1
 }
 
 /// Checks that the error names the file and contains this advice.
@@ -82,16 +69,16 @@ fn assert_says(error: &FileStoreError, path: &Path, cure: &str) {
 
 #[test]
 fn a_saved_vote_is_restored_when_the_store_reopens() {
-    let folder = Folder::new("again");
+    let folder = folder_for("again");
     assert_eq!(saved_in(&folder), None);
     for state in [vote(0, None), vote(1, Some(2)), vote(u64::MAX / 2, None)] {
-        let (mut store, _) = open(&folder.file()).unwrap();
+        let (mut store, _) = open(&file(&folder)).unwrap();
         save(&mut store, &state).unwrap();
         save(&mut store, &state).unwrap();
         drop(store);
         assert_eq!(saved_in(&folder), Some(state));
     }
-    let left: Vec<_> = fs::read_dir(&folder.0).unwrap().collect();
+    let left: Vec<_> = folder.read_dir().unwrap().collect();
     assert_eq!(left.len(), 2, "the vote and the lock: {left:?}");
 }
 
@@ -103,44 +90,44 @@ fn the_first_version_of_the_vote_file_stays_readable() {
     let a: NodeId = "a".parse().unwrap();
     let state = HardState::new(7, Some("b".parse().unwrap()), membership);
 
-    let folder = Folder::new("golden");
-    let (mut store, _) = FileStore::open(folder.file(), a.clone(), "orders").unwrap();
+    let folder = folder_for("golden");
+    let (mut store, _) = FileStore::open(file(&folder), a.clone(), "orders").unwrap();
     let save = std::future::poll_fn(|cx| Pin::new(&mut store).poll_save(cx, &state));
     tokio_test::block_on(save).unwrap();
-    assert_eq!(fs::read(folder.file()).unwrap(), fs::read(&golden).unwrap());
+    assert_eq!(fs::read(file(&folder)).unwrap(), fs::read(&golden).unwrap());
     drop(store);
-    fs::copy(golden, folder.file()).unwrap();
-    let (_, saved) = FileStore::open(folder.file(), a, "orders").unwrap();
+    fs::copy(golden, file(&folder)).unwrap();
+    let (_, saved) = FileStore::open(file(&folder), a, "orders").unwrap();
     assert_eq!(saved, Some(state));
 }
 
 #[test]
 fn a_truncated_vote_file_is_an_error() {
     let folder = with_vote("cut", &vote(7, Some(2)));
-    let whole = fs::read(folder.file()).unwrap();
+    let whole = fs::read(file(&folder)).unwrap();
     for len in 0..whole.len() {
-        fs::write(folder.file(), &whole[..len]).unwrap();
-        let error = open(&folder.file()).unwrap_err();
+        fs::write(file(&folder), &whole[..len]).unwrap();
+        let error = open(&file(&folder)).unwrap_err();
         let FileStoreError::Torn { have, need, .. } = error else {
             panic!("{len} bytes: {error}");
         };
         assert!(have == len && have < need && need <= whole.len());
-        assert_says(&error, &folder.file(), "delete the file");
+        assert_says(&error, &file(&folder), "delete the file");
     }
-    fs::write(folder.file(), &whole).unwrap();
+    fs::write(file(&folder), &whole).unwrap();
     assert_eq!(saved_in(&folder), Some(vote(7, Some(2))));
 }
 
 #[test]
 fn a_file_with_any_byte_changed_is_an_error() {
     let folder = with_vote("flip", &vote(7, Some(2)));
-    let whole = fs::read(folder.file()).unwrap();
+    let whole = fs::read(file(&folder)).unwrap();
     for at in 0..whole.len() {
         for flip in [0x01, 0x02, 0x10, 0x80, 0xff] {
             let mut bytes = whole.clone();
             bytes[at] ^= flip;
-            fs::write(folder.file(), &bytes).unwrap();
-            let error = open(&folder.file()).unwrap_err();
+            fs::write(file(&folder), &bytes).unwrap();
+            let error = open(&file(&folder)).unwrap_err();
             let expected = match &error {
                 FileStoreError::NotARecord { .. } => at < 10,
                 // If the length field is wrong, the file can look torn or corrupt.
@@ -149,7 +136,7 @@ fn a_file_with_any_byte_changed_is_an_error() {
                 _ => false,
             };
             assert!(expected, "byte {at}, {flip:#x}: {error}");
-            assert_eq!(fs::read(folder.file()).unwrap(), bytes, "it stays");
+            assert_eq!(fs::read(file(&folder)).unwrap(), bytes, "it stays");
         }
     }
 }
@@ -157,17 +144,17 @@ fn a_file_with_any_byte_changed_is_an_error() {
 #[test]
 fn a_vote_file_with_trailing_bytes_is_an_error() {
     let folder = with_vote("behind", &vote(7, Some(2)));
-    let mut bytes = fs::read(folder.file()).unwrap();
+    let mut bytes = fs::read(file(&folder)).unwrap();
     bytes.push(0);
-    fs::write(folder.file(), bytes).unwrap();
-    let error = open(&folder.file()).unwrap_err();
+    fs::write(file(&folder), bytes).unwrap();
+    let error = open(&file(&folder)).unwrap_err();
     assert!(matches!(error, FileStoreError::Corrupt { .. }), "{error}");
 }
 
 #[test]
 fn a_vote_file_of_another_node_or_cluster_is_an_error() {
     let folder = with_vote("foreign", &vote(7, Some(2)));
-    let path = folder.file();
+    let path = file(&folder);
     let node = FileStore::<u64>::open(&path, 2, "orders").unwrap_err();
     assert!(matches!(node, FileStoreError::ForeignNode { .. }));
     assert_says(
@@ -194,27 +181,27 @@ fn a_vote_file_of_another_node_or_cluster_is_an_error() {
 #[test]
 fn a_vote_file_of_zeros_was_damaged() {
     let folder = with_vote("zeros", &vote(7, Some(2)));
-    let len = fs::read(folder.file()).unwrap().len();
+    let len = fs::read(file(&folder)).unwrap().len();
     for len in [1, len] {
-        fs::write(folder.file(), vec![0; len]).unwrap();
-        let error = open(&folder.file()).unwrap_err();
+        fs::write(file(&folder), vec![0; len]).unwrap();
+        let error = open(&file(&folder)).unwrap_err();
         assert!(matches!(error, FileStoreError::Corrupt { .. }));
-        assert_says(&error, &folder.file(), "only zeros");
-        assert_says(&error, &folder.file(), "delete the file");
+        assert_says(&error, &file(&folder), "only zeros");
+        assert_says(&error, &file(&folder), "delete the file");
     }
 }
 
 #[test]
 fn a_vote_file_from_a_newer_release_is_an_error() {
     let folder = with_vote("newer", &vote(7, Some(2)));
-    let mut bytes = fs::read(folder.file()).unwrap();
+    let mut bytes = fs::read(file(&folder)).unwrap();
     bytes[10] = 2;
     let sum = crc32(&[&bytes[10..15], &bytes[19..]].concat());
     bytes[15..19].copy_from_slice(&sum.to_be_bytes());
-    fs::write(folder.file(), bytes).unwrap();
-    let error = open(&folder.file()).unwrap_err();
+    fs::write(file(&folder), bytes).unwrap();
+    let error = open(&file(&folder)).unwrap_err();
     assert!(matches!(error, FileStoreError::Version { found: 2, .. }));
-    assert_says(&error, &folder.file(), "a newer release wrote");
+    assert_says(&error, &file(&folder), "a newer release wrote");
 }
 
 /// CRC-32 bit by bit, as the standard defines it, independent of the code under test.
@@ -229,16 +216,16 @@ fn crc32(bytes: &[u8]) -> u32 {
 #[test]
 fn a_crash_before_the_rename_leaves_the_old_vote() {
     let folder = with_vote("crash", &vote(8, Some(3)));
-    let temp = folder.0.join("a.vote.tmp");
-    fs::rename(folder.file(), &temp).unwrap(); // a newer one, all of it written
+    let temp = folder.join("a.vote.tmp");
+    fs::rename(file(&folder), &temp).unwrap(); // a newer one, all of it written
     {
-        let (mut store, none) = open(&folder.file()).unwrap();
+        let (mut store, none) = open(&file(&folder)).unwrap();
         assert_eq!(none, None, "a temporary file is no vote");
         save(&mut store, &vote(7, Some(2))).unwrap();
     }
     fs::write(&temp, b"streamr").unwrap();
     assert_eq!(saved_in(&folder), Some(vote(7, Some(2))));
-    let (mut store, _) = open(&folder.file()).unwrap();
+    let (mut store, _) = open(&file(&folder)).unwrap();
     save(&mut store, &vote(9, None)).unwrap();
     drop(store);
     assert_eq!(saved_in(&folder), Some(vote(9, None)));
@@ -248,7 +235,7 @@ fn a_crash_before_the_rename_leaves_the_old_vote() {
 #[test]
 fn an_older_or_conflicting_vote_does_not_overwrite_the_saved_one() {
     let folder = with_vote("forgotten", &vote(7, Some(2)));
-    let (mut store, _) = open(&folder.file()).unwrap();
+    let (mut store, _) = open(&file(&folder)).unwrap();
     for forgetful in [
         vote(6, Some(2)),
         vote(7, None),
@@ -257,7 +244,7 @@ fn an_older_or_conflicting_vote_does_not_overwrite_the_saved_one() {
     ] {
         let error = save(&mut store, &forgetful).unwrap_err();
         assert!(matches!(error, FileStoreError::NotRestored { .. }));
-        assert_says(&error, &folder.file(), "Config::restore");
+        assert_says(&error, &file(&folder), "Config::restore");
     }
     save(&mut store, &vote(8, None)).unwrap();
     save(&mut store, &vote(8, Some(3))).unwrap();
@@ -271,7 +258,7 @@ fn a_node_that_leaves_a_lost_cluster_may_replace_its_vote() {
     (founded.cluster_id, founded.version) = (5, MembershipVersion::new(7, 2));
     let before = HardState::new(7, None, founded).with_disk(1);
     let folder = with_vote("lost", &before);
-    let (mut store, _) = open(&folder.file()).unwrap();
+    let (mut store, _) = open(&file(&folder)).unwrap();
     let error = save(&mut store, &vote(0, None).with_disk(2)).unwrap_err();
     assert!(matches!(error, FileStoreError::NotRestored { .. }));
     save(&mut store, &vote(7, None).with_disk(2)).unwrap();
@@ -279,36 +266,36 @@ fn a_node_that_leaves_a_lost_cluster_may_replace_its_vote() {
 
 #[test]
 fn a_missing_folder_is_an_error_and_is_not_created() {
-    let folder = Folder::new("missing");
-    let path = folder.0.join("volume/a.vote");
+    let folder = folder_for("missing");
+    let path = folder.join("volume/a.vote");
     let error = open(&path).unwrap_err();
     assert_says(
         &error,
         &path,
         "create the file's folder or mount its volume",
     );
-    assert!(!folder.0.join("volume").exists());
+    assert!(!folder.join("volume").exists());
 }
 
 #[test]
 fn a_folder_instead_of_a_vote_file_is_an_error() {
-    let folder = Folder::new("folder");
-    fs::create_dir(folder.file()).unwrap();
-    let error = open(&folder.file()).unwrap_err();
-    assert_says(&error, &folder.file(), "give the path of a file");
+    let folder = folder_for("folder");
+    fs::create_dir(file(&folder)).unwrap();
+    let error = open(&file(&folder)).unwrap_err();
+    assert_says(&error, &file(&folder), "give the path of a file");
 }
 
 #[test]
 fn a_second_store_on_one_file_is_an_error_until_the_first_is_gone() {
     let folder = with_vote("second", &vote(7, Some(2)));
-    let first = open(&folder.file()).unwrap();
-    let error = open_at_once(&folder.file()).unwrap_err();
+    let first = open(&file(&folder)).unwrap();
+    let error = open_at_once(&file(&folder)).unwrap_err();
     assert!(matches!(error, FileStoreError::Locked { .. }));
-    assert_says(&error, &folder.file(), "stop that one");
+    assert_says(&error, &file(&folder), "stop that one");
     #[cfg(unix)]
     {
-        let link = folder.0.join("link.vote");
-        std::os::unix::fs::symlink(folder.file(), &link).unwrap();
+        let link = folder.join("link.vote");
+        std::os::unix::fs::symlink(file(&folder), &link).unwrap();
         let error = open_at_once(&link).unwrap_err();
         assert!(matches!(error, FileStoreError::Locked { .. }), "{error}");
     }
@@ -318,7 +305,7 @@ fn a_second_store_on_one_file_is_an_error_until_the_first_is_gone() {
 
 #[test]
 fn a_write_outlives_its_store_and_keeps_the_lock_until_it_is_over() {
-    let folder = Folder::new("outlives");
+    let folder = folder_for("outlives");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .max_blocking_threads(1)
         .enable_time()
@@ -328,14 +315,14 @@ fn a_write_outlives_its_store_and_keeps_the_lock_until_it_is_over() {
     let _inside = runtime.enter();
     let (go, gone) = std::sync::mpsc::channel::<()>();
     let _stalled = runtime.spawn_blocking(move || gone.recv());
-    let (mut store, _) = open(&folder.file()).unwrap();
+    let (mut store, _) = open(&file(&folder)).unwrap();
     assert!(
         Pin::new(&mut store)
             .poll_save(&mut noop_context(), &vote(1, Some(1)))
             .is_pending()
     );
     drop(store);
-    let error = open_at_once(&folder.file()).unwrap_err();
+    let error = open_at_once(&file(&folder)).unwrap_err();
     assert!(matches!(error, FileStoreError::Locked { .. }), "{error}");
     go.send(()).unwrap();
     assert_eq!(saved_in(&folder), Some(vote(1, Some(1))));
@@ -345,14 +332,14 @@ fn a_write_outlives_its_store_and_keeps_the_lock_until_it_is_over() {
 /// next leader.
 #[test]
 fn a_vote_is_saved_while_the_blocking_pool_is_full() {
-    let folder = Folder::new("full-pool");
+    let folder = folder_for("full-pool");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .max_blocking_threads(1)
         .build()
         .unwrap();
     let (go, gone) = std::sync::mpsc::channel::<()>();
     let _stalled = runtime.spawn_blocking(move || gone.recv_timeout(Duration::from_secs(120)));
-    let (mut store, _) = open(&folder.file()).unwrap();
+    let (mut store, _) = open(&file(&folder)).unwrap();
     let newer = vote(1, Some(1));
     let saved = std::future::poll_fn(|cx| Pin::new(&mut store).poll_save(cx, &newer));
     runtime.block_on(saved).unwrap();
@@ -361,7 +348,7 @@ fn a_vote_is_saved_while_the_blocking_pool_is_full() {
 
 #[test]
 fn an_abandoned_save_never_overwrites_a_newer_one() {
-    let folder = Folder::new("given-up");
+    let folder = folder_for("given-up");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .max_blocking_threads(1)
         .enable_time()
@@ -370,7 +357,7 @@ fn an_abandoned_save_never_overwrites_a_newer_one() {
         .unwrap();
     let (go, gone) = std::sync::mpsc::channel::<()>();
     let _stalled = runtime.spawn_blocking(move || gone.recv());
-    let (mut store, _) = open(&folder.file()).unwrap();
+    let (mut store, _) = open(&file(&folder)).unwrap();
     runtime.block_on(async {
         for _ in 0..3 {
             let polled = Pin::new(&mut store).poll_save(&mut noop_context(), &vote(1, Some(1)));
@@ -391,13 +378,13 @@ fn an_abandoned_save_never_overwrites_a_newer_one() {
 #[test]
 fn a_save_without_a_running_tokio_runtime_is_an_error() {
     let folder = with_vote("runtime", &vote(7, Some(2)));
-    let (mut store, _) = open(&folder.file()).unwrap();
+    let (mut store, _) = open(&file(&folder)).unwrap();
     let polled = Pin::new(&mut store).poll_save(&mut noop_context(), &vote(8, None));
     let Poll::Ready(Err(error)) = polled else {
         panic!("{polled:?}");
     };
     assert!(matches!(error, FileStoreError::NoRuntime { .. }));
-    assert_says(&error, &folder.file(), "within one");
+    assert_says(&error, &file(&folder), "within one");
 
     drop(store);
     assert_eq!(saved_in(&folder), Some(vote(7, Some(2))));
@@ -410,18 +397,14 @@ const CHILD: &str = "STREAMRAFT_DURABLE_TEST";
 
 /// Runs one test of this program in another process, after these shell commands.
 fn again(test: &str, before: &str, folder: &Path) -> Output {
-    let program = env::current_exe().unwrap();
-    let test = name_of_test(module_path!(), test);
-    let script = format!("{before} exec \"$0\" --exact {test} --nocapture");
-    let shell = ["-c", &script];
-    let run = |command: &mut Command| command.env(CHILD, folder).output().unwrap();
-    if before.is_empty() {
-        run(Command::new("sh").args(shell).arg(program))
-    } else {
+    let mut command = own_test(module_path!(), test);
+    if !before.is_empty() {
         // A separate mount namespace: its mounts disappear with the process.
-        let mut command = Command::new("unshare");
-        run(command.args(["-rm", "sh"]).args(shell).arg(program))
+        let own = std::mem::replace(&mut command, Command::new("unshare"));
+        command.args(["-rm", "sh", "-c", &format!("{before} exec \"$0\" \"$@\"")]);
+        command.arg(own.get_program()).args(own.get_args());
     }
+    command.env(CHILD, folder).output().unwrap()
 }
 
 /// Whether this system lets a test mount a disk.
@@ -454,29 +437,26 @@ fn a_second_process_on_one_file_is_an_error() {
         return;
     }
     let folder = with_vote("process", &vote(7, Some(2)));
-    let _first = open(&folder.file()).unwrap();
+    let _first = open(&file(&folder)).unwrap();
     let test = "a_second_process_on_one_file_is_an_error";
-    assert_passed(&again(test, "", &folder.0));
+    assert_passed(&again(test, "", &folder));
 }
 
 #[test]
 fn a_full_disk_stops_the_node_and_keeps_the_old_vote() {
     let test = "a_full_disk_stops_the_node_and_keeps_the_old_vote";
     let Some(folder) = env::var_os(CHILD) else {
-        let folder = Folder::new("full");
-        let mount = format!(
-            "mount -t tmpfs -o size=64k tmpfs '{}' &&",
-            folder.0.display()
-        );
+        let folder = folder_for("full");
+        let mount = format!("mount -t tmpfs -o size=64k tmpfs '{}' &&", folder.display());
         if may_mount(test) {
-            assert_passed(&again(test, &mount, &folder.0));
+            assert_passed(&again(test, &mount, &folder));
         }
         return;
     };
-    let folder = Folder(PathBuf::from(folder));
-    let (mut store, _) = open(&folder.file()).unwrap();
+    let folder = PathBuf::from(folder);
+    let (mut store, _) = open(&file(&folder)).unwrap();
     save(&mut store, &vote(1, Some(1))).unwrap();
-    let fill = fs::write(folder.0.join("other"), vec![0; 128 * 1024]).unwrap_err();
+    let fill = fs::write(folder.join("other"), vec![0; 128 * 1024]).unwrap_err();
     assert_eq!(fill.kind(), ErrorKind::StorageFull);
 
     let script = Arc::new(Mutex::new(Script {
@@ -490,13 +470,13 @@ fn a_full_disk_stops_the_node_and_keeps_the_old_vote() {
     let Some(Err(error)) = next() else {
         panic!("a full disk does not fail");
     };
-    assert_says(&error, &folder.file(), "free space there");
+    assert_says(&error, &file(&folder), "free space there");
     assert!(next().is_none());
     drop(node);
     assert_eq!(saved_in(&folder), Some(vote(1, Some(1))));
 
-    fs::remove_file(folder.0.join("other")).unwrap();
-    let (mut store, _) = open(&folder.file()).unwrap();
+    fs::remove_file(folder.join("other")).unwrap();
+    let (mut store, _) = open(&file(&folder)).unwrap();
     save(&mut store, &vote(2, None)).unwrap();
 }
 
@@ -505,10 +485,10 @@ fn a_read_only_folder_is_an_error() {
     let test = "a_read_only_folder_is_an_error";
     let Some(folder) = env::var_os(CHILD) else {
         let folder = with_vote("read-only", &vote(7, Some(2)));
-        let path = folder.0.display();
+        let path = folder.display();
         let mount = format!("mount --bind -o ro '{path}' '{path}' &&");
         if may_mount(test) {
-            assert_passed(&again(test, &mount, &folder.0));
+            assert_passed(&again(test, &mount, &folder));
         }
         return;
     };

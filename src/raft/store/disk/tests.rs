@@ -1,12 +1,12 @@
 //! Disks that fail: a loss of power at any instant, with incomplete writes, and a disk that is full for a while.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::task::{Context, Poll, Waker};
 
+use example_support::folder::Folder;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use redb::backends::InMemoryBackend;
@@ -227,9 +227,8 @@ fn flushed_data_survives_a_power_loss_at_any_instant() {
 }
 
 /// A store whose database is on a disk in memory. Its folder is real.
-fn on_disk(name: &str) -> (DiskLog, Arc<AtomicU64>, Arc<AtomicBool>, PathBuf) {
-    let folder = std::env::temp_dir().join(format!("streamraft-{name}-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
+fn on_disk() -> (Folder, DiskLog, Arc<AtomicU64>, Arc<AtomicBool>) {
+    let folder = Folder::new();
     let (disk, _) = FaultyDisk::new();
     let (room, failed_sync) = (Arc::clone(&disk.room), Arc::clone(&disk.failed_sync));
     let (waiter, blocked_writes) = FullDiskWaiter::new();
@@ -242,7 +241,7 @@ fn on_disk(name: &str) -> (DiskLog, Arc<AtomicU64>, Arc<AtomicBool>, PathBuf) {
     FlushCount::create(&log_folder).unwrap();
     let database = LogDatabase::new(database, log_folder, waiter);
     let opened = database.recover(blocked_writes, &me(), CLUSTER).unwrap();
-    (DiskLog::new(opened).unwrap(), room, failed_sync, folder)
+    (folder, DiskLog::new(opened).unwrap(), room, failed_sync)
 }
 
 fn batch(first: u64, count: usize) -> Batch {
@@ -252,7 +251,7 @@ fn batch(first: u64, count: usize) -> Batch {
 
 #[tokio::test]
 async fn a_full_disk_is_reported_at_each_flush_and_loses_nothing() {
-    let (mut store, room, _, folder) = on_disk("full");
+    let (_folder, mut store, room, _) = on_disk();
     store.append(&batch(1, 100));
     std::future::poll_fn(|cx| store.poll_flush(cx))
         .await
@@ -287,13 +286,11 @@ async fn a_full_disk_is_reported_at_each_flush_and_loses_nothing() {
     assert_eq!(read.unwrap(), batch(3101, 1));
     let read = std::future::poll_fn(|cx| store.poll_read(cx, 1, usize::MAX)).await;
     assert_eq!(read.unwrap(), batch(1, 3120));
-    drop(store);
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[tokio::test]
 async fn dropping_a_store_on_a_full_disk_ends_its_thread() {
-    let (mut store, room, _, folder) = on_disk("dropped");
+    let (folder, mut store, room, _) = on_disk();
     room.store(0, Ordering::Relaxed);
     store.append(&batch(1, 3000));
     let failure = std::future::poll_fn(|cx| store.poll_flush(cx)).await;
@@ -303,16 +300,13 @@ async fn dropping_a_store_on_a_full_disk_ends_its_thread() {
     while LogFolder::open(&folder).is_err() {
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 /// To remove gigabytes at once would delay the entries of that flush.
 #[tokio::test]
 async fn a_long_purge_takes_several_flushes_and_can_be_interrupted() {
-    let name = format!("streamraft-purge-{}", std::process::id());
-    let folder = std::env::temp_dir().join(name);
-    std::fs::create_dir_all(&folder).unwrap();
-    let open = || DiskLog::open(&folder, &me(), CLUSTER).unwrap();
+    let folder = Folder::new();
+    let open = || DiskLog::open(&*folder, &me(), CLUSTER).unwrap();
     let target = LogPosition::new(1, 1_299);
 
     let mut store = open();
@@ -345,13 +339,12 @@ async fn a_long_purge_takes_several_flushes_and_can_be_interrupted() {
     }
     drop(store);
     assert_eq!(open().recovered().purged, target);
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 /// Entries that follow a reset have nothing to do with those that were purged before.
 #[tokio::test]
 async fn a_reset_ends_a_purge_that_is_under_way() {
-    let (mut store, _, _, folder) = on_disk("reset");
+    let (_folder, mut store, _, _) = on_disk();
     store.append(&batch(1, 1_300));
     store.purge(LogPosition::new(1, 1_299));
     store.reset(LogPosition::new(1, 10));
@@ -361,13 +354,11 @@ async fn a_reset_ends_a_purge_that_is_under_way() {
         .unwrap();
     let read = std::future::poll_fn(|cx| store.poll_read(cx, 11, 1)).await;
     assert_eq!(read.unwrap(), batch(11, 1));
-    drop(store);
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[tokio::test]
 async fn a_failed_sync_is_final() {
-    let (mut store, _, failed_sync, folder) = on_disk("sync");
+    let (_folder, mut store, _, failed_sync) = on_disk();
     failed_sync.store(true, Ordering::Relaxed);
     // A smaller flush does not need the database.
     store.append(&batch(1, 20));
@@ -377,8 +368,6 @@ async fn a_failed_sync_is_final() {
     // The failed sync may have lost data, and a second one would report success.
     let failure = std::future::poll_fn(|cx| store.poll_flush(cx)).await;
     assert!(matches!(failure, Err(LogStoreError::Broken(_))));
-    drop(store);
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 #[test]
@@ -405,30 +394,25 @@ fn a_database_of_another_program_is_refused() {
 
 #[test]
 fn a_flush_outside_a_tokio_runtime_is_an_error() {
-    let (mut store, _, _, folder) = on_disk("runtime");
+    let (_folder, mut store, _, _) = on_disk();
     let mut cx = Context::from_waker(Waker::noop());
     store.append(&batch(1, 1));
     let Poll::Ready(Err(failure)) = store.poll_flush(&mut cx) else {
         panic!("it cannot be done, and not later either");
     };
     assert!(failure.to_string().contains("tokio runtime"), "{failure}");
-    drop(store);
-    std::fs::remove_dir_all(folder).unwrap();
 }
 
 /// A loss of power could otherwise remove the file, with all the flushes in it.
 #[test]
 fn the_folder_is_synced_after_a_journal_was_created() {
-    let path = std::env::temp_dir().join(format!("streamraft-journal-{}", std::process::id()));
-    std::fs::create_dir_all(&path).unwrap();
+    let path = Folder::new();
     let mut folder = LogFolder::open(&path).unwrap();
     let real = std::mem::replace(&mut folder.path, path.join("missing"));
     let failure = Journal::open(&folder).unwrap_err().to_string();
     assert!(failure.contains("syncing the folder"), "{failure}");
     folder.path = real;
     Journal::open(&folder).unwrap();
-    drop(folder);
-    std::fs::remove_dir_all(path).unwrap();
 }
 
 #[test]

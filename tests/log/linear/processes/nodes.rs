@@ -4,11 +4,12 @@ use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
 use super::ways::Ways;
 use support::folder::Folder;
+use support::process::Process;
 use support::reserved_port::ReservedPort;
 
 /// Short timeouts and small limits, so that elections, snapshots and purges happen often.
@@ -31,51 +32,33 @@ pub(crate) struct Node {
     pub(crate) http: SocketAddr,
     arguments: Vec<String>,
     log: PathBuf,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Node {
     pub(crate) fn start(&mut self) -> io::Result<()> {
         let log = File::options().create(true).append(true).open(&self.log)?;
-        let child = Command::new(&*PROGRAM)
+        let mut command = Command::new(&*PROGRAM);
+        command
             .arg("serve")
             .args(OPTIONS)
             .args(&self.arguments)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
-        self.child = Some(child);
+            .stderr(log);
+        self.child = Some(Process::try_start(&mut command)?);
         Ok(())
     }
 
     /// Kills the process without a shutdown, like a failure of its machine, and reaps it.
     pub(crate) fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // Both calls fail only if the process has already ended.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.child = None;
     }
 
     pub(crate) fn signal(&self, signal: &str) {
-        let Some(child) = &self.child else {
-            return;
-        };
-        let pid = child.id().to_string();
-        let status = Command::new("sh")
-            .args(["-c", "kill -s \"$0\" \"$1\"", signal, &pid])
-            .status();
-        assert!(
-            status.is_ok_and(|status| status.success()),
-            "kill -s {signal} {pid}"
-        );
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
+        if let Some(child) = &self.child {
+            child.signal(signal);
+        }
     }
 }
 

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -12,6 +11,7 @@ use streamraft::Register;
 use streamraft::anywhere::{Record, Seat};
 use streamraft::register::{Opened, open};
 use support::folder::Folder;
+use support::process::{Output, Process};
 use support::program::name_of_test;
 use tokio::time::sleep;
 
@@ -35,7 +35,7 @@ fn replica() {
 type Term = (String, u64, u32);
 
 pub(super) struct Service {
-    running: Vec<Child>,
+    running: Vec<Process>,
     /// The dates of the first and the last round of each term.
     terms: Arc<Mutex<BTreeMap<Term, (u128, u128)>>>,
     register: Opened,
@@ -67,23 +67,21 @@ impl Service {
             name_of_test(module_path!(), "replica"),
             self.folder.join("log"),
         );
-        let mut child = Command::new(env::var_os("STREAMRAFT_REPLICA").unwrap_or(own))
+        let mut command = Command::new(env::var_os("STREAMRAFT_REPLICA").unwrap_or(own));
+        command
             .args(["--exact", &test, "--ignored", "--nocapture"])
             .env("ORDERS_REGISTER", &self.address)
             .stdout(Stdio::piped())
-            .stderr(File::options().create(true).append(true).open(log).unwrap())
-            .spawn()
-            .unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+            .stderr(File::options().create(true).append(true).open(log).unwrap());
+        let mut child = Process::start(&mut command);
         let (terms, process) = (Arc::clone(&self.terms), child.id());
-        std::thread::spawn(move || {
-            for line in lines.map_while(Result::ok) {
-                if let [at, work, token] = line.split(' ').collect::<Vec<_>>()[..]
-                    && let (Ok(at), Ok(token)) = (at.parse(), token.parse())
-                {
-                    let term = (work.to_owned(), token, process);
-                    terms.lock().unwrap().entry(term).or_insert((at, at)).1 = at;
-                }
+        child.watch(move |output| {
+            if let Output::Out(line) = output
+                && let [at, work, token] = line.split(' ').collect::<Vec<_>>()[..]
+                && let (Ok(at), Ok(token)) = (at.parse(), token.parse())
+            {
+                let term = (work.to_owned(), token, process);
+                terms.lock().unwrap().entry(term).or_insert((at, at)).1 = at;
             }
         });
         self.running.push(child);
@@ -113,7 +111,7 @@ impl Service {
             let fresh = terms.iter().filter(|(_, (_, last))| *last > since);
             let mut owners: BTreeMap<_, _> = fresh.map(|(it, _)| (&*it.0, it.2)).collect();
             let all_work = owners.remove("job").is_some() && owners.len() == SHARES;
-            let owned = |child: &Child| owners.values().filter(|it| **it == child.id()).count();
+            let owned = |child: &Process| owners.values().filter(|it| **it == child.id()).count();
             let owned: BTreeSet<usize> = self.running.iter().map(owned).collect();
             let is_even = owned.last().unwrap() - owned.first().unwrap() <= 1;
             let record = self.record().await.into_iter();
@@ -128,16 +126,6 @@ impl Service {
                 "{seats:?} {owners:?}\n{}",
                 self.log()
             );
-        }
-    }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        for child in &mut self.running {
-            // Both calls fail only if the process has already ended.
-            let _ = child.kill();
-            let _ = child.wait();
         }
     }
 }

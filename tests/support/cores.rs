@@ -1,66 +1,56 @@
-//! Random runs of the simulator on all cores.
-//!
-//! `STREAMRAFT_SEEDS` sets the number of runs, and `STREAMRAFT_FIRST_SEED` the first seed. `STREAMRAFT_SEED` repeats a single
-//! run, with a chart of `STREAMRAFT_LINES` lines if it fails.
+//! Random runs on all cores. [`seeds`](crate::seeds) explains how to choose and repeat them.
 
-use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Mutex;
 use std::thread;
 use std::time::Instant;
 
-use streamraft::sim::{Builder, Failure, Protocol, Summary};
+use streamraft::sim::{Builder, Protocol, Summary};
 
-use crate::seeds::{number, seeds};
+use crate::seeds::{Repeat, is_repeated, number, range};
 
 /// Runs a cluster for each of `few` seeds, or of those that the environment names, and prints the evidence. Panics if a run fails.
+///
+/// A repeated seed fails with a longer chart: 400 lines, or `STREAMRAFT_LINES`.
 pub fn run_random<P: Protocol>(what: &str, few: u64, cluster: impl Fn(u64) -> Builder<P> + Sync) {
-    if let Some(seed) = number("STREAMRAFT_SEED") {
-        let lines = number("STREAMRAFT_LINES").unwrap_or(400);
-        let summary = cluster(seed).chart_lines(lines as usize).run(seed).unwrap();
-        return println!("{summary}");
-    }
+    let lines = is_repeated().then(|| number("STREAMRAFT_LINES").unwrap_or(400));
+    let run = |seed| match lines {
+        Some(lines) => cluster(seed).chart_lines(lines as usize).run(seed),
+        None => cluster(seed).run(seed),
+    };
     let start = Instant::now();
-    let summary = on_all_cores(seeds(few), |seed| cluster(seed).run(seed)).unwrap();
+    let summary = on_all_cores(few, |seed| run(seed).unwrap(), Summary::add);
     let seconds = start.elapsed().as_secs_f64();
     println!("evidence | {what} | {summary} seconds={seconds:.1}");
 }
 
-/// Runs all seeds on all cores. Returns the failure of the lowest seed that failed, if any.
-fn on_all_cores(
-    seeds: Range<u64>,
-    run: impl Fn(u64) -> Result<Summary, Failure> + Sync,
-) -> Result<Summary, Failure> {
-    let (next, stop) = (AtomicU64::new(seeds.start), AtomicBool::new(false));
-    let work = || {
-        let mut all = Summary::default();
-        while !stop.load(Ordering::Relaxed) {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end {
-                break;
-            }
-            match run(seed) {
-                Ok(summary) => all.add(&summary),
-                Err(failure) => {
-                    stop.store(true, Ordering::Relaxed);
-                    return (all, Some(failure));
-                }
+/// Runs `few` seeds, or those that the environment names, and adds up the results. If runs panic, prints how to repeat the lowest
+/// of their seeds.
+pub fn on_all_cores<T: Default + Send>(
+    few: u64,
+    run: impl Fn(u64) -> T + Sync,
+    add: fn(&mut T, &T),
+) -> T {
+    let (left, sum) = (Mutex::new(range(few)), Mutex::new(T::default()));
+    let work = || loop {
+        let seed = left.lock().unwrap().next()?;
+        match catch_unwind(AssertUnwindSafe(|| run(seed))) {
+            Ok(result) => add(&mut sum.lock().unwrap(), &result),
+            Err(panic) => {
+                *left.lock().unwrap() = 0..0;
+                return Some((seed, panic));
             }
         }
-        (all, None)
     };
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    let mut all = Summary::default();
-    let mut failures = Vec::new();
-    thread::scope(|scope| {
+    let failure = thread::scope(|scope| {
         let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
-        for worker in workers {
-            let (summary, failure) = worker.join().expect("a worker does not panic");
-            all.add(&summary);
-            failures.extend(failure);
-        }
+        let failures = workers.into_iter().filter_map(|one| one.join().unwrap());
+        failures.min_by_key(|(seed, _)| *seed)
     });
-    match failures.into_iter().min_by_key(Failure::seed) {
-        Some(failure) => Err(failure),
-        None => Ok(all),
+    if let Some((seed, panic)) = failure {
+        let _repeat = Repeat::new(Some(seed));
+        resume_unwind(panic);
     }
+    sum.into_inner().unwrap()
 }

@@ -176,7 +176,7 @@ async fn groups_stay_safe_and_recover_under_random_faults() {
             .max()
             .unwrap_or_default();
     }
-    let runs = seeds.end - seeds.start;
+    let runs = seeds.count() as u64;
     println!("{crashes} crashes, {terms} terms");
     assert!(
         u64::from(crashes) > 2 * runs && terms > 5 * runs,

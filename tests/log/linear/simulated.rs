@@ -1,14 +1,8 @@
 //! Checks the answers to clients of the simulated log, under random faults and with many seeds.
-//!
-//! `STREAMRAFT_SEEDS` sets the number of seeds, and `STREAMRAFT_FIRST_SEED` the first one. `STREAMRAFT_SEED` runs a single seed again.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Range;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use streamraft::Command;
@@ -19,8 +13,8 @@ use crate::linear::book::{Book, Counts};
 use crate::linear::clients::{Client, Nodes, Trick, pass};
 use crate::linear::history::{Op, Ret};
 use crate::linear::kv::Kv;
-use crate::linear::{ms, number};
-use support::seeds::seeds;
+use crate::linear::ms;
+use support::cores::on_all_cores;
 
 /// The number of seeds in a plain `cargo test`.
 const FEW: u64 = 15;
@@ -272,57 +266,11 @@ fn read_all(nodes: &mut Nodes, book: &mut Book) -> Result<bool, String> {
     ))
 }
 
-/// Runs seeds on all cores until none is left or, with `stops`, until one fails. Returns the summary and the failures by seed.
-fn run_all(seeds: Range<u64>, trick: Trick, stops: bool) -> (Summary, BTreeMap<u64, String>) {
-    let (next, stop) = (AtomicU64::new(seeds.start), AtomicBool::new(false));
-    let work = || {
-        let (mut all, mut failures) = (Summary::default(), BTreeMap::new());
-        while !stop.load(Ordering::Relaxed) {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end {
-                break;
-            }
-            match run(seed, trick) {
-                Ok(summary) => all.add(&summary),
-                Err(error) => {
-                    failures.insert(seed, error);
-                    stop.store(stops, Ordering::Relaxed);
-                }
-            }
-        }
-        (all, failures)
-    };
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    let (mut all, mut failures) = (Summary::default(), BTreeMap::new());
-    thread::scope(|scope| {
-        let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
-        for worker in workers {
-            let (summary, failed) = worker.join().unwrap();
-            all.add(&summary);
-            failures.extend(failed);
-        }
-    });
-    (all, failures)
-}
-
 #[test]
 fn clients_see_linearizable_keys_under_random_faults() {
     let begun = Instant::now();
-    let chosen = match number("STREAMRAFT_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => seeds(FEW),
-    };
-    let (all, failures) = run_all(chosen, Trick::Nothing, number("STREAMRAFT_COUNT").is_none());
-    if let Some((seed, error)) = failures.first_key_value() {
-        let by_checker = failures
-            .values()
-            .filter(|error| is_of_checker(error))
-            .count();
-        panic!(
-            "{} seeds fail, {by_checker} by the checker; {seed}: {error}",
-            failures.len()
-        );
-    }
+    let run = |seed| run(seed, Trick::Nothing).unwrap_or_else(|error| panic!("{error}"));
+    let all = on_all_cores(FEW, run, Summary::add);
     println!(
         "evidence | linearizability, simulated | {all} seconds={:.1}",
         begun.elapsed().as_secs_f64()
@@ -343,16 +291,12 @@ fn clients_see_linearizable_keys_under_random_faults() {
     );
 }
 
-fn is_of_checker(error: &str) -> bool {
-    error.contains("no order of these")
-}
-
 /// The number of seeds in which the checker finds this fault.
 fn found(trick: Trick) -> usize {
-    let (_, failures) = run_all(0..40, trick, false);
+    let failures = Vec::from_iter((0..40).filter_map(|seed| run(seed, trick).err()));
     println!("{trick:?}: found in {} of 40 seeds", failures.len());
-    for error in failures.values() {
-        assert!(is_of_checker(error), "{error}");
+    for error in &failures {
+        assert!(error.contains("no order of these"), "{error}");
     }
     failures.len()
 }

@@ -14,6 +14,7 @@
 //! plays recorded runs, such as the one of `simulated.rs`. This file starts the processes and connects them to the page. It needs Unix,
 //! for signals and sockets.
 
+#[cfg(unix)]
 mod node;
 mod register;
 mod replica;
@@ -84,6 +85,8 @@ struct Act {
 async fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     match &arguments[..] {
+        _ if !cfg!(unix) => Err("the dashboard needs Unix, for signals and sockets".into()),
+        #[cfg(unix)]
         [node, folder, id, ids @ ..] if node == "node" => {
             let ids: Result<Vec<u64>, _> = ids.iter().map(|id| id.parse()).collect();
             node::run(id.parse()?, ids?, folder.as_ref()).await

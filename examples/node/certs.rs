@@ -51,6 +51,7 @@ struct Args {
 struct Output {
     path: PathBuf,
     content: String,
+    #[cfg_attr(not(unix), expect(dead_code, reason = "only Unix has file modes"))]
     is_secret: bool,
 }
 

@@ -75,6 +75,7 @@ async fn answer(node: &mut Node) -> (Option<u64>, Option<u64>) {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "copies the locked file of an open log")]
 async fn a_node_killed_mid_snapshot_keeps_its_log_and_starts_over() {
     let folder = NodeFolder::new();
     let mut raft = node(&folder);

@@ -21,6 +21,7 @@ fn a_disk_log_can_be_moved_to_another_thread() {
 /// A node writes more data during a flush. The next flush covers that data, and does not complete together with the
 /// current one.
 #[test]
+#[cfg_attr(windows, ignore = "copies the locked file of an open log")]
 fn writes_during_a_flush_are_covered_by_the_next_flush() {
     let folder = NodeFolder::new();
     let mut store = Store::open(&folder);

@@ -8,6 +8,7 @@ use streamraft::{LogPosition, NodeId};
 use crate::disk::tools::{CLUSTER, NodeFolder, Store, batch, hard_state, me, when_free};
 
 #[test]
+#[cfg_attr(windows, ignore = "copies the locked file of an open log")]
 fn an_out_of_order_write_ends_the_store_and_writes_nothing() {
     let entry = [b"x".to_vec()];
     let mistakes = [

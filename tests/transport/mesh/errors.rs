@@ -1,7 +1,6 @@
 //! Invalid settings, and a listener that fails.
 
 use crate::mesh::net::*;
-use support::program::name_of_test;
 
 #[test]
 fn build_reports_which_setting_is_invalid() {
@@ -58,11 +57,13 @@ fn a_listener_that_is_not_a_tcp_socket_is_rejected() {
 }
 
 /// Set in the child process of the next test, which may open only a few file descriptors.
+#[cfg(unix)]
 const FEW: &str = "STREAMRAFT_TEST_FEW_DESCRIPTORS";
 
 #[test]
 #[cfg(unix)]
 fn a_mesh_out_of_descriptors_reports_once_and_recovers() {
+    use std::io::Read;
     let Ok(_) = std::env::var(FEW) else {
         let itself = std::env::current_exe().unwrap();
         let status = std::process::Command::new("sh")
@@ -70,7 +71,7 @@ fn a_mesh_out_of_descriptors_reports_once_and_recovers() {
             .arg(itself)
             .args([
                 "--exact",
-                &name_of_test(
+                &support::program::name_of_test(
                     module_path!(),
                     "a_mesh_out_of_descriptors_reports_once_and_recovers",
                 ),

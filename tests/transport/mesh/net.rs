@@ -3,7 +3,7 @@
 pub(crate) use std::collections::VecDeque;
 pub(crate) use std::fmt::Debug;
 pub(crate) use std::future::{Future, poll_fn};
-pub(crate) use std::io::{Read, Write};
+pub(crate) use std::io::Write;
 pub(crate) use std::net::{Ipv4Addr, SocketAddr};
 pub(crate) use std::pin::{Pin, pin};
 pub(crate) use std::task::{Context, Poll};

@@ -77,7 +77,7 @@ async fn only_one_leader_counts_at_a_time() {
     };
     let mut replicas: BTreeMap<u32, Process> = (0..3).map(|_| start()).collect();
     let mut token = 0;
-    for round in seeds::seeds(6) {
+    for round in 0..seeds::number("STREAMRAFT_ROUNDS").unwrap_or(6) {
         let leader;
         (token, leader) = newest(&database, token).await;
         // The others have answered the leader for a second, so they may take over.

@@ -17,6 +17,7 @@ use streamraft::{
     ClusterTag, Id, LogPosition, Membership, MembershipVersion, Message, MessageKind, NodeId,
 };
 use support::sample::{assert_sample, sample};
+use support::seeds::for_any;
 use tokio_util::codec::{Decoder, Encoder};
 
 fn id(name: &str) -> NodeId {
@@ -631,37 +632,50 @@ fn round_trips<I: Id + Serialize + DeserializeOwned>(message: Message<I>) {
     assert_eq!(decoded(&encoded(&message)).unwrap(), Some(message));
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
-
-    #[test]
-    fn any_message_round_trips(
-        named in messages("[a-z0-9.é-]{1,18}".prop_map(|name| id(&name))),
-        numbered in messages(any::<u64>()),
-        addressed in messages(any::<(std::net::IpAddr, u16)>().prop_map(SocketAddr::from)),
-    ) {
+#[test]
+fn any_message_round_trips() {
+    let inputs = (
+        messages("[a-z0-9.é-]{1,18}".prop_map(|name| id(&name))),
+        messages(any::<u64>()),
+        messages(any::<(std::net::IpAddr, u16)>().prop_map(SocketAddr::from)),
+    );
+    for_any(256, inputs, |(named, numbered, addressed)| {
         round_trips(named);
         round_trips(numbered);
         round_trips(addressed);
-    }
+    });
+}
 
-    #[test]
-    fn random_bytes_do_no_harm(bytes in vec(prop_oneof![0..8_u8, any::<u8>()], 0..300)) {
+#[test]
+fn random_bytes_do_no_harm() {
+    let inputs = vec(prop_oneof![0..8_u8, any::<u8>()], 0..300);
+    for_any(256, inputs, |bytes| {
         let mut closer = payload(&bytes);
         let close = framed(&closer);
         // The same bytes with a newer minor version, which may append fields.
         closer[0] += 1;
         for bytes in [&bytes[..], &framed(&bytes), &close, &framed(&closer)] {
-            survives(MessageCodec::<Message>::new().max_frame_len(128), bytes, 128);
+            survives(
+                MessageCodec::<Message>::new().max_frame_len(128),
+                bytes,
+                128,
+            );
             survives(MessageCodec::<Message<u64>>::new(), bytes, 65_536);
             survives(HelloCodec::<NodeId>::new(), bytes, 1024);
         }
-    }
+    });
+}
 
-    #[test]
-    fn random_bytes_after_the_magic_do_no_harm(rest in vec(any::<u8>(), 0..64)) {
-        survives(HelloCodec::<NodeId>::new(), &framed(&[b"\xf5srh\x10", &rest[..]].concat()), 1024);
-    }
+#[test]
+fn random_bytes_after_the_magic_do_no_harm() {
+    let inputs = vec(any::<u8>(), 0..64);
+    for_any(256, inputs, |rest| {
+        survives(
+            HelloCodec::<NodeId>::new(),
+            &framed(&[b"\xf5srh\x10", &rest[..]].concat()),
+            1024,
+        );
+    });
 }
 
 #[test]

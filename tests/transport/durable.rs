@@ -223,7 +223,7 @@ fn a_restored_node_saves_its_first_state_but_a_fresh_one_does_not() {
 
 #[test]
 fn no_unsaved_state_leaves_the_node_under_random_disk_faults() {
-    for seed in 1..=500_u64 {
+    for seed in support::seeds::seeds(500) {
         let mut random = seed;
         let mut draw = |below: u64| {
             random = random

@@ -17,6 +17,7 @@ use streamraft::codec::{
 use streamraft::transport::{Payload, Queueing};
 use streamraft::{ClusterTag, MembershipVersion, Message, MessageKind};
 use support::sample::{assert_sample, sample};
+use support::seeds::for_any;
 use tokio_util::codec::{Decoder, Encoder};
 
 type OfGroup = (u64, Message);
@@ -395,9 +396,10 @@ fn survives<M: Wire + std::fmt::Debug>(bytes: &[u8]) {
     }
 }
 
-proptest! {
-    #[test]
-    fn decoding_any_bytes_never_panics_or_wastes_memory(mut bytes in vec(any::<u8>(), 1..200), has_version in any::<bool>()) {
+#[test]
+fn decoding_any_bytes_never_panics_or_wastes_memory() {
+    let inputs = (vec(any::<u8>(), 1..200), any::<bool>());
+    for_any(256, inputs, |(mut bytes, has_version)| {
         if has_version {
             bytes[0] = WIRE_VERSION;
         }
@@ -406,32 +408,42 @@ proptest! {
         survives::<(String, Message<u64>)>(&bytes);
         survives::<Said>(&bytes);
         survives::<Raw>(&bytes);
-    }
+    });
+}
 
-    #[test]
-    fn decoding_a_corrupted_group_message_never_panics(place in 4..27_usize, to in any::<u8>(), cut in 5..28_usize) {
+#[test]
+fn decoding_a_corrupted_group_message_never_panics() {
+    let check = |(place, to, cut): (usize, u8, usize)| {
         let mut bytes = golden_bytes("heartbeat_of_a_group");
         bytes[place] = to;
         bytes.truncate(cut);
         survives::<OfGroup>(&bytes[4..]);
-    }
+    };
+    check((4, 0, 5)); // only a version, and a wrong one
+    for_any(256, (4..27_usize, any::<u8>(), 5..28_usize), check);
+}
 
-    #[test]
-    fn decoding_a_corrupted_heartbeat_of_a_replica_never_panics(place in 4..273_usize, to in any::<u8>()) {
+#[test]
+fn decoding_a_corrupted_heartbeat_of_a_replica_never_panics() {
+    let inputs = (4..273_usize, any::<u8>());
+    for_any(256, inputs, |(place, to)| {
         let mut bytes = golden_bytes("anywhere_heartbeat");
         bytes[place] = to;
         survives::<anywhere::Message<Seat>>(&bytes[4..]);
-    }
+    });
+}
 
-    #[test]
-    fn a_group_message_is_encoded_as_its_key_then_the_message(key in any::<String>(), term in any::<u64>()) {
+#[test]
+fn a_group_message_is_encoded_as_its_key_then_the_message() {
+    let inputs = (any::<String>(), any::<u64>());
+    for_any(256, inputs, |(key, term)| {
         let mut message = heartbeat();
         message.term = term;
         let whole = encoded((key.clone(), message.clone()));
         let mut expected = vec![WIRE_VERSION];
         expected.extend(postcard::to_extend(&key, Vec::new()).unwrap());
         expected.extend_from_slice(&encoded(message.clone())[5..]);
-        prop_assert_eq!(&whole[4..], &expected[..]);
-        prop_assert_eq!(decoded(&whole).unwrap(), Some((key, message)));
-    }
+        assert_eq!(&whole[4..], &expected[..]);
+        assert_eq!(decoded(&whole).unwrap(), Some((key, message)));
+    });
 }

@@ -4,6 +4,7 @@
 use proptest::prelude::*;
 use streamraft::LogPosition;
 use streamraft::raft::{Entry, LogStore, MemoryLog, Recovered, Write};
+use support::seeds::for_any;
 
 use crate::disk::tools::{NodeFolder, Store, batch, hard_state, parts, snapshot};
 
@@ -171,28 +172,15 @@ fn entries(log: &MemoryLog) -> Vec<Entry> {
     entries.filter(|entry| entry.index > purged).collect()
 }
 
-/// 16 cases, or as many as `PROPTEST_CASES` says.
-fn config() -> ProptestConfig {
-    let mut config = ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    };
-    if std::env::var_os("PROPTEST_CASES").is_none() {
-        config.cases = 16;
-    }
-    config
-}
-
-proptest! {
-    #![proptest_config(config())]
-
-    #[test]
-    fn a_disk_log_holds_the_same_data_as_a_memory_log(acts in prop::collection::vec(any::<Act>(), 1..40)) {
+#[test]
+fn a_disk_log_holds_the_same_data_as_a_memory_log() {
+    let inputs = prop::collection::vec(any::<Act>(), 1..40);
+    for_any(16, inputs, |acts| {
         let mut world = World::new();
         for act in acts {
             world.act(act);
         }
         world.flush();
         world.restart();
-    }
+    });
 }

@@ -134,7 +134,7 @@ fn start(what: &str, folder: &Path, seed: u64) -> Process {
 
 #[test]
 fn flushed_data_survives_a_kill_at_any_point() {
-    for seed in 0..8 {
+    for seed in support::seeds::seeds(8) {
         let folder = NodeFolder::new();
         let mut child = start("child_process_writes_until_it_is_killed", &folder, seed);
         let lines = child.lines().into_iter();

@@ -16,6 +16,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use serde_json::Value as Json;
 use streamraft::sim::Rng;
+use support::seeds::one_seed;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{Instant, sleep};
 
@@ -278,7 +279,7 @@ async fn run(
 #[tokio::test]
 async fn killed_paused_and_isolated_processes_stay_linearizable() {
     let seconds = number("STREAMRAFT_SECONDS").unwrap_or(4);
-    let seed = number("STREAMRAFT_SEED").unwrap_or(1);
+    let (seed, _repeat) = one_seed(1);
     let run = run(seed, Duration::from_secs(seconds), ALL, false);
     match LocalSet::new().run_until(run).await {
         Ok(done) => println!("evidence | linearizability, processes | {done}"),
@@ -288,8 +289,9 @@ async fn killed_paused_and_isolated_processes_stay_linearizable() {
 
 #[tokio::test]
 async fn the_checker_detects_stale_local_reads() {
+    let (seed, _repeat) = one_seed(1);
     // The run ends with the first wrong answer.
-    let run = run(1, HEALING, &[Kind::Isolate], true);
+    let run = run(seed, HEALING, &[Kind::Isolate], true);
     let error = LocalSet::new().run_until(run).await.unwrap_err();
     assert!(error.contains("no order of these"), "{error}");
 }

@@ -6,7 +6,7 @@
 //! `libfaketime`: `apt-get install iproute2 iptables faketime`. Without them, the test is skipped and says so.
 //!
 //! ```text
-//! STREAMRAFT_FAULTS=500 STREAMRAFT_SEED=7 cargo test --test faults -- --nocapture
+//! STREAMRAFT_FAULTS=500 STREAMRAFT_SEED=7 cargo test --test programs faults:: -- --nocapture
 //! ```
 //!
 //! runs that many faults from that seed (1 by default). Without a number there are 15: each kind once, in quick
@@ -32,28 +32,21 @@ use std::time::{Duration, Instant};
 use crate::singleton::{audit, crew, report};
 use network::NODES;
 use plan::{Kind, Plan};
+use support::seeds::{number, one_seed};
 use trial::Trial;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 const FAULTS: &str = "STREAMRAFT_FAULTS";
-const SEED: &str = "STREAMRAFT_SEED";
 
 /// After this many faults, all of them are ended, and a leader must write again.
 const UNTIL_CALM: u64 = 8;
 
-fn number(variable: &str, default: u64) -> u64 {
-    let value = env::var(variable).ok();
-    value.map_or(default, |value| {
-        let number = value.parse();
-        number.unwrap_or_else(|_| panic!("{variable}={value} is no number"))
-    })
-}
-
 #[test]
 fn nothing_is_lost_and_no_token_has_two_writers_whatever_fails() {
+    let (seed, _repeat) = one_seed(1);
     if let Some(folder) = sandbox::inside() {
-        return run(&folder).unwrap_or_else(|error| panic!("{error}"));
+        return run(&folder, seed).unwrap_or_else(|error| panic!("{error}"));
     }
     let options = match sandbox::permitted() {
         Ok(options) => options,
@@ -87,8 +80,8 @@ struct Figures {
     clocks: usize,
 }
 
-fn run(folder: &Path) -> Result<(), Failure> {
-    let (faults, seed) = (number(FAULTS, 15), number(SEED, 1));
+fn run(folder: &Path, seed: u64) -> Result<(), Failure> {
+    let faults = number(FAULTS).unwrap_or(15);
     let started = Instant::now();
     let pace = if env::var_os(FAULTS).is_some() { 1 } else { 4 };
     let mut plan = Plan::new(seed, NODES, pace);

@@ -9,6 +9,7 @@ use futures::{future, stream};
 use streamraft::store::MemoryStore;
 use streamraft::transport::PeerAddr;
 use streamraft::{NodeId, NodeType};
+use support::seeds::one_seed;
 use turmoil::Sim;
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -227,14 +228,16 @@ impl<'a> World<'a> {
 
 #[test]
 fn partitions_delays_and_crashes_leave_one_leader_per_term() {
-    // The same seed gives the same run.
-    assert!(story(7) == story(7));
+    let (seed, _repeat) = one_seed(7);
+    // A seed always gives the same run.
+    assert!(story(seed) == story(seed));
 }
 
 /// Links slow down and break at random, many times.
 #[test]
 fn random_link_failures_never_cause_two_leaders_in_a_term() {
-    let mut world = World::new(3);
+    let (seed, _repeat) = one_seed(3);
+    let mut world = World::new(seed);
     world.sim.set_fail_rate(0.005);
     world.run(secs(20));
     world.sim.set_fail_rate(0.0);

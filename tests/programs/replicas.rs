@@ -1,5 +1,6 @@
 //! Replicas that share a register: their settings, and the example `job` as processes that are killed and stopped.
 
+mod mistakes;
 mod stores;
 mod strangers;
 

@@ -217,7 +217,7 @@ impl Service {
         let texts = files.filter_map(|file| std::fs::read_to_string(file).ok());
         let values = texts.flat_map(|text| {
             let lines = text.lines().filter_map(|line| line.strip_prefix(name));
-            let values = lines.filter_map(|value| value.trim().parse().ok());
+            let values = lines.filter_map(|value| value.split_once(' ')?.1.parse().ok());
             values.collect::<Vec<f64>>()
         });
         values.sum()

@@ -23,7 +23,7 @@ fn ask(at: SocketAddr, request: &str) -> (String, String) {
 }
 
 #[test]
-fn a_service_reports_health_and_finishes_its_round_on_sigterm() {
+fn a_service_reports_health_and_finishes_its_round_and_its_requests_on_sigterm() {
     let folder = Folder::new();
     let [peers, web] = [(); 2].map(|()| ReservedPort::new().expect("a free port"));
     let mut command = Command::new(support::program::of_example("service"));
@@ -47,12 +47,17 @@ fn a_service_reports_health_and_finishes_its_round_on_sigterm() {
         assert_eq!((&*status, &*body), ("HTTP/1.1 200 OK", expected), "{path}");
     }
     let (_, metrics) = ask(web.address(), "GET /metrics");
-    let bucket = "streamraft_leaderless_seconds_bucket{le=\"60\"} 1";
+    let bucket = "streamraft_leaderless_seconds_bucket{service=\"orders\",le=\"60\"} 1";
     assert!(metrics.contains(bucket), "{metrics}");
     assert!(
-        metrics.contains("\nstreamraft_promise_seconds 0.5\n"),
+        metrics.contains("\nstreamraft_promise_seconds{service=\"orders\"} 0.5\n"),
         "{metrics}"
     );
+    // The server asks for the body, so the request is under way.
+    let mut slow = TcpStream::connect(web.address()).expect("it listens");
+    let head = "PUT /fit HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n";
+    slow.write_all(head.as_bytes()).expect("it listens");
+    slow.read_exact(&mut [0]).expect("an answer");
     process.signal("TERM");
     assert!(
         lines
@@ -60,6 +65,14 @@ fn a_service_reports_health_and_finishes_its_round_on_sigterm() {
             .expect("the end of it")
             .ends_with("round 1 ends")
     );
+    let began = std::time::Instant::now();
+    while TcpStream::connect(web.address()).is_ok() {
+        assert!(began.elapsed() < PATIENCE, "it takes new connections");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    slow.write_all(b"true").expect("the connection is open");
+    let answer = std::io::read_to_string(slow).expect("an answer");
+    assert!(answer.contains("200 OK"), "{answer}");
     assert_eq!(lines.next(), None, "no other round begins");
     assert!(process.wait().expect("it has ended").success());
 }

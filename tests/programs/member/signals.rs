@@ -46,3 +46,23 @@ fn the_first_signal_says_what_is_waited_for_and_the_second_ends_at_once() {
     assert!(child.wait().expect("it has ended").success());
     assert!(began.elapsed() < PATIENCE / 2, "{:?}", began.elapsed());
 }
+
+#[test]
+fn a_signal_ends_a_process_that_hangs_after_its_replica_has_stopped() {
+    if let Ok(folder) = env::var(REPLICA) {
+        replica(folder);
+        return std::thread::sleep(PATIENCE);
+    }
+    let folder = Folder::new();
+    let test = "a_signal_ends_a_process_that_hangs_after_its_replica_has_stopped";
+    let mut command = own_test(module_path!(), test);
+    let mut child = Process::start(command.env(REPLICA, &*folder).stdout(Stdio::piped()));
+    let mut lines = child.lines().into_iter();
+    assert!(lines.any(|line| line.contains("it begins")));
+    while child.try_wait().expect("a child").is_none() {
+        child.signal("TERM");
+        std::thread::sleep(Duration::from_millis(300));
+    }
+    assert!(lines.any(|line| line.contains("has stopped")));
+    assert_eq!(child.wait().expect("it has ended").code(), Some(143));
+}

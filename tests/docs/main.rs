@@ -1,5 +1,6 @@
 //! Checks that the documentation is true.
 
+mod package;
 mod readme;
 mod snippets;
 mod sources;

@@ -1,0 +1,24 @@
+//! Checks the files of the published crate.
+
+use std::path::Path;
+
+use crate::{files, root};
+
+#[test]
+fn the_package_has_the_template_and_the_sources_of_all_examples() {
+    let output = support::program::cargo()
+        .args(["package", "--list", "--offline", "--allow-dirty"])
+        .args(["--exclude-lockfile", "--package", "streamraft"])
+        .current_dir(root())
+        .output()
+        .expect("cargo");
+    assert!(output.status.success(), "{output:?}");
+    let list = String::from_utf8_lossy(&output.stdout);
+    for ending in [".rs", ".yaml", ".service", "Containerfile"] {
+        for file in files("examples", ending) {
+            let file = file.strip_prefix(root()).expect("found there");
+            let is_listed = list.lines().any(|line| Path::new(line) == file);
+            assert!(is_listed, "{file:?}: is a Cargo.toml beside it?");
+        }
+    }
+}

@@ -4,7 +4,7 @@ mod mistakes;
 mod stores;
 mod strangers;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs;
 use std::future::pending;
@@ -348,10 +348,13 @@ async fn a_replica_that_stops_without_a_register_says_what_it_waits_for() {
     let (log, _listening) = support::traces::listen(Level::INFO);
     let (folder, place, config) = removable_register();
     let replica = Replica::new(config).unwrap();
-    let leadership = replica.leadership();
-    let job = leadership.each(async |mut term| term.ending().await);
+    let works = Cell::new(false);
+    let job = replica.leadership().each(async |mut term| {
+        works.set(true);
+        term.ending().await;
+    });
     let stop = async {
-        while !leadership.is_leader() {
+        while !works.get() {
             sleep(Duration::from_millis(20)).await;
         }
         fs::rename(&place, folder.join("away")).unwrap();

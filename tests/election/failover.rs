@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use streamraft::sim::{Builder, Conditions, Failure, Rng};
-use streamraft::{Election, MessageKind};
+use streamraft::{Election, MessageKind, NodeType};
 
-use crate::cluster::{delay, ms, state, tuned};
+use crate::cluster::{delay, elected, holder, ms, nodes, separate, settled, state, tuned};
 use crate::one::{ELECTION_TIMEOUT, HEARTBEAT, One, ask_pre_vote, heartbeat_ranked};
 use support::seeds::seeds;
 
@@ -108,4 +108,54 @@ fn a_voter_delays_its_campaign_for_one_candidate_only() {
             "and for no second one"
         );
     }
+}
+
+#[test]
+fn five_nodes_have_a_leader_only_while_three_are_up() -> Result<(), Failure> {
+    for seed in seeds(2) {
+        let mut cluster = nodes(1..=5).conditions(delay(1, 5)).build(seed)?;
+        let first = cluster.settle(ms(5_000))?;
+        let mut leader = first;
+        for _ in 0..2 {
+            cluster.lose_power(&leader)?;
+            leader = cluster.settle(ms(3_000))?;
+            cluster.run(ms(2_000))?;
+            assert_eq!(settled(cluster.world()), Some(leader));
+        }
+
+        let term = state(&cluster, leader).term();
+        let third = state(&cluster, leader).followers()[0];
+        cluster.lose_power(&third)?;
+        cluster.run(ELECTION_TIMEOUT)?;
+        let led = cluster.run_until(ms(30_000), |world| holder(world).is_some())?;
+        assert_eq!((led, state(&cluster, leader).term()), (None, term));
+
+        // The returning node withholds its vote at first.
+        cluster.start(&first)?;
+        let next = cluster.settle(ELECTION_TIMEOUT * 3 / 2)?;
+        assert!(state(&cluster, next).term() > term);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_minority_leader_steps_down_and_the_majority_elects_another() -> Result<(), Failure> {
+    for seed in seeds(5) {
+        let mut cluster = nodes(1..=5).conditions(delay(1, 5)).build(seed)?;
+        let leader = cluster.settle(ms(5_000))?;
+        cluster.run(ms(1_000 + seed * 17))?;
+
+        let minority = [leader, leader % 5 + 1];
+        separate(&mut cluster, &minority);
+        cluster.run(ELECTION_TIMEOUT + HEARTBEAT)?;
+        assert_ne!(state(&cluster, leader).node_type(), NodeType::Leader);
+        let next = holder(cluster.world()).expect("three of five");
+        assert!(!minority.contains(&next));
+
+        cluster.run(ms(20_000))?;
+        cluster.heal();
+        assert_eq!(cluster.settle(HEARTBEAT + ms(10))?, next);
+        assert_eq!(elected(&cluster), 2, "nobody was deposed");
+    }
+    Ok(())
 }

@@ -29,7 +29,6 @@ mod priority;
 mod renewal;
 mod rollout;
 mod rounds;
-mod scenarios;
 mod shares;
 mod sim;
 mod witness;

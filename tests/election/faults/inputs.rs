@@ -338,3 +338,17 @@ fn strangers_are_neither_voted_for_nor_followed() {
     assert_eq!(node.state().term(), 1);
     assert_eq!(node.election.stats().strangers, 5);
 }
+
+#[test]
+fn a_node_of_another_cluster_takes_no_part() {
+    let mut candidate = One::new(config(1, 3).cluster("orders").bootstrap());
+    let (to, request) = candidate.wait(HEARTBEAT).messages().remove(0);
+    for (name, answers, foreign) in [("orders", 1, 0), ("bills", 0, 1)] {
+        let mut node = One::new(config(to, 3).cluster(name).bootstrap());
+        let input = Inbound::FromNode(1, request.clone());
+        node.election.handle(node.now, input).expect("no mistake");
+
+        assert_eq!(node.drain().to(1).len(), answers, "{name}");
+        assert_eq!(node.election.stats().foreign_cluster, foreign, "{name}");
+    }
+}

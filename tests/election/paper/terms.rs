@@ -5,6 +5,7 @@ use streamraft::{MessageKind, NodeType};
 
 use crate::cluster::{delay, elected, ms, nodes, state, tuned, watched};
 use crate::one::{One, ask_pre_vote, ask_vote, granted, heartbeat, heartbeat_response, vote};
+use support::seeds::seeds;
 
 /// A node of three in each role. All are in term 1, except the one that asks for pre-votes, which is in term 0.
 fn in_every_role() -> [One; 4] {
@@ -170,5 +171,22 @@ fn a_split_vote_ends_its_term_and_a_new_one_begins_shortly() -> Result<(), Failu
         }
     }
     assert!(split > 5, "only {split} elections were split");
+    Ok(())
+}
+
+#[test]
+fn a_restarted_cluster_elects_a_leader_in_a_newer_term() -> Result<(), Failure> {
+    for seed in seeds(2) {
+        for size in [1, 3] {
+            let mut cluster = nodes(1..=size).conditions(delay(1, 5)).build(seed)?;
+            for term in 1..6 {
+                let leader = cluster.settle(ms(3_000))?;
+                assert_eq!(state(&cluster, leader).term(), term);
+                cluster.run(ms(777))?;
+                (1..=size).try_for_each(|id| cluster.lose_power(&id))?;
+                (1..=size).try_for_each(|id| cluster.start(&id))?;
+            }
+        }
+    }
     Ok(())
 }

@@ -2,13 +2,13 @@
 //! from a current leader, it does not update its term or grant its vote." The leader's lease (6.4.1) relies on it.
 
 use streamraft::sim::Failure;
-use streamraft::{Command, Message, MessageKind, NodeType};
+use streamraft::{Command, Config, Message, MessageKind, NodeType};
 
-use crate::cluster::{delay, elected, hear, holder, ms, nodes, state};
+use crate::cluster::{delay, elected, hear, holder, ms, nodes, state, tuned};
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, MOMENT, One, ask_pre_vote, ask_vote, ask_vote_marked,
-    config, granted, heartbeat, is_pre_vote_request, is_vote_request, just_before, pre_vote, saved,
-    vote,
+    ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, MOMENT, One, WITHHELD, ask_pre_vote, ask_vote,
+    ask_vote_marked, config, granted, heartbeat, is_pre_vote_request, is_vote_request, just_before,
+    pre_vote, saved, vote,
 };
 use support::seeds::seeds;
 
@@ -216,6 +216,21 @@ fn a_live_leader_is_not_deposed_by_higher_terms() -> Result<(), Failure> {
         }
         assert_eq!(elected(&cluster), 1, "seed {seed}");
         assert_eq!(state(&cluster, leader).term(), 1);
+    }
+    Ok(())
+}
+
+/// `bootstrap` is for a cluster that has never run, but it may stay in the settings.
+#[test]
+fn bootstrap_has_no_effect_after_a_restart() -> Result<(), Failure> {
+    for size in [1, 2, 3] {
+        let mut cluster = tuned(1..=size, Config::bootstrap).build(1)?;
+        cluster.settle(ms(200))?;
+        (1..=size).try_for_each(|id| cluster.lose_power(&id))?;
+        (1..=size).try_for_each(|id| cluster.start(&id))?;
+
+        let took = cluster.run_until(ms(1_200), |world| holder(world).is_some())?;
+        assert!(took >= Some(WITHHELD), "{size} nodes: {took:?}");
     }
     Ok(())
 }

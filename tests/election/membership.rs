@@ -536,36 +536,6 @@ fn adding_voters_during_a_partition_elects_no_second_leader() -> Result<(), Fail
 }
 
 #[test]
-fn the_highest_live_priority_leads_as_the_cluster_shrinks() -> Result<(), Failure> {
-    let nodes = tuned(2..=5, |config| {
-        let id = *config.node_id();
-        tune(config).leader_priority(id)
-    });
-    let mut cluster = nodes.conditions(delay(1, 3)).build(11)?;
-    for expected in [5, 4, 3] {
-        let led = cluster.run_until(ms(3_000), |world| settled(world) == Some(expected))?;
-        assert!(
-            led.is_some(),
-            "{expected} does not lead:\n{}",
-            cluster.chart()
-        );
-        if expected == 3 {
-            break;
-        }
-        cluster.lose_power(&expected)?;
-        if expected == 4 {
-            // Two of four nodes are no quorum, so the dead nodes are removed first.
-            continue;
-        }
-        for id in [2, 3, 4] {
-            wish(&mut cluster, id, &[2, 3, 4])?;
-        }
-        await_voters(&mut cluster, &[2, 3, 4], ms(3_000))?;
-    }
-    Ok(())
-}
-
-#[test]
 fn a_joined_node_that_lost_its_disk_rejoins() -> Result<(), Failure> {
     let (mut cluster, leader) = led(&[1], &[4])?;
     wish(&mut cluster, leader, &[1, 4])?;

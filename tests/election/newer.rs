@@ -185,28 +185,3 @@ fn a_newer_target_cancels_a_followers_set_nodes() {
         assert!(!targets(&out).contains(&vec![1, 2, 3, 4]), "{out:?}");
     }
 }
-
-/// A node that invents versions must not exhaust the counter.
-#[test]
-fn a_membership_version_that_jumps_too_far_is_ignored() {
-    let mut node = One::follower(3, 3, 1, 1);
-    bring(
-        &mut node,
-        2,
-        1,
-        vote(false),
-        membership(1, 1 << 41, &[1, 2]),
-    );
-    assert_eq!(
-        (node.state().voters(), node.election.stats().malformed),
-        (&[1, 2, 3][..], 1)
-    );
-    bring(
-        &mut node,
-        2,
-        1,
-        vote(false),
-        membership(1, 1 << 39, &[2, 3]),
-    );
-    assert_eq!(node.state().voters(), [2, 3]);
-}

@@ -50,7 +50,7 @@
 //! | 6.4.1-3 | The lease approach assumes a bound on clock drift across servers | `lease::leases_do_not_overlap_at_the_maximum_clock_drift` |
 //! | 6.4.1-4 | a leader would need to expire its lease before transferring leadership | `transfer::a_leader_gives_up_its_lease_before_it_sends_timeout_now` |
 //! | 9.6-1 | a candidate only increments its term if it first learns from a majority of the cluster | `pre_vote::a_majority_of_pre_votes_is_needed_before_the_term_rises` |
-//! | 9.6-2 | if the candidate's log is sufficiently up-to-date | `pre_vote::a_candidate_with_an_older_log_gets_no_pre_vote` |
+//! | 9.6-2 | if the candidate's log is sufficiently up-to-date | `votes::a_candidate_whose_log_is_behind_gets_no_vote` |
 //! | 9.6-3 | the voters have not received heartbeats from a valid leader for at least a baseline election timeout | `pre_vote::a_pre_vote_is_withheld_while_a_leader_is_heard` |
 //! | 9.6-4 | solves the issue of a partitioned server disrupting the cluster when it rejoins | `pre_vote::a_node_that_rejoins_disturbs_nobody` |
 

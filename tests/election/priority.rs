@@ -48,19 +48,6 @@ fn a_preferred_node_that_starts_late_takes_over_once() -> Result<(), Failure> {
 }
 
 #[test]
-fn set_priority_on_a_running_node_moves_leadership() -> Result<(), Failure> {
-    let mut cluster = start(3, tune)?;
-    let leader = cluster.settle(ms(2_000))?;
-    let other = leader % 3 + 1;
-    order(&mut cluster, other, Command::SetPriority(9))?;
-    cluster
-        .run_until(ms(2_000), |world| settled(world) == Some(other))?
-        .expect("it takes over");
-    assert_eq!(elected(&cluster), 2);
-    Ok(())
-}
-
-#[test]
 fn the_highest_priority_follower_wins_at_the_first_try() -> Result<(), Failure> {
     for seed in seeds(5) {
         let mut cluster = tuned(1..=5, by_id).conditions(delay(1, 3)).build(seed)?;

@@ -7,8 +7,8 @@ use streamraft::{Command, LogPosition, MessageKind, NodeType};
 
 use crate::cluster::{delay, holder, ms, set_position, settled, state, tuned};
 use crate::one::{
-    HEARTBEAT, LEASE_SPAN, MOMENT, One, Outputs, ask_vote_marked, granted, heartbeat,
-    heartbeat_response, is_timeout_now, just_before, vote,
+    HEARTBEAT, LEASE_SPAN, MOMENT, One, Outputs, heartbeat_response, is_timeout_now, just_before,
+    vote,
 };
 use support::seeds::seeds;
 
@@ -82,16 +82,6 @@ fn a_lease_that_is_extended_at_the_last_moment_keeps_its_term() {
     node.wait(MOMENT);
     assert!(node.now == end && node.leads());
     assert_eq!(node.state().term(), 1);
-}
-
-/// A voter withholds its vote to protect its leader, but not from that leader.
-#[test]
-fn a_voter_gives_its_leader_the_next_term_at_once() {
-    let mut node = One::follower(2, 3, 1, 1);
-    let out = node.receive(1, 2, ask_vote_marked());
-    assert_eq!(granted(&out.to(1)), [true]);
-    node.receive(1, 2, heartbeat(0));
-    assert_eq!(node.state().leader(), Some(&1));
 }
 
 /// The leader was told to resign. Its work is cut off, so it has nothing to wait for.

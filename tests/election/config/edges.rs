@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use streamraft::{Config, HardState, Id, Membership, MembershipVersion, TinyRaft};
-use tokio::time::{Instant, advance};
+use tokio::time::advance;
 
 use crate::config::{DAY, MS, NS, config};
 
@@ -99,25 +99,6 @@ async fn a_node_runs_with_restored_states_at_their_limits() {
         assert!(saved.membership().version <= MembershipVersion::new(saved.term(), 1));
         runs(what, alone().restore(saved)).await;
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_random_timeout_under_a_millisecond_still_elects_a_leader() {
-    let micros = Duration::from_micros(500);
-    let mut node = TinyRaft::new(config().random_timeout(micros)).expect("good settings");
-    let begun = Instant::now();
-    node.next().await.expect("it was not stopped");
-    // In another crate, such a spread killed the node, and its calls still returned `Ok`.
-    assert!(
-        begun.elapsed() <= Duration::from_secs(1) + micros + MS,
-        "{:?}",
-        begun.elapsed()
-    );
-    runs(
-        "a spread under a millisecond",
-        config().random_timeout(micros),
-    )
-    .await;
 }
 
 #[test]

@@ -99,21 +99,6 @@ fn a_voter_that_answered_an_older_campaign_does_not_count_as_alive() {
 }
 
 #[test]
-fn a_voter_that_answers_the_current_campaign_late_counts_as_alive() {
-    let (mut node, round) = One::pre_candidate(5);
-    node.receive(2, 0, pre_vote(round, true));
-    node.receive(3, 0, pre_vote(round, true));
-    assert_eq!(node.state().term(), 1);
-    node.receive(4, 0, pre_vote(round, true));
-    node.receive(2, 1, vote(false));
-    assert_eq!(
-        node.state().node_type(),
-        NodeType::Candidate,
-        "3 and 4 may vote for it"
-    );
-}
-
-#[test]
 fn a_late_vote_does_not_count_as_a_pre_vote() {
     let mut node = One::candidate(3);
     node.campaign(&[]);

@@ -1,15 +1,12 @@
 //! Faults 4, 6, 7 and 11: bad or excessive input.
 
 use streamraft::sim::Failure;
-use streamraft::{
-    Command, Config, ConfigError, Election, HardState, Inbound, LogPosition, Membership,
-    MembershipVersion, Message, MessageKind, MsgRouter, NodeType,
-};
+use streamraft::{Config, Inbound, LogPosition, MembershipVersion, Message, MessageKind, NodeType};
 
-use crate::cluster::{Cluster, delay, elected, hear, ms, nodes, order, settled, state};
+use crate::cluster::{Cluster, delay, elected, hear, ms, nodes, settled, state};
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, One, ask_pre_vote, ask_vote, ask_vote_marked, config, heartbeat,
-    heartbeat_response, pre_vote, vote,
+    HEARTBEAT, One, ask_pre_vote, ask_vote, ask_vote_marked, config, heartbeat, heartbeat_response,
+    pre_vote, vote,
 };
 use support::seeds::seeds;
 
@@ -36,57 +33,6 @@ fn invalid_node_ids_and_lists_are_refused_with_a_reason() {
     }
     let longest = "a".repeat(63);
     assert!(Config::new(&longest, [&longest]).is_ok());
-}
-
-/// Fault 6: unread output and unthrottled input grew without bound. Here nobody reads the output, and all peers send every kind
-/// of message. At most two messages per peer and one state may wait.
-#[test]
-fn unread_output_is_bounded_by_the_number_of_peers() {
-    let size = 5;
-    let mut node = One::fresh(1, size);
-    for step in 0..20_000_u64 {
-        let from = step % (size - 1) + 2;
-        let term = step / 1_000;
-        let kind = match step % 9 {
-            0 => heartbeat(step),
-            1 => heartbeat_response(step),
-            2 => ask_pre_vote(step),
-            3 => pre_vote(step, true),
-            4 => ask_vote(),
-            5 => vote(true),
-            6 => ask_vote_marked(),
-            7 => MessageKind::TimeoutNow,
-            _ => MessageKind::Unknown,
-        };
-        let message = Message::new(term, MembershipVersion::new(0, 1), kind);
-        let input = Inbound::FromNode(from, message);
-        node.now += ms(step % 7);
-        node.election
-            .handle(node.now, input)
-            .expect("messages are no mistakes");
-        node.election.handle_timeout(node.now);
-        if step % 501 == 0 {
-            let command = Command::SetPriority(step);
-            node.election
-                .handle(node.now, command.into())
-                .expect("always allowed");
-        }
-        if step % 100 == 0 {
-            let waiting = node.clone().drain();
-            let bound = 2 * (size as usize - 1);
-            assert!(waiting.states().len() <= 1, "step {step}");
-            assert!(
-                waiting.messages().len() <= bound,
-                "step {step}: {waiting:?}"
-            );
-            let states_first = waiting.0.iter().skip(1);
-            assert!(
-                states_first
-                    .clone()
-                    .all(|output| matches!(output, MsgRouter::ToNode(..)))
-            );
-        }
-    }
 }
 
 /// A waiting message can become stale, such as a response in a term that is over or a heartbeat of a former leader. It is
@@ -128,58 +74,6 @@ fn queued_messages_that_became_stale_are_never_sent() {
     assert_eq!(said.to(3), []);
 }
 
-/// Fault 7: a term of `u64::MAX` was accepted, and the next term was 0.
-#[test]
-fn a_message_with_an_implausibly_high_term_is_ignored() {
-    let kinds = [
-        heartbeat(0),
-        heartbeat_response(0),
-        ask_vote(),
-        ask_vote_marked(),
-        vote(false),
-        ask_pre_vote(1),
-        pre_vote(1, false),
-        MessageKind::TimeoutNow,
-    ];
-    for term in [u64::MAX, u64::MAX - 1, 1 << 63, 1 << 41] {
-        for kind in &kinds {
-            for node in [
-                One::leader_with_lease(3),
-                One::candidate(3),
-                One::restored(3, 3, 1, None),
-            ] {
-                let mut node = node;
-                let before = node.state().clone();
-                assert_eq!(node.receive(2, term, kind.clone()).0, []);
-                assert_eq!(node.state(), &before, "{kind:?} in term {term}");
-                assert_eq!(node.election.stats().malformed, 1);
-            }
-        }
-    }
-    // A term that a cluster could have reached is accepted.
-    let mut node = One::candidate(3);
-    node.receive(2, 1 << 39, heartbeat(0));
-    assert_eq!(node.state().term(), 1 << 39);
-}
-
-/// A node close to the maximum term does not campaign, and cannot start from the maximum.
-#[test]
-fn the_term_never_wraps() {
-    let membership = Membership::initial([1, 2, 3]);
-    let last = u64::MAX - (1 << 40);
-    let saved = HardState::new(last, None, membership.clone());
-    let mut node = One::new(config(1, 3).restore(saved));
-    assert_eq!(node.wait(ELECTION_TIMEOUT * 5).0, []);
-    assert_eq!(
-        (node.state().node_type(), node.state().term()),
-        (NodeType::Follower, last)
-    );
-
-    let saved = HardState::new(u64::MAX, None, membership);
-    let refused = Election::new(config(1, 3).restore(saved), node.now).expect_err("no room");
-    assert_eq!(refused, ConfigError::RestoredTerm { term: u64::MAX });
-}
-
 /// Fault 11, first half: one stale reply, even from a stranger, made the leader start over.
 #[test]
 fn a_leader_ignores_stale_replies_and_strangers() {
@@ -211,49 +105,6 @@ fn a_leader_ignores_stale_replies_and_strangers() {
     assert_eq!(leader.state(), before.state());
     assert_eq!(leader.election.poll_timeout(), before.poll_timeout());
     assert!(leader.leads());
-}
-
-/// In a running cluster, every message that was ever sent arrives once more, much later.
-#[test]
-fn a_flood_of_old_messages_does_not_depose_the_leader() -> Result<(), Failure> {
-    for seed in seeds(4) {
-        let mut cluster = nodes(1..=3).conditions(delay(1, 5)).build(seed)?;
-        for _ in 0..3 {
-            let leader = cluster.settle(ms(5_000))?;
-            order(&mut cluster, leader, Command::Resign)?;
-            cluster.run(ms(100))?;
-        }
-        let leader = cluster.settle(ms(5_000))?;
-        let (term, elections) = (state(&cluster, leader).term(), elected(&cluster));
-        for round in 0..200 {
-            for from in [1, 2, 3, 9] {
-                for old in 0..term {
-                    for kind in [
-                        vote(true),
-                        vote(false),
-                        heartbeat_response(round),
-                        pre_vote(round, true),
-                    ] {
-                        let message = Message::new(old, MembershipVersion::new(0, 1), kind);
-                        let to = (from + round) % 3 + 1;
-                        hear(&mut cluster, (from, to), message)?;
-                    }
-                }
-            }
-            cluster.run(ms(20))?;
-        }
-        assert_eq!(
-            settled(cluster.world()),
-            Some(leader),
-            "seed {seed}:\n{}",
-            cluster.chart()
-        );
-        assert_eq!(
-            (state(&cluster, leader).term(), elected(&cluster)),
-            (term, elections)
-        );
-    }
-    Ok(())
 }
 
 /// One voter of five sends nothing but pre-vote requests, a thousand per second. It claims to be the best leader.

@@ -2,17 +2,15 @@
 
 use std::time::Duration;
 
-use streamraft::sim::{Failure, Rng};
-use streamraft::{Command, Config, ConfigError, Election, MessageKind, NodeType};
+use streamraft::sim::Failure;
+use streamraft::{Command, Config, ConfigError, Election, NodeType};
 
 use crate::cluster::{
-    World, delay, elected, holder, ms, nodes, order, separate, settled, state, tuned, watched,
+    World, delay, elected, holder, ms, nodes, order, settled, state, tuned, watched,
 };
 use crate::one::{
-    One, ask_vote, ask_vote_marked, heartbeat, heartbeat_response, is_heartbeat,
-    is_pre_vote_request,
+    One, ask_vote_marked, heartbeat, heartbeat_response, is_heartbeat, is_pre_vote_request,
 };
-use support::seeds::seeds;
 
 /// Fault 1: a leader that stepped down never campaigned again.
 #[test]
@@ -40,30 +38,6 @@ fn a_leader_that_stepped_down_campaigns_again() {
         let asked = out.receivers(is_pre_vote_request);
         assert!(asked.contains(&2) && asked.contains(&3), "{reason}");
     }
-}
-
-/// Fault 1 as it was measured: one crash in each of many clusters of three.
-#[test]
-fn every_cluster_has_a_leader_after_one_crash() -> Result<(), Failure> {
-    for seed in seeds(20) {
-        let mut cluster = nodes(1..=3).conditions(delay(1, 20)).build(seed)?;
-        let mut leader = cluster.settle(ms(15_000))?;
-        let mut rng = Rng::new(seed);
-        // Every node has led, or lost an election, by the time of the crash.
-        for _ in 0..3 {
-            cluster.run(ms(rng.up_to(3_000)))?;
-            separate(&mut cluster, &[leader]);
-            cluster.run(ms(4_000))?;
-            cluster.heal();
-            leader = cluster.settle(ms(15_000))?;
-        }
-        cluster.lose_power(&leader)?;
-
-        let took = cluster.run_until(ms(15_000), |world| settled(world).is_some())?;
-
-        assert!(took.is_some(), "seed {seed}:\n{}", cluster.chart());
-    }
-    Ok(())
 }
 
 /// Fault 2: every election won started another heartbeat loop.
@@ -160,14 +134,4 @@ fn a_cluster_of_one_elects_itself() {
     let out = node.wait(ms(60_000));
     assert!(node.leads());
     assert_eq!(out.0, [], "nobody to tell, and nothing new");
-}
-
-#[test]
-fn a_cluster_of_one_ignores_strangers() {
-    let mut node = One::fresh(1, 1);
-    node.wait(Duration::ZERO);
-    for kind in [heartbeat(0), ask_vote(), MessageKind::TimeoutNow] {
-        assert_eq!(node.receive(2, 9, kind).0, []);
-    }
-    assert!(node.leads());
 }

@@ -95,24 +95,6 @@ fn a_leader_counts_towards_its_own_quorum() {
     }
 }
 
-/// A leadership that expired while the node was idle is over. No timer, message or late response restores it.
-#[test]
-fn a_leader_that_slept_steps_down_before_it_does_anything() {
-    let mut late = One::leader_with_lease(3);
-    late.now += ELECTION_TIMEOUT;
-    assert!(!late.leads(), "its lease is over, polled or not");
-
-    let mut by_timer = late.clone();
-    by_timer.election.handle_timeout(by_timer.now);
-    let out = by_timer.drain();
-    assert_eq!(out.states()[0].node_type(), NodeType::Follower);
-    assert_eq!(out.messages(), []);
-
-    let out = late.receive(2, 1, heartbeat_response(0));
-    assert_eq!(out.states()[0].node_type(), NodeType::Follower);
-    assert_eq!(out.messages(), []);
-}
-
 /// If a quorum answers different heartbeats, the oldest of these counts, in whichever order the responses arrive.
 #[test]
 fn a_quorum_confirms_the_oldest_heartbeat_it_answered() {

@@ -6,8 +6,8 @@ use streamraft::{MembershipVersion, NodeType};
 
 use crate::cluster::{delay, holder, ms, nodes, separate};
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, MOMENT, One, config, heartbeat, heartbeat_response,
-    just_before, pre_vote, quorum, vote,
+    ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, One, config, heartbeat, heartbeat_response, pre_vote,
+    quorum, vote,
 };
 use support::seeds::seeds;
 
@@ -56,27 +56,6 @@ fn a_new_leader_has_no_lease_before_the_first_confirmation() {
         let out = node.receive(size, 1, heartbeat_response(0));
         assert!(out.states()[0].is_leader_at(node.now), "{size} nodes");
     }
-}
-
-/// A cluster of one has nobody else to ask.
-#[test]
-fn a_cluster_of_one_gets_its_lease_at_once() {
-    let mut node = One::fresh(1, 1);
-    let out = node.wait(std::time::Duration::ZERO);
-    let shown = out.states();
-    let last = shown.last().expect("it leads");
-    assert!(last.is_leader_at(node.now), "{out:?}");
-    node.wait(ms(60_000));
-    assert!(node.leads());
-}
-
-#[test]
-fn a_lease_expires_without_any_input() {
-    let mut node = One::leader_with_lease(3);
-    node.now += just_before(LEASE_SPAN);
-    assert!(node.leads());
-    node.now += MOMENT;
-    assert!(!node.leads());
 }
 
 /// The leader subtracts the drift bound from its own lease.

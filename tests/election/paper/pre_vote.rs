@@ -4,7 +4,7 @@
 //! election timeout)."
 
 use streamraft::sim::Failure;
-use streamraft::{LogPosition, MessageKind, NodeType};
+use streamraft::{MessageKind, NodeType};
 
 use crate::cluster::{delay, elected, ms, nodes, separate, settled, state, watched};
 use crate::one::{
@@ -218,20 +218,6 @@ fn a_candidate_learns_a_newer_term_from_a_refusal() {
 
     assert_eq!(node.state().term(), 6);
     assert!(out.round_asked().is_some_and(|next| next != round));
-}
-
-/// "if the candidate's log is sufficiently up-to-date" (9.6-2)
-#[test]
-fn a_candidate_with_an_older_log_gets_no_pre_vote() {
-    let mut node = One::restored(3, 3, 4, None);
-    node.election.set_position(LogPosition::new(4, 7));
-    let ask = |index| MessageKind::PreVoteRequest {
-        round: index,
-        position: LogPosition::new(4, index),
-        priority: Some(0),
-    };
-    assert_eq!(granted(&node.receive(2, 4, ask(6)).to(2)), [false]);
-    assert_eq!(granted(&node.receive(2, 4, ask(7)).to(2)), [true]);
 }
 
 /// "The Pre-Vote algorithm solves the issue of a partitioned server disrupting the cluster when it rejoins". The others hear

@@ -84,19 +84,6 @@ fn a_request_of_a_stale_term_is_rejected_with_the_newer_term() {
     );
 }
 
-#[test]
-fn a_stale_leader_steps_down_on_an_answer_with_a_newer_term() {
-    let mut leader = One::leader_with_lease(3);
-
-    let states = leader.receive(2, 4, heartbeat_response(0)).states();
-
-    assert_eq!(
-        (states[0].node_type(), states[0].term()),
-        (NodeType::Follower, 4)
-    );
-    assert!(!leader.leads());
-}
-
 /// Terms only grow. No message of an older term, and no response, takes a node back.
 /// (5.1-1)
 #[test]

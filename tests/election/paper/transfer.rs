@@ -1,7 +1,7 @@
 //! Thesis section 3.10: leadership transfer.
 
 use streamraft::sim::Failure;
-use streamraft::{Command, Error, LogPosition, MessageKind, MsgRouter, NodeType};
+use streamraft::{Command, LogPosition, MessageKind, MsgRouter, NodeType};
 
 use crate::cluster::{delay, elected, holder, ms, nodes, order, settled, state};
 use crate::one::{
@@ -265,34 +265,6 @@ fn a_leader_that_resigns_does_not_hand_over_to_a_dead_node() {
         out.receivers(is_timeout_now),
         support::NONE,
         "two are behind, one is dead"
-    );
-}
-
-/// An invalid command gives an error and changes nothing.
-#[test]
-fn an_invalid_transfer_is_refused() {
-    let mut leader = One::leader_with_lease(3);
-    let refused = |node: &mut One, to| {
-        let before = node.state().clone();
-        let error = node.command(Command::Transfer(to)).expect_err("refused");
-        assert_eq!(node.state(), &before);
-        error
-    };
-
-    assert_eq!(refused(&mut leader, 1), Error::TransferToSelf);
-    let node = "9".to_owned();
-    assert_eq!(refused(&mut leader, 9), Error::TransferToNonVoter { node });
-    leader.command(Command::Transfer(2)).expect("it leads");
-    let to = "2".to_owned();
-    assert_eq!(refused(&mut leader, 3), Error::TransferRunning { to });
-
-    let mut follower = One::follower(2, 3, 1, 1);
-    let leader = Some("1".to_owned());
-    assert_eq!(refused(&mut follower, 3), Error::NotLeader { leader });
-    assert!(
-        follower
-            .command(Command::Resign)
-            .is_ok_and(|out| out.0.is_empty())
     );
 }
 

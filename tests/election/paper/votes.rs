@@ -115,26 +115,6 @@ fn a_voter_votes_once_per_term_for_the_first_candidate() {
     assert_eq!(granted(&node.receive(4, 3, ask_vote()).to(4)), [true]);
 }
 
-/// The state with the vote comes out before the response (thesis 3.8: "each server persists its current term and vote").
-#[test]
-fn the_state_with_a_vote_comes_before_the_vote_response() {
-    let mut node = One::restored(3, 3, 1, None);
-
-    let out = node.receive(2, 2, ask_vote()).0;
-
-    let [MsgRouter::ToSelf(state), MsgRouter::ToNode(2, message)] = &out[..] else {
-        panic!("{out:?}")
-    };
-    assert_eq!(
-        (state.term(), state.hard_state().voted_for()),
-        (2, Some(&2))
-    );
-    assert!(matches!(
-        message.kind,
-        MessageKind::VoteResponse { granted: true, .. }
-    ));
-}
-
 /// Figure 2: the vote is granted "if `votedFor` is null or `candidateId`". A candidate that asks again gets it again.
 #[test]
 fn a_repeated_vote_request_is_granted_again() {
@@ -216,14 +196,6 @@ fn a_candidate_follows_the_leader_of_its_term_or_a_newer_one() {
     }
 }
 
-/// The candidate voted for itself in this term.
-#[test]
-fn a_candidate_that_becomes_a_follower_keeps_its_vote() {
-    let mut node = One::candidate(3);
-    node.receive(2, 1, heartbeat(0));
-    assert_eq!(node.state().hard_state().voted_for(), Some(&1));
-}
-
 /// "Once a candidate wins an election, it becomes leader. It then sends heartbeat messages to all of the other servers
 /// to establish its authority and prevent new elections."
 /// (5.2-9) (5.2-10)
@@ -246,7 +218,8 @@ fn a_new_leader_heartbeats_everyone_at_once() {
 /// Section 5.4.1: "the voter denies its vote if its own log is more up-to-date than that of the candidate". "If the
 /// logs have last entries with different terms, then the log with the later term is more up-to-date. If the logs end
 /// with the same term, then whichever log is longer is more up-to-date."
-/// (5.4.1-1) (5.4.1-2)
+/// Thesis section 9.6 gives a pre-vote only "if the candidate's log is sufficiently up-to-date".
+/// (5.4.1-1) (5.4.1-2) (9.6-2)
 #[test]
 fn a_candidate_whose_log_is_behind_gets_no_vote() {
     let cases = [

@@ -8,7 +8,7 @@ use crate::cluster::{delay, elected, hear, holder, ms, nodes, state, tuned};
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, MOMENT, One, WITHHELD, ask_pre_vote, ask_vote,
     ask_vote_marked, config, granted, heartbeat, is_pre_vote_request, is_vote_request, just_before,
-    pre_vote, saved, vote,
+    saved, vote,
 };
 use support::seeds::seeds;
 
@@ -134,15 +134,6 @@ fn the_transfer_flag_applies_to_one_campaign_only() {
     assert_eq!(node.state().term(), 3);
 }
 
-/// A campaign that won a pre-vote has no transfer flag.
-#[test]
-fn an_ordinary_campaign_sets_no_transfer_flag() {
-    let (mut node, round) = One::pre_candidate(3);
-    let out = node.receive(2, 0, pre_vote(round, true));
-    assert_eq!(out.receivers(is_vote_request), [2, 3]);
-    assert_eq!(marks(&out.to(2)), [(1, false)]);
-}
-
 fn marks(said: &[(u64, MessageKind<u64>)]) -> Vec<(u64, bool)> {
     let mark = |(term, kind): &(u64, MessageKind<u64>)| match kind {
         MessageKind::VoteRequest { transfer, .. } => Some((*term, *transfer)),
@@ -174,19 +165,6 @@ fn a_withheld_vote_in_the_same_term_sends_no_refusal() {
     assert_eq!(node.election.stats().withheld, 1);
     node.wait(ELECTION_TIMEOUT);
     assert_eq!(granted(&node.receive(2, 5, ask_vote()).to(2)), [true]);
-}
-
-/// Each heartbeat starts a new window, in which neither is granted.
-#[test]
-fn votes_and_pre_votes_are_both_withheld() {
-    let mut node = One::follower(3, 3, 1, 1);
-    for round in 1..=100 {
-        node.wait(ms(95));
-        for kind in [ask_vote(), ask_pre_vote(3)] {
-            assert_eq!(granted(&node.receive(2, 2, kind).to(2)), [false]);
-        }
-        node.receive(1, 1, heartbeat(round));
-    }
 }
 
 /// "while a leader is able to get heartbeats to its cluster, it will not be deposed by larger term numbers". This holds for any

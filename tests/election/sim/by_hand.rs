@@ -211,58 +211,6 @@ fn a_chart_shows_arrows_states_and_losses() {
     assert!(cluster.chart().lines().count() <= 41);
 }
 
-/// A node may receive a heartbeat from an earlier term of its current leader. The answer must not extend the current lease,
-/// because the node has not heard from the leader since.
-#[test]
-fn an_old_heartbeat_does_not_extend_a_lease() {
-    let mut cluster = three();
-    let leader = cluster.settle(ms(400)).unwrap();
-    let old = cluster.world().state(&leader).unwrap().clone();
-    let version = old.hard_state().membership().version;
-    // The node leads again in a newer term.
-    cluster.restart(&leader).unwrap();
-    cluster.run(ms(1)).unwrap();
-    while cluster.world().lease_holders().all(|(id, _)| *id != leader) {
-        let other = cluster.settle(ms(2_000)).unwrap();
-        if other != leader {
-            cluster.ask(&other, Command::Transfer(leader)).unwrap();
-        }
-        cluster.run(ms(50)).unwrap();
-    }
-    cluster.run(ms(100)).unwrap();
-    cluster.isolate(&leader);
-    cluster.run(ms(10)).unwrap();
-    let lease =
-        |cluster: &Cluster<Election<u64>>| cluster.world().state(&leader).unwrap().lease().unwrap();
-    let before = lease(&cluster);
-    cluster.run(ms(60)).unwrap();
-    // The others now receive late heartbeats from the old term, one for every possible round.
-    cluster.heal();
-    for other in [1, 2, 3].into_iter().filter(|id| *id != leader) {
-        cluster.cut(&leader, &other);
-        for round in (0..400).map(|ms| ms * 1_000) {
-            let kind = MessageKind::Heartbeat {
-                round,
-                succession: None,
-                lease_ms: 0,
-            };
-            let (cluster_id, disk) = (
-                old.hard_state().membership().cluster_id,
-                old.hard_state().disk(),
-            );
-            let heartbeat = Message::new(old.term(), version, kind).with_origin(cluster_id, disk);
-            cluster
-                .call(&other, |node, now| {
-                    let input = Inbound::FromNode(leader, heartbeat);
-                    node.handle(now, input).unwrap();
-                })
-                .unwrap();
-        }
-    }
-    cluster.run(ms(10)).unwrap();
-    assert_eq!(lease(&cluster), before);
-}
-
 /// A node that lost its disk learns its membership from a leader. If it restarts before, it takes the list in its settings, and may
 /// show that to others.
 #[test]

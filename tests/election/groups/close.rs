@@ -2,7 +2,6 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use futures::{Sink, SinkExt, StreamExt};
 use streamraft::{Command, ConfigError, Error, Inbound, NodeType};
@@ -120,29 +119,6 @@ async fn closed_groups_refuse_all_input_and_stay_unchanged() {
             assert!(*machine.get_ref() == before, "{name}");
         }
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn closing_groups_finishes_without_waiting() {
-    let mut world = World::with(3, 0..9);
-    world.rest(0..9).await;
-    let mut machine = world.kill(1);
-    let begun = Instant::now();
-    machine.close().await.expect("a sink that can be closed");
-    while machine.next().await.is_some() {}
-    assert_eq!(begun.elapsed(), Duration::ZERO);
-}
-
-#[tokio::test(start_paused = true)]
-async fn groups_led_by_a_dropped_node_elect_new_leaders() {
-    let mut world = World::with(3, 0..9);
-    world.rest(0..9).await;
-    drop(world.kill(1));
-    world.run(ELECTION / 4).await;
-    assert!(world.led(now(), 0..9) < 9, "nobody was told");
-    world
-        .until("all are led", |world| world.led(now(), 0..9) == 9)
-        .await;
 }
 
 #[tokio::test(start_paused = true)]

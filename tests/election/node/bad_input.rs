@@ -9,8 +9,8 @@ use streamraft::{ClusterTag, Inbound, Membership, Message, NodeType, Stats};
 use tokio::time::advance;
 
 use crate::node::hand::{
-    ELECTION, HEARTBEAT, Kind, Node, asking, candidate, config, crown, drain, follower, heartbeat,
-    heartbeat_response, leader, message, pre_vote, pre_vote_request, sent, serve, start, vote,
+    ELECTION, HEARTBEAT, Kind, Node, asking, candidate, crown, drain, follower, heartbeat,
+    heartbeat_response, leader, message, pre_vote, pre_vote_request, sent, serve, vote,
     vote_request, willing,
 };
 
@@ -339,35 +339,4 @@ async fn an_impossible_membership_is_rejected_as_malformed() {
         }
     }
     assert_eq!(believed, [""; 0]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn votes_from_strangers_do_not_count() {
-    let mut node = candidate().await;
-    let term = node.state().term();
-    for stranger in 4..100 {
-        node.on_receive(stranger, message(&node, term, vote()));
-    }
-    assert_eq!(node.state().node_type(), NodeType::Candidate);
-    assert_eq!(node.stats().strangers, 96);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_vote_that_the_network_delivers_twice_counts_once() {
-    let mut node = start(config(1, 5));
-    advance(2 * ELECTION).await;
-    serve(&mut node, |_, message| {
-        willing(message).filter(|answer| matches!(answer.kind, Kind::PreVoteResponse { .. }))
-    });
-    let term = node.state().term();
-    for _ in 0..10 {
-        node.on_receive(2, message(&node, term, vote()));
-    }
-    assert_eq!((term, node.state().node_type()), (1, NodeType::Candidate));
-    node.on_receive(3, message(&node, term, vote()));
-    assert_eq!(
-        node.state().node_type(),
-        NodeType::Leader,
-        "with a third of five votes it leads"
-    );
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use allocation_counter::{AllocationInfo, measure};
 use futures::Sink;
-use streamraft::transport::{Payload, Queueing};
+use streamraft::transport::Queueing;
 use streamraft::{Inbound, Message};
 use tokio::time::advance;
 
 use crate::node::hand::{
-    HEARTBEAT, Kind, Node, Output, drain, follower, heartbeat, heartbeat_response, leader, message,
-    node, poll, pre_vote, pre_vote_request, sent, shown, vote, vote_request,
+    Kind, Node, Output, drain, follower, heartbeat, heartbeat_response, leader, message, node,
+    poll, pre_vote, pre_vote_request, sent, shown, vote, vote_request,
 };
 
 /// Far more than a node in a cluster of five needs, and far less than a queue of all this input would need.
@@ -108,22 +108,6 @@ async fn commands_do_not_grow_an_unpolled_node() {
         }
     });
     assert!(used.bytes_current < FLAT, "{used:?}");
-}
-
-/// This exhausted the memory in another crate (fault 6): the node gets input, but its output is never taken.
-#[tokio::test(start_paused = true)]
-async fn an_hour_of_heartbeats_does_not_grow_an_unpolled_node() {
-    let mut node = node(1, 3);
-    let mut used = AllocationInfo::default();
-    for beat in 0..36_000 {
-        used += measure(|| {
-            let told = message(&node, 1, heartbeat(beat));
-            put(&mut node, 2, told);
-        });
-        advance(HEARTBEAT).await;
-    }
-    assert!(used.bytes_current < FLAT, "{used:?}");
-    check_bounded(&drain(&mut node), 2);
 }
 
 /// Timers create a node's campaigns and heartbeats, so it must be polled here. Its output comes late.

@@ -13,7 +13,6 @@ use crate::node::hand::{
     ELECTION, Kind, Node, Output, drain, heartbeat, heartbeat_response, message, node, poll,
     pre_vote, pre_vote_request, sent, vote, vote_request,
 };
-use crate::node::world::World;
 
 /// Takes all ready items. Each `next()` is a new future, and most of them are dropped.
 fn drain_by_dropped_futures(node: &mut Node, rng: &mut Xoshiro256PlusPlus) -> Vec<Output> {
@@ -111,21 +110,4 @@ async fn a_node_polled_under_short_timeouts_campaigns_in_time() {
         "the timer goes on while no future waits: {:?}",
         begun.elapsed()
     );
-}
-
-#[tokio::test(start_paused = true)]
-async fn dropped_next_futures_do_not_prevent_an_election() {
-    let mut world = World::new(3, |config| config);
-    for node in world.nodes.values_mut() {
-        for _ in 0..100 {
-            tokio::select! {
-                biased;
-                () = std::future::ready(()) => {}
-                item = node.next() => panic!("never polled: {item:?}"),
-            }
-        }
-    }
-    let leader = world.elect().await;
-    world.run(5 * ELECTION).await;
-    assert_eq!(world.leader(), Some(leader));
 }

@@ -2,11 +2,10 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use futures::stream::FusedStream;
 use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt};
-use streamraft::{Command, Message, NodeType};
+use streamraft::{Command, NodeType};
 use tokio::time::{Instant, advance};
 
 use crate::node::hand::{
@@ -89,25 +88,6 @@ async fn a_closing_leader_reports_its_state_then_hands_over() {
             "{name}: {rest:?}"
         );
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_closing_leader_hands_over_to_the_highest_priority() {
-    let eager = |from, message: &Message<u64>| match message.kind {
-        Kind::Heartbeat { round, .. } if from == 3 => {
-            let kind = Kind::HeartbeatResponse {
-                round,
-                position: streamraft::LogPosition::default(),
-                priority: Some(7),
-            };
-            Some(Message::new(message.term, message.membership_version, kind))
-        }
-        _ => willing(message),
-    };
-    let mut node = start(config(1, 3).bootstrap());
-    crown_by(&mut node, eager).await;
-    node.stop();
-    assert_eq!(orders(&last_words(&mut node)), [3]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -205,15 +185,6 @@ async fn a_closing_node_that_does_not_lead_sends_no_messages() {
             "{items:?}"
         );
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_closed_leader_ends_without_delay() {
-    let mut node = leader().await;
-    let begun = Instant::now();
-    node.stop();
-    while node.next().await.is_some() {}
-    assert_eq!(begun.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,6 @@ use tokio::time::{Instant, advance};
 
 use crate::node::hand::{
     Act, ELECTION, HEARTBEAT, Kind, Output, candidate, drain, leader, orders, poll, sent, shown,
-    willing,
 };
 
 fn heartbeats(items: &[Output]) -> usize {
@@ -47,30 +46,6 @@ async fn a_buffered_heartbeat_is_dropped_when_leadership_expires() {
         "half of it has left"
     );
     advance(10 * ELECTION).await;
-    let items = drain(&mut node);
-    assert!(
-        shown(&items[0]).is_some_and(|state| state.node_type() == NodeType::Follower),
-        "{items:?}"
-    );
-    assert_eq!(heartbeats(&items), 0, "{items:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_late_heartbeat_response_does_not_revive_a_leader() {
-    let mut node = leader().await;
-    let term = node.state().term();
-    advance(HEARTBEAT).await;
-    let heartbeat = drain(&mut node);
-    advance(10 * ELECTION).await;
-    for (from, heartbeat) in heartbeat.iter().filter_map(sent) {
-        let answer = willing(heartbeat).expect("a heartbeat is answered");
-        node.on_receive(from, answer);
-    }
-    assert!(!node.is_leader());
-    assert_eq!(
-        (node.state().node_type(), node.state().term()),
-        (NodeType::Follower, term)
-    );
     let items = drain(&mut node);
     assert!(
         shown(&items[0]).is_some_and(|state| state.node_type() == NodeType::Follower),

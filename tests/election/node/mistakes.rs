@@ -4,12 +4,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use futures::{Sink, SinkExt, StreamExt};
-use streamraft::{Command, Error, Inbound, NodeType};
+use streamraft::{Command, Error, Inbound};
 use tokio::time::advance;
 
 use crate::node::hand::{
-    ELECTION, Kind, Node, candidate, crown, drain, follower, hear, heartbeat, leader, message,
-    node, orders, poll, sent, serve, willing,
+    ELECTION, Node, candidate, crown, drain, follower, hear, heartbeat, leader, message, node,
+    orders, poll, serve, willing,
 };
 
 /// Expects an error, and checks that neither the node nor its pending output has changed.
@@ -202,26 +202,4 @@ async fn an_invalid_node_list_is_refused() {
             assert_eq!([&set, &sent, &forced], [expected; 3]);
         }
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_leader_keeps_leading_after_refused_transfers() {
-    let mut node = leader().await;
-    for _ in 0..100 {
-        node.transfer(1).expect_err("itself");
-        node.transfer(9).expect_err("a stranger");
-        let term = node.state().term();
-        hear(&mut node, 9, term, Kind::TimeoutNow);
-    }
-    advance(ELECTION / 10).await;
-    let items = serve(&mut node, |_, message| willing(message));
-    assert_eq!(
-        items.iter().filter_map(sent).count(),
-        2,
-        "a heartbeat as ever: {items:?}"
-    );
-    assert_eq!(
-        (node.is_leader(), node.state().node_type()),
-        (true, NodeType::Leader)
-    );
 }

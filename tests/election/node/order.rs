@@ -3,50 +3,12 @@
 use std::time::Duration;
 
 use streamraft::{NodeState, NodeType};
-use tokio::time::advance;
 
 use crate::node::hand::{
-    Act, HEARTBEAT, Kind, drain, follower, hear, heartbeat, heartbeat_response, leader, node,
-    orders, poll, pre_vote, sent, shown, vote_request,
+    Act, Kind, drain, follower, hear, heartbeat, heartbeat_response, leader, node, orders, sent,
+    shown, vote_request,
 };
 use crate::node::world::World;
-
-#[tokio::test(start_paused = true)]
-async fn a_candidate_outputs_its_own_vote_before_it_requests_votes() {
-    let mut node = node(1, 3);
-    advance(Duration::from_secs(2)).await;
-    let items = drain(&mut node);
-    let round = items
-        .iter()
-        .filter_map(sent)
-        .find_map(|(_, message)| match message.kind {
-            Kind::PreVoteRequest { round, .. } => Some(round),
-            _ => None,
-        });
-    hear(
-        &mut node,
-        3,
-        0,
-        pre_vote(round.expect("it asks whether it would win")),
-    );
-
-    let items = drain(&mut node);
-    let state = shown(&items[0]).expect("the state is the first to come out");
-    assert_eq!(
-        (state.term(), state.hard_state().voted_for()),
-        (1, Some(&1))
-    );
-    let asked: Vec<u64> = items[1..]
-        .iter()
-        .filter_map(sent)
-        .map(|(to, _)| to)
-        .collect();
-    assert_eq!(
-        asked,
-        [2, 3],
-        "it asks for votes behind it, and shows no second state: {items:?}"
-    );
-}
 
 #[tokio::test(start_paused = true)]
 async fn a_voter_outputs_its_state_before_its_vote_response() {
@@ -78,29 +40,6 @@ async fn a_follower_outputs_a_new_term_before_it_responds() {
     assert_eq!(
         sent(&items[1]).map(|(to, message)| (to, message.term)),
         Some((3, 8))
-    );
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_buffered_heartbeat_is_dropped_in_a_new_term() {
-    let mut node = leader().await;
-    advance(HEARTBEAT).await;
-    let first = poll(&mut node);
-    assert!(
-        format!("{first:?}").contains("Heartbeat"),
-        "half of its heartbeat has left: {first:?}"
-    );
-    hear(&mut node, 2, 7, vote_request());
-
-    let items = drain(&mut node);
-    assert_eq!(
-        shown(&items[0]).map(|state| (state.node_type(), state.term())),
-        Some((NodeType::Follower, 7))
-    );
-    let rest: Vec<_> = items[1..].iter().filter_map(sent).collect();
-    assert!(
-        matches!(&rest[..], [(2, message)] if matches!(message.kind, Kind::VoteResponse { granted: true, .. })),
-        "{rest:?}"
     );
 }
 

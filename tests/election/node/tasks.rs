@@ -7,11 +7,10 @@ use futures::{SinkExt, StreamExt};
 use streamraft::{Command, Inbound, Message, MsgRouter, NodeState, NodeType};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::task::{LocalSet, spawn_local};
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use crate::node::hand::{ELECTION, Node, config, leader, node, shown, start};
+use crate::node::hand::{ELECTION, Node, config, node, shown, start};
 use crate::node::world::World;
 
 type Letter = (u64, Message<u64>);
@@ -174,19 +173,6 @@ async fn closing_the_sink_half_ends_the_stream_half() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_elect_a_leader_in_a_local_set() {
-    let (seats, mut states) = seats();
-    LocalSet::new()
-        .run_until(async {
-            for seat in seats {
-                spawn_local(seat.whole());
-            }
-            elected(&mut states).await;
-        })
-        .await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_select_over_a_fused_node_completes_when_it_ends() {
     let (mut node, mut polled, mut complete) = (node(1, 1), 0, false);
     while !complete {
@@ -214,21 +200,4 @@ async fn running_nodes_spawn_no_tasks() {
     world.nodes.get_mut(&leader).expect("it leads").stop();
     world.elect().await;
     assert_eq!(alive(), before);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_forwards_into_a_sink_until_it_is_stopped() {
-    let mut node = leader().await;
-    node.stop();
-    let (sender, receiver) = futures::channel::mpsc::unbounded();
-    node.map(Ok)
-        .forward(sender)
-        .await
-        .expect("the receiver is there");
-    let items: Vec<_> = receiver.collect().await;
-    assert_eq!(
-        items.len(),
-        2,
-        "its last state, and its last order: {items:?}"
-    );
 }

@@ -174,3 +174,11 @@ impl Invariant<Election<u64>> for Sent {
         Ok(())
     }
 }
+
+/// Short timeouts, for tests with many elections.
+pub(crate) fn quick(config: Config<u64>) -> Config<u64> {
+    config
+        .election_timeout(ms(150))
+        .heartbeat_interval(ms(50))
+        .random_timeout(ms(150))
+}

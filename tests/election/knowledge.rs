@@ -3,14 +3,9 @@
 use streamraft::{Command, MembershipVersion, MessageKind};
 
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, One, Outputs, ask_pre_vote, heartbeat, heartbeat_response,
+    ELECTION_TIMEOUT, HEARTBEAT, One, ask_pre_vote, brings_membership, heartbeat,
+    heartbeat_response,
 };
-
-/// Whether the messages to this node bring the membership.
-fn brings_membership(out: &Outputs, to: u64) -> bool {
-    let mut messages = out.messages().into_iter().filter(|(id, _)| *id == to);
-    messages.any(|(_, message)| message.membership.is_some())
-}
 
 /// A response to a heartbeat from before the installation does not count, even if its sender holds the new membership. The
 /// sender's vote may be free before the lease that an older quorum confirmed has ended.

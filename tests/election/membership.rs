@@ -9,21 +9,14 @@ use streamraft::{
 };
 
 use crate::cluster::{
-    Cluster, World, delay, elected, hear, holder, ms, order, refusal, separate, settled, state,
-    tuned, watched,
+    Cluster, World, delay, elected, hear, holder, ms, order, quick, refusal, separate, settled,
+    state, tuned, watched,
 };
 use support::seeds::seeds;
 
-fn tune(config: Config<u64>) -> Config<u64> {
-    config
-        .election_timeout(ms(150))
-        .heartbeat_interval(ms(50))
-        .random_timeout(ms(150))
-}
-
 /// A cluster with a leader and these voters, and nodes that belong to no cluster yet.
 fn led(voters: &[u64], joiners: &[u64]) -> Result<(Cluster, u64), Failure> {
-    let nodes = tuned(voters.iter().copied(), tune).joiners(joiners.iter().copied());
+    let nodes = tuned(voters.iter().copied(), quick).joiners(joiners.iter().copied());
     let mut cluster = nodes.conditions(delay(1, 3)).build(7)?;
     cluster.run_until(ms(2_000), |world| holder(world).is_some())?;
     let leader = holder(cluster.world()).expect("a leader");
@@ -228,7 +221,7 @@ fn a_newer_set_nodes_replaces_a_pending_membership_change() -> Result<(), Failur
 /// One voter has lost its disk. The other one no longer hears the leader, and asks for votes.
 #[test]
 fn a_voter_that_does_not_hear_the_leader_keeps_its_vote() -> Result<(), Failure> {
-    let lead_long = |config: Config<u64>| tune(config).leadership_timeout(ms(600));
+    let lead_long = |config: Config<u64>| quick(config).leadership_timeout(ms(600));
     let mut cluster = tuned(1..=3, lead_long).build(7)?;
     let leader = cluster.settle(ms(2_000))?;
     let lost = 1 + leader % 3;
@@ -330,8 +323,8 @@ fn set_nodes_ignores_the_same_list_and_refuses_invalid_lists() -> Result<(), Fai
 fn a_node_started_with_a_wrong_node_list_disturbs_nobody() -> Result<(), Failure> {
     // The list names two of the real voters, and the node itself.
     let nodes = tuned(1..=3, |config| match config.node_id() {
-        4 => tune(Config::with_id(4, [1, 2, 4]).expect("a good list by itself")),
-        _ => tune(config),
+        4 => quick(Config::with_id(4, [1, 2, 4]).expect("a good list by itself")),
+        _ => quick(config),
     });
     let mut cluster = nodes.joiners([4]).build(1)?;
     cluster.run(ms(3_000))?;
@@ -348,8 +341,8 @@ fn a_node_started_with_a_wrong_node_list_disturbs_nobody() -> Result<(), Failure
 #[test]
 fn nodes_with_conflicting_memberships_refuse_each_other() -> Result<(), Failure> {
     let nodes = tuned(1..=2, |config| match config.node_id() {
-        3 => tune(Config::with_id(3, [1, 2, 3]).expect("a good list by itself")),
-        _ => tune(config),
+        3 => quick(Config::with_id(3, [1, 2, 3]).expect("a good list by itself")),
+        _ => quick(config),
     });
     let mut cluster = nodes.joiners([3]).build(1)?;
     cluster.disconnect(&1, &2);
@@ -373,7 +366,7 @@ fn a_candidate_with_an_older_membership_gets_an_update_but_no_vote() -> Result<(
         let mut newer = Membership::initial([1, 2, 3]);
         (newer.version.term, newer.version.number) = (5, 4);
         let newer = HardState::new(5, None, newer);
-        tune(config).restore(Some(newer).filter(|_| id == 1))
+        quick(config).restore(Some(newer).filter(|_| id == 1))
     });
     let mut cluster = nodes.build(3)?;
     cluster.run(ms(150))?;
@@ -442,7 +435,7 @@ fn a_learner_unaware_of_its_promotion_still_votes() -> Result<(), Failure> {
 
 #[test]
 fn a_node_that_has_not_joined_never_votes_or_campaigns() -> Result<(), Failure> {
-    let (nodes, sent) = watched(tuned([1], tune).joiners([2]));
+    let (nodes, sent) = watched(tuned([1], quick).joiners([2]));
     let mut cluster = nodes.build(5)?;
     cluster.run(ms(5_000))?;
     assert_eq!(node_type(&cluster, 2), NodeType::Learner);
@@ -518,7 +511,7 @@ fn adding_voters_during_a_partition_elects_no_second_leader() -> Result<(), Fail
     // tokioraft: growing from 3 to 5 on one side gave two leaders in one term in 135 of 200 runs. The simulator checks
     // leaders and leases at every step.
     for seed in seeds(10) {
-        let nodes = tuned(1..=3, tune).joiners([4, 5]);
+        let nodes = tuned(1..=3, quick).joiners([4, 5]);
         let mut cluster = nodes.conditions(delay(0, 5)).build(seed)?;
         let leader = cluster.settle(ms(2_000))?;
         let cut_off = (1..=3).find(|id| *id != leader).expect("three nodes");

@@ -1,10 +1,10 @@
 //! Newer memberships: who may send one, who accepts it, and who is told of it.
 
-use streamraft::{Command, Inbound, Membership, MembershipVersion, Message, MessageKind, NodeType};
+use streamraft::{Command, Membership, MembershipVersion, MessageKind, NodeType};
 
 use crate::one::{
     HEARTBEAT, One, Outputs, ask_vote, granted, heartbeat, heartbeat_response, is_vote_request,
-    vote,
+    learn, vote,
 };
 
 /// A membership with these voters and this version.
@@ -13,22 +13,6 @@ fn membership(term: u64, version: u64, voters: &[u64]) -> Membership<u64> {
     (membership.version.term, membership.version.number) = (term, version);
     membership.edition = version;
     membership
-}
-
-/// Delivers a message with a membership.
-fn bring(
-    node: &mut One,
-    from: u64,
-    term: u64,
-    kind: MessageKind<u64>,
-    membership: Membership<u64>,
-) -> Outputs {
-    let message = Message::new(term, membership.version, kind).with_membership(membership.into());
-    let input = Inbound::FromNode(from, message);
-    node.election
-        .handle(node.now, input)
-        .expect("messages are no mistakes");
-    node.drain()
 }
 
 /// A stranger may have been added since, if it is a voter in the membership that it brings. Other strangers are ignored.
@@ -48,10 +32,10 @@ fn a_stranger_is_accepted_only_as_a_voter_in_a_newer_membership() {
     ];
     for (brought, is_heard) in cases {
         let mut node = One::follower(3, 3, 1, 1);
-        bring(&mut node, 1, 1, heartbeat(0), membership(1, 1, &[1, 2, 3]));
+        learn(&mut node, 1, 1, membership(1, 1, &[1, 2, 3]), heartbeat(0));
         let before = node.state().clone();
 
-        bring(&mut node, 9, 5, heartbeat(0), brought.clone());
+        learn(&mut node, 9, 5, brought.clone(), heartbeat(0));
 
         let strangers = node.election.stats().strangers + node.election.stats().malformed;
         if is_heard {
@@ -72,7 +56,7 @@ fn a_candidate_that_takes_a_newer_membership_drops_its_campaign() {
         let term = node.state().term();
         let newer = membership(0, 2, &[1, 2, 3, 4]);
 
-        let out = bring(node, 2, term, vote(false), newer);
+        let out = learn(node, 2, term, newer, vote(false));
 
         let state = node.state();
         assert_eq!(
@@ -92,22 +76,22 @@ fn a_candidate_that_takes_a_newer_membership_drops_its_campaign() {
 #[test]
 fn a_leader_takes_a_newer_membership_only_with_a_newer_term() {
     let mut node = One::leader_with_lease(3);
-    bring(
+    learn(
         &mut node,
         2,
         1,
-        heartbeat_response(0),
         membership(1, 9, &[1, 2]),
+        heartbeat_response(0),
     );
     assert_eq!(node.state().voters(), [1, 2, 3]);
     assert!(node.leads());
 
-    bring(
+    learn(
         &mut node,
         2,
         2,
-        heartbeat_response(0),
         membership(2, 9, &[1, 2]),
+        heartbeat_response(0),
     );
     let state = node.state();
     assert_eq!((state.node_type(), state.term()), (NodeType::Follower, 2));
@@ -148,11 +132,11 @@ fn a_removed_node_gets_the_membership_each_time_it_asks() {
 #[test]
 fn a_member_with_a_conflicting_membership_is_ignored() {
     let mut node = One::fresh(3, 3);
-    let out = bring(&mut node, 2, 1, ask_vote(), membership(0, 1, &[2, 3]));
+    let out = learn(&mut node, 2, 1, membership(0, 1, &[2, 3]), ask_vote());
     assert_eq!((out.0, node.election.stats().conflicting), (vec![], 1));
     assert_eq!(node.state().term(), 0);
 
-    let out = bring(&mut node, 2, 1, ask_vote(), membership(0, 1, &[1, 2, 3]));
+    let out = learn(&mut node, 2, 1, membership(0, 1, &[1, 2, 3]), ask_vote());
     assert_eq!(granted(&out.to(2)), [true]);
 }
 
@@ -178,7 +162,7 @@ fn a_newer_target_cancels_a_followers_set_nodes() {
     let mut newer = membership(1, 2, &[1, 2, 3]);
     newer.target = vec![1, 2, 3, 5];
     newer.learners = vec![5];
-    bring(&mut node, 1, 1, heartbeat(3), newer);
+    learn(&mut node, 1, 1, newer, heartbeat(3));
 
     for round in 4..10 {
         let out = node.receive(1, 1, heartbeat(round));

@@ -3,6 +3,7 @@
 //! The settings are the defaults: election timeout 1 s, spread 1 s, heartbeat 100 ms, leadership timeout 1 s, and so
 //! a lease of 450 ms.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use streamraft::{
@@ -346,3 +347,58 @@ pub(crate) fn just_before(time: Duration) -> Duration {
 
 /// The smallest step of time.
 pub(crate) const MOMENT: Duration = Duration::from_nanos(1);
+
+/// Delivers a message with this membership.
+pub(crate) fn learn(
+    node: &mut One,
+    from: u64,
+    term: u64,
+    membership: Membership<u64>,
+    kind: MessageKind<u64>,
+) -> Outputs {
+    let message =
+        Message::new(term, membership.version, kind).with_membership(Arc::new(membership));
+    node.election
+        .handle(node.now, Inbound::FromNode(from, message))
+        .expect("messages are no mistakes");
+    node.drain()
+}
+
+/// The membership that the node holds.
+pub(crate) fn held(node: &One) -> Membership<u64> {
+    (**node.state().hard_state().membership()).clone()
+}
+
+/// The time until the node's next deadline.
+pub(crate) fn waits(node: &One) -> Duration {
+    let next = node.election.poll_timeout().expect("a voter waits");
+    next.saturating_duration_since(node.now)
+}
+
+/// Whether a message to this node has the membership in it.
+pub(crate) fn brings_membership(out: &Outputs, to: u64) -> bool {
+    let messages = out.messages();
+    messages
+        .iter()
+        .any(|(id, message)| *id == to && message.membership.is_some())
+}
+
+/// The membership after the first one, with these voters.
+pub(crate) fn second_version(voters: impl IntoIterator<Item = u64>) -> Membership<u64> {
+    let mut membership = Membership::initial(voters);
+    membership.version.number = 2;
+    membership
+}
+
+/// Nodes that were asked for a vote with the transfer flag.
+pub(crate) fn marked(out: &Outputs) -> Vec<u64> {
+    out.receivers(|kind| matches!(kind, MessageKind::VoteRequest { transfer: true, .. }))
+}
+
+pub(crate) fn heartbeat_response_at(round: u64, position: LogPosition) -> MessageKind<u64> {
+    MessageKind::HeartbeatResponse {
+        round,
+        position,
+        priority: Some(0),
+    }
+}

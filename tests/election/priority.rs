@@ -5,19 +5,12 @@ use std::time::Duration;
 use streamraft::sim::Failure;
 use streamraft::{Command, Config};
 
-use crate::cluster::{Cluster, delay, elected, holder, ms, order, settled, state, tuned};
+use crate::cluster::{Cluster, delay, elected, holder, ms, order, quick, settled, state, tuned};
 use support::seeds::seeds;
-
-fn tune(config: Config<u64>) -> Config<u64> {
-    config
-        .election_timeout(ms(150))
-        .heartbeat_interval(ms(50))
-        .random_timeout(ms(150))
-}
 
 fn by_id(config: Config<u64>) -> Config<u64> {
     let id = *config.node_id();
-    tune(config).leader_priority(id)
+    quick(config).leader_priority(id)
 }
 
 fn start(
@@ -67,7 +60,7 @@ fn the_highest_priority_follower_wins_at_the_first_try() -> Result<(), Failure> 
 
 #[test]
 fn transfers_to_a_preferred_node_that_cannot_win_back_off() -> Result<(), Failure> {
-    let mut cluster = start(5, tune)?;
+    let mut cluster = start(5, quick)?;
     let leader = cluster.settle(ms(2_000))?;
     let higher = leader % 5 + 1;
     // The node hears and answers the leader, and nobody else.

@@ -8,14 +8,9 @@ use streamraft::{Command, LogPosition, MessageKind, NodeType};
 use crate::cluster::{delay, holder, ms, set_position, settled, state, tuned};
 use crate::one::{
     HEARTBEAT, LEASE_SPAN, MOMENT, One, Outputs, heartbeat_response, is_timeout_now, just_before,
-    vote,
+    marked, vote,
 };
 use support::seeds::seeds;
-
-/// Nodes that were asked for a vote with the transfer flag, so that they do not withhold it for the last leader.
-fn asked(out: &Outputs) -> Vec<u64> {
-    out.receivers(|kind| matches!(kind, MessageKind::VoteRequest { transfer: true, .. }))
-}
 
 fn round_of(out: &Outputs) -> u64 {
     let messages = out.messages();
@@ -51,7 +46,7 @@ fn a_leader_whose_lease_ran_out_takes_a_new_term_when_a_quorum_answers() {
 
     let state = &out.states()[0];
     assert_eq!((state.node_type(), state.term()), (NodeType::Candidate, 2));
-    assert_eq!(asked(&out), [2, 3, 4, 5]);
+    assert_eq!(marked(&out), [2, 3, 4, 5]);
     node.receive(2, 2, vote(true));
     node.receive(3, 2, vote(true));
     node.receive(2, 2, heartbeat_response(0));
@@ -100,7 +95,7 @@ fn a_leader_that_is_about_to_resign_takes_no_new_term() {
     let round = round_of(&node.wait(HEARTBEAT));
     node.receive(2, 1, heartbeat_response(round));
     let out = node.wait_answered(ms(1_600), &[2]);
-    assert!(asked(&out).is_empty());
+    assert!(marked(&out).is_empty());
     assert_eq!(out.receivers(is_timeout_now), [2]);
 }
 

@@ -17,9 +17,7 @@ use streamraft::{Config, Leadership, Message, Register, TinyRaft, Versioned, Wit
 use tokio::task::{JoinHandle, LocalSet};
 use tokio::time::{Instant, sleep};
 
-fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
+use crate::cluster::ms;
 
 /// A row of a database, as a test sees it.
 #[derive(Clone, Default)]

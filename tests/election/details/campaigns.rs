@@ -1,12 +1,12 @@
 //! Candidates: when they yield, which responses they count, and how long they wait.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use streamraft::{Command, MessageKind, NodeType};
 
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, One, ask_pre_vote, config, granted, is_vote_request, pre_vote,
-    vote,
+    vote, waits,
 };
 
 /// Delay between two turns: a spread of one second divided by three voters.
@@ -18,11 +18,6 @@ fn refused_naming(round: u64, leader: u64) -> MessageKind<u64> {
         granted: false,
         leader: Some(leader),
     }
-}
-
-fn waits(node: &One) -> Duration {
-    let next: Instant = node.election.poll_timeout().expect("a voter waits");
-    next.saturating_duration_since(node.now)
 }
 
 #[test]

@@ -7,7 +7,7 @@ use streamraft::{Message, MessageKind, NodeType};
 
 use crate::cluster::{delay, holder, ms, nodes, state};
 use crate::one::{
-    HEARTBEAT, MOMENT, One, Outputs, ask_pre_vote, ask_vote, config, heartbeat,
+    HEARTBEAT, MOMENT, One, Outputs, ask_pre_vote, ask_vote, config, granted, heartbeat,
     is_pre_vote_request, just_before, saved,
 };
 use support::seeds::seeds;
@@ -39,15 +39,6 @@ fn campaigns(out: &Outputs) -> bool {
     !out.receivers(is_pre_vote_request).is_empty()
 }
 
-fn votes(out: &Outputs, id: u64) -> Vec<bool> {
-    let granted = |(_, kind)| match kind {
-        MessageKind::VoteResponse { granted, .. }
-        | MessageKind::PreVoteResponse { granted, .. } => Some(granted),
-        _ => None,
-    };
-    out.to(id).into_iter().filter_map(granted).collect()
-}
-
 #[test]
 fn the_first_successor_campaigns_as_soon_as_the_lease_ends() {
     let mut node = follower();
@@ -60,14 +51,18 @@ fn the_first_successor_campaigns_as_soon_as_the_lease_ends() {
 #[test]
 fn a_leader_whose_process_has_exited_is_replaced_at_once() {
     let mut node = follower();
-    assert_eq!(votes(&node.receive(3, 2, ask_vote()), 3), [false]);
+    assert_eq!(granted(&node.receive(3, 2, ask_vote()).to(3)), [false]);
     disconnected(&mut node, 1, true);
     assert!(campaigns(&node.wait(HEARTBEAT / 16)));
 
     let mut node = follower();
     node.receive(3, 1, ask_pre_vote(7));
     let out = disconnected(&mut node, 1, true);
-    assert_eq!(votes(&out, 3), [true], "the pre-vote that was withheld");
+    assert_eq!(
+        granted(&out.to(3)),
+        [true],
+        "the pre-vote that was withheld"
+    );
 }
 
 #[test]
@@ -75,9 +70,9 @@ fn votes_stay_withheld_if_a_disconnected_leader_may_be_alive() {
     let mut node = follower();
     disconnected(&mut node, 1, false);
     node.wait(just_before(LEASE));
-    assert_eq!(votes(&node.receive(3, 2, ask_vote()), 3), [false]);
+    assert_eq!(granted(&node.receive(3, 2, ask_vote()).to(3)), [false]);
     node.wait(MOMENT);
-    assert_eq!(votes(&node.receive(3, 2, ask_vote()), 3), [true]);
+    assert_eq!(granted(&node.receive(3, 2, ask_vote()).to(3)), [true]);
 }
 
 /// The connection broke, and a new one is up before the lease has ended.
@@ -118,14 +113,14 @@ fn a_node_withholds_votes_during_the_lease_even_after_a_restart() {
         !campaigns(&node.wait(just_before(LEASE))),
         "its own vote is withheld too"
     );
-    assert_eq!(votes(&node.receive(3, 2, ask_vote()), 3), [false]);
+    assert_eq!(granted(&node.receive(3, 2, ask_vote()).to(3)), [false]);
 
     let saved = node.state().hard_state().clone();
     let mut node = One::new(short().restore(saved));
     assert!(!campaigns(&node.wait(just_before(LEASE))));
-    assert_eq!(votes(&node.receive(3, 2, ask_vote()), 3), [false]);
+    assert_eq!(granted(&node.receive(3, 2, ask_vote()).to(3)), [false]);
     node.wait(MOMENT);
-    assert_eq!(votes(&node.receive(3, 2, ask_vote()), 3), [true]);
+    assert_eq!(granted(&node.receive(3, 2, ask_vote()).to(3)), [true]);
 }
 
 #[test]

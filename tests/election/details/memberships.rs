@@ -1,54 +1,15 @@
 //! Memberships: what a message with a membership must not change, and which nodes count as holding one.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use streamraft::{Command, Inbound, Membership, MembershipVersion, Message, MessageKind, NodeType};
+use streamraft::{Command, Inbound, Membership, MembershipVersion, Message, NodeType};
 
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, One, Outputs, ask_pre_vote, config, heartbeat, heartbeat_response,
-    pre_vote,
+    ELECTION_TIMEOUT, HEARTBEAT, One, ask_pre_vote, brings_membership, config, heartbeat,
+    heartbeat_response, held, learn, pre_vote, second_version, waits,
 };
 
 const STEP: Duration = Duration::from_millis(333);
-
-/// Delivers a message with this membership.
-fn learn(
-    node: &mut One,
-    from: u64,
-    term: u64,
-    membership: Membership<u64>,
-    kind: MessageKind<u64>,
-) -> Outputs {
-    let message =
-        Message::new(term, membership.version, kind).with_membership(Arc::new(membership));
-    node.election
-        .handle(node.now, Inbound::FromNode(from, message))
-        .expect("messages are no mistakes");
-    node.drain()
-}
-
-fn second_version(voters: impl IntoIterator<Item = u64>) -> Membership<u64> {
-    let mut membership = Membership::initial(voters);
-    membership.version.number = 2;
-    membership
-}
-
-fn held(node: &One) -> Membership<u64> {
-    (**node.state().hard_state().membership()).clone()
-}
-
-fn waits(node: &One) -> Duration {
-    let next = node.election.poll_timeout().expect("a voter waits");
-    next.saturating_duration_since(node.now)
-}
-
-fn brings_membership(out: &Outputs, to: u64) -> bool {
-    let messages = out.messages();
-    messages
-        .iter()
-        .any(|(id, message)| *id == to && message.membership.is_some())
-}
 
 #[test]
 fn a_new_membership_does_not_reset_a_followers_timer() {

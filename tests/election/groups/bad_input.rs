@@ -5,8 +5,9 @@ use std::time::Instant;
 use streamraft::groups::{Attachment, LinkHeartbeat, LinkMessage};
 use streamraft::{ClusterTag, Inbound, MembershipVersion, Message, MessageKind, MsgRouter, Stats};
 
-use crate::groups::hand::{Core, ELECTION, HEARTBEAT, Kind, config, heartbeat};
+use crate::groups::hand::{Core, ELECTION, HEARTBEAT, Kind, config};
 use crate::groups::world::{Letter, World};
+use crate::node::hand::heartbeat;
 
 const GROUPS: u64 = 4;
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use futures::SinkExt;
 use streamraft::{Command, Inbound};
 
-use crate::groups::hand::{ELECTION, HEARTBEAT, config, ms};
+use crate::cluster::ms;
+use crate::groups::hand::{ELECTION, HEARTBEAT, config};
 use crate::groups::world::{World, now};
 
 /// Number of heartbeat intervals in `a_while`.

@@ -10,8 +10,10 @@ use rand::{RngExt, SeedableRng};
 use streamraft::Command;
 use tokio::time::advance;
 
-use crate::groups::hand::{ELECTION, Machine, Output, config, drain, ms, poll};
+use crate::cluster::ms;
+use crate::groups::hand::{ELECTION, Machine, Output, config, poll};
 use crate::groups::world::{World, now};
+use crate::node::hand::drain;
 use support::seeds::seeds;
 
 const GROUPS: u64 = 4;

@@ -3,14 +3,14 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use futures::{Sink, SinkExt, StreamExt};
+use futures::{Sink, SinkExt};
 use streamraft::{Command, ConfigError, Error, Inbound, NodeType};
 use tokio::time::{Instant, advance};
 
-use crate::groups::hand::{
-    Act, ELECTION, Kind, Output, busy, config, drain, heartbeat, message, ms, poll, sent, shown,
-};
+use crate::cluster::ms;
+use crate::groups::hand::{Act, ELECTION, Kind, Output, busy, config, message, poll, sent, shown};
 use crate::groups::world::{World, now};
+use crate::node::hand::{drain, heartbeat};
 
 const WAYS: [Act; 2] = [
     ("stop", |machine| machine.stop()),

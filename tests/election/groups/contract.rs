@@ -8,15 +8,16 @@ use futures::stream::FusedStream;
 use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use streamraft::groups::{Attachment, LinkHeartbeat, LinkMessage};
-use streamraft::groups::{Elections, Groups};
+use streamraft::groups::{Attachment, Elections, Groups, LinkHeartbeat, LinkMessage};
 use streamraft::{Command, Error, Inbound, Message, MsgRouter, NodeId};
 use tokio::time::{advance, timeout};
 
+use crate::cluster::ms;
 use crate::groups::hand::{
-    ELECTION, Kind, Machine, Output, alone, busy, config, drain, empty, heartbeat, message, ms,
-    poll, vote_request,
+    ELECTION, Kind, Machine, Output, alone, busy, config, empty, message, poll,
 };
+use crate::node::hand::{drain, heartbeat};
+use crate::one::ask_vote_marked;
 
 const fn movable<T: Send + Sync + Unpin + 'static>() {}
 const fn value<T: Clone + Eq + Hash + Send + Sync + Unpin + 'static>() {}
@@ -152,7 +153,7 @@ async fn groups_next_and_send_are_cancel_safe() {
                 None,
                 0,
             ))));
-            let kinds = [heartbeat(0), vote_request(), Kind::TimeoutNow, beat];
+            let kinds = [heartbeat(0), ask_vote_marked(), Kind::TimeoutNow, beat];
             let kind = kinds[rng.random_range(0..kinds.len())].clone();
             let from = rng.random_range(2..=3);
             let told = message(&steady, key, term, kind);
@@ -173,7 +174,7 @@ async fn groups_next_and_send_are_cancel_safe() {
 #[tokio::test(start_paused = true)]
 async fn groups_send_completes_on_its_first_poll() {
     let mut machine = busy();
-    let told = message(&machine, 7, 9, vote_request());
+    let told = message(&machine, 7, 9, ask_vote_marked());
     drop(machine.send(Inbound::FromNode(2, (7, told.clone()))));
     assert_eq!(
         poll(&mut machine),

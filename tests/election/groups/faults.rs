@@ -6,8 +6,10 @@ use streamraft::groups::LinkMessage;
 use streamraft::{Message, NodeType};
 use tokio::time::advance;
 
-use crate::groups::hand::{ELECTION, Kind, LEASE, Machine, drain, ms, poll, sent, shown};
+use crate::cluster::ms;
+use crate::groups::hand::{ELECTION, Kind, LEASE, Machine, poll, sent, shown};
 use crate::groups::world::{World, now};
+use crate::node::hand::drain;
 
 const GROUPS: u64 = 60;
 

@@ -9,7 +9,8 @@ use proptest::prelude::*;
 use streamraft::groups::{Attachment, LinkHeartbeat, LinkMessage};
 use streamraft::{Command, Inbound, MembershipVersion, Message};
 
-use crate::groups::hand::{Core, ELECTION, Kind, config, ms};
+use crate::cluster::ms;
+use crate::groups::hand::{Core, ELECTION, Kind, config};
 use crate::groups::world::{Letter, World};
 
 const GROUPS: u64 = 3;

@@ -3,10 +3,11 @@
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use futures::{Stream, StreamExt};
-use streamraft::groups::LinkMessage;
-use streamraft::groups::{Elections, Groups};
-use streamraft::{Config, LogPosition, Message, MessageKind, MsgRouter, NodeState};
+use futures::StreamExt;
+use streamraft::groups::{Elections, Groups, LinkMessage};
+use streamraft::{Config, Message, MessageKind, MsgRouter, NodeState};
+
+use crate::node::hand::{drain, heartbeat};
 
 pub(crate) type Machine = Groups<u64, u64>;
 pub(crate) type Core = Elections<u64, u64>;
@@ -21,10 +22,6 @@ pub(crate) const SPREAD: Duration = Duration::from_millis(300);
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 /// Length of a lease, from the sending of the heartbeat that a quorum answered.
 pub(crate) const LEASE: Duration = Duration::from_millis(450);
-
-pub(crate) fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
 
 /// Settings of machine `id` among the machines 1 to `count`.
 pub(crate) fn config(id: u64, count: u64) -> Config<u64> {
@@ -73,16 +70,6 @@ pub(crate) fn poll(machine: &mut Machine) -> Poll<Option<Output>> {
     machine.poll_next_unpin(&mut Context::from_waker(Waker::noop()))
 }
 
-/// Takes all items that are ready.
-pub(crate) fn drain<S: Stream + Unpin>(stream: &mut S) -> Vec<S::Item> {
-    let mut cx = Context::from_waker(Waker::noop());
-    let mut items = Vec::new();
-    while let Poll::Ready(Some(item)) = stream.poll_next_unpin(&mut cx) {
-        items.push(item);
-    }
-    items
-}
-
 /// A message under the machine's current membership of this group, or under the first one if it has none.
 pub(crate) fn message(machine: &Machine, key: u64, term: u64, kind: Kind) -> Message<u64> {
     let state = machine.state(&key);
@@ -95,22 +82,6 @@ pub(crate) fn message(machine: &Machine, key: u64, term: u64, kind: Kind) -> Mes
 pub(crate) fn hear(machine: &mut Machine, key: u64, from: u64, term: u64, kind: Kind) {
     let message = message(machine, key, term, kind);
     machine.on_receive(from, (key, message));
-}
-
-pub(crate) fn heartbeat(round: u64) -> Kind {
-    Kind::Heartbeat {
-        round,
-        succession: Some(0),
-        lease_ms: 0,
-    }
-}
-
-/// With the transfer flag, so that no voter withholds its vote.
-pub(crate) fn vote_request() -> Kind {
-    Kind::VoteRequest {
-        position: LogPosition::default(),
-        transfer: true,
-    }
 }
 
 /// The group and its state, if the output is a state.

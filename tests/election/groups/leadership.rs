@@ -12,12 +12,12 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use streamraft::{Command, Leadership, NodeType};
 
-use crate::groups::hand::{
-    ELECTION, HEARTBEAT, LEASE, Machine, alone, config, drain, hear, heartbeat, ms, poll, shown,
-    vote_request,
-};
+use crate::cluster::ms;
+use crate::groups::hand::{ELECTION, HEARTBEAT, LEASE, Machine, alone, config, hear, poll, shown};
 use crate::groups::membership::joining;
 use crate::groups::world::{World, now};
+use crate::node::hand::{drain, heartbeat};
+use crate::one::ask_vote_marked;
 
 /// Three machines at rest with these groups, and a view of group 0, which machine 1 leads.
 async fn led() -> (World<Machine>, Leadership<u64>) {
@@ -169,7 +169,7 @@ async fn a_group_view_shows_a_loss_before_the_state_is_polled() {
         }),
         ("stop", Machine::stop),
         ("a vote in a higher term, by transfer", |machine| {
-            hear(machine, 0, 2, 99, vote_request());
+            hear(machine, 0, 2, 99, ask_vote_marked());
         }),
         ("a leader in a higher term", |machine| {
             hear(machine, 0, 2, 99, heartbeat(0));

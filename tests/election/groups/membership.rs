@@ -188,7 +188,7 @@ async fn a_group_survives_repeated_removal_and_insertion() {
         let kept = world.machine(id).remove(&(round % 4)).expect("it is there");
         assert_eq!(kept, world.saved[&(id, round % 4)]);
         world.insert(now(), id, round % 4, config(id, 3));
-        world.run(crate::groups::hand::ms(170)).await;
+        world.run(crate::cluster::ms(170)).await;
     }
     world.rest(0..4).await;
     assert_eq!(world.led(now(), 0..4), 4);

@@ -6,8 +6,10 @@ use futures::{FutureExt, SinkExt};
 use streamraft::groups::{Elections, Groups};
 use streamraft::{Command, Config, ConfigError, Error};
 
-use crate::groups::hand::{Core, ELECTION, Machine, busy, config, config_of, drain, ms};
+use crate::cluster::ms;
+use crate::groups::hand::{Core, ELECTION, Machine, busy, config, config_of};
 use crate::groups::world::{World, now};
+use crate::node::hand::drain;
 
 /// A setting that differs from the common ones, and the start of its error.
 type Differing = (fn(Config<u64>) -> Config<u64>, &'static str);

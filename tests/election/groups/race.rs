@@ -9,8 +9,10 @@ use streamraft::{Command, Leadership, Token};
 use tokio::runtime::Runtime;
 use tokio::time::advance;
 
-use crate::groups::hand::{HEARTBEAT, Machine, config, hear, ms, vote_request};
+use crate::cluster::ms;
+use crate::groups::hand::{HEARTBEAT, Machine, config, hear};
 use crate::groups::world::{World, now};
+use crate::one::ask_vote_marked;
 
 /// Factor on all timeouts, so that no lease ends by the clock during the test.
 const TOLERANCE: u32 = 10_000;
@@ -30,7 +32,7 @@ const LOSSES: [Loss; 4] = [
     }),
     ("a higher term", |machine| {
         let term = machine.state(&0).expect("it is there").term();
-        hear(machine, 0, 2, term + 50, vote_request());
+        hear(machine, 0, 2, term + 50, ask_vote_marked());
     }),
 ];
 

@@ -2,9 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::Poll;
 use std::time::Instant;
 
 use allocation_counter::measure;
@@ -12,7 +10,8 @@ use futures::StreamExt;
 use streamraft::MsgRouter;
 use tokio::time::sleep;
 
-use crate::groups::hand::{Core, ELECTION, HEARTBEAT, Machine, config, config_of, ms};
+use crate::cluster::ms;
+use crate::groups::hand::{Core, ELECTION, HEARTBEAT, Machine, config, config_of};
 use crate::groups::world::{World, now};
 
 const MANY: u64 = 1_000;
@@ -111,20 +110,6 @@ fn link_heartbeats_for_many_groups_take_few_allocations() {
     }
 }
 
-/// A waker that counts its wakes and passes them on to the task that polls.
-#[derive(Debug)]
-struct Counts {
-    wakes: AtomicUsize,
-    inner: Waker,
-}
-
-impl Wake for Counts {
-    fn wake(self: Arc<Self>) {
-        self.wakes.fetch_add(1, Ordering::Relaxed);
-        self.inner.wake_by_ref();
-    }
-}
-
 /// How often three machines are woken in ten seconds at rest. Each has its own task, which only passes messages on, on tokio's
 /// own timer.
 async fn wakes_at_rest(groups: u64) -> usize {
@@ -141,16 +126,9 @@ async fn wakes_at_rest(groups: u64) -> usize {
         let (machines, counting, total) =
             (machines.clone(), Rc::clone(&counting), Rc::clone(&total));
         local.spawn_local(std::future::poll_fn(move |cx| {
-            let counts = Arc::new(Counts {
-                wakes: AtomicUsize::new(0),
-                inner: cx.waker().clone(),
-            });
-            let waker = Waker::from(Arc::clone(&counts));
             total.set(total.get() + usize::from(counting.get()));
             loop {
-                let polled = machine
-                    .borrow_mut()
-                    .poll_next_unpin(&mut Context::from_waker(&waker));
+                let polled = machine.borrow_mut().poll_next_unpin(cx);
                 match polled {
                     Poll::Pending => return Poll::<()>::Pending,
                     Poll::Ready(Some(MsgRouter::ToNode(to, message))) => {

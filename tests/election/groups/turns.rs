@@ -6,10 +6,10 @@ use std::task::Poll;
 use streamraft::groups::LinkMessage;
 use tokio::time::advance;
 
-use crate::groups::hand::{
-    ELECTION, HEARTBEAT, Kind, alone, config, drain, hear, poll, sent, shown, vote_request,
-};
+use crate::groups::hand::{ELECTION, HEARTBEAT, Kind, alone, config, hear, poll, sent, shown};
 use crate::groups::world::World;
+use crate::node::hand::drain;
+use crate::one::ask_vote_marked;
 
 #[tokio::test(start_paused = true)]
 async fn a_busy_group_does_not_starve_the_others() {
@@ -18,7 +18,7 @@ async fn a_busy_group_does_not_starve_the_others() {
     let mut said = BTreeSet::new();
     for term in 1..=400 {
         // Each request causes a state and a vote.
-        hear(&mut machine, 100, 2, term, vote_request());
+        hear(&mut machine, 100, 2, term, ask_vote_marked());
         let Poll::Ready(Some(item)) = poll(&mut machine) else {
             panic!("there is always something");
         };
@@ -39,7 +39,7 @@ async fn a_busy_group_does_not_suppress_link_heartbeats() {
     let mut beats = 0;
     for term in 1..=400 {
         advance(HEARTBEAT / 10).await;
-        hear(&mut machine, 100, 2, term, vote_request());
+        hear(&mut machine, 100, 2, term, ask_vote_marked());
         let Poll::Ready(Some(item)) = poll(&mut machine) else {
             panic!("there is always something");
         };
@@ -53,7 +53,7 @@ async fn a_busy_group_does_not_suppress_link_heartbeats() {
 #[tokio::test(start_paused = true)]
 async fn queued_heartbeats_are_dropped_when_the_leadership_expires() {
     let mut world = World::with(3, 0..30);
-    world.delay = crate::groups::hand::ms(1);
+    world.delay = crate::cluster::ms(1);
     // Groups send their own heartbeats before they are attached.
     world
         .until("its groups are led", |world| {

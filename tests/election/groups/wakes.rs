@@ -1,54 +1,16 @@
 //! Every input wakes the task that polled last. No other task is woken, and no other waker is kept.
 
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 
 use futures::stream::FusedStream;
-use futures::{Sink, Stream, StreamExt};
+use futures::{Sink, Stream};
 use streamraft::groups::{LinkHeartbeat, LinkMessage};
 use streamraft::{Command, Inbound};
 use tokio::time::advance;
 
-use crate::groups::hand::{
-    Act, ELECTION, HEARTBEAT, Kind, Machine, busy, config, hear, heartbeat, message,
-};
-
-/// A task that counts how often it is woken. Its reference count shows how many of its wakers are kept.
-#[derive(Debug, Default)]
-struct Task(AtomicUsize);
-
-impl Wake for Task {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-impl Task {
-    fn new() -> Arc<Self> {
-        Arc::default()
-    }
-
-    /// Polls until there is no output, so that its wakers are in place.
-    fn wait_for(self: &Arc<Self>, machine: &mut Machine) {
-        let waker = Waker::from(Arc::clone(self));
-        let cx = &mut Context::from_waker(&waker);
-        while let Poll::Ready(Some(_)) = machine.poll_next_unpin(cx) {}
-    }
-
-    /// How often the task was woken since the last call.
-    fn wakes(&self) -> usize {
-        self.0.swap(0, Ordering::Relaxed)
-    }
-
-    fn kept(self: &Arc<Self>) -> usize {
-        Arc::strong_count(self) - 1
-    }
-}
+use crate::groups::hand::{Act, ELECTION, HEARTBEAT, Kind, Machine, busy, config, hear, message};
+use crate::node::hand::{Task, heartbeat};
 
 fn send(machine: &mut Machine, key: u64, command: Command<u64>) {
     // Some commands are refused. The caller gets an error, but the task must still be woken.

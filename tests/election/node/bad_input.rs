@@ -9,10 +9,10 @@ use streamraft::{ClusterTag, Inbound, Membership, Message, NodeType, Stats};
 use tokio::time::advance;
 
 use crate::node::hand::{
-    ELECTION, HEARTBEAT, Kind, Node, asking, candidate, crown, drain, follower, heartbeat,
-    heartbeat_response, leader, message, pre_vote, pre_vote_request, sent, serve, vote,
-    vote_request, willing,
+    ELECTION, HEARTBEAT, Kind, Node, asking, candidate, crown, drain, follower, heartbeat, leader,
+    message, sent, serve, willing,
 };
+use crate::one::{ask_pre_vote, ask_vote_marked, heartbeat_response, pre_vote, vote};
 
 type Change = fn(&mut Membership<u64>);
 type Bad = (&'static str, u64, Message<u64>, Stats);
@@ -39,10 +39,10 @@ fn kinds() -> Vec<Kind> {
     let mine = vec![
         heartbeat(0),
         heartbeat_response(0),
-        pre_vote_request(0),
-        pre_vote(0),
-        vote_request(),
-        vote(),
+        ask_pre_vote(0),
+        pre_vote(0, true),
+        ask_vote_marked(),
+        vote(true),
     ];
     [mine, vec![Kind::TimeoutNow, Kind::Unknown]].concat()
 }
@@ -88,7 +88,7 @@ fn always_bad(node: &Node) -> Vec<Bad> {
     bad.push((
         "a pre-vote of another campaign",
         3,
-        of(term, pre_vote(u64::MAX)),
+        of(term, pre_vote(u64::MAX, true)),
         stale(),
     ));
     bad.extend(outdated(node));
@@ -105,7 +105,7 @@ fn outdated(node: &Node) -> Vec<Bad> {
         ("an old order", 2, of(Kind::TimeoutNow), stale()),
         ("an old heartbeat", 2, of(heartbeat(0)), stale()),
         ("an old answer", 2, of(heartbeat_response(0)), stale()),
-        ("an old vote", 2, of(vote()), stale()),
+        ("an old vote", 2, of(vote(true)), stale()),
     ]
 }
 
@@ -208,7 +208,7 @@ async fn a_follower_stays_a_follower_after_bad_input() {
     bad.push((
         "a vote it never asked for",
         2,
-        message(&node, term, vote()),
+        message(&node, term, vote(true)),
         stale(),
     ));
     check(&mut node, bad);
@@ -288,7 +288,7 @@ async fn a_leader_stays_the_leader_after_bad_input() {
     bad.push((
         "a vote that is not needed any more",
         2,
-        message(&node, term, vote()),
+        message(&node, term, vote(true)),
         stale(),
     ));
     check(&mut node, bad);

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use allocation_counter::{AllocationInfo, measure};
 use futures::Sink;
-use streamraft::transport::Queueing;
+use streamraft::transport::{Payload, Queueing};
 use streamraft::{Inbound, Message};
 use tokio::time::advance;
 
 use crate::node::hand::{
-    Kind, Node, Output, drain, follower, heartbeat, heartbeat_response, leader, message, node,
-    poll, pre_vote, pre_vote_request, sent, shown, vote, vote_request,
+    Kind, Node, Output, drain, follower, heartbeat, leader, message, node, poll, sent, shown,
 };
+use crate::one::{ask_pre_vote, ask_vote_marked, heartbeat_response, pre_vote, vote};
 
 /// Far more than a node in a cluster of five needs, and far less than a queue of all this input would need.
 const FLAT: i64 = 16 * 1024;
@@ -24,11 +24,11 @@ const FLAT: i64 = 16 * 1024;
 fn flood(node: &Node, at: u64) -> (u64, Message<u64>) {
     let kinds = [
         heartbeat(at),
-        vote_request(),
-        pre_vote_request(at),
+        ask_vote_marked(),
+        ask_pre_vote(at),
         heartbeat_response(at),
-        vote(),
-        pre_vote(at),
+        vote(true),
+        pre_vote(at, true),
         Kind::TimeoutNow,
         Kind::Unknown,
     ];
@@ -83,7 +83,7 @@ async fn an_unpolled_leader_keeps_at_most_two_outputs_per_peer() {
     let used = measure(|| {
         for round in 0..100_000 {
             for from in [2, 3] {
-                let told = message(&node, term, pre_vote_request(round));
+                let told = message(&node, term, ask_pre_vote(round));
                 put(&mut node, from, told);
                 let told = message(&node, term, heartbeat_response(round));
                 put(&mut node, from, told);
@@ -120,7 +120,7 @@ async fn a_node_polled_once_a_minute_stays_small() {
         used += measure(|| drop(poll(&mut node)));
         for from in [2, 3] {
             used += measure(|| {
-                let told = message(&node, term + at, pre_vote_request(at));
+                let told = message(&node, term + at, ask_pre_vote(at));
                 put(&mut node, from, told);
             });
         }

@@ -10,9 +10,9 @@ use streamraft::{Command, Inbound, MsgRouter};
 use tokio::time::{Instant, advance, timeout};
 
 use crate::node::hand::{
-    ELECTION, Kind, Node, Output, drain, heartbeat, heartbeat_response, message, node, poll,
-    pre_vote, pre_vote_request, sent, vote, vote_request,
+    ELECTION, Kind, Node, Output, drain, heartbeat, message, node, poll, sent,
 };
+use crate::one::{ask_pre_vote, ask_vote_marked, heartbeat_response, pre_vote, vote};
 
 /// Takes all ready items. Each `next()` is a new future, and most of them are dropped.
 fn drain_by_dropped_futures(node: &mut Node, rng: &mut Xoshiro256PlusPlus) -> Vec<Output> {
@@ -44,10 +44,10 @@ async fn next_loses_no_output_when_dropped_while_waiting() {
             let kinds = [
                 heartbeat(0),
                 heartbeat_response(0),
-                vote(),
-                pre_vote_request(0),
-                pre_vote(round),
-                vote_request(),
+                vote(true),
+                ask_pre_vote(0),
+                pre_vote(round, true),
+                ask_vote_marked(),
                 Kind::TimeoutNow,
             ];
             let kind = kinds[rng.random_range(0..kinds.len())].clone();
@@ -76,7 +76,7 @@ async fn next_loses_no_output_when_dropped_while_waiting() {
 async fn send_is_done_at_its_first_poll_and_not_before() {
     let mut node = node(1, 3);
     let state = node.state().clone();
-    let told = message(&node, 4, vote_request());
+    let told = message(&node, 4, ask_vote_marked());
     drop(node.send(Inbound::FromNode(2, told.clone())));
     assert_eq!(
         (poll(&mut node), node.state()),

@@ -4,15 +4,16 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use futures::stream::FusedStream;
-use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt};
+use futures::{FutureExt, Sink, SinkExt, Stream};
 use streamraft::{Command, NodeType};
 use tokio::time::{Instant, advance};
 
 use crate::node::hand::{
     Act, ELECTION, HEARTBEAT, Kind, Node, Output, candidate, config, crown_by, drain, follower,
-    hear, leader, node, orders, poll, pre_vote_request, sent, shown, start, willing,
+    hear, leader, node, orders, poll, sent, shown, start, willing,
 };
 use crate::node::world::World;
+use crate::one::ask_pre_vote;
 
 /// All ways to end a node have the same effect.
 const WAYS: [Act; 4] = [
@@ -63,7 +64,7 @@ async fn a_closing_leader_reports_its_state_then_hands_over() {
         // A heartbeat and a response wait. The heartbeat is no longer true, the response still is.
         advance(HEARTBEAT).await;
         assert!(poll(&mut node).is_ready());
-        hear(&mut node, 3, term, pre_vote_request(1));
+        hear(&mut node, 3, term, ask_pre_vote(1));
         close(&mut node);
         assert!(!node.is_leader(), "{name}");
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 use tokio::time::advance;
 
 use crate::node::hand::{
-    ELECTION, Kind, Output, config, drain, hear, heartbeat, node, sent, shown, start, vote_request,
+    ELECTION, Kind, Output, config, drain, hear, heartbeat, node, sent, shown, start,
 };
 use crate::node::world::{Fate, World};
+use crate::one::ask_vote_marked;
 
 /// Enough polls to get from the start through an election to the first heartbeats. `the_crash_points_span_an_election` checks
 /// that.
@@ -88,10 +89,10 @@ async fn a_dropped_leader_is_replaced_within_two_election_timeouts() {
 fn words() -> Vec<Output> {
     let mut node = node(1, 3);
     let heard = [
-        (2, 3, vote_request()),
-        (3, 5, vote_request()),
+        (2, 3, ask_vote_marked()),
+        (3, 5, ask_vote_marked()),
         (3, 5, heartbeat(0)),
-        (2, 8, vote_request()),
+        (2, 8, ask_vote_marked()),
         (2, 8, Kind::TimeoutNow),
     ];
     let mut items = Vec::new();
@@ -138,7 +139,7 @@ async fn a_voter_that_crashes_after_any_output_keeps_its_votes() {
             for rival in [2, 3] {
                 let mut node = restart();
                 advance(ELECTION).await;
-                hear(&mut node, rival, term, vote_request());
+                hear(&mut node, rival, term, ask_vote_marked());
                 let again = promises(&drain(&mut node));
                 // The node repeats its last vote for the same candidate, because the first response may have been lost.
                 let last = node.state().term() == term && rival == candidate;

@@ -1,13 +1,15 @@
 //! One node driven by hand. The test plays its peers.
 
-use std::task::{Context, Poll, Waker};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use streamraft::{
-    Config, LogPosition, Message, MessageKind, MsgRouter, NodeState, NodeType, TinyRaft,
-};
+use streamraft::{Config, Message, MessageKind, MsgRouter, NodeState, NodeType, TinyRaft};
 use tokio::time::advance;
+
+use crate::one::{heartbeat_response, pre_vote, vote};
 
 pub(crate) type Node = TinyRaft<u64>;
 pub(crate) type Output = MsgRouter<u64>;
@@ -67,8 +69,8 @@ pub(crate) fn hear(node: &mut Node, from: u64, term: u64, kind: Kind) {
 /// The response of a willing peer.
 pub(crate) fn willing(message: &Message<u64>) -> Option<Message<u64>> {
     let answer = match &message.kind {
-        Kind::PreVoteRequest { round, .. } => pre_vote(*round),
-        Kind::VoteRequest { .. } => vote(),
+        Kind::PreVoteRequest { round, .. } => pre_vote(*round, true),
+        Kind::VoteRequest { .. } => vote(true),
         Kind::Heartbeat { round, .. } => heartbeat_response(*round),
         _ => return None,
     };
@@ -163,45 +165,6 @@ pub(crate) fn heartbeat(round: u64) -> Kind {
     }
 }
 
-pub(crate) fn heartbeat_response(round: u64) -> Kind {
-    Kind::HeartbeatResponse {
-        round,
-        position: LogPosition::default(),
-        priority: Some(0),
-    }
-}
-
-pub(crate) fn pre_vote_request(round: u64) -> Kind {
-    Kind::PreVoteRequest {
-        round,
-        position: LogPosition::default(),
-        priority: Some(0),
-    }
-}
-
-pub(crate) fn pre_vote(round: u64) -> Kind {
-    Kind::PreVoteResponse {
-        round,
-        granted: true,
-        leader: None,
-    }
-}
-
-pub(crate) fn vote_request() -> Kind {
-    // With the transfer flag, so that no voter withholds its vote.
-    Kind::VoteRequest {
-        position: LogPosition::default(),
-        transfer: true,
-    }
-}
-
-pub(crate) fn vote() -> Kind {
-    Kind::VoteResponse {
-        granted: true,
-        leader: None,
-    }
-}
-
 /// The state, if the item is a state.
 pub(crate) fn shown(item: &Output) -> Option<&NodeState<u64>> {
     match item {
@@ -225,4 +188,39 @@ pub(crate) fn orders(items: &[Output]) -> Vec<u64> {
         .filter(|(_, message)| message.kind == Kind::TimeoutNow)
         .map(|(to, _)| to)
         .collect()
+}
+
+/// A task that counts how often it is woken. Its reference count shows how many of its wakers are kept.
+#[derive(Debug, Default)]
+pub(crate) struct Task(AtomicUsize);
+
+impl Wake for Task {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Task {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::default()
+    }
+
+    /// Polls until the node has no output, so that its wakers are in place.
+    pub(crate) fn wait_for(self: &Arc<Self>, node: &mut (impl Stream + Unpin)) {
+        let waker = Waker::from(Arc::clone(self));
+        let cx = &mut Context::from_waker(&waker);
+        while let Poll::Ready(Some(_)) = node.poll_next_unpin(cx) {}
+    }
+
+    /// How often the task was woken since the last call.
+    pub(crate) fn wakes(&self) -> usize {
+        self.0.swap(0, Ordering::Relaxed)
+    }
+
+    pub(crate) fn kept(self: &Arc<Self>) -> usize {
+        Arc::strong_count(self) - 1
+    }
 }

@@ -6,7 +6,7 @@ mod bounds;
 mod cancel;
 mod close;
 mod crash;
-mod hand;
+pub(crate) mod hand;
 mod lapse;
 mod mistakes;
 mod order;

@@ -5,15 +5,15 @@ use std::time::Duration;
 use streamraft::{NodeState, NodeType};
 
 use crate::node::hand::{
-    Act, Kind, drain, follower, hear, heartbeat, heartbeat_response, leader, node, orders, sent,
-    shown, vote_request,
+    Act, Kind, drain, follower, hear, heartbeat, leader, node, orders, sent, shown,
 };
 use crate::node::world::World;
+use crate::one::{ask_vote_marked, heartbeat_response};
 
 #[tokio::test(start_paused = true)]
 async fn a_voter_outputs_its_state_before_its_vote_response() {
     let mut node = node(1, 3);
-    hear(&mut node, 3, 9, vote_request());
+    hear(&mut node, 3, 9, ask_vote_marked());
     let items = drain(&mut node);
     let state = shown(&items[0]).expect("the state is the first to come out");
     assert_eq!(
@@ -48,7 +48,7 @@ async fn a_buffered_heartbeat_response_is_dropped_in_a_new_term() {
     // The new term comes from another node, or from the node's own campaign.
     let changes: [Act; 2] = [
         ("a vote in a newer term", |node| {
-            hear(node, 3, 7, vote_request());
+            hear(node, 3, 7, ask_vote_marked());
         }),
         ("a campaign", |node| hear(node, 2, 5, Kind::TimeoutNow)),
     ];
@@ -96,7 +96,7 @@ async fn a_leader_gives_up_its_lease_before_it_hands_over() {
 async fn a_pending_state_is_replaced_by_the_newest() {
     let mut node = node(1, 3);
     for term in 1..=20 {
-        hear(&mut node, 2, term, vote_request());
+        hear(&mut node, 2, term, ask_vote_marked());
     }
     let items = drain(&mut node);
     assert_eq!(

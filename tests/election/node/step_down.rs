@@ -8,9 +8,9 @@ use tokio::time::advance;
 use tracing::Level;
 
 use crate::node::hand::{
-    ELECTION, HEARTBEAT, Node, drain, hear, heartbeat, heartbeat_response, leader, serve,
-    vote_request, willing,
+    ELECTION, HEARTBEAT, Node, drain, hear, heartbeat, leader, serve, willing,
 };
+use crate::one::{ask_vote_marked, heartbeat_response};
 
 type Loss = (&'static str, Level, fn(&mut Node));
 
@@ -31,7 +31,7 @@ const LOSSES: [Loss; 5] = [
     ("handed over to 2", Level::INFO, |node| {
         node.transfer(2).expect("a voter");
         let term = node.state().term() + 1;
-        hear(node, 2, term, vote_request());
+        hear(node, 2, term, ask_vote_marked());
     }),
     ("resigned", Level::INFO, Node::resign),
     ("resigned", Level::INFO, Node::stop),

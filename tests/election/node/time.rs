@@ -10,9 +10,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, advance, sleep_until, timeout};
 
 use crate::node::hand::{
-    ELECTION, HEARTBEAT, Kind, SPREAD, config, drain, hear, heartbeat, heartbeat_response, leader,
-    message, node, poll, sent, shown, start, willing,
+    ELECTION, HEARTBEAT, Kind, SPREAD, config, drain, hear, heartbeat, leader, message, node, poll,
+    sent, shown, start, willing,
 };
+use crate::one::heartbeat_response;
 
 fn paused() -> Runtime {
     Builder::new_current_thread()

@@ -1,54 +1,17 @@
 //! Every input wakes the task that polled last. No other task is woken, and no other waker is kept.
 
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures::stream::FusedStream;
-use futures::{Sink, Stream, StreamExt};
+use futures::{Sink, Stream};
 use streamraft::{Command, Inbound};
 use tokio::time::advance;
 
 use crate::node::hand::{
-    Act, ELECTION, HEARTBEAT, Node, drain, follower, hear, heartbeat, leader, message, node,
+    Act, ELECTION, HEARTBEAT, Node, Task, drain, follower, hear, heartbeat, leader, message, node,
 };
-
-/// A task that counts how often it is woken. Its reference count shows how many of its wakers are kept.
-#[derive(Debug, Default)]
-struct Task(AtomicUsize);
-
-impl Wake for Task {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-impl Task {
-    fn new() -> Arc<Self> {
-        Arc::default()
-    }
-
-    /// Polls until the node has no output, so that its wakers are in place.
-    fn wait_for(self: &Arc<Self>, node: &mut Node) {
-        let waker = Waker::from(Arc::clone(self));
-        let cx = &mut Context::from_waker(&waker);
-        while let Poll::Ready(Some(_)) = node.poll_next_unpin(cx) {}
-    }
-
-    /// How often the task was woken since the last call.
-    fn wakes(&self) -> usize {
-        self.0.swap(0, Ordering::Relaxed)
-    }
-
-    fn kept(self: &Arc<Self>) -> usize {
-        Arc::strong_count(self) - 1
-    }
-}
 
 /// Every input, through each method that accepts it.
 const INPUTS: [Act; 16] = [

@@ -5,9 +5,9 @@ use streamraft::{Command, LogPosition, MessageKind, MsgRouter, NodeType};
 
 use crate::cluster::{delay, elected, holder, ms, nodes, order, settled, state};
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, MOMENT, One, Outputs, ask_pre_vote, ask_vote,
-    ask_vote_marked, config, granted, heartbeat, heartbeat_response, is_heartbeat,
-    is_pre_vote_request, is_timeout_now, is_vote_request, just_before, vote,
+    ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, MOMENT, One, ask_pre_vote, ask_vote, ask_vote_marked,
+    config, granted, heartbeat, heartbeat_response, heartbeat_response_at, is_heartbeat,
+    is_pre_vote_request, is_timeout_now, is_vote_request, just_before, marked, vote,
 };
 use support::seeds::seeds;
 
@@ -279,19 +279,6 @@ fn a_leader_grants_votes_during_a_transfer() {
         assert_eq!(granted(&node.receive(2, 1, ask_pre_vote(1)).to(2)), [true]);
         assert_eq!(granted(&node.receive(2, 2, request).to(2)), [true]);
     }
-}
-
-fn heartbeat_response_at(round: u64, position: LogPosition) -> MessageKind<u64> {
-    MessageKind::HeartbeatResponse {
-        round,
-        position,
-        priority: Some(0),
-    }
-}
-
-/// Nodes that were asked for a vote with the transfer flag.
-fn marked(out: &Outputs) -> Vec<u64> {
-    out.receivers(|kind| matches!(kind, MessageKind::VoteRequest { transfer: true, .. }))
 }
 
 /// A leader that was elected by a transfer has no lease before its own first confirmation.

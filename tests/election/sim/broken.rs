@@ -6,7 +6,7 @@ use serde_json::Value;
 use streamraft::sim::{Boot, Cluster, Event, Faults, Invariant, Output, Protocol, World};
 use streamraft::{Command, Config, ConfigError, Election, HardState, Message};
 
-use crate::sim::ms;
+use crate::cluster::ms;
 
 /// An election that forgets its vote at every start.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use streamraft::{
     Command, Election, Inbound, LogPosition, MembershipVersion, Message, MessageKind, NodeType,
 };
 
-use crate::sim::ms;
+use crate::cluster::ms;
 
 fn three() -> Cluster<Election<u64>> {
     Cluster::elections([1, 2, 3]).build(3).unwrap()

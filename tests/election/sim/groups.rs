@@ -3,7 +3,7 @@
 use streamraft::Command;
 use streamraft::sim::{Builder, Cluster, Conditions, Faults, Protocol};
 
-use crate::sim::ms;
+use crate::cluster::ms;
 use support::cores::run_random;
 
 /// The number of seeds in a plain `cargo test`.

@@ -11,9 +11,3 @@ mod repeated;
 mod replay;
 mod slow_disks;
 mod witness;
-
-use std::time::Duration;
-
-fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}

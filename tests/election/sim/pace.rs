@@ -9,7 +9,8 @@ use support::seeds::seeds;
 use support::traces::listen;
 use tracing::Level;
 
-use crate::sim::{groups, ms, random};
+use crate::cluster::ms;
+use crate::sim::{groups, random};
 
 const LIMIT: Duration = Duration::from_secs(40);
 

@@ -3,8 +3,8 @@
 use streamraft::sim::{Builder, Cluster, Faults, Rng};
 use streamraft::{Command, Config, Election};
 
+use crate::cluster::ms;
 use crate::cluster::tuned;
-use crate::sim::ms;
 use support::cores::run_random;
 
 /// The number of seeds in a plain `cargo test`.

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use streamraft::anywhere::Settings;
 use streamraft::sim::{Builder, Cluster, Event, Invariant, LogInput, Protocol, World};
 
-use crate::sim::ms;
+use crate::cluster::ms;
 
 /// The last messages, each with its sender and its receiver.
 #[derive(Debug)]

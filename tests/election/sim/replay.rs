@@ -3,7 +3,7 @@
 use streamraft::Command;
 use streamraft::sim::{Cluster, Conditions};
 
-use crate::sim::ms;
+use crate::cluster::ms;
 use crate::sim::random::cluster;
 
 /// The digest of a run with many kinds of faults, `gap` milliseconds apart.

@@ -6,7 +6,7 @@ use streamraft::Config;
 use streamraft::sim::{Cluster, Conditions};
 use support::seeds::seeds;
 
-use crate::sim::ms;
+use crate::cluster::ms;
 
 /// An election timeout, a random timeout and a heartbeat interval, in milliseconds.
 const SETTINGS: [[u64; 3]; 5] = [

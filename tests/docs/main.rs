@@ -1,6 +1,7 @@
 //! Checks that the documentation is true.
 
 mod package;
+mod paper;
 mod readme;
 mod snippets;
 mod sources;

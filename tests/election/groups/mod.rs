@@ -16,6 +16,7 @@ mod membership;
 mod mistakes;
 mod over;
 mod race;
+pub(crate) mod random;
 mod scale;
 mod turns;
 mod wakes;

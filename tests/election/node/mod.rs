@@ -1,7 +1,7 @@
 //! The contract of the node as a stream and a sink. Each test abuses one clause. Time is virtual: what takes a day here takes
 //! no time.
 
-mod bad_input;
+mod allocations;
 mod bounds;
 mod cancel;
 mod close;
@@ -10,7 +10,6 @@ pub(crate) mod hand;
 mod lapse;
 mod mistakes;
 mod order;
-mod step_down;
 mod surface;
 mod tasks;
 mod time;

@@ -4,7 +4,7 @@ use streamraft::Command;
 use streamraft::sim::{Cluster, Conditions};
 
 use crate::cluster::ms;
-use crate::sim::random::cluster;
+use crate::invariants::random::cluster;
 
 /// The digest of a run with many kinds of faults, `gap` milliseconds apart.
 fn digest_of(seed: u64, gap: u64) -> u64 {

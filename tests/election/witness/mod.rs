@@ -1,5 +1,7 @@
 //! Two replicas and a register that holds the third vote, on virtual time.
 
+mod random;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tracing::Level;
 
 use crate::cluster::ms;
-use crate::leadership::{alone, cluster, drain, drive, drive_all};
+use crate::leadership::view::{alone, cluster, drain, drive, drive_all};
 use support::traces;
 
 /// A cluster of three whose first node leads, and lets its work finish for up to this long.

@@ -6,7 +6,7 @@ use std::fmt;
 use streamraft::Membership;
 use streamraft::sim::Rng;
 
-use crate::operator::world::{Act, Host, MS, SECOND, World};
+use crate::founding::world::{Act, Host, MS, SECOND, World};
 
 /// Totals over all days. They show a test that enough happened.
 #[derive(Debug, Default)]

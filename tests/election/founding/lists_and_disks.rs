@@ -8,7 +8,7 @@ use streamraft::{
 };
 use tracing::Level;
 
-use crate::operator::world::{Act, Host, MS, SECOND, World};
+use crate::founding::world::{Act, Host, MS, SECOND, World};
 
 /// An action of the operator on one node.
 enum Step {

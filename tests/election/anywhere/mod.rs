@@ -4,8 +4,10 @@
 mod losses;
 mod outages;
 mod pace;
+mod random;
+mod shares;
 mod strangers;
-pub(crate) mod world;
+mod world;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -5,6 +5,7 @@ use streamraft::{
     Command, HardState, LogPosition, Membership, MembershipVersion, Message, MessageKind, NodeType,
 };
 
+use crate::campaign::preferred::crash_every_30_s;
 use crate::cluster::{
     delay, elected, hear, holder, ms, nodes, order, set_position, settled, state, tuned, watched,
 };
@@ -12,7 +13,6 @@ use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, One, ask_pre_vote, ask_vote, ask_vote_marked, config, granted,
     heartbeat, heartbeat_response, is_timeout_now, pre_vote, saved, vote,
 };
-use crate::preferred::crash_every_30_s;
 use support::seeds::seeds;
 
 /// etcd-io/etcd#8501: with pre-vote, a node of a high term and a short log and one of a low term and a long log dropped

@@ -10,7 +10,8 @@ use support::traces::listen;
 use tracing::Level;
 
 use crate::cluster::ms;
-use crate::sim::{groups, random};
+use crate::groups::random as groups;
+use crate::invariants::random;
 
 const LIMIT: Duration = Duration::from_secs(40);
 

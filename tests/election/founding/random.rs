@@ -3,13 +3,9 @@
 //!
 //! `STREAMRAFT_SEEDS` sets how many days are simulated, and `STREAMRAFT_SEED` repeats one day and prints what happened.
 
-mod cases;
-mod day;
-mod world;
-
 use std::time::Instant;
 
-use day::{Counts, day};
+use crate::founding::day::{Counts, day};
 use support::seeds::{number, seeds};
 
 /// The node had given its pre-vote and stopped. It was started again alone, while the others founded a cluster with it.

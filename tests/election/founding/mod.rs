@@ -1,0 +1,6 @@
+//! Nodes with stores found one cluster, whatever happens to their lists and disks.
+
+mod day;
+mod lists_and_disks;
+mod random;
+mod world;

@@ -1,0 +1,5 @@
+//! `Leadership`: the rest of a program works only while its node has a lease.
+
+mod failing_work;
+mod view;
+mod work;

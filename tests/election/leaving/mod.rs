@@ -1,0 +1,5 @@
+//! A leader that transfers, resigns or stops finishes its work and hands over.
+
+mod step_down;
+mod timeout_now;
+mod transfer;

@@ -1,0 +1,7 @@
+//! Stale, repeated, malformed and foreign messages change nothing.
+
+mod bad_input;
+mod bytes;
+mod ignored;
+mod limits;
+mod repeated;

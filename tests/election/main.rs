@@ -1,4 +1,4 @@
-//! The election rules on virtual time.
+//! The election on virtual time. `src/guide/contributing/tests.md` says which folder guards which promise.
 
 use simulator as _;
 

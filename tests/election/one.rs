@@ -402,3 +402,26 @@ pub(crate) fn heartbeat_response_at(round: u64, position: LogPosition) -> Messag
         priority: Some(0),
     }
 }
+
+/// The round of the last heartbeat.
+pub(crate) fn round(out: &Outputs) -> u64 {
+    let messages = out.messages();
+    let round = |kind: &MessageKind<u64>| match kind {
+        MessageKind::Heartbeat { round, .. } => Some(*round),
+        _ => None,
+    };
+    let last = messages
+        .iter()
+        .rev()
+        .find_map(|(_, message)| round(&message.kind));
+    last.expect("it heartbeats")
+}
+
+/// Sends one heartbeat, which these nodes answer.
+pub(crate) fn beat(node: &mut One, answering: &[u64]) -> Outputs {
+    let out = node.wait(HEARTBEAT);
+    for id in answering {
+        node.receive(*id, 1, heartbeat_response(round(&out)));
+    }
+    out
+}

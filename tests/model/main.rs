@@ -37,7 +37,7 @@
 //! - A leader that is changing its voters receives no old responses from an older term. Their only effect would be to
 //!   send a node again what it already has.
 //! - Priorities and requests of followers are explored in `tests/election/invariants/random.rs`, `force_nodes` in
-//!   `tests/election/membership/steps.rs`, and log positions in `log.rs`.
+//!   `tests/election/membership/force.rs`, and log positions in `log.rs`.
 //! - States are identified by 64-bit hashes. Among 10^8 states, the chance that any two collide is 1 in 3,700.
 
 #![cfg(unix)] // `view.rs` reads instants as they are shown there

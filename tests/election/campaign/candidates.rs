@@ -1,12 +1,12 @@
-//! Candidates: when they yield, which responses they count, and how long they wait.
+//! Candidates: how they begin, when they yield, which leader they show, and how long they wait.
 
 use std::time::Duration;
 
-use streamraft::{Command, MessageKind, NodeType};
+use streamraft::{Command, MessageKind, MsgRouter, NodeType};
 
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, One, ask_pre_vote, config, granted, is_vote_request, pre_vote,
-    vote, waits,
+    ELECTION_TIMEOUT, HEARTBEAT, One, Outputs, ask_pre_vote, config, granted, heartbeat,
+    is_heartbeat, is_vote_request, pre_vote, quorum, vote, waits,
 };
 
 /// Delay between two turns: a spread of one second divided by three voters.
@@ -65,44 +65,6 @@ fn a_candidate_ignores_a_named_leader_that_is_unknown_or_itself() {
     }
 }
 
-#[test]
-fn a_refused_vote_does_not_end_a_campaign_that_can_still_be_won() {
-    let mut node = One::candidate(5);
-    node.receive(4, 1, vote(false));
-    assert_eq!(node.state().node_type(), NodeType::Candidate);
-    node.receive(2, 1, vote(true));
-    node.receive(3, 1, vote(true));
-    assert_eq!(node.state().node_type(), NodeType::Leader);
-}
-
-#[test]
-fn refused_pre_votes_do_not_end_a_campaign() {
-    let (mut node, round) = One::pre_candidate(3);
-    for voter in [2, 3] {
-        node.receive(voter, 0, pre_vote(round, false));
-    }
-    assert_eq!(node.state().node_type(), NodeType::Candidate);
-}
-
-#[test]
-fn a_voter_that_answered_an_older_campaign_does_not_count_as_alive() {
-    let mut node = One::candidate(5);
-    // Nodes 2 and 3 are alive. Node 2 refuses, and node 3 alone makes no quorum. The old response of node 4 does not count.
-    node.receive(4, 0, pre_vote(0, true));
-    node.receive(2, 1, vote(false));
-    assert_eq!(node.state().node_type(), NodeType::Follower);
-}
-
-#[test]
-fn a_late_vote_does_not_count_as_a_pre_vote() {
-    let mut node = One::candidate(3);
-    node.campaign(&[]);
-    assert_eq!(node.state().node_type(), NodeType::Candidate);
-    let out = node.receive(2, 1, vote(true));
-    assert_eq!(node.state().term(), 1);
-    assert!(out.receivers(is_vote_request).is_empty());
-}
-
 /// Node 3, whose turn is the third, asks for votes in term 1.
 #[test]
 fn a_candidate_that_lost_waits_only_for_its_next_turn() {
@@ -137,4 +99,80 @@ fn a_candidate_ignores_a_resign_command() {
     let before = node.election.clone();
     node.command(Command::Resign).expect("never refused");
     assert!(node.election == before);
+}
+
+/// "To begin an election, a follower increments its current term and transitions to candidate state. It then votes
+/// for itself and issues `RequestVote` RPCs in parallel to each of the other servers in the cluster."
+/// (5.2-5) (5.2-6)
+#[test]
+fn a_candidate_increments_its_term_votes_for_itself_and_asks_everyone() {
+    for size in 2..=7 {
+        let (mut node, round) = One::pre_candidate(size);
+        let mut out = Vec::new();
+        for voter in 2..=quorum(size) {
+            out = node.receive(voter, 0, pre_vote(round, true)).0;
+        }
+
+        // The state that must be saved comes first.
+        let Some(MsgRouter::ToSelf(state)) = out.first() else {
+            panic!("no state first: {out:?}")
+        };
+        assert_eq!((state.node_type(), state.term()), (NodeType::Candidate, 1));
+        assert_eq!(state.hard_state().voted_for(), Some(&1));
+        let out = Outputs(out);
+        assert_eq!(out.receivers(is_vote_request), Vec::from_iter(2..=size));
+        assert!(out.messages().iter().all(|(_, message)| message.term == 1));
+    }
+}
+
+/// "If the leader's term (included in its RPC) is at least as large as the candidate's current term, then the
+/// candidate recognizes the leader as legitimate and returns to follower state. If the term in the RPC is smaller than
+/// the candidate's current term, then the candidate rejects the RPC and continues in candidate state."
+/// (5.2-11) (5.2-12)
+#[test]
+fn a_candidate_follows_the_leader_of_its_term_or_a_newer_one() {
+    for (term, follows) in [(0, false), (1, true), (2, true)] {
+        let mut node = One::candidate(3);
+
+        let said = node.receive(2, term, heartbeat(0)).to(2);
+
+        let state = node.state();
+        if follows {
+            assert_eq!(
+                (state.node_type(), state.leader(), state.term()),
+                (NodeType::Follower, Some(&2), term)
+            );
+        } else {
+            assert_eq!(
+                (state.node_type(), state.leader()),
+                (NodeType::Candidate, None)
+            );
+            assert!(
+                matches!(said[..], [(1, MessageKind::HeartbeatResponse { .. })]),
+                "{said:?}"
+            );
+            // The candidate can still win.
+            node.receive(3, 1, vote(true));
+            assert_eq!(node.state().node_type(), NodeType::Leader);
+        }
+    }
+}
+
+/// "Once a candidate wins an election, it becomes leader. It then sends heartbeat messages to all of the other servers
+/// to establish its authority and prevent new elections."
+/// (5.2-9) (5.2-10)
+#[test]
+fn a_new_leader_heartbeats_everyone_at_once() {
+    for size in 2..=7 {
+        let mut node = One::candidate(size);
+        let mut out = None;
+        for voter in 2..=quorum(size) {
+            out = Some(node.receive(voter, 1, vote(true)));
+        }
+        let out = out.expect("more than one node");
+        assert!(matches!(out.0.first(), Some(MsgRouter::ToSelf(_))));
+        assert_eq!(out.receivers(is_heartbeat), Vec::from_iter(2..=size));
+        assert_eq!(node.election.poll_timeout(), Some(node.now + HEARTBEAT));
+        assert_eq!(node.wait(Duration::ZERO).0, []);
+    }
 }

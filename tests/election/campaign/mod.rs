@@ -2,11 +2,9 @@
 
 mod candidates;
 mod disconnects;
-mod elected;
 mod failover;
 mod fitness;
 mod liveness;
-mod preferred;
 mod priority;
 mod ranks;
 mod rollout;
@@ -14,4 +12,3 @@ mod slow_disks;
 mod stable_leader;
 mod succession;
 mod timeouts;
-mod yielding;

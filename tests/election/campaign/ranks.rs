@@ -1,8 +1,10 @@
-//! Leaders: which responses count for which heartbeat, how followers are ranked, and which of them count as alive.
+//! How a leader ranks its followers, and which of them count as alive.
 
-use streamraft::{Command, LogPosition, MessageKind, NodeState};
+use std::collections::BTreeMap;
 
-use crate::one::{ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, One, Outputs, heartbeat_response};
+use streamraft::{LogPosition, MessageKind, NodeState};
+
+use crate::one::{ELECTION_TIMEOUT, HEARTBEAT, One, Outputs, beat};
 
 /// The rank that the last heartbeat gave this node.
 fn rank(out: &Outputs, id: u64) -> Option<u32> {
@@ -11,29 +13,6 @@ fn rank(out: &Outputs, id: u64) -> Option<u32> {
         MessageKind::Heartbeat { succession, .. } => *succession,
         _ => None,
     })
-}
-
-/// The round of the last heartbeat.
-fn round(out: &Outputs) -> u64 {
-    let messages = out.messages();
-    let round = |kind: &MessageKind<u64>| match kind {
-        MessageKind::Heartbeat { round, .. } => Some(*round),
-        _ => None,
-    };
-    let last = messages
-        .iter()
-        .rev()
-        .find_map(|(_, message)| round(&message.kind));
-    last.expect("it heartbeats")
-}
-
-/// Sends one heartbeat, which these nodes answer.
-fn beat(node: &mut One, answering: &[u64]) -> Outputs {
-    let out = node.wait(HEARTBEAT);
-    for id in answering {
-        node.receive(*id, 1, heartbeat_response(round(&out)));
-    }
-    out
 }
 
 #[test]
@@ -87,29 +66,74 @@ fn a_follower_is_listed_for_one_election_timeout_after_its_answer() {
     assert_eq!(followers(node.state()), [2]);
 }
 
-/// Only answers of current voters count. The answer of a removed voter no longer extends the lease.
+/// The ranks in a round of heartbeats.
+fn ranks(out: &Outputs) -> BTreeMap<u64, Option<u32>> {
+    let rank = |(to, message): (u64, streamraft::Message<u64>)| match message.kind {
+        MessageKind::Heartbeat { succession, .. } => Some((to, succession)),
+        _ => None,
+    };
+    out.messages().into_iter().filter_map(rank).collect()
+}
+
+/// Liveness comes before priority, then position, then id.
 #[test]
-fn answers_of_a_removed_voter_no_longer_extend_the_lease() {
-    let mut node = One::leader_with_lease(5);
-    let out = beat(&mut node, &[]);
-    node.command(Command::SetNodes(vec![1, 2, 3, 4]))
-        .expect("a good list");
-    let first = node.now;
-    let oldest = round(&out);
-    node.receive(2, 1, heartbeat_response(oldest));
+fn successors_are_ranked_by_liveness_priority_log_and_id() {
+    let mut node = One::leader(7);
+    let answers = [(2, 1, 9), (3, 0, 9), (4, 2, 5), (5, 2, 6), (6, 0, 9)];
+    for (voter, priority, index) in answers {
+        let position = LogPosition::new(1, index);
+        let kind = MessageKind::HeartbeatResponse {
+            round: 0,
+            position,
+            priority: Some(priority),
+        };
+        node.receive(voter, 1, kind);
+    }
 
-    let out = node.wait(HEARTBEAT);
-    let newest = round(&out);
-    node.receive(5, 1, heartbeat_response(newest));
-    let voters = node.state().voters();
-    assert_eq!(voters.len(), 5, "without 5, only 2 of 4 have confirmed");
-    node.receive(3, 1, heartbeat_response(oldest));
-    assert_eq!(node.state().voters(), [1, 2, 3, 4]);
-    let lease = node.state().lease();
-    assert!(lease <= Some(first + LEASE_SPAN), "{:?}", node.state());
+    let ranks = ranks(&node.wait(HEARTBEAT));
 
-    node.receive(2, 1, heartbeat_response(newest));
-    assert_eq!(node.state().lease(), lease, "2 of 4 are no quorum");
-    node.receive(3, 1, heartbeat_response(newest));
-    assert_eq!(node.state().lease(), Some(node.now + LEASE_SPAN));
+    let order = [5, 4, 2, 3, 6, 7];
+    for (rank, voter) in (0..).zip(order) {
+        assert_eq!(ranks[&voter], Some(rank), "{ranks:?}");
+    }
+}
+
+/// A node that has been silent for an election timeout is ranked last, whatever its priority.
+#[test]
+fn dead_nodes_are_ranked_last() {
+    let mut node = One::leader(5);
+    let best = MessageKind::HeartbeatResponse {
+        round: 0,
+        position: LogPosition::default(),
+        priority: Some(9),
+    };
+    node.receive(2, 1, best);
+    let first = ranks(&node.wait_answered(HEARTBEAT, &[3, 4, 5]));
+    assert_eq!(first[&2], Some(0));
+
+    node.wait_answered(ELECTION_TIMEOUT, &[3, 4, 5]);
+    let later = ranks(&node.wait_answered(HEARTBEAT, &[3, 4, 5]));
+
+    assert_eq!((later[&3], later[&2]), (Some(0), Some(3)));
+}
+
+#[test]
+fn a_follower_that_misses_every_other_heartbeat_ranks_lower() {
+    let mut node = One::leader_with_lease(3);
+    for beat in 0..200 {
+        let answering: &[u64] = if beat % 2 == 0 { &[2, 3] } else { &[3] };
+        node.wait_answered(HEARTBEAT, answering);
+    }
+    let ranks = ranks(&node.wait_answered(HEARTBEAT, &[2, 3]));
+    assert_eq!((ranks[&3], ranks[&2]), (Some(0), Some(1)));
+}
+
+/// A long steady history does not help a follower that has begun to miss heartbeats.
+#[test]
+fn a_follower_that_recently_missed_heartbeats_ranks_lower() {
+    let mut node = One::leader_with_lease(3);
+    node.wait_answered(HEARTBEAT * 200, &[2, 3]);
+    node.wait_answered(HEARTBEAT * 3, &[3]);
+    let ranks = ranks(&node.wait_answered(HEARTBEAT * 2, &[2, 3]));
+    assert_eq!((ranks[&3], ranks[&2]), (Some(0), Some(1)));
 }

@@ -2,15 +2,13 @@
 //! safe because a server may campaign at any time without harm (thesis 3.10: "equivalent to the target server's clock jumping
 //! forwards quickly, which is safe").
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use streamraft::sim::Failure;
-use streamraft::{LogPosition, MessageKind};
 
 use crate::cluster::{delay, elected, holder, ms, nodes, settled, state, tuned, watched};
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, One, Outputs, WITHHELD, heartbeat_ranked, is_pre_vote_request,
+    ELECTION_TIMEOUT, HEARTBEAT, One, WITHHELD, heartbeat_ranked, is_pre_vote_request,
 };
 use support::seeds::seeds;
 
@@ -18,78 +16,6 @@ const STEP_OF_FIVE: Duration = Duration::from_millis(200);
 
 /// Delay between two successors of a silent leader.
 const STEP: Duration = Duration::from_millis(25);
-
-/// The ranks in a round of heartbeats.
-fn ranks(out: &Outputs) -> BTreeMap<u64, Option<u32>> {
-    let rank = |(to, message): (u64, streamraft::Message<u64>)| match message.kind {
-        MessageKind::Heartbeat { succession, .. } => Some((to, succession)),
-        _ => None,
-    };
-    out.messages().into_iter().filter_map(rank).collect()
-}
-
-/// Liveness comes before priority, then position, then id.
-#[test]
-fn successors_are_ranked_by_liveness_priority_log_and_id() {
-    let mut node = One::leader(7);
-    let answers = [(2, 1, 9), (3, 0, 9), (4, 2, 5), (5, 2, 6), (6, 0, 9)];
-    for (voter, priority, index) in answers {
-        let position = LogPosition::new(1, index);
-        let kind = MessageKind::HeartbeatResponse {
-            round: 0,
-            position,
-            priority: Some(priority),
-        };
-        node.receive(voter, 1, kind);
-    }
-
-    let ranks = ranks(&node.wait(HEARTBEAT));
-
-    let order = [5, 4, 2, 3, 6, 7];
-    for (rank, voter) in (0..).zip(order) {
-        assert_eq!(ranks[&voter], Some(rank), "{ranks:?}");
-    }
-}
-
-/// A node that has been silent for an election timeout is ranked last, whatever its priority.
-#[test]
-fn dead_nodes_are_ranked_last() {
-    let mut node = One::leader(5);
-    let best = MessageKind::HeartbeatResponse {
-        round: 0,
-        position: LogPosition::default(),
-        priority: Some(9),
-    };
-    node.receive(2, 1, best);
-    let first = ranks(&node.wait_answered(HEARTBEAT, &[3, 4, 5]));
-    assert_eq!(first[&2], Some(0));
-
-    node.wait_answered(ELECTION_TIMEOUT, &[3, 4, 5]);
-    let later = ranks(&node.wait_answered(HEARTBEAT, &[3, 4, 5]));
-
-    assert_eq!((later[&3], later[&2]), (Some(0), Some(3)));
-}
-
-#[test]
-fn a_follower_that_misses_every_other_heartbeat_ranks_lower() {
-    let mut node = One::leader_with_lease(3);
-    for beat in 0..200 {
-        let answering: &[u64] = if beat % 2 == 0 { &[2, 3] } else { &[3] };
-        node.wait_answered(HEARTBEAT, answering);
-    }
-    let ranks = ranks(&node.wait_answered(HEARTBEAT, &[2, 3]));
-    assert_eq!((ranks[&3], ranks[&2]), (Some(0), Some(1)));
-}
-
-/// A long steady history does not help a follower that has begun to miss heartbeats.
-#[test]
-fn a_follower_that_recently_missed_heartbeats_ranks_lower() {
-    let mut node = One::leader_with_lease(3);
-    node.wait_answered(HEARTBEAT * 200, &[2, 3]);
-    node.wait_answered(HEARTBEAT * 3, &[3]);
-    let ranks = ranks(&node.wait_answered(HEARTBEAT * 2, &[2, 3]));
-    assert_eq!((ranks[&3], ranks[&2]), (Some(0), Some(1)));
-}
 
 /// When a leader fails, its first successor campaigns alone, and wins as soon as the votes are free.
 #[test]

@@ -83,3 +83,28 @@ fn more_than_1024_nodes_are_refused() {
     assert_eq!(error, ConfigError::TooManyNodes { count: 1_025 });
     explains(&error, ["nodes", "1025 nodes", "at most 1024"]);
 }
+
+/// In an older crate, an empty, spaced or long name caused a panic, as did a list without the node itself. Duplicates inflated the
+/// quorum.
+#[test]
+fn invalid_node_ids_and_lists_are_refused_with_a_reason() {
+    let long = "a".repeat(64);
+    let cases: [(&str, &[&str], &str); 7] = [
+        ("", &["a"], "node_id"),
+        ("a b", &["a b"], "node_id"),
+        (&long, &[&long], "node_id"),
+        ("a", &["a", ""], "nodes"),
+        ("a", &["a", "b\t"], "nodes"),
+        ("a", &[], "empty"),
+        ("a", &["a", "b", "b"], "twice"),
+    ];
+    for (me, nodes, expected) in cases {
+        let refused = Config::new(me, nodes.iter()).expect_err(expected);
+        assert!(
+            refused.to_string().contains(expected),
+            "{me:?} {nodes:?}: {refused}"
+        );
+    }
+    let longest = "a".repeat(63);
+    assert!(Config::new(&longest, [&longest]).is_ok());
+}

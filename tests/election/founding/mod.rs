@@ -2,5 +2,6 @@
 
 mod day;
 mod lists_and_disks;
+mod other_cluster;
 mod random;
 mod world;

@@ -1,7 +1,5 @@
 //! Tired operators start, stop, edit, copy, lose and misconnect nodes. That must never cause two leaders, or a lasting lack of
-//! one.
-//!
-//! `STREAMRAFT_SEEDS` sets how many days are simulated, and `STREAMRAFT_SEED` repeats one day and prints what happened.
+//! one. Each seed is one day. A repeated seed prints what happened.
 
 use std::time::Instant;
 

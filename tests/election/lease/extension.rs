@@ -1,15 +1,13 @@
 //! Thesis section 6.4.1: the lease, "start + election timeout / clock drift bound, since the followers shouldn't time
 //! out before then" (figure 6.3).
 
-use streamraft::sim::Failure;
-use streamraft::{MembershipVersion, NodeType};
+use streamraft::{Command, MembershipVersion, MessageKind, NodeType};
 
-use crate::cluster::{delay, holder, ms, nodes, separate};
+use crate::cluster::ms;
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, One, config, heartbeat, heartbeat_response, pre_vote,
-    quorum, vote,
+    ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, One, beat, config, heartbeat, heartbeat_response,
+    pre_vote, quorum, round, vote,
 };
-use support::seeds::seeds;
 
 /// The lease starts when the heartbeat is sent, not when its responses arrive.
 /// (6.4.1-2)
@@ -108,33 +106,6 @@ fn an_answer_from_an_older_term_gives_no_lease() {
     assert_eq!(node.election.stats().stale, 2);
 }
 
-/// A follower's window begins when the heartbeat arrives, so it ends after the lease. The clocks of leader and followers differ
-/// by as much as the bound allows. The simulator refuses two leases at once.
-/// (6.4.1-3)
-#[test]
-fn leases_do_not_overlap_at_the_maximum_clock_drift() -> Result<(), Failure> {
-    for seed in seeds(6) {
-        let mut cluster = nodes(1..=3).conditions(delay(0, 80)).build(seed)?;
-        for (id, ppm) in [(1, -50_000), (2, 50_000), (3, 50_000)] {
-            cluster.set_rate(&id, ppm);
-        }
-        cluster.settle(ms(5_000))?;
-        for _ in 0..4 {
-            cluster.run(ms(300 + seed * 7))?;
-            let Some(leader) = holder(cluster.world()) else {
-                continue;
-            };
-            separate(&mut cluster, &[leader]);
-            let other = cluster.run_until(ms(5_000), |world| {
-                holder(world).is_some_and(|other| other != leader)
-            })?;
-            assert!(other.is_some(), "seed {seed}:\n{}", cluster.chart());
-            cluster.heal();
-        }
-    }
-    Ok(())
-}
-
 /// A response names the heartbeat that it answers, in the term in which that heartbeat arrived.
 #[test]
 fn a_follower_echoes_the_heartbeat_round() {
@@ -148,4 +119,55 @@ fn a_follower_echoes_the_heartbeat_round() {
         );
         assert_eq!(message.kind, heartbeat_response(round));
     }
+}
+
+/// Only answers of current voters count. The answer of a removed voter no longer extends the lease.
+#[test]
+fn answers_of_a_removed_voter_no_longer_extend_the_lease() {
+    let mut node = One::leader_with_lease(5);
+    let out = beat(&mut node, &[]);
+    node.command(Command::SetNodes(vec![1, 2, 3, 4]))
+        .expect("a good list");
+    let first = node.now;
+    let oldest = round(&out);
+    node.receive(2, 1, heartbeat_response(oldest));
+
+    let out = node.wait(HEARTBEAT);
+    let newest = round(&out);
+    node.receive(5, 1, heartbeat_response(newest));
+    let voters = node.state().voters();
+    assert_eq!(voters.len(), 5, "without 5, only 2 of 4 have confirmed");
+    node.receive(3, 1, heartbeat_response(oldest));
+    assert_eq!(node.state().voters(), [1, 2, 3, 4]);
+    let lease = node.state().lease();
+    assert!(lease <= Some(first + LEASE_SPAN), "{:?}", node.state());
+
+    node.receive(2, 1, heartbeat_response(newest));
+    assert_eq!(node.state().lease(), lease, "2 of 4 are no quorum");
+    node.receive(3, 1, heartbeat_response(newest));
+    assert_eq!(node.state().lease(), Some(node.now + LEASE_SPAN));
+}
+
+/// A node leads for the second time, and a heartbeat of its first leadership arrives late. A follower that
+/// answers it has not heard the second leadership lately, and withholds its vote for neither.
+#[test]
+fn an_answer_to_an_older_terms_heartbeat_extends_no_lease() {
+    let mut leader = One::leader_with_lease(3);
+    leader.wait(HEARTBEAT);
+    let before = leader.state().lease();
+    let sent = u64::try_from(HEARTBEAT.as_micros()).expect("it is short");
+
+    let mut follower = One::follower(2, 3, 1, 1);
+    let answer = follower.receive(1, 0, heartbeat(sent)).to(1);
+    let [(1, heartbeat_response @ MessageKind::HeartbeatResponse { .. })] = answer.as_slice()
+    else {
+        panic!("it tells the newer term: {answer:?}");
+    };
+    let late = leader.receive(2, 1, heartbeat_response.clone());
+    assert!(late.states().is_empty());
+    assert_eq!(leader.state().lease(), before);
+
+    let answer = follower.receive(1, 1, heartbeat(sent)).to(1);
+    leader.receive(2, 1, answer[0].1.clone());
+    assert!(leader.state().lease() > before, "this one counts");
 }

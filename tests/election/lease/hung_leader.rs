@@ -1,14 +1,17 @@
-//! Disks that hang.
+//! A leader whose disk or process hangs loses its lease, and is replaced.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures::Stream;
+use streamraft::sim::Failure;
 use streamraft::store::{Durable, MemoryStore};
 use streamraft::{Command, Inbound, Message, MessageKind, MsgRouter, NodeType, TinyRaft};
 
+use crate::cluster::{delay, elected, holder, ms, nodes, settled, state};
 use crate::one::{ELECTION_TIMEOUT, config, heartbeat_response, is_heartbeat, pre_vote, vote};
+use support::seeds::seeds;
 
 type Node = Durable<TinyRaft<u64>, MemoryStore<u64>>;
 
@@ -83,4 +86,33 @@ async fn hashicorp_raft_503_a_leader_whose_disk_hangs_sends_no_heartbeat() {
         _ => None,
     });
     assert_eq!(last, Some(NodeType::Follower));
+}
+
+/// hashicorp/raft#503 and #683: the leader's disk hung while its heartbeats continued, so nobody took over. Here a node gives
+/// no output until its owner has saved the previous output.
+#[test]
+fn hashicorp_raft_503_a_leader_that_hangs_is_replaced() -> Result<(), Failure> {
+    for seed in seeds(5) {
+        let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
+        let leader = cluster.settle(ms(5_000))?;
+        cluster.run(ms(500 + seed))?;
+        cluster.pause(&leader, ms(30_000));
+
+        let took = cluster.run_until(ms(5_000), |world| {
+            holder(world).is_some_and(|other| other != leader)
+        })?;
+
+        assert!(
+            took.is_some_and(|took| took <= ms(1_100)),
+            "seed {seed}: {took:?}"
+        );
+        let (next, elections) = (holder(cluster.world()), elected(&cluster));
+        cluster.run(ms(40_000))?;
+        assert_eq!(
+            (settled(cluster.world()), elected(&cluster)),
+            (next, elections)
+        );
+        assert_eq!(state(&cluster, leader).node_type(), NodeType::Follower);
+    }
+    Ok(())
 }

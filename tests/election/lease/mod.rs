@@ -7,5 +7,4 @@ mod long_lease;
 mod overlap;
 mod pace;
 mod renewal;
-mod rounds;
 mod withholding;

@@ -1,4 +1,4 @@
-//! Leases that overlapped.
+//! Leases do not overlap if clocks drift, leaders freeze or settings differ.
 
 use streamraft::sim::{Failure, Rng};
 use streamraft::{Command, Error, NodeType};
@@ -137,6 +137,33 @@ fn etcd_2618_mixed_election_timeouts_never_make_two_leaders() -> Result<(), Fail
             holder(world).is_some_and(|leader| leader != 1)
         })?;
         assert!(took >= Some(ms(lease)), "{took:?}");
+    }
+    Ok(())
+}
+
+/// A follower's window begins when the heartbeat arrives, so it ends after the lease. The clocks of leader and followers differ
+/// by as much as the bound allows. The simulator refuses two leases at once.
+/// (6.4.1-3)
+#[test]
+fn leases_do_not_overlap_at_the_maximum_clock_drift() -> Result<(), Failure> {
+    for seed in seeds(6) {
+        let mut cluster = nodes(1..=3).conditions(delay(0, 80)).build(seed)?;
+        for (id, ppm) in [(1, -50_000), (2, 50_000), (3, 50_000)] {
+            cluster.set_rate(&id, ppm);
+        }
+        cluster.settle(ms(5_000))?;
+        for _ in 0..4 {
+            cluster.run(ms(300 + seed * 7))?;
+            let Some(leader) = holder(cluster.world()) else {
+                continue;
+            };
+            separate(&mut cluster, &[leader]);
+            let other = cluster.run_until(ms(5_000), |world| {
+                holder(world).is_some_and(|other| other != leader)
+            })?;
+            assert!(other.is_some(), "seed {seed}:\n{}", cluster.chart());
+            cluster.heal();
+        }
     }
     Ok(())
 }

@@ -3,11 +3,11 @@
 use streamraft::sim::Failure;
 use streamraft::{Command, LogPosition, MessageKind, MsgRouter, NodeType};
 
-use crate::cluster::{delay, elected, holder, ms, nodes, order, settled, state};
+use crate::cluster::{delay, holder, ms, nodes, order, set_position, settled, state, watched};
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, MOMENT, One, ask_pre_vote, ask_vote, ask_vote_marked,
-    config, granted, heartbeat, heartbeat_response, heartbeat_response_at, is_heartbeat,
-    is_pre_vote_request, is_timeout_now, is_vote_request, just_before, marked, vote,
+    ELECTION_TIMEOUT, HEARTBEAT, MOMENT, One, ask_pre_vote, ask_vote, ask_vote_marked, granted,
+    heartbeat, heartbeat_response, heartbeat_response_at, is_timeout_now, just_before, marked,
+    vote,
 };
 use support::seeds::seeds;
 
@@ -32,37 +32,6 @@ fn a_leader_gives_up_its_lease_before_it_sends_timeout_now() {
         assert_eq!(rest.receivers(is_timeout_now), [2]);
         assert_eq!(rest.messages()[0].1.term, 1);
     }
-}
-
-/// "This request has the same effect as the target server's election timer firing: the target server starts a new
-/// election (incrementing its term and becoming a candidate)."
-/// (3.10-4)
-#[test]
-fn a_transfer_target_starts_an_election_at_once() {
-    let mut node = One::follower(2, 3, 1, 1);
-
-    let out = node.receive(1, 1, MessageKind::TimeoutNow);
-
-    let state = &out.states()[0];
-    assert_eq!((state.node_type(), state.term()), (NodeType::Candidate, 2));
-    assert_eq!(state.hard_state().voted_for(), Some(&2));
-    assert_eq!(out.receivers(is_vote_request), [1, 3]);
-    assert_eq!(out.receivers(is_pre_vote_request), support::NONE);
-}
-
-/// Only a follower obeys `TimeoutNow`, and only from the leader that it follows, in their term.
-#[test]
-fn a_node_obeys_timeout_now_only_from_its_leader() {
-    let mut follower = One::follower(2, 3, 1, 4);
-    let kept = follower.state().hard_state().clone();
-    for (from, term) in [(3, 4), (1, 3), (3, 3), (9, 4)] {
-        assert_eq!(follower.receive(from, term, MessageKind::TimeoutNow).0, []);
-    }
-    assert_eq!(follower.state().hard_state(), &kept);
-
-    let mut leader = One::leader_with_lease(3);
-    assert_eq!(leader.receive(2, 1, MessageKind::TimeoutNow).0, []);
-    assert!(leader.leads());
 }
 
 /// A whole transfer takes no election timeout.
@@ -194,80 +163,6 @@ fn a_leader_cut_off_during_a_transfer_steps_down() {
     assert_eq!(node.state().lease(), None);
 }
 
-/// Resigning hands over to the first successor: alive, with the longest log, and with the highest priority.
-#[test]
-fn a_leader_that_resigns_hands_over_to_the_first_successor() {
-    let position = LogPosition::new(1, 8);
-    let answers = [
-        // Position and priority of nodes 2, 3 and 4; 5 is dead.
-        ([(8, 0), (8, 0), (8, 0)], Some(2)),
-        ([(8, 0), (8, 5), (8, 0)], Some(3)),
-        ([(8, 1), (7, 5), (8, 2)], Some(4)),
-        ([(7, 1), (7, 5), (7, 2)], Some(3)),
-        ([(7, 1), (6, 5), (7, 2)], Some(4)),
-    ];
-    for (answers, expected) in answers {
-        for command in [Command::Resign, Command::Stop] {
-            let mut node = One::leader(5);
-            node.election.set_position(position);
-            for (voter, (index, priority)) in (2..).zip(answers) {
-                let kind = MessageKind::HeartbeatResponse {
-                    round: 0,
-                    position: LogPosition::new(1, index),
-                    priority: Some(priority),
-                };
-                node.receive(voter, 1, kind);
-            }
-
-            let out = node.command(command).expect("it leads");
-
-            assert_eq!(out.states()[0].node_type(), NodeType::Follower);
-            assert_eq!(out.receivers(is_timeout_now), Vec::from_iter(expected));
-            assert_eq!(out.receivers(is_heartbeat), support::NONE);
-        }
-    }
-}
-
-/// The successor lacks an entry, so it would need the vote of this leader, which refuses.
-#[test]
-fn a_leader_that_resigns_skips_successors_that_cannot_win() {
-    for (alive, expected) in [(2, vec![]), (3, vec![2])] {
-        let mut node = One::leader(5);
-        node.election.set_position(LogPosition::new(1, 8));
-        for voter in 2..2 + alive {
-            let kind = MessageKind::HeartbeatResponse {
-                round: 0,
-                position: LogPosition::new(1, 7),
-                priority: Some(0),
-            };
-            node.receive(voter, 1, kind);
-        }
-        let out = node.command(Command::Resign).expect("it leads");
-        assert_eq!(out.receivers(is_timeout_now), expected, "{alive} are alive");
-    }
-}
-
-/// A node is no successor if it has been silent for an election timeout, even if its log was up to date.
-#[test]
-fn a_leader_that_resigns_does_not_hand_over_to_a_dead_node() {
-    let position = LogPosition::new(1, 8);
-    let mut node = One::leader(4);
-    node.election.set_position(position);
-    node.receive(4, 1, heartbeat_response_at(0, position));
-    node.receive(2, 1, heartbeat_response(0));
-    node.receive(3, 1, heartbeat_response(0));
-    node.wait_answered(ELECTION_TIMEOUT + HEARTBEAT * 2, &[2, 3]);
-    assert_eq!(node.state().followers(), [2, 3]);
-
-    let out = node.command(Command::Resign).expect("it leads");
-
-    assert_eq!(
-        out.receivers(is_timeout_now),
-        support::NONE,
-        "two are behind, one is dead"
-    );
-}
-
 /// During a transfer, a leader has no lease. So it withholds no vote, not even from a candidate without the transfer flag.
 #[test]
 fn a_leader_grants_votes_during_a_transfer() {
@@ -279,21 +174,6 @@ fn a_leader_grants_votes_during_a_transfer() {
         assert_eq!(granted(&node.receive(2, 1, ask_pre_vote(1)).to(2)), [true]);
         assert_eq!(granted(&node.receive(2, 2, request).to(2)), [true]);
     }
-}
-
-/// A leader that was elected by a transfer has no lease before its own first confirmation.
-#[test]
-fn a_leader_elected_by_transfer_earns_its_own_lease() {
-    let mut node = One::new(config(2, 3));
-    node.receive(1, 1, heartbeat(0));
-    node.receive(1, 1, MessageKind::TimeoutNow);
-    node.receive(1, 2, vote(true));
-    assert_eq!(
-        (node.state().node_type(), node.state().lease()),
-        (NodeType::Leader, None)
-    );
-    node.receive(1, 2, heartbeat_response(0));
-    assert_eq!(node.state().lease(), Some(node.now + LEASE_SPAN));
 }
 
 /// "Its next message to the prior leader will include its new term number, causing the prior leader to step down. At this
@@ -311,42 +191,60 @@ fn the_old_leader_steps_down_on_the_targets_vote_request() {
     assert_eq!(granted(&out.to(2)), [true]);
 }
 
-/// The prior leader gave the transfer up, but its target still obeys later: "at worst this mistake will result in an extra
-/// election". (3.10-7)
+/// redpanda-data/redpanda#2606, hashicorp/raft#487: leadership was transferred to a node whose log was behind. It raised the
+/// term and lost, and nobody led.
 #[test]
-fn a_late_timeout_now_costs_at_most_one_extra_election() -> Result<(), Failure> {
-    for seed in seeds(5) {
-        let mut cluster = nodes(1..=3).conditions(delay(1, 5)).build(seed)?;
+fn redpanda_2606_a_lagging_node_gets_no_timeout_now() -> Result<(), Failure> {
+    for seed in seeds(4) {
+        let (nodes, sent) = watched(nodes(1..=3).conditions(delay(1, 10)));
+        let mut cluster = nodes.build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
-        let to = leader % 3 + 1;
+        let (behind, level) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        set_position(&mut cluster, &[leader, level], LogPosition::new(1, 5))?;
         cluster.run(ms(500))?;
-        // `TimeoutNow` waits in the target's socket until the transfer has lapsed and the leader is elected again.
-        cluster.pause(&to, ms(900 + 5 * seed));
-        order(&mut cluster, leader, Command::Transfer(to))?;
-        cluster.run(ms(5_000))?;
-
-        assert!(
-            settled(cluster.world()).is_some(),
-            "seed {seed}:\n{}",
-            cluster.chart()
+        order(&mut cluster, leader, Command::Transfer(behind))?;
+        assert_eq!(
+            holder(cluster.world()),
+            None,
+            "it stops serving while it tries"
         );
-        // The first leader, its second election, and one more.
-        assert!(elected(&cluster) <= 3, "seed {seed}:\n{}", cluster.chart());
+
+        let took = cluster.run_until(ms(5_000), |world| settled(world).is_some())?;
+
+        // The leader is elected again, which takes five messages.
+        let limit = ELECTION_TIMEOUT + ms(50);
+        assert!(took.is_some_and(|took| took <= limit), "{took:?}");
+        assert_eq!(holder(cluster.world()), Some(leader));
+        assert_eq!(sent.senders(is_timeout_now), support::NONE);
+        // A leader that resigns looks for a successor whose log is up to date.
+        cluster.run(ms(100))?;
+        order(&mut cluster, leader, Command::Resign)?;
+        let took = cluster.run_until(ms(200), |world| settled(world) == Some(level))?;
+        assert!(took.is_some(), "seed {seed}:\n{}", cluster.chart());
     }
     Ok(())
 }
 
-/// optimism#18697: two nodes that could not do the work handed over to each other, and never to the third one.
+/// databendlabs/openraft#2088: the `TimeoutNow` of a transfer was lost. The leader had stopped serving and never resumed.
 #[test]
-fn a_leader_that_resigns_does_not_hand_back_to_its_predecessor() {
-    let mut node = One::follower(2, 3, 1, 1);
-    node.receive(1, 1, MessageKind::TimeoutNow);
-    for voter in [1, 3] {
-        node.receive(voter, 2, vote(true));
+fn openraft_2088_a_lost_timeout_now_costs_one_election_timeout() -> Result<(), Failure> {
+    for seed in seeds(5) {
+        let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
+        let leader = cluster.settle(ms(5_000))?;
+        let to = leader % 3 + 1;
+        cluster.run(ms(500))?;
+        cluster.cut(&leader, &to);
+        order(&mut cluster, leader, Command::Transfer(to))?;
+        assert_eq!(state(&cluster, leader).transferring_to(), Some(&to));
+
+        let took = cluster.run_until(ms(5_000), |world| holder(world).is_some())?;
+
+        assert!(
+            took.is_some_and(|took| took <= ms(1_050)),
+            "seed {seed}: {took:?}"
+        );
+        let now = holder(cluster.world()).expect("just seen");
+        assert_eq!(state(&cluster, now).transferring_to(), None);
     }
-    for voter in [1, 3] {
-        node.receive(voter, 2, heartbeat_response(0));
-    }
-    let out = node.command(Command::Resign).unwrap();
-    assert_eq!(out.receivers(is_timeout_now), [3]);
+    Ok(())
 }

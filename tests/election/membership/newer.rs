@@ -1,10 +1,15 @@
-//! Newer memberships: who may send one, who accepts it, and who is told of it.
+//! Newer and conflicting memberships: who may send one, who accepts it, and what it must not change.
 
-use streamraft::{Command, Membership, MembershipVersion, MessageKind, NodeType};
+use std::time::Duration;
 
+use streamraft::sim::Failure;
+use streamraft::{Command, Config, HardState, Membership, MembershipVersion, NodeType};
+
+use crate::cluster::{elected, holder, ms, quick, state, tuned};
+use crate::membership::node_type;
 use crate::one::{
-    HEARTBEAT, One, Outputs, ask_vote, granted, heartbeat, heartbeat_response, is_vote_request,
-    learn, vote,
+    ELECTION_TIMEOUT, One, Outputs, ask_vote, config, granted, heartbeat, heartbeat_response, held,
+    is_vote_request, learn, pre_vote, second_version, vote, waits,
 };
 
 /// A membership with these voters and this version.
@@ -98,35 +103,6 @@ fn a_leader_takes_a_newer_membership_only_with_a_newer_term() {
     assert_eq!(state.voters(), [1, 2]);
 }
 
-/// A removed node that still asks under its old membership is told the new one each time, because messages can be lost. The
-/// leader keeps nothing about it in between, so it can tell any number of removed nodes.
-#[test]
-fn a_removed_node_gets_the_membership_each_time_it_asks() {
-    let mut node = One::leader_with_lease(3);
-    let ask = |round| MessageKind::PreVoteRequest {
-        round,
-        position: streamraft::LogPosition::default(),
-        priority: Some(0),
-    };
-    for round in 0..5 {
-        for stranger in 10..30 {
-            let out = node.receive_under(MembershipVersion::new(0, 1), stranger, 0, ask(round));
-            let [(to, message)] = &out.messages()[..] else {
-                panic!("{stranger} in round {round}: {out:?}")
-            };
-            assert_eq!((*to, message.membership.is_some()), (stranger, true));
-            let refused = matches!(
-                message.kind,
-                MessageKind::PreVoteResponse { granted: false, .. }
-            );
-            assert!(refused, "{message:?}");
-        }
-        let out = node.wait_answered(HEARTBEAT, &[2, 3]);
-        let told = out.messages().iter().any(|(to, _)| *to > 3);
-        assert!(!told, "told once for each time that it asks: {out:?}");
-    }
-}
-
 /// A member that holds another list under the same version was started with a wrong list. It gets no vote, and no response that
 /// it could take for one.
 #[test]
@@ -168,4 +144,117 @@ fn a_newer_target_cancels_a_followers_set_nodes() {
         let out = node.receive(1, 1, heartbeat(round));
         assert!(!targets(&out).contains(&vec![1, 2, 3, 4]), "{out:?}");
     }
+}
+
+/// The saved membership is older than the one in the settings. The node continues with the saved one.
+#[test]
+fn octo_im_42_a_restored_membership_overrides_the_config() {
+    let saved = HardState::new(4, Some(2), Membership::initial([1, 2, 3, 4, 5]));
+    let node = One::new(config(3, 3).restore(saved.clone()));
+    assert_eq!(node.state().hard_state(), &saved);
+    assert_eq!(node.state().voters(), [1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn a_membership_version_is_displayed_as_term_and_number() {
+    assert_eq!(MembershipVersion::new(7, 12).to_string(), "7.12");
+}
+
+const STEP: Duration = Duration::from_millis(333);
+
+#[test]
+fn a_new_membership_does_not_reset_a_followers_timer() {
+    let mut node = One::follower(2, 3, 1, 1);
+    let before = node.election.poll_timeout();
+    learn(&mut node, 3, 1, second_version(1..=4), pre_vote(0, false));
+    assert_eq!(node.state().voters(), [1, 2, 3, 4]);
+    assert_eq!(node.election.poll_timeout(), before);
+}
+
+#[test]
+fn a_new_membership_makes_a_candidate_wait_for_its_turn_again() {
+    let mut node = One::new(config(3, 3).bootstrap());
+    node.campaign(&[]);
+    assert_eq!(node.state().node_type(), NodeType::Candidate);
+    learn(&mut node, 1, 0, second_version(1..=4), pre_vote(0, false));
+    assert_eq!(
+        (node.state().node_type(), node.state().voters().len()),
+        (NodeType::Follower, 4)
+    );
+    assert!(
+        waits(&node) >= STEP && waits(&node) < ELECTION_TIMEOUT,
+        "{:?}",
+        waits(&node)
+    );
+}
+
+#[test]
+fn a_membership_that_differs_in_more_than_its_target_is_a_conflict() {
+    type Change = fn(&mut Membership<u64>);
+    let changes: [Change; 4] = [
+        |other| other.voters = vec![1, 2, 4],
+        |other| (other.voters, other.target) = (vec![1, 2, 4], vec![1, 2]),
+        |other| other.learners = vec![4],
+        |other| (other.learners, other.target) = (vec![4], vec![1, 2]),
+    ];
+    for (case, change) in changes.into_iter().enumerate() {
+        let mut node = One::leader_with_lease(3);
+        let mut other = held(&node);
+        change(&mut other);
+        let before = held(&node);
+        learn(&mut node, 2, 1, other, heartbeat_response(0));
+        assert_eq!(node.election.stats().conflicting, 1, "case {case}");
+        assert_eq!(held(&node), before, "case {case}");
+    }
+}
+
+#[test]
+fn a_membership_of_the_current_term_does_not_clear_the_vote() {
+    let mut node = One::restored(1, 3, 5, Some(2));
+    let mut membership = second_version(1..=4);
+    membership.version.term = 5;
+    learn(&mut node, 3, 5, membership, pre_vote(0, false));
+    assert_eq!(node.state().voters().len(), 4);
+    assert_eq!(node.state().hard_state().voted_for(), Some(&2));
+    assert_eq!(node.state().term(), 5);
+}
+
+#[test]
+fn a_node_started_with_a_wrong_node_list_disturbs_nobody() -> Result<(), Failure> {
+    // The list names two of the real voters, and the node itself.
+    let nodes = tuned(1..=3, |config| match config.node_id() {
+        4 => quick(Config::with_id(4, [1, 2, 4]).expect("a good list by itself")),
+        _ => quick(config),
+    });
+    let mut cluster = nodes.joiners([4]).build(1)?;
+    cluster.run(ms(3_000))?;
+    let leader = holder(cluster.world()).expect("the real cluster leads itself");
+    assert!((1..=3).contains(&leader));
+    assert_eq!(elected(&cluster), 1, "undisturbed");
+    for id in 1..=3 {
+        assert_eq!(state(&cluster, id).voters(), [1, 2, 3]);
+    }
+    assert_ne!(node_type(&cluster, 4), NodeType::Leader);
+    Ok(())
+}
+
+#[test]
+fn nodes_with_conflicting_memberships_refuse_each_other() -> Result<(), Failure> {
+    let nodes = tuned(1..=2, |config| match config.node_id() {
+        3 => quick(Config::with_id(3, [1, 2, 3]).expect("a good list by itself")),
+        _ => quick(config),
+    });
+    let mut cluster = nodes.joiners([3]).build(1)?;
+    cluster.disconnect(&1, &2);
+    cluster.run(ms(2_000))?;
+    assert_eq!(
+        elected(&cluster),
+        0,
+        "3 could win with the votes of 1 and 2, which hold another list"
+    );
+    for id in [1, 2] {
+        let stats = cluster.world().node(&id).unwrap().stats();
+        assert!(stats.strangers + stats.conflicting > 0);
+    }
+    Ok(())
 }

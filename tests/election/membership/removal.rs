@@ -1,14 +1,16 @@
-//! Nodes that join, leave or have left the cluster.
+//! A voter leaves only if the others keep a quorum, and disturbs nobody afterwards.
 
 use streamraft::sim::Failure;
-use streamraft::{Command, HardState, LogPosition, Membership, NodeType};
+use streamraft::{Command, Config, HardState, Inbound, LogPosition, Membership, Message, NodeType};
 
 use crate::cluster::{
-    Cluster, Sent, delay, elected, holder, ms, nodes, order, separate, set_position, settled,
-    state, watched,
+    Cluster, Sent, delay, elected, holder, ms, nodes, order, quick, separate, set_position,
+    settled, state, tuned, watched,
 };
+use crate::membership::{await_voters, led, node_type, wish};
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, One, config, heartbeat_response, is_pre_vote_request, vote,
+    ELECTION_TIMEOUT, HEARTBEAT, One, brings_membership, config, heartbeat_response,
+    is_pre_vote_request, vote,
 };
 use support::seeds::seeds;
 
@@ -118,69 +120,157 @@ fn scylladb_10618_a_leaving_node_is_elected_if_no_other_can_win() -> Result<(), 
     Ok(())
 }
 
-/// Ongaro on raft-dev, 2015: a leader added or removed a server before it had committed anything in its own term. Elsewhere, a
-/// change of an older term went on, so two majorities did not overlap.
 #[test]
-fn raft_dev_2015_a_new_leader_needs_a_quorum_to_change_voters() {
-    let mut node = One::leader(3);
-    node.command(Command::SetNodes(vec![1, 2, 3, 4]))
+fn removing_a_voter_keeps_the_state_of_the_other_followers() {
+    let mut node = One::leader_with_lease(4);
+    node.command(Command::SetNodes(vec![1, 2, 4]))
         .expect("a good list");
-
-    // The new node answers, but does not count towards the quorum.
-    node.wait_answered(ELECTION_TIMEOUT - HEARTBEAT * 3, &[4]);
-    assert_eq!(node.state().node_type(), NodeType::Leader);
-    assert_eq!(node.state().voters(), [1, 2, 3]);
-
-    node.wait_answered(HEARTBEAT * 2, &[2, 4]);
-    assert_eq!(node.state().voters(), [1, 2, 3, 4]);
+    node.wait_answered(HEARTBEAT, &[2, 3]);
+    assert_eq!(node.state().voters(), [1, 2, 4]);
+    assert_eq!(node.state().followers(), [2, 4], "4 answered a moment ago");
 }
 
-/// The voters confirmed this leader in an older term, and not in the current one.
 #[test]
-fn raft_dev_2015_confirmations_from_an_older_term_do_not_count() {
+fn a_removed_node_gets_the_new_membership_and_then_no_messages() {
     let mut node = One::leader_with_lease(3);
-    node.wait_answered(HEARTBEAT * 3, &[2, 3]);
-    node.wait(ELECTION_TIMEOUT);
-    node.campaign(&[2]);
-    node.receive(2, 2, vote(true));
+    let out = node
+        .command(Command::SetNodes(vec![1, 2]))
+        .expect("a good list");
+    let out = [out, node.wait_answered(HEARTBEAT, &[2])];
+    assert_eq!(node.state().voters(), [1, 2]);
+    assert!(out.iter().any(|out| brings_membership(out, 3)));
+    let after = node.wait_answered(ELECTION_TIMEOUT, &[2]);
+    assert!(after.to(3).is_empty(), "{:?}", after.to(3));
+}
+
+#[test]
+fn a_node_removed_and_added_again_at_once_is_not_a_stranger() {
+    let mut node = One::leader_with_lease(3);
     node.command(Command::SetNodes(vec![1, 2]))
         .expect("a good list");
-    assert_eq!(
-        (node.state().term(), node.state().voters()),
-        (2, &[1, 2, 3][..])
-    );
-
-    // Late responses of the older term.
-    for round in [200_000, 300_000] {
-        node.receive(2, 1, heartbeat_response(round));
-        node.receive(3, 1, heartbeat_response(round));
+    let under = node.state().hard_state().membership().version;
+    let answer = Message::new(1, under, heartbeat_response(0));
+    // No output is taken, so the node that leaves is not told.
+    let inputs = [
+        Inbound::FromNode(2, answer),
+        Inbound::FromSelf(Command::SetNodes(vec![1, 2, 3])),
+    ];
+    for input in inputs {
+        node.election.handle(node.now, input).expect("all is well");
     }
-    node.wait(HEARTBEAT * 2);
+    assert_eq!(
+        node.state().learners(),
+        [3],
+        "it has left, and waits to be a voter again"
+    );
+    node.drain();
+    node.receive(3, 1, heartbeat_response(0));
+    assert_eq!(node.election.stats().strangers, 0);
+    node.wait_answered(HEARTBEAT * 2, &[2, 3]);
     assert_eq!(node.state().voters(), [1, 2, 3]);
-
-    node.wait_answered(HEARTBEAT * 2, &[2]);
-    assert_eq!(node.state().voters(), [1, 2]);
 }
 
-/// Two memberships that differ by more than one voter may have majorities that do not overlap. So voters are added and removed
-/// one at a time, even if all of them have answered.
 #[test]
-fn raft_dev_2015_voters_come_and_go_one_at_a_time() {
-    let mut node = One::leader_with_lease(3);
-    let everyone: Vec<u64> = (2..=7).collect();
-    let mut voters = vec![1, 2, 3];
-    for target in [vec![1, 2, 3, 4, 5, 6, 7], vec![1, 4], vec![1, 2, 3]] {
-        let told = node
-            .command(Command::SetNodes(target.clone()))
-            .expect("a good list");
-        let walked = node.wait_answered(HEARTBEAT * 40, &everyone);
-        for state in told.states().iter().chain(&walked.states()) {
-            let next = state.voters();
-            let common = next.iter().filter(|id| voters.contains(id)).count();
-            let apart = next.len() + voters.len() - 2 * common;
-            assert!(apart <= 1, "from {voters:?} to {next:?}");
-            voters = next.to_vec();
-        }
-        assert_eq!(voters, target);
+fn nodes_are_removed_one_by_one_down_to_one() -> Result<(), Failure> {
+    let (mut cluster, leader) = led(&[1, 2, 3, 4, 5], &[])?;
+    let mut left = vec![1, 2, 3, 4, 5];
+    while left.len() > 1 {
+        let gone = *left
+            .iter()
+            .find(|id| **id != leader)
+            .expect("more than one is left");
+        left.retain(|id| *id != gone);
+        wish(&mut cluster, leader, &left)?;
+        assert_eq!(
+            await_voters(&mut cluster, &left, ms(1_000))?,
+            leader,
+            "nobody else needs to lead"
+        );
+        cluster.run(ms(20))?;
+        assert_eq!(node_type(&cluster, gone), NodeType::Learner, "it was told");
+        assert_eq!(
+            state(&cluster, gone).voters(),
+            left,
+            "and what the voters are now"
+        );
     }
+    assert_eq!(elected(&cluster), 1, "one leader all the way");
+    cluster.run(ms(5_000))?;
+    assert_eq!(
+        holder(cluster.world()),
+        Some(leader),
+        "a cluster of one, and the removed keep quiet"
+    );
+    assert_eq!(elected(&cluster), 1);
+    Ok(())
+}
+
+#[test]
+fn set_nodes_on_every_live_node_replaces_a_dead_leader() -> Result<(), Failure> {
+    let (mut cluster, leader) = led(&[1, 2, 3], &[4])?;
+    cluster.lose_power(&leader)?;
+    let mut nodes: Vec<u64> = [1, 2, 3].into_iter().filter(|id| *id != leader).collect();
+    nodes.push(4);
+    for id in nodes.clone() {
+        wish(&mut cluster, id, &nodes)?;
+    }
+    let new = await_voters(&mut cluster, &nodes, ms(2_000))?;
+    assert!(nodes.contains(&new));
+    // The old leader returns with its old disk. It learns that it was removed, and disturbs nobody.
+    let term = state(&cluster, new).term();
+    cluster.start(&leader)?;
+    cluster.run(ms(3_000))?;
+    assert_eq!(
+        node_type(&cluster, leader),
+        NodeType::Learner,
+        "{}",
+        cluster.chart()
+    );
+    assert_eq!(
+        (holder(cluster.world()), state(&cluster, new).term()),
+        (Some(new), term)
+    );
+    Ok(())
+}
+
+/// One voter has lost its disk. The other one no longer hears the leader, and asks for votes.
+#[test]
+fn a_voter_that_does_not_hear_the_leader_keeps_its_vote() -> Result<(), Failure> {
+    let lead_long = |config: Config<u64>| quick(config).leadership_timeout(ms(600));
+    let mut cluster = tuned(1..=3, lead_long).build(7)?;
+    let leader = cluster.settle(ms(2_000))?;
+    let lost = 1 + leader % 3;
+    cluster.wipe(&lost)?;
+    wish(&mut cluster, leader, &[lost])?;
+    cluster.run(ms(200))?;
+    cluster.mute(&leader);
+    cluster.run(ms(500))?;
+    assert_eq!(state(&cluster, leader).voters(), [1, 2, 3]);
+    cluster.heal();
+    cluster.start(&lost)?;
+    await_voters(&mut cluster, &[lost], ms(5_000))?;
+    Ok(())
+}
+
+#[test]
+fn a_voter_is_kept_while_its_removal_would_lose_the_quorum() -> Result<(), Failure> {
+    let (mut cluster, leader) = led(&[1, 2, 3], &[])?;
+    let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    let (dead, alive) = (others[0], others[1]);
+    cluster.lose_power(&dead)?;
+    cluster.run(ms(300))?;
+    let mut rest = vec![leader, dead];
+    rest.sort_unstable();
+    wish(&mut cluster, leader, &rest)?;
+    cluster.run(ms(3_000))?;
+    assert_eq!(
+        state(&cluster, leader).voters(),
+        [1, 2, 3],
+        "without {alive} there would be no quorum"
+    );
+    assert_eq!(state(&cluster, leader).waiting_for(), [dead]);
+    assert_eq!(holder(cluster.world()), Some(leader));
+    cluster.start(&dead)?;
+    await_voters(&mut cluster, &rest, ms(2_000))?;
+    Ok(())
 }

@@ -1,36 +1,13 @@
-//! A leader tracks which peers have its membership. Only their responses count towards a membership step, and the others get it again.
+//! A leader tracks which peers have its membership, and sends it to the others.
 
-use streamraft::{Command, MembershipVersion, MessageKind};
+use streamraft::sim::Failure;
+use streamraft::{Inbound, MembershipVersion, Message, MessageKind};
 
+use crate::cluster::{Cluster, ms, settled};
+use crate::membership::{await_voters, led, wish};
 use crate::one::{
-    ELECTION_TIMEOUT, HEARTBEAT, One, ask_pre_vote, brings_membership, heartbeat,
-    heartbeat_response,
+    ELECTION_TIMEOUT, HEARTBEAT, One, ask_pre_vote, brings_membership, heartbeat_response,
 };
-
-/// A response to a heartbeat from before the installation does not count, even if its sender holds the new membership. The
-/// sender's vote may be free before the lease that an older quorum confirmed has ended.
-#[test]
-fn a_membership_is_confirmed_only_by_heartbeats_sent_after_it() {
-    let mut node = One::leader_with_lease(3);
-    node.wait(HEARTBEAT);
-    node.wait(HEARTBEAT / 2);
-    node.command(Command::SetNodes(vec![1, 2, 3, 4]))
-        .expect("a good list");
-    let (before, since) = (100_000, 150_000);
-    node.receive(4, 1, heartbeat_response(since));
-
-    node.receive(2, 1, heartbeat_response(before));
-    node.wait(HEARTBEAT / 4);
-    assert_eq!(
-        node.state().voters(),
-        [1, 2, 3],
-        "2 holds it by its membership_version, and answered too old a heartbeat"
-    );
-
-    node.receive(2, 1, heartbeat_response(since));
-    node.wait(HEARTBEAT);
-    assert_eq!(node.state().voters(), [1, 2, 3, 4]);
-}
 
 #[test]
 fn a_leader_resends_the_membership_to_an_outdated_peer() {
@@ -58,23 +35,96 @@ fn a_leader_resends_the_membership_to_a_peer_that_was_silent() {
     assert!(brings_membership(&node.wait_answered(HEARTBEAT, &[3]), 2));
 }
 
-/// A voter withheld a pre-vote because of one leader. It does not answer when the window of another leader ends.
 #[test]
-fn a_withheld_pre_vote_is_dropped_when_the_leader_changes() {
-    let mut node = One::follower(5, 5, 1, 1);
-    node.receive(2, 5, ask_pre_vote(1));
-    // Another node leads a newer term. In its window, a third node asks.
-    node.receive(3, 2, heartbeat(0));
-    node.receive(4, 2, ask_pre_vote(9));
+fn a_node_that_answers_with_an_outdated_membership_gets_the_new_one() {
+    let mut node = One::leader(3);
+    node.receive_under(MembershipVersion::new(0, 1), 2, 1, heartbeat_response(0));
+    assert!(brings_membership(&node.wait(HEARTBEAT), 2));
+}
 
-    let answered = node.wait(ELECTION_TIMEOUT);
+#[test]
+fn a_node_that_lost_its_membership_gets_it_again() {
+    let mut node = One::leader_with_lease(3);
+    assert!(!brings_membership(&node.wait(HEARTBEAT), 2), "it holds it");
+    // No output is taken in between, so the node was not told.
+    for (membership_version, kind) in [
+        (MembershipVersion::new(0, 1), ask_pre_vote(1)),
+        (MembershipVersion::new(1, 1), heartbeat_response(0)),
+    ] {
+        let message = Message::new(1, membership_version, kind);
+        node.election
+            .handle(node.now, Inbound::FromNode(2, message))
+            .expect("messages are no mistakes");
+    }
+    assert!(brings_membership(&node.drain(), 2));
+}
 
-    let yes = |kind: &MessageKind<u64>| {
-        matches!(kind, MessageKind::PreVoteResponse { granted: true, .. })
+#[test]
+fn a_stranger_gets_the_membership_but_is_not_added() {
+    let mut node = One::leader_with_lease(3);
+    for times in 1..=2 {
+        let out = node.receive_under(MembershipVersion::new(0, 0), 9, 0, ask_pre_vote(times));
+        assert!(brings_membership(&out, 9));
+        assert_eq!(node.election.stats().strangers, times);
+    }
+    let after = node.wait_answered(HEARTBEAT * 3, &[2, 3]);
+    assert!(after.to(9).is_empty(), "{:?}", after.to(9));
+}
+
+#[test]
+fn a_joined_node_that_lost_its_disk_rejoins() -> Result<(), Failure> {
+    let (mut cluster, leader) = led(&[1], &[4])?;
+    wish(&mut cluster, leader, &[1, 4])?;
+    await_voters(&mut cluster, &[1, 4], ms(2_000))?;
+    cluster.wipe(&4)?;
+    cluster.start(&4)?;
+    cluster
+        .run_until(ms(5_000), |world| settled(world).is_some())?
+        .expect("the two need each other");
+    Ok(())
+}
+
+/// A voter that does not hear its leader asks for votes, and so shows that it knows the membership. Then it loses its disk. The leader must
+/// send the membership again.
+#[test]
+fn a_voter_that_loses_its_disk_right_after_a_partition_rejoins() -> Result<(), Failure> {
+    let mut cluster = Cluster::elections(1..=3).build(7)?;
+    let leader = cluster.settle(ms(2_000))?;
+    let voter = leader % 3 + 1;
+    cluster.deafen(&voter);
+    cluster.run(ms(600))?;
+    cluster.wipe(&voter)?;
+    cluster.heal();
+    cluster.start(&voter)?;
+    await_voters(&mut cluster, &[1, 2, 3], ms(3_000))?;
+    Ok(())
+}
+
+/// A removed node that still asks under its old membership is told the new one each time, because messages can be lost. The
+/// leader keeps nothing about it in between, so it can tell any number of removed nodes.
+#[test]
+fn a_removed_node_gets_the_membership_each_time_it_asks() {
+    let mut node = One::leader_with_lease(3);
+    let ask = |round| MessageKind::PreVoteRequest {
+        round,
+        position: streamraft::LogPosition::default(),
+        priority: Some(0),
     };
-    assert_eq!(
-        answered.receivers(yes),
-        [4],
-        "2 asked in a campaign that is long over"
-    );
+    for round in 0..5 {
+        for stranger in 10..30 {
+            let out = node.receive_under(MembershipVersion::new(0, 1), stranger, 0, ask(round));
+            let [(to, message)] = &out.messages()[..] else {
+                panic!("{stranger} in round {round}: {out:?}")
+            };
+            assert_eq!((*to, message.membership.is_some()), (stranger, true));
+            let refused = matches!(
+                message.kind,
+                MessageKind::PreVoteResponse { granted: false, .. }
+            );
+            assert!(refused, "{message:?}");
+        }
+        let out = node.wait_answered(HEARTBEAT, &[2, 3]);
+        let told = out.messages().iter().any(|(to, _)| *to > 3);
+        assert!(!told, "told once for each time that it asks: {out:?}");
+    }
 }

@@ -10,7 +10,6 @@ pub(crate) mod hand;
 mod lapse;
 mod mistakes;
 mod order;
-mod surface;
 mod tasks;
 mod time;
 mod traits;

@@ -1,9 +1,9 @@
-//! The traits of a node and its parts, checked by the compiler.
+//! The traits of a node and its parts.
 
 use std::hash::Hash;
 
 use futures::stream::FusedStream;
-use futures::{Sink, Stream};
+use futures::{Sink, Stream, StreamExt};
 use streamraft::{
     ClusterTag, Command, Config, ConfigError, Election, Error, HardState, Inbound, LogPosition,
     Membership, MembershipVersion, Message, MessageKind, MsgRouter, NodeId, NodeState, NodeType,
@@ -80,4 +80,29 @@ fn elections_with_the_same_history_are_equal() {
     let copy = one.clone();
     while one.poll_output().is_some() {}
     assert_ne!(one, copy, "what waits to come out is part of it");
+}
+
+#[tokio::test(start_paused = true)]
+async fn size_hint_is_zero_only_after_the_stream_has_ended() {
+    let mut node = node(1, 1);
+    assert_eq!(node.size_hint(), (0, None));
+    let Some(MsgRouter::ToSelf(state)) = node.next().await else {
+        panic!("a cluster of one leads at once");
+    };
+    assert_eq!(state.node_type(), NodeType::Leader);
+    node.stop();
+    assert_eq!(
+        node.size_hint(),
+        (0, None),
+        "it has yet to say that it stopped"
+    );
+    while node.next().await.is_some() {}
+    assert_eq!(node.size_hint(), (0, Some(0)));
+}
+
+#[test]
+fn a_node_is_printed_with_its_id_and_its_state() {
+    let node = TinyRaft::new(config(42, 42)).expect("good settings");
+    let text = format!("{node:?}");
+    assert!(text.contains("42") && text.contains("Follower"), "{text}");
 }

@@ -1,39 +1,12 @@
-//! Faults 4, 6, 7 and 11: bad or excessive input.
+//! Stale replies, unknown kinds, strangers and other clusters are counted and ignored. Output that has become stale is dropped.
 
-use streamraft::sim::Failure;
-use streamraft::{Config, Inbound, LogPosition, MembershipVersion, Message, MessageKind, NodeType};
+use streamraft::{Inbound, MembershipVersion, Message, MessageKind};
 
-use crate::cluster::{Cluster, delay, elected, hear, ms, nodes, settled, state};
+use crate::cluster::{hear, ms};
 use crate::one::{
     HEARTBEAT, One, ask_pre_vote, ask_vote, ask_vote_marked, config, heartbeat, heartbeat_response,
     pre_vote, vote,
 };
-use support::seeds::seeds;
-
-/// Fault 4: an empty, spaced or long name caused a panic, as did a list without the node itself. Duplicates inflated the
-/// quorum.
-#[test]
-fn invalid_node_ids_and_lists_are_refused_with_a_reason() {
-    let long = "a".repeat(64);
-    let cases: [(&str, &[&str], &str); 7] = [
-        ("", &["a"], "node_id"),
-        ("a b", &["a b"], "node_id"),
-        (&long, &[&long], "node_id"),
-        ("a", &["a", ""], "nodes"),
-        ("a", &["a", "b\t"], "nodes"),
-        ("a", &[], "empty"),
-        ("a", &["a", "b", "b"], "twice"),
-    ];
-    for (me, nodes, expected) in cases {
-        let refused = Config::new(me, nodes.iter()).expect_err(expected);
-        assert!(
-            refused.to_string().contains(expected),
-            "{me:?} {nodes:?}: {refused}"
-        );
-    }
-    let longest = "a".repeat(63);
-    assert!(Config::new(&longest, [&longest]).is_ok());
-}
 
 /// A waiting message can become stale, such as a response in a term that is over or a heartbeat of a former leader. It is
 /// discarded then. A message carries the term in which it leaves, so it would be false.
@@ -74,7 +47,7 @@ fn queued_messages_that_became_stale_are_never_sent() {
     assert_eq!(said.to(3), []);
 }
 
-/// Fault 11, first half: one stale reply, even from a stranger, made the leader start over.
+/// In an older crate, one stale reply, even from a stranger, made the leader start over.
 #[test]
 fn a_leader_ignores_stale_replies_and_strangers() {
     let mut leader = One::leader_with_lease(3);
@@ -107,73 +80,6 @@ fn a_leader_ignores_stale_replies_and_strangers() {
     assert!(leader.leads());
 }
 
-/// One voter of five sends nothing but pre-vote requests, a thousand per second. It claims to be the best leader.
-#[test]
-fn a_pre_vote_flood_neither_deposes_a_leader_nor_blocks_elections() -> Result<(), Failure> {
-    for seed in seeds(4) {
-        let mut cluster = nodes(1..=5).conditions(delay(1, 5)).build(seed)?;
-        let leader = cluster.settle(ms(5_000))?;
-        let flooder = leader % 5 + 1;
-        cluster.lose_power(&flooder)?;
-        let flood = |cluster: &mut Cluster, round: u64| {
-            let live: Vec<u64> = cluster.world().running().map(|(id, _)| *id).collect();
-            for to in live {
-                let state = state(cluster, to);
-                let version = state.hard_state().membership().version;
-                let request = MessageKind::PreVoteRequest {
-                    round,
-                    position: LogPosition::new(state.term(), 99),
-                    priority: Some(99),
-                };
-                let message = Message::new(state.term() + seed % 2, version, request);
-                hear(cluster, (flooder, to), message)?;
-            }
-            cluster.run(ms(1))
-        };
-        let elections = elected(&cluster);
-        for round in 0..2_000 {
-            flood(&mut cluster, round)?;
-        }
-        assert_eq!(
-            settled(cluster.world()),
-            Some(leader),
-            "seed {seed}:\n{}",
-            cluster.chart()
-        );
-        assert_eq!(elected(&cluster), elections);
-
-        cluster.lose_power(&leader)?;
-        let mut round = 0;
-        while settled(cluster.world()).is_none() {
-            assert!(round < 3_000, "seed {seed}:\n{}", cluster.chart());
-            flood(&mut cluster, round)?;
-            round += 1;
-        }
-    }
-    Ok(())
-}
-
-/// Fault 11, second half: votes of strangers counted.
-#[test]
-fn votes_of_strangers_do_not_count() {
-    let (mut pre_candidate, round) = One::pre_candidate(5);
-    let mut candidate = One::candidate(5);
-    for stranger in [0, 6, 7, 8, u64::MAX] {
-        pre_candidate.receive(stranger, 0, pre_vote(round, true));
-        candidate.receive(stranger, 1, vote(true));
-    }
-    // A vote from outside in the node's own name does not count either.
-    pre_candidate.receive(1, 0, pre_vote(round, true));
-    candidate.receive(1, 1, vote(true));
-
-    assert_eq!(pre_candidate.state().term(), 0);
-    assert_eq!(candidate.state().node_type(), NodeType::Candidate);
-    for node in [&candidate, &pre_candidate] {
-        let stats = node.election.stats();
-        assert_eq!((stats.strangers, stats.malformed), (5, 1));
-    }
-}
-
 #[test]
 fn strangers_are_neither_voted_for_nor_followed() {
     let mut node = One::restored(3, 3, 1, None);
@@ -202,4 +108,12 @@ fn a_node_of_another_cluster_takes_no_part() {
         assert_eq!(node.drain().to(1).len(), answers, "{name}");
         assert_eq!(node.election.stats().foreign_cluster, foreign, "{name}");
     }
+}
+
+#[test]
+fn an_unknown_kind_is_counted_and_not_answered() {
+    let mut node = One::leader_with_lease(3);
+    let out = node.receive(2, 1, MessageKind::Unknown);
+    assert!(out.0.is_empty());
+    assert_eq!(node.election.stats().unsupported, 1);
 }

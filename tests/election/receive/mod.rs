@@ -3,5 +3,4 @@
 mod bad_input;
 mod bytes;
 mod ignored;
-mod limits;
 mod repeated;

@@ -1,5 +1,6 @@
 //! A term has at most one leader: who gets a vote, which votes count, and how terms grow.
 
+mod counting;
 mod end_of_terms;
 mod granting;
 mod once;

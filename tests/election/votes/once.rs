@@ -1,16 +1,11 @@
-//! Each node has one vote per term, and only votes count.
+//! A node votes for one candidate per term, whatever it hears, and even after a restart.
 
-use streamraft::sim::Failure;
-use streamraft::{
-    HardState, LogPosition, Membership, MembershipVersion, Message, MessageKind, NodeType,
-};
+use streamraft::{LogPosition, MessageKind, NodeType};
 
-use crate::cluster::{delay, elected, ms, nodes, set_position, settled, watched};
 use crate::one::{
     ELECTION_TIMEOUT, One, ask_pre_vote, ask_vote, ask_vote_marked, config, granted, heartbeat,
-    heartbeat_response, is_pre_vote_request, is_vote_request, pre_vote, vote,
+    heartbeat_response, is_pre_vote_request, pre_vote, saved, vote,
 };
-use support::seeds::seeds;
 
 /// Node 3 of five, which has voted for 2 in term 4.
 fn voter() -> One {
@@ -89,40 +84,6 @@ fn camunda_5356_a_role_change_does_not_reset_the_vote() {
     assert_no_second_vote(&mut node, "having followed");
 }
 
-/// andreev-io/little-raft#44: a candidate counted a delayed grant of an older term.
-#[test]
-fn little_raft_44_a_vote_granted_in_another_term_does_not_count() {
-    let mut node = One::candidate(5);
-    node.campaign(&[2, 3]);
-    assert_eq!(node.state().term(), 2);
-
-    for voter in 2..=5 {
-        node.receive(voter, 1, vote(true));
-        node.receive(voter, 0, vote(true));
-    }
-
-    assert_eq!(node.state().node_type(), NodeType::Candidate);
-    assert_eq!(node.election.stats().stale, 8);
-    // A vote of a newer term does not count either, because this node did not campaign in that term.
-    node.receive(2, 3, vote(true));
-    assert_eq!(
-        (node.state().node_type(), node.state().term()),
-        (NodeType::Follower, 3)
-    );
-}
-
-/// xnnyygn/xraft#27: one vote that the network duplicated was counted twice.
-#[test]
-fn xraft_27_a_duplicated_vote_counts_once() {
-    let mut node = One::candidate(5);
-    for _ in 0..10 {
-        node.receive(2, 1, vote(true));
-    }
-    assert_eq!(node.state().node_type(), NodeType::Candidate);
-    node.receive(3, 1, vote(true));
-    assert_eq!(node.state().node_type(), NodeType::Leader);
-}
-
 /// Mininglamp-OSS/octo-im#42: term and vote were lost in a change of role and a restart. Here the state that comes out before a
 /// message is enough to continue from.
 #[test]
@@ -144,129 +105,46 @@ fn octo_im_42_the_state_saved_before_a_vote_prevents_a_second_vote() {
     assert_no_second_vote(&mut again, "campaigning");
 }
 
-/// ClickHouse/ClickHouse#121252: pre-votes checked only for a leader, and not the log. So a node that could not win got them
-/// and deposed the leader, again and again.
+/// "Each server will vote for at most one candidate in a given term, on a first-come-first-served basis."
+/// (5.2-8)
 #[test]
-fn clickhouse_121252_a_node_that_cannot_win_gets_no_pre_vote() -> Result<(), Failure> {
-    let mut voter = One::restored(3, 3, 4, None);
-    voter.election.set_position(LogPosition::new(4, 7));
-    assert_eq!(
-        granted(&voter.receive(2, 4, ask_pre_vote(1)).to(2)),
-        [false]
-    );
-    // A node with an older membership gets no pre-vote either.
-    let mut message = Message::new(4, MembershipVersion::new(0, 0), ask_pre_vote(2));
-    let position = LogPosition::new(4, 7);
-    message.kind = MessageKind::PreVoteRequest {
-        round: 2,
-        position,
-        priority: Some(0),
-    };
-    let input = streamraft::Inbound::FromNode(2, message);
-    voter.election.handle(voter.now, input).expect("no mistake");
-    assert_eq!(granted(&voter.drain().to(2)), [false]);
+fn a_voter_votes_once_per_term_for_the_first_candidate() {
+    let mut node = One::restored(3, 5, 1, None);
 
-    for seed in seeds(4) {
-        let (nodes, sent) = watched(nodes(1..=3).conditions(delay(1, 10)));
-        let mut cluster = nodes.build(seed)?;
-        // Node 1 would be the first to campaign, but its log is behind.
-        set_position(&mut cluster, &[2, 3], LogPosition::new(1, 5))?;
-        cluster.run(ms(60_000))?;
-        let leader = settled(cluster.world()).expect("2 or 3");
-        assert_eq!(
-            (leader, elected(&cluster)),
-            (2, 1),
-            "seed {seed}:\n{}",
-            cluster.chart()
-        );
-        cluster.lose_power(&2)?;
-        cluster.run(ms(60_000))?;
-        assert_eq!((settled(cluster.world()), elected(&cluster)), (Some(3), 2));
-        assert!(!sent.senders(is_vote_request).contains(&1));
+    let first = node.receive(2, 2, ask_vote());
+    let second = node.receive(4, 2, ask_vote());
+    let again = node.receive(5, 2, ask_pre_vote(1));
+
+    assert_eq!(granted(&first.to(2)), [true]);
+    assert_eq!(granted(&second.to(4)), [false]);
+    assert_eq!(node.state().hard_state().voted_for(), Some(&2));
+    // A pre-vote asks for the next term, in which the voter can vote again.
+    assert_eq!(granted(&again.to(5)), [true]);
+    assert_eq!(granted(&node.receive(4, 3, ask_vote()).to(4)), [true]);
+}
+
+/// Figure 2: the vote is granted "if `votedFor` is null or `candidateId`". A candidate that asks again gets it again.
+#[test]
+fn a_repeated_vote_request_is_granted_again() {
+    let mut node = One::restored(3, 3, 1, None);
+    node.receive(2, 2, ask_vote());
+
+    for _ in 0..3 {
+        assert_eq!(granted(&node.receive(2, 2, ask_vote()).to(2)), [true]);
     }
-    Ok(())
+    assert_eq!(granted(&node.receive(1, 2, ask_vote()).to(1)), [false]);
 }
 
-/// hashicorp/raft#476: a node that was not in its own membership became a candidate.
+/// The first response may have been lost in the crash, and the vote stands. So the candidate gets it again, even while the node
+/// withholds its vote from all others.
 #[test]
-fn hashicorp_raft_476_a_non_member_never_campaigns() {
-    let saved = HardState::new(5, None, Membership::initial([1, 2]));
-    let mut node = One::new(config(3, 3).restore(saved));
-    assert_eq!(node.state().node_type(), NodeType::Learner);
-    assert_eq!(node.wait(ELECTION_TIMEOUT * 100).0, []);
-    let out = node.receive(1, 5, MessageKind::TimeoutNow);
-    assert_eq!(out.receivers(is_vote_request), support::NONE);
-    assert_eq!(
-        (node.state().node_type(), node.state().term()),
-        (NodeType::Learner, 5)
-    );
-}
+fn a_repeated_vote_request_is_granted_after_a_restart() {
+    let mut node = One::new(config(3, 3).restore(saved(2, Some(2), 3)));
 
-fn with_an_observer(version: u64) -> Membership<u64> {
-    let mut membership = Membership::initial([1, 2]);
-    membership.learners = vec![3];
-    membership.version.number = version;
-    membership
-}
+    let again = node.receive(2, 2, ask_vote());
+    let other = node.receive(1, 2, ask_vote());
 
-/// redpanda-data/redpanda#8495: a learner asked for votes and blocked the node that could win.
-#[test]
-fn redpanda_8495_a_learner_never_campaigns() {
-    let saved = HardState::new(5, None, with_an_observer(1));
-    let mut node = One::new(config(3, 3).restore(saved));
-    for at in 0..100 {
-        assert_eq!(
-            node.receive(1, 5, heartbeat(at))
-                .receivers(is_pre_vote_request),
-            support::NONE
-        );
-        assert_eq!(node.wait(ELECTION_TIMEOUT * 3).messages(), []);
-    }
-    let out = node.receive(1, 5, MessageKind::TimeoutNow);
-    assert_eq!(out.receivers(is_vote_request), support::NONE);
-    assert_eq!(node.state().node_type(), NodeType::Learner);
-}
-
-#[test]
-fn redpanda_8495_votes_from_learners_do_not_count() {
-    let mut membership = Membership::initial([1, 2, 3]);
-    membership.learners = vec![4, 5];
-    let saved = HardState::new(5, None, membership);
-    let mut node = One::new(config(1, 5).restore(saved));
-    let out = node.campaign(&[4, 5]);
-    assert_eq!(out.receivers(is_vote_request), support::NONE);
-    node.campaign(&[2]);
-    assert_eq!(
-        (node.state().node_type(), node.state().term()),
-        (NodeType::Candidate, 6)
-    );
-    for learner in [4, 5] {
-        node.receive(learner, 6, vote(true));
-    }
-    assert_eq!(node.state().node_type(), NodeType::Candidate);
-    node.receive(3, 6, vote(true));
-    assert_eq!(node.state().node_type(), NodeType::Leader);
-}
-
-/// tikv/raft-rs#57, etcd-io/etcd#10998: a promoted learner that did not know of its promotion refused a vote that was needed.
-#[test]
-fn raft_rs_57_a_learner_unaware_of_its_promotion_votes() {
-    let saved = HardState::new(5, None, with_an_observer(1));
-    let mut node = One::new(config(3, 3).restore(saved));
-    node.wait(ELECTION_TIMEOUT);
-    let request = |term, kind| {
-        let message = Message::new(term, MembershipVersion::new(0, 2), kind);
-        streamraft::Inbound::FromNode(1, message)
-    };
-
-    node.election
-        .handle(node.now, request(5, ask_pre_vote(1)))
-        .expect("no mistake");
-    assert_eq!(granted(&node.drain().to(1)), [true]);
-    node.election
-        .handle(node.now, request(6, ask_vote()))
-        .expect("no mistake");
-    let out = node.drain();
-    assert_eq!(granted(&out.to(1)), [true]);
-    assert_eq!(out.states()[0].hard_state().voted_for(), Some(&1));
+    assert_eq!(granted(&again.to(2)), [true]);
+    assert!(!granted(&other.to(1)).contains(&true));
+    assert_eq!(node.state().hard_state().voted_for(), Some(&2));
 }

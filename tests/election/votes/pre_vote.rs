@@ -4,9 +4,9 @@
 //! election timeout)."
 
 use streamraft::sim::Failure;
-use streamraft::{MessageKind, NodeType};
+use streamraft::{Command, MessageKind, NodeType};
 
-use crate::cluster::{delay, elected, ms, nodes, separate, settled, state, watched};
+use crate::cluster::{delay, elected, ms, nodes, order, settled, state, watched};
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, MOMENT, One, ask_pre_vote, config, granted, heartbeat,
     is_pre_vote_request, is_vote_request, just_before, pre_vote, quorum, saved,
@@ -220,28 +220,74 @@ fn a_candidate_learns_a_newer_term_from_a_refusal() {
     assert!(out.round_asked().is_some_and(|next| next != round));
 }
 
-/// "The Pre-Vote algorithm solves the issue of a partitioned server disrupting the cluster when it rejoins". The others hear
-/// their leader, so the node gets no pre-vote. When it hears the leader itself, it follows in the same term. (9.6-4)
+/// A voter withheld a pre-vote because of one leader. It does not answer when the window of another leader ends.
 #[test]
-fn a_node_that_rejoins_disturbs_nobody() -> Result<(), Failure> {
-    for seed in seeds(4) {
+fn a_withheld_pre_vote_is_dropped_when_the_leader_changes() {
+    let mut node = One::follower(5, 5, 1, 1);
+    node.receive(2, 5, ask_pre_vote(1));
+    // Another node leads a newer term. In its window, a third node asks.
+    node.receive(3, 2, heartbeat(0));
+    node.receive(4, 2, ask_pre_vote(9));
+
+    let answered = node.wait(ELECTION_TIMEOUT);
+
+    let yes = |kind: &MessageKind<u64>| {
+        matches!(kind, MessageKind::PreVoteResponse { granted: true, .. })
+    };
+    assert_eq!(
+        answered.receivers(yes),
+        [4],
+        "2 asked in a campaign that is long over"
+    );
+}
+
+/// etcd-io/etcd#8334: with check-quorum, a follower kept its dead leader beyond its own timeout and ignored the
+/// pre-votes of its peers.
+#[test]
+fn etcd_8334_a_dead_leader_blocks_pre_votes_for_one_election_timeout() -> Result<(), Failure> {
+    let mut node = One::follower(3, 3, 1, 1);
+    node.wait(ELECTION_TIMEOUT);
+    assert_eq!(node.state().leader(), Some(&1), "it knows of no other yet");
+    assert_eq!(granted(&node.receive(2, 1, ask_pre_vote(1)).to(2)), [true]);
+
+    // Two followers hear only each other, and either may time out first.
+    for seed in seeds(5) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
+        let leader = cluster.settle(ms(10_000))?;
+        cluster.lose_power(&leader)?;
+        // The earlier of two random timeouts ends within two election timeouts, and votes rarely split.
+        let took = cluster.run_until(ms(6_000), |world| settled(world).is_some())?;
+        assert!(took.is_some(), "seed {seed}:\n{}", cluster.chart());
+    }
+    Ok(())
+}
+
+/// canonical/raft#279 and #280: a restarted node of a low term was needed for a quorum, but its answers to pre-votes
+/// were dropped as stale.
+#[test]
+fn canonical_raft_279_the_pre_vote_of_a_node_in_a_lower_term_counts() -> Result<(), Failure> {
+    let mut node = One::restored(3, 3, 7, None);
+    let out = node.campaign(&[]);
+    assert_eq!(out.0, []);
+    let round = node.wait(HEARTBEAT).round_asked().expect("it asks again");
+    node.receive(1, 0, pre_vote(round, true));
+    assert_eq!(node.state().term(), 8);
+
+    for seed in seeds(5) {
+        let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
+        for _ in 0..3 {
+            let leader = cluster.settle(ms(5_000))?;
+            order(&mut cluster, leader, Command::Resign)?;
+            cluster.run(ms(500))?;
+        }
         let leader = cluster.settle(ms(5_000))?;
-        let alone = leader % 3 + 1;
-        separate(&mut cluster, &[alone]);
-        cluster.run(ms(20_000 + 17 * seed))?;
-        assert_eq!(state(&cluster, alone).node_type(), NodeType::Candidate);
-        cluster.heal();
-
-        let took = cluster.run_until(ms(1_000), |world| settled(world) == Some(leader))?;
-
-        assert!(took.is_some_and(|took| took <= ms(120)), "{took:?}");
-        cluster.run(ms(20_000))?;
-        assert_eq!(
-            (settled(cluster.world()), elected(&cluster)),
-            (Some(leader), 1)
-        );
-        assert_eq!(state(&cluster, alone).term(), 1);
+        // One node is gone, and another comes back without its disk.
+        let (gone, blank) = (leader, leader % 3 + 1);
+        cluster.lose_power(&gone)?;
+        cluster.wipe(&blank)?;
+        cluster.start(&blank)?;
+        assert_eq!(state(&cluster, blank).term(), 0);
+        cluster.settle(ms(5_000))?;
     }
     Ok(())
 }

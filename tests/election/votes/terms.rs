@@ -1,10 +1,12 @@
 //! Paper section 5.1: terms.
 
-use streamraft::sim::Failure;
-use streamraft::{MessageKind, NodeType};
+use streamraft::sim::{Failure, Rng};
+use streamraft::{Message, MessageKind, NodeType};
 
-use crate::cluster::{delay, elected, ms, nodes, state, tuned, watched};
-use crate::one::{One, ask_pre_vote, ask_vote, granted, heartbeat, heartbeat_response, vote};
+use crate::cluster::{delay, elected, hear, ms, nodes, state, tuned, watched};
+use crate::one::{
+    One, ask_pre_vote, ask_vote, config, granted, heartbeat, heartbeat_response, saved, vote,
+};
 use support::seeds::seeds;
 
 /// A node of three in each role. All are in term 1, except the one that asks for pre-votes, which is in term 0.
@@ -174,6 +176,63 @@ fn a_restarted_cluster_elects_a_leader_in_a_newer_term() -> Result<(), Failure> 
                 (1..=size).try_for_each(|id| cluster.start(&id))?;
             }
         }
+    }
+    Ok(())
+}
+
+/// redpanda-data/redpanda#31547: replies that only said "busy" carried no term. So a follower in a higher term neither deposed
+/// the leader nor followed it.
+#[test]
+fn redpanda_31547_every_refusal_carries_the_term() -> Result<(), Failure> {
+    // After a restart the node withholds its votes for a while, but it answers.
+    let mut node = One::new(config(3, 3).restore(saved(9, None, 3)));
+    for kind in [heartbeat(0), ask_vote(), ask_pre_vote(1)] {
+        let said = node.receive(1, 2, kind).to(1);
+        assert_eq!(said.len(), 1);
+        assert_eq!(said[0].0, 9, "{said:?}");
+    }
+
+    for seed in seeds(5) {
+        let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
+        let leader = cluster.settle(ms(5_000))?;
+        let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let version = state(&cluster, other).hard_state().membership().version;
+        let newer = Message::new(20, version, vote(false));
+        hear(&mut cluster, (third, other), newer)?;
+        assert_eq!(state(&cluster, other).term(), 20);
+        cluster.run(ms(500))?;
+        cluster.settle(ms(5_000))?;
+        let terms = [1, 2, 3].map(|id| state(&cluster, id).term());
+        assert!(terms.iter().all(|term| *term > 20), "{terms:?}");
+    }
+    Ok(())
+}
+
+/// In an older crate, a restarted leader led its old term again without an election.
+#[test]
+fn a_restarted_leader_does_not_lead_its_term_again() -> Result<(), Failure> {
+    for seed in seeds(10) {
+        let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
+        let leader = cluster.settle(ms(5_000))?;
+        let term = state(&cluster, leader).term();
+        cluster.run(ms(Rng::new(seed).up_to(1_000)))?;
+        cluster.lose_power(&leader)?;
+        cluster.start(&leader)?;
+
+        let restarted = state(&cluster, leader);
+        assert_eq!(
+            (restarted.node_type(), restarted.term()),
+            (NodeType::Follower, term)
+        );
+        assert_eq!(restarted.leader(), None);
+        assert_eq!(
+            restarted.hard_state().voted_for(),
+            Some(&leader),
+            "its vote is kept"
+        );
+        cluster.run_until(ms(10_000), |world| world.leaders().next().is_some())?;
+        let (_, next) = cluster.world().leaders().next().expect("a leader");
+        assert!(next.term() > term, "seed {seed}");
     }
     Ok(())
 }

@@ -1,0 +1,94 @@
+//! `force_nodes` replaces a majority that is lost.
+
+use streamraft::sim::Failure;
+use streamraft::{Command, Inbound, NodeType};
+
+use crate::cluster::{holder, ms, order, separate, settled, state};
+use crate::membership::{await_voters, led, node_type, wish};
+use crate::one::One;
+
+#[test]
+fn force_nodes_moves_to_a_term_far_ahead() {
+    for term in [0, 1 << 30, 1 << 50] {
+        let mut node = One::restored(1, 3, term, None);
+        node.election
+            .handle(node.now, Inbound::FromSelf(Command::ForceNodes(vec![1, 2])))
+            .expect("a good list");
+        assert_eq!(node.state().term(), term + (1 << 20));
+        assert_eq!(node.state().voters(), [1, 2]);
+    }
+}
+
+#[test]
+fn force_nodes_replaces_a_lost_majority() -> Result<(), Failure> {
+    let (mut cluster, leader) = led(&[1, 2, 3, 4, 5], &[])?;
+    let left: Vec<u64> = (1..=5).filter(|id| *id != leader).take(2).collect();
+    for id in (1..=5).filter(|id| !left.contains(id)) {
+        cluster.lose_power(&id)?;
+    }
+    cluster.run(ms(2_000))?;
+    assert_eq!(holder(cluster.world()), None, "two of five lead nobody");
+    order(&mut cluster, left[0], Command::ForceNodes(left.clone()))?;
+    let new = await_voters(&mut cluster, &left, ms(2_000))?;
+    assert!(left.contains(&new));
+    // A lost voter that returns is told that it was removed.
+    cluster.start(&leader)?;
+    cluster.run(ms(2_000))?;
+    assert_eq!(
+        node_type(&cluster, leader),
+        NodeType::Learner,
+        "{}",
+        cluster.chart()
+    );
+    assert_eq!(holder(cluster.world()), Some(new));
+    Ok(())
+}
+
+#[test]
+fn force_nodes_works_on_a_lagging_node() -> Result<(), Failure> {
+    let (mut cluster, leader) = led(&[1, 2, 3, 4, 5], &[])?;
+    let behind = leader % 5 + 1;
+    let rest: Vec<u64> = (1..=5).filter(|id| *id != behind).collect();
+    separate(&mut cluster, &[behind]);
+    order(&mut cluster, leader, Command::Resign)?;
+    cluster.run(ms(1_000))?;
+    let survivors = [behind, rest[0]];
+    for id in &rest[1..] {
+        cluster.lose_power(id)?;
+    }
+    cluster.heal();
+    order(
+        &mut cluster,
+        behind,
+        Command::ForceNodes(survivors.to_vec()),
+    )?;
+    cluster
+        .run_until(ms(5_000), |world| settled(world).is_some())?
+        .expect("both take the forced list");
+    Ok(())
+}
+
+/// An accepted request must be visible in the state.
+#[test]
+fn a_survivor_without_a_quorum_shows_which_voters_it_was_asked_for() -> Result<(), Failure> {
+    let (mut cluster, leader) = led(&[1, 2, 3], &[])?;
+    let lost: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    for id in &lost {
+        cluster.lose_power(id)?;
+    }
+    cluster.run(ms(3_000))?;
+    let (traced, _guard) = support::traces::listen(tracing::Level::WARN);
+    wish(&mut cluster, leader, &[leader])?;
+    cluster.run(ms(3_000))?;
+    let survivor = state(&cluster, leader);
+    assert_eq!(survivor.voters(), [1, 2, 3]);
+    assert_eq!(survivor.target(), [leader]);
+    assert_eq!(survivor.waiting_for(), lost);
+    assert_eq!(traced.count("only `force_nodes` replaces voters"), 1);
+    for id in &lost {
+        cluster.start(id)?;
+    }
+    await_voters(&mut cluster, &[leader], ms(5_000))?;
+    assert!(state(&cluster, leader).waiting_for().is_empty());
+    Ok(())
+}

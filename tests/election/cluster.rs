@@ -15,6 +15,17 @@ use streamraft::{
 pub(crate) type Cluster = sim::Cluster<Election<u64>>;
 pub(crate) type World = sim::World<Election<u64>>;
 
+/// The error of a test that runs clusters. `?` panics with the simulator's report, so that `seeds` prints how to repeat the run.
+#[derive(Debug)]
+pub(crate) struct Failed;
+
+impl From<Failure> for Failed {
+    #[track_caller]
+    fn from(failure: Failure) -> Self {
+        panic!("{failure}")
+    }
+}
+
 pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }

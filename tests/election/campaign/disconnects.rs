@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use streamraft::sim::Failure;
 use streamraft::{Message, MessageKind, NodeType};
 
-use crate::cluster::{delay, holder, ms, nodes, state};
+use crate::cluster::{Failed, delay, holder, ms, nodes, state};
 use crate::one::{
     HEARTBEAT, MOMENT, One, Outputs, ask_pre_vote, ask_vote, config, granted, heartbeat,
     is_pre_vote_request, just_before, saved,
@@ -141,7 +140,7 @@ fn a_follower_saves_the_lease_length_when_it_changes() {
 
 /// A process is killed, and its kernel closes its connections. All other nodes notice that at about the same time.
 #[test]
-fn a_killed_leader_is_replaced_within_its_lease_in_clusters_of_any_size() -> Result<(), Failure> {
+fn a_killed_leader_is_replaced_within_its_lease_in_clusters_of_any_size() -> Result<(), Failed> {
     for size in [2, 3, 5, 9] {
         for seed in seeds(5) {
             let mut cluster = nodes(1..=size).conditions(delay(0, 1)).build(seed)?;

@@ -3,7 +3,7 @@
 use streamraft::sim::{Builder, Failure};
 use streamraft::{Command, Election, Error};
 
-use crate::cluster::{Cluster, delay, elected, holder, ms, nodes, order, refusal, tuned};
+use crate::cluster::{Cluster, Failed, delay, elected, holder, ms, nodes, order, refusal, tuned};
 use crate::one::{ELECTION_TIMEOUT, One, heartbeat_ranked};
 use support::seeds::seeds;
 
@@ -20,7 +20,7 @@ fn set_fit(cluster: &mut Cluster, id: u64, is_fit: bool) -> Result<(), Failure> 
 }
 
 #[test]
-fn an_unfit_leader_hands_over_and_gets_no_transfer_until_fit() -> Result<(), Failure> {
+fn an_unfit_leader_hands_over_and_gets_no_transfer_until_fit() -> Result<(), Failed> {
     let (mut cluster, first) = settled(nodes(1..=3), 7)?;
     set_fit(&mut cluster, first, false)?;
     let took = cluster.run_until(ms(3_000), |world| {
@@ -43,7 +43,7 @@ fn an_unfit_leader_hands_over_and_gets_no_transfer_until_fit() -> Result<(), Fai
 }
 
 #[test]
-fn an_unfit_node_leads_only_if_no_fit_node_can() -> Result<(), Failure> {
+fn an_unfit_node_leads_only_if_no_fit_node_can() -> Result<(), Failed> {
     for seed in seeds(4) {
         let (mut cluster, leader) = settled(nodes(1..=5), seed)?;
         let others: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
@@ -74,7 +74,7 @@ fn the_first_successor_campaigns_last_as_soon_as_it_is_unfit() {
 
 /// Two replicas and a tie-breaker.
 #[test]
-fn a_node_that_never_leads_gives_the_others_a_quorum() -> Result<(), Failure> {
+fn a_node_that_never_leads_gives_the_others_a_quorum() -> Result<(), Failed> {
     let nodes = tuned(1..=3, |config| {
         let can_lead = *config.node_id() != 1;
         config.can_lead(can_lead)
@@ -103,7 +103,7 @@ fn a_node_that_never_leads_gives_the_others_a_quorum() -> Result<(), Failure> {
 
 /// A health check that changes its result every second.
 #[test]
-fn flapping_health_checks_change_the_leader_at_most_once_a_minute() -> Result<(), Failure> {
+fn flapping_health_checks_change_the_leader_at_most_once_a_minute() -> Result<(), Failed> {
     for flapping in [&[1][..], &[1, 2], &[1, 2, 3]] {
         let (mut cluster, _) = settled(nodes(1..=3), 7)?;
         let before = elected(&cluster);
@@ -121,7 +121,7 @@ fn flapping_health_checks_change_the_leader_at_most_once_a_minute() -> Result<()
 }
 
 #[test]
-fn nodes_that_cannot_lead_stay_leaderless_even_with_a_quorum() -> Result<(), Failure> {
+fn nodes_that_cannot_lead_stay_leaderless_even_with_a_quorum() -> Result<(), Failed> {
     let nodes = tuned(1..=3, |config| {
         let can_lead = *config.node_id() == 3;
         config.can_lead(can_lead)
@@ -135,7 +135,7 @@ fn nodes_that_cannot_lead_stay_leaderless_even_with_a_quorum() -> Result<(), Fai
 }
 
 #[test]
-fn a_leader_that_resigns_hands_over_to_the_fit_node() -> Result<(), Failure> {
+fn a_leader_that_resigns_hands_over_to_the_fit_node() -> Result<(), Failed> {
     for unfit in 1..=2 {
         let (mut cluster, leader) = settled(nodes(1..=3), 7)?;
         let mut others = (1..=3).filter(|id| *id != leader);
@@ -150,7 +150,7 @@ fn a_leader_that_resigns_hands_over_to_the_fit_node() -> Result<(), Failure> {
 }
 
 #[test]
-fn a_leader_that_resigns_does_not_hand_over_to_an_unfit_node() -> Result<(), Failure> {
+fn a_leader_that_resigns_does_not_hand_over_to_an_unfit_node() -> Result<(), Failed> {
     let (mut cluster, leader) = settled(nodes(1..=3), 7)?;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     for unfit in &others {

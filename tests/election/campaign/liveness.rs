@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
-use streamraft::sim::Failure;
 use streamraft::{Command, Config, ConfigError, Election, LogPosition, NodeType};
 
-use crate::cluster::{delay, ms, set_position, state, tuned};
+use crate::cluster::{Failed, delay, ms, set_position, state, tuned};
 use crate::one::{One, ask_vote_marked, heartbeat, heartbeat_response, is_pre_vote_request, saved};
 use support::seeds::seeds;
 
 /// etcd-io/etcd#8501: with pre-vote, a node of a high term and a short log and one of a low term and a long log dropped
 /// each other's messages and never elected anyone.
 #[test]
-fn etcd_8501_a_short_log_in_a_high_term_does_not_block_an_election() -> Result<(), Failure> {
+fn etcd_8501_a_short_log_in_a_high_term_does_not_block_an_election() -> Result<(), Failed> {
     for seed in seeds(5) {
         let nodes = tuned(1..=3, |config| match config.node_id() {
             1 => config.restore(saved(9, Some(3), 3)),
@@ -61,7 +60,7 @@ fn a_leader_that_stepped_down_campaigns_again() {
 
 /// In an older crate, a random timeout under a millisecond ended the node silently.
 #[test]
-fn a_random_timeout_of_any_size_elects_a_leader() -> Result<(), Failure> {
+fn a_random_timeout_of_any_size_elects_a_leader() -> Result<(), Failed> {
     for nanos in [1, 2, 999, 1_000, 999_999, 1_000_000] {
         let spread = Duration::from_nanos(nanos);
         let nodes = tuned(1..=3, move |config| config.random_timeout(spread));

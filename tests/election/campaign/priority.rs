@@ -7,7 +7,7 @@ use streamraft::sim::Failure;
 use streamraft::{Command, Config, LogPosition, MessageKind, NodeType};
 
 use crate::cluster::{
-    Cluster, delay, elected, holder, ms, nodes, order, quick, settled, state, tuned,
+    Cluster, Failed, delay, elected, holder, ms, nodes, order, quick, settled, state, tuned,
 };
 use crate::one::{
     ELECTION_TIMEOUT, One, ask_pre_vote, config, granted, heartbeat, is_pre_vote_request,
@@ -27,7 +27,7 @@ fn start(
 }
 
 #[test]
-fn the_highest_priority_follower_wins_at_the_first_try() -> Result<(), Failure> {
+fn the_highest_priority_follower_wins_at_the_first_try() -> Result<(), Failed> {
     for seed in seeds(5) {
         let mut cluster = tuned(1..=5, by_id).conditions(delay(1, 3)).build(seed)?;
         cluster
@@ -45,7 +45,7 @@ fn the_highest_priority_follower_wins_at_the_first_try() -> Result<(), Failure> 
 }
 
 #[test]
-fn a_lower_priority_candidate_loses_to_a_voter_it_asks() -> Result<(), Failure> {
+fn a_lower_priority_candidate_loses_to_a_voter_it_asks() -> Result<(), Failed> {
     let mut cluster = start(3, |config| by_id(config).bootstrap())?;
     // Node 1 campaigns first, by its place in the list. A voter with a higher priority campaigns as soon as it is asked.
     cluster.run_until(ms(45), |world| world.leaders().next().is_some())?;
@@ -62,7 +62,7 @@ fn a_lower_priority_candidate_loses_to_a_voter_it_asks() -> Result<(), Failure> 
 }
 
 #[test]
-fn a_preferred_node_that_cannot_win_does_not_block_an_election() -> Result<(), Failure> {
+fn a_preferred_node_that_cannot_win_does_not_block_an_election() -> Result<(), Failed> {
     // Node 3 hears nodes 1 and 2, but its requests reach nobody. Node 2 needs its vote.
     let mut cluster = start(3, by_id)?;
     cluster.settle(ms(3_000))?;
@@ -85,7 +85,7 @@ fn a_preferred_node_that_cannot_win_does_not_block_an_election() -> Result<(), F
 
 /// Leaders fail one after the other. Each time, the highest priority that is left leads.
 #[test]
-fn the_live_node_with_the_highest_priority_leads() -> Result<(), Failure> {
+fn the_live_node_with_the_highest_priority_leads() -> Result<(), Failed> {
     for seed in seeds(5) {
         let nodes = tuned(1..=5, |config| {
             let priority = [1, 4, 2, 5, 3][*config.node_id() as usize - 1];
@@ -153,7 +153,7 @@ fn a_longer_log_outweighs_a_higher_priority() {
 }
 
 #[test]
-fn a_preferred_node_regains_leadership_soon_after_a_rare_crash() -> Result<(), Failure> {
+fn a_preferred_node_regains_leadership_soon_after_a_rare_crash() -> Result<(), Failed> {
     let nodes = tuned(1..=3, |config| {
         let priority = if *config.node_id() == 3 { 10 } else { 0 };
         config.leader_priority(priority)
@@ -172,7 +172,7 @@ fn a_preferred_node_regains_leadership_soon_after_a_rare_crash() -> Result<(), F
 }
 
 #[test]
-fn a_preferred_node_that_resigns_does_not_get_leadership_back_at_once() -> Result<(), Failure> {
+fn a_preferred_node_that_resigns_does_not_get_leadership_back_at_once() -> Result<(), Failed> {
     let nodes = tuned(1..=3, |config| {
         let priority = *config.node_id();
         config.leader_priority(priority)
@@ -202,7 +202,7 @@ fn crash_every_30_s(cluster: &mut Cluster, times: usize) -> Result<u64, Failure>
 
 /// Two of five nodes are dead, and a link is cut: only the node with the lowest priority reaches a quorum.
 #[test]
-fn the_only_node_that_can_win_is_elected_quickly() -> Result<(), Failure> {
+fn the_only_node_that_can_win_is_elected_quickly() -> Result<(), Failed> {
     for seed in seeds(10) {
         assert!(time_until_the_last_of_five_leads(seed, Cluster::crash)? < ms(1_000));
         assert!(time_until_the_last_of_five_leads(seed, Cluster::lose_power)? < ms(2_000));
@@ -230,7 +230,7 @@ fn time_until_the_last_of_five_leads(
 
 /// scrypster/muninndb#531: a preferred node that crashed every 30 s got leadership back each time, 240 leader changes an hour.
 #[test]
-fn muninndb_531_a_crash_looping_node_stops_regaining_leadership() -> Result<(), Failure> {
+fn muninndb_531_a_crash_looping_node_stops_regaining_leadership() -> Result<(), Failed> {
     let nodes = tuned(1..=3, |config| {
         let priority = if *config.node_id() == 3 { 10 } else { 0 };
         config.leader_priority(priority).heartbeat_interval(ms(300))
@@ -250,7 +250,7 @@ fn muninndb_531_a_crash_looping_node_stops_regaining_leadership() -> Result<(), 
 /// A leader hands over to a preferred node once, and only after it has seen that node for an election timeout.
 /// (3.10-8)
 #[test]
-fn a_leader_hands_over_to_a_node_with_higher_priority() -> Result<(), Failure> {
+fn a_leader_hands_over_to_a_node_with_higher_priority() -> Result<(), Failed> {
     for seed in seeds(4) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 8)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
@@ -273,7 +273,7 @@ fn a_leader_hands_over_to_a_node_with_higher_priority() -> Result<(), Failure> {
 
 /// Once the preferred node has led, its earlier failures no longer count against it.
 #[test]
-fn a_preferred_node_that_has_led_takes_over_without_backoff() -> Result<(), Failure> {
+fn a_preferred_node_that_has_led_takes_over_without_backoff() -> Result<(), Failed> {
     for seed in seeds(4) {
         let mut cluster = nodes(1..=5).conditions(delay(1, 8)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
@@ -304,7 +304,7 @@ fn a_preferred_node_that_has_led_takes_over_without_backoff() -> Result<(), Fail
 }
 
 #[test]
-fn a_preferred_node_that_starts_late_takes_over_once() -> Result<(), Failure> {
+fn a_preferred_node_that_starts_late_takes_over_once() -> Result<(), Failed> {
     let mut cluster = start(3, by_id)?;
     cluster.lose_power(&3)?;
     cluster.settle(ms(2_000))?;
@@ -324,7 +324,7 @@ fn a_preferred_node_that_starts_late_takes_over_once() -> Result<(), Failure> {
 }
 
 #[test]
-fn transfers_to_a_preferred_node_that_cannot_win_back_off() -> Result<(), Failure> {
+fn transfers_to_a_preferred_node_that_cannot_win_back_off() -> Result<(), Failed> {
     let mut cluster = start(5, quick)?;
     let leader = cluster.settle(ms(2_000))?;
     let higher = leader % 5 + 1;

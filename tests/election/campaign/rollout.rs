@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use streamraft::sim::Failure;
 
-use crate::cluster::{holder, ms, nodes};
+use crate::cluster::{Failed, holder, ms, nodes};
 
 /// How long a name server may answer with the old address.
 const CACHED: Duration = Duration::from_secs(30);
@@ -48,7 +48,7 @@ fn roll_out(min_ready: Duration) -> Result<Duration, Failure> {
 }
 
 #[test]
-fn a_rollout_of_the_stateful_set_outlasts_cached_addresses() -> Result<(), Failure> {
+fn a_rollout_of_the_stateful_set_outlasts_cached_addresses() -> Result<(), Failed> {
     let file = support::root().join("examples/service/statefulset.yaml");
     let manifest = fs::read_to_string(file).expect("a file");
     let mut lines = manifest.lines().map(str::trim);

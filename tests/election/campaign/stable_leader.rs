@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use streamraft::sim::{Failure, Rng};
+use streamraft::sim::Rng;
 use streamraft::{Command, LogPosition, Message, MessageKind, NodeType};
 
 use crate::cluster::{
-    Cluster, World, delay, elected, hear, holder, ms, nodes, order, separate, settled, state,
-    watched,
+    Cluster, Failed, World, delay, elected, hear, holder, ms, nodes, order, separate, settled,
+    state, watched,
 };
 use crate::one::is_heartbeat;
 use support::seeds::seeds;
 
 /// In an older crate, a stale node that came back deposed a healthy leader.
 #[test]
-fn a_node_that_comes_back_does_not_depose_the_leader() -> Result<(), Failure> {
+fn a_node_that_comes_back_does_not_depose_the_leader() -> Result<(), Failed> {
     for seed in seeds(4) {
         let mut cluster = nodes(1..=5).conditions(delay(1, 10)).build(seed)?;
         let first = cluster.settle(ms(5_000))?;
@@ -56,7 +56,7 @@ fn a_node_that_comes_back_does_not_depose_the_leader() -> Result<(), Failure> {
 
 /// A node that can send but not receive keeps campaigning, and deposes nobody.
 #[test]
-fn a_node_that_hears_nobody_does_not_depose_the_leader() -> Result<(), Failure> {
+fn a_node_that_hears_nobody_does_not_depose_the_leader() -> Result<(), Failed> {
     for seed in seeds(4) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
@@ -77,7 +77,7 @@ fn a_node_that_hears_nobody_does_not_depose_the_leader() -> Result<(), Failure> 
 }
 
 #[test]
-fn a_node_that_restarts_over_and_over_does_not_depose_the_leader() -> Result<(), Failure> {
+fn a_node_that_restarts_over_and_over_does_not_depose_the_leader() -> Result<(), Failed> {
     let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(4)?;
     let leader = cluster.settle(ms(5_000))?;
     let other = leader % 3 + 1;
@@ -105,7 +105,7 @@ fn a_node_that_restarts_over_and_over_does_not_depose_the_leader() -> Result<(),
 /// In an older crate, `leadership_timeout` did not count the leader itself, so a cluster with one of three nodes down elected a
 /// leader several times a second.
 #[test]
-fn with_one_of_three_nodes_down_the_leader_stays() -> Result<(), Failure> {
+fn with_one_of_three_nodes_down_the_leader_stays() -> Result<(), Failed> {
     for loss in [0, 50] {
         for down in [2, 3] {
             let nodes = nodes(1..=3).conditions(delay(1, 10).loss(loss));
@@ -129,7 +129,7 @@ fn with_one_of_three_nodes_down_the_leader_stays() -> Result<(), Failure> {
 
 /// In an older crate, every election won started another heartbeat loop.
 #[test]
-fn a_reelected_leader_heartbeats_followers_once_per_interval() -> Result<(), Failure> {
+fn a_reelected_leader_heartbeats_followers_once_per_interval() -> Result<(), Failed> {
     for size in [3, 5] {
         let (nodes, sent) = watched(nodes(1..=size).conditions(delay(1, 3)));
         let mut cluster = nodes.build(size)?;
@@ -161,7 +161,7 @@ fn a_reelected_leader_heartbeats_followers_once_per_interval() -> Result<(), Fai
 /// "The Pre-Vote algorithm solves the issue of a partitioned server disrupting the cluster when it rejoins". The others hear
 /// their leader, so the node gets no pre-vote. When it hears the leader itself, it follows in the same term. (9.6-4)
 #[test]
-fn a_node_that_rejoins_disturbs_nobody() -> Result<(), Failure> {
+fn a_node_that_rejoins_disturbs_nobody() -> Result<(), Failed> {
     for seed in seeds(4) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
@@ -186,7 +186,7 @@ fn a_node_that_rejoins_disturbs_nobody() -> Result<(), Failure> {
 
 /// One voter of five sends nothing but pre-vote requests, a thousand per second. It claims to be the best leader.
 #[test]
-fn a_pre_vote_flood_neither_deposes_a_leader_nor_blocks_elections() -> Result<(), Failure> {
+fn a_pre_vote_flood_neither_deposes_a_leader_nor_blocks_elections() -> Result<(), Failed> {
     for seed in seeds(4) {
         let mut cluster = nodes(1..=5).conditions(delay(1, 5)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;

@@ -4,9 +4,7 @@
 
 use std::time::Duration;
 
-use streamraft::sim::Failure;
-
-use crate::cluster::{delay, elected, holder, ms, nodes, settled, state, tuned, watched};
+use crate::cluster::{Failed, delay, elected, holder, ms, nodes, settled, state, tuned, watched};
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, One, WITHHELD, heartbeat_ranked, is_pre_vote_request,
 };
@@ -19,7 +17,7 @@ const STEP: Duration = Duration::from_millis(25);
 
 /// When a leader fails, its first successor campaigns alone, and wins as soon as the votes are free.
 #[test]
-fn the_first_successor_campaigns_alone() -> Result<(), Failure> {
+fn the_first_successor_campaigns_alone() -> Result<(), Failed> {
     for seed in seeds(10) {
         let (nodes, sent) = watched(nodes(1..=5).conditions(delay(1, 8)));
         let mut cluster = nodes.build(seed)?;
@@ -47,7 +45,7 @@ fn the_first_successor_campaigns_alone() -> Result<(), Failure> {
 
 /// The first successor may die with the leader. Then the next one campaigns one step later.
 #[test]
-fn the_second_successor_campaigns_one_step_later() -> Result<(), Failure> {
+fn the_second_successor_campaigns_one_step_later() -> Result<(), Failed> {
     for seed in seeds(5) {
         let mut cluster = nodes(1..=5).conditions(delay(1, 8)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
@@ -71,7 +69,7 @@ fn the_second_successor_campaigns_one_step_later() -> Result<(), Failure> {
 
 /// A node that knows no leader takes its turn by its place in the list. So a cold start splits no votes.
 #[test]
-fn a_cold_start_splits_no_votes() -> Result<(), Failure> {
+fn a_cold_start_splits_no_votes() -> Result<(), Failed> {
     for seed in seeds(10) {
         for bootstrap in [false, true] {
             let nodes = tuned(1..=5, move |config| {
@@ -123,7 +121,7 @@ fn a_rank_is_good_for_the_first_campaign_only() {
 /// Three of five nodes are down, and two keep campaigning. One node that returns is enough for a leader at once. The two
 /// candidates must not compete for its one vote.
 #[test]
-fn two_candidates_do_not_split_the_vote_of_a_returning_node() -> Result<(), Failure> {
+fn two_candidates_do_not_split_the_vote_of_a_returning_node() -> Result<(), Failed> {
     for seed in seeds(4) {
         let mut cluster = nodes(1..=5).conditions(delay(1, 5)).build(seed)?;
         let first = cluster.settle(ms(5_000))?;

@@ -10,6 +10,7 @@ use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, MOMENT, One, ask_vote, config, granted, heartbeat,
     heartbeat_ranked, is_heartbeat, is_pre_vote_request, just_before, pre_vote, saved, vote,
 };
+use support::seeds::seeds;
 
 /// "A server remains in follower state as long as it receives valid RPCs from a leader or candidate."
 /// (5.1-8) (5.2-2)
@@ -36,7 +37,7 @@ fn granting_a_vote_resets_the_election_timer() {
 /// (5.2-4) (4.2.3-3)
 #[test]
 fn a_follower_campaigns_only_after_an_election_timeout_of_silence() {
-    for seed in 0..100 {
+    for seed in seeds(100) {
         let mut node = One::new(config(3, 3).seed(seed));
         node.receive(1, 1, heartbeat(0));
 

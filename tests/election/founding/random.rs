@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use crate::founding::day::{Counts, day};
-use support::seeds::{number, seeds};
+use support::seeds::{is_repeated, seeds};
 
 /// The node had given its pre-vote and stopped. It was started again alone, while the others founded a cluster with it.
 #[test]
@@ -17,24 +17,14 @@ fn a_founder_that_stops_before_the_vote_founds_no_second_cluster() {
 /// Any order of starts, stops, edited lists, lost and swapped disks, cut links and wrong addresses.
 #[test]
 fn no_operator_mistake_causes_two_leaders_or_a_lasting_outage() {
-    if let Some(seed) = number("STREAMRAFT_SEED") {
-        let mut counts = Counts::default();
-        day(seed, true, &mut counts).unwrap();
-        return println!("{counts:?}");
-    }
     let start = Instant::now();
     let mut counts = Counts::default();
-    let run = |seed| Some((seed, day(seed, false, &mut counts).err()?));
-    let failures: Vec<(u64, String)> = seeds(100).filter_map(run).collect();
+    for seed in seeds(100) {
+        day(seed, is_repeated(), &mut counts).unwrap();
+    }
     println!(
         "evidence | operators | {counts} seconds={:.1}",
         start.elapsed().as_secs_f64()
-    );
-    let shown = &failures[..failures.len().min(20)];
-    assert!(
-        failures.is_empty(),
-        "{} failures: {shown:#?}",
-        failures.len()
     );
     if counts.days >= 100 {
         assert!(counts.led > 0 && counts.converged > 0 && counts.two_groups > 0);

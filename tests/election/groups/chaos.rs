@@ -14,7 +14,7 @@ use crate::cluster::ms;
 use crate::groups::hand::{ELECTION, Machine, Output, config, poll};
 use crate::groups::world::{World, now};
 use crate::node::hand::drain;
-use support::seeds::seeds;
+use support::seeds::{is_repeated, seeds};
 
 const GROUPS: u64 = 4;
 
@@ -181,7 +181,7 @@ async fn groups_stay_safe_and_recover_under_random_faults() {
     let runs = seeds.count() as u64;
     println!("{crashes} crashes, {terms} terms");
     assert!(
-        u64::from(crashes) > 2 * runs && terms > 5 * runs,
+        is_repeated() || (u64::from(crashes) > 2 * runs && terms > 5 * runs),
         "{crashes} crashes, {terms} terms: there was little chaos"
     );
 }

@@ -12,6 +12,7 @@ use streamraft::{Command, Inbound, MembershipVersion, Message};
 use crate::cluster::ms;
 use crate::groups::hand::{Core, ELECTION, Kind, config};
 use crate::groups::world::{Letter, World};
+use support::seeds::for_any;
 
 const GROUPS: u64 = 3;
 
@@ -253,22 +254,23 @@ impl Forger {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, cases: 20, ..ProptestConfig::default() })]
-
-    #[test]
-    fn groups_recover_from_forged_link_messages(steps in vec(step(), 1..150)) {
+#[test]
+fn groups_recover_from_forged_link_messages() {
+    for_any(20, vec(step(), 1..150), |steps| {
         let mut forger = Forger::new();
         for step in steps {
             forger.step(step);
         }
         let said = forger.forged + forger.world.posted;
-        prop_assert!(forger.counted().iter().sum::<u64>() <= said, "each is counted once");
+        assert!(
+            forger.counted().iter().sum::<u64>() <= said,
+            "each is counted once"
+        );
         // Every group gets a leader again after all forged messages.
         forger.world.run(&mut forger.now, 20 * ELECTION);
         let led = forger.world.led(forger.now, 0..GROUPS);
-        prop_assert_eq!(led as u64, GROUPS);
-    }
+        assert_eq!(led as u64, GROUPS);
+    });
 }
 
 #[test]

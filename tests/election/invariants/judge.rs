@@ -13,7 +13,7 @@ use streamraft::{
     MsgRouter, NodeState, NodeType,
 };
 
-use support::seeds::seeds;
+use support::seeds::{is_repeated, seeds};
 
 /// Three voters, and two nodes that may become voters.
 const NODES: std::ops::RangeInclusive<u64> = 1..=5;
@@ -225,13 +225,13 @@ fn elections_called_in_any_order_keep_the_rules_of_safety() {
     let seeds = seeds(300);
     let (runs, mut leaders) = (seeds.clone().count(), 0);
     for seed in seeds {
-        let run = std::panic::catch_unwind(|| {
-            let mut run = Run::new(seed);
-            (0..5_000).for_each(|_| run.step());
-            run.judge.leaders.len()
-        });
-        leaders += run.unwrap_or_else(|_| panic!("seed {seed}"));
+        let mut run = Run::new(seed);
+        (0..5_000).for_each(|_| run.step());
+        leaders += run.judge.leaders.len();
     }
     println!("evidence | independent judge | seeds={runs} elections={leaders}");
-    assert!(leaders > runs * 3, "only {leaders} leaders in {runs} runs");
+    assert!(
+        is_repeated() || leaders > runs * 3,
+        "only {leaders} leaders in {runs} runs"
+    );
 }

@@ -1,4 +1,4 @@
-//! Random faults in clusters of single elections. `tests/support/cores.rs` says how to choose the runs.
+//! Random faults in clusters of single elections. `tests/support/seeds.rs` says how to choose the runs.
 
 use streamraft::sim::{Builder, Cluster, Faults, Rng};
 use streamraft::{Command, Config, Election};

@@ -5,11 +5,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures::Stream;
-use streamraft::sim::Failure;
 use streamraft::store::{Durable, MemoryStore};
 use streamraft::{Command, Inbound, Message, MessageKind, MsgRouter, NodeType, TinyRaft};
 
-use crate::cluster::{delay, elected, holder, ms, nodes, settled, state};
+use crate::cluster::{Failed, delay, elected, holder, ms, nodes, settled, state};
 use crate::one::{ELECTION_TIMEOUT, config, heartbeat_response, is_heartbeat, pre_vote, vote};
 use support::seeds::seeds;
 
@@ -91,7 +90,7 @@ async fn hashicorp_raft_503_a_leader_whose_disk_hangs_sends_no_heartbeat() {
 /// hashicorp/raft#503 and #683: the leader's disk hung while its heartbeats continued, so nobody took over. Here a node gives
 /// no output until its owner has saved the previous output.
 #[test]
-fn hashicorp_raft_503_a_leader_that_hangs_is_replaced() -> Result<(), Failure> {
+fn hashicorp_raft_503_a_leader_that_hangs_is_replaced() -> Result<(), Failed> {
     for seed in seeds(5) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;

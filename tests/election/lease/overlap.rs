@@ -1,9 +1,9 @@
 //! Leases do not overlap if clocks drift, leaders freeze or settings differ.
 
-use streamraft::sim::{Failure, Rng};
+use streamraft::sim::Rng;
 use streamraft::{Command, Error, NodeType};
 
-use crate::cluster::{delay, holder, ms, nodes, separate, state, tuned};
+use crate::cluster::{Failed, delay, holder, ms, nodes, separate, state, tuned};
 use crate::one::{
     ELECTION_TIMEOUT, LEASE_SPAN, MOMENT, One, ask_pre_vote, ask_vote, heartbeat,
     heartbeat_response, is_heartbeat, just_before,
@@ -14,7 +14,7 @@ use support::seeds::seeds;
 /// with the new leader. Here a lease ends by the clock, however seldom the leader runs. The simulator checks for two leases at
 /// every step.
 #[test]
-fn sofa_jraft_34_a_long_heartbeat_interval_does_not_extend_the_lease() -> Result<(), Failure> {
+fn sofa_jraft_34_a_long_heartbeat_interval_does_not_extend_the_lease() -> Result<(), Failed> {
     for seed in seeds(10) {
         let interval = [50, 400, 499, 600][seed as usize % 4];
         let nodes = tuned(1..=3, move |config| config.heartbeat_interval(ms(interval)));
@@ -99,7 +99,7 @@ fn tikv_964_a_leader_that_was_frozen_steps_down_before_it_acts() {
 
 /// The other nodes elect a new leader meanwhile. The two leases never overlap, whenever the freeze happens.
 #[test]
-fn tikv_964_leases_of_a_frozen_leader_and_its_successor_never_overlap() -> Result<(), Failure> {
+fn tikv_964_leases_of_a_frozen_leader_and_its_successor_never_overlap() -> Result<(), Failed> {
     for seed in seeds(20) {
         let mut cluster = nodes(1..=3).conditions(delay(0, 40)).build(seed)?;
         cluster.set_rate(&1, -45_000);
@@ -118,7 +118,7 @@ fn tikv_964_leases_of_a_frozen_leader_and_its_successor_never_overlap() -> Resul
 
 /// etcd-io/etcd#2618: while a longer election timeout was rolled out, its first node led with a longer lease than the others kept.
 #[test]
-fn etcd_2618_mixed_election_timeouts_never_make_two_leaders() -> Result<(), Failure> {
+fn etcd_2618_mixed_election_timeouts_never_make_two_leaders() -> Result<(), Failed> {
     for lease in [2_500, 5_000] {
         let nodes = tuned(1..=3, move |config| match *config.node_id() {
             1 => config
@@ -145,7 +145,7 @@ fn etcd_2618_mixed_election_timeouts_never_make_two_leaders() -> Result<(), Fail
 /// by as much as the bound allows. The simulator refuses two leases at once.
 /// (6.4.1-3)
 #[test]
-fn leases_do_not_overlap_at_the_maximum_clock_drift() -> Result<(), Failure> {
+fn leases_do_not_overlap_at_the_maximum_clock_drift() -> Result<(), Failed> {
     for seed in seeds(6) {
         let mut cluster = nodes(1..=3).conditions(delay(0, 80)).build(seed)?;
         for (id, ppm) in [(1, -50_000), (2, 50_000), (3, 50_000)] {

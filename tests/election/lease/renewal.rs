@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use streamraft::sim::Failure;
 use streamraft::{Command, LogPosition, MessageKind, NodeType};
 
-use crate::cluster::{delay, holder, ms, set_position, settled, state, tuned};
+use crate::cluster::{Failed, delay, holder, ms, set_position, settled, state, tuned};
 use crate::one::{
     HEARTBEAT, LEASE_SPAN, MOMENT, One, Outputs, heartbeat_response, is_timeout_now, just_before,
     marked, vote,
@@ -123,7 +122,7 @@ fn a_leader_that_is_left_alone_without_a_lease_takes_a_new_term() {
 
 /// The leader stays, and the followers are without it for a few messages only.
 #[test]
-fn a_pause_longer_than_a_lease_costs_one_term_and_no_leader() -> Result<(), Failure> {
+fn a_pause_longer_than_a_lease_costs_one_term_and_no_leader() -> Result<(), Failed> {
     for seed in seeds(10) {
         // The lease has ended 450 ms after the last heartbeat, and the others' votes are free after 500 ms.
         let nodes = tuned(1..=3, |config| config.heartbeat_interval(ms(20)));

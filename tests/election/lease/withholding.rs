@@ -1,10 +1,9 @@
 //! Thesis section 4.2.3: "if a server receives a `RequestVote` request within the minimum election timeout of hearing
 //! from a current leader, it does not update its term or grant its vote." The leader's lease (6.4.1) relies on it.
 
-use streamraft::sim::Failure;
 use streamraft::{Command, Config, Message, MessageKind, NodeType};
 
-use crate::cluster::{delay, elected, hear, holder, ms, nodes, state, tuned};
+use crate::cluster::{Failed, delay, elected, hear, holder, ms, nodes, state, tuned};
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, MOMENT, One, WITHHELD, ask_pre_vote, ask_vote,
     ask_vote_marked, config, granted, heartbeat, is_pre_vote_request, is_vote_request, just_before,
@@ -170,7 +169,7 @@ fn a_withheld_vote_in_the_same_term_sends_no_refusal() {
 /// "while a leader is able to get heartbeats to its cluster, it will not be deposed by larger term numbers". This holds for any
 /// candidate, in any term, however often it asks. (4.2.3-4)
 #[test]
-fn a_live_leader_is_not_deposed_by_higher_terms() -> Result<(), Failure> {
+fn a_live_leader_is_not_deposed_by_higher_terms() -> Result<(), Failed> {
     for seed in seeds(4) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
@@ -200,7 +199,7 @@ fn a_live_leader_is_not_deposed_by_higher_terms() -> Result<(), Failure> {
 
 /// `bootstrap` is for a cluster that has never run, but it may stay in the settings.
 #[test]
-fn bootstrap_has_no_effect_after_a_restart() -> Result<(), Failure> {
+fn bootstrap_has_no_effect_after_a_restart() -> Result<(), Failed> {
     for size in [1, 2, 3] {
         let mut cluster = tuned(1..=size, Config::bootstrap).build(1)?;
         cluster.settle(ms(200))?;

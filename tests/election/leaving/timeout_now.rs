@@ -1,9 +1,8 @@
 //! The target of a transfer: which node obeys `TimeoutNow`, and how.
 
-use streamraft::sim::Failure;
 use streamraft::{Command, MessageKind, NodeType};
 
-use crate::cluster::{delay, elected, ms, nodes, order, settled};
+use crate::cluster::{Failed, delay, elected, ms, nodes, order, settled};
 use crate::one::{
     LEASE_SPAN, One, ask_vote_marked, config, heartbeat, heartbeat_response, is_pre_vote_request,
     is_vote_request, vote,
@@ -87,7 +86,7 @@ fn a_leader_elected_by_transfer_earns_its_own_lease() {
 /// The prior leader gave the transfer up, but its target still obeys later: "at worst this mistake will result in an extra
 /// election". (3.10-7)
 #[test]
-fn a_late_timeout_now_costs_at_most_one_extra_election() -> Result<(), Failure> {
+fn a_late_timeout_now_costs_at_most_one_extra_election() -> Result<(), Failed> {
     for seed in seeds(5) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 5)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;

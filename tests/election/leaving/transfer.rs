@@ -1,9 +1,10 @@
 //! Thesis section 3.10: leadership transfer.
 
-use streamraft::sim::Failure;
 use streamraft::{Command, LogPosition, MessageKind, MsgRouter, NodeType};
 
-use crate::cluster::{delay, holder, ms, nodes, order, set_position, settled, state, watched};
+use crate::cluster::{
+    Failed, delay, holder, ms, nodes, order, set_position, settled, state, watched,
+};
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, MOMENT, One, ask_pre_vote, ask_vote, ask_vote_marked, granted,
     heartbeat, heartbeat_response, heartbeat_response_at, is_timeout_now, just_before, marked,
@@ -36,7 +37,7 @@ fn a_leader_gives_up_its_lease_before_it_sends_timeout_now() {
 
 /// A whole transfer takes no election timeout.
 #[test]
-fn a_transfer_takes_a_few_message_delays() -> Result<(), Failure> {
+fn a_transfer_takes_a_few_message_delays() -> Result<(), Failed> {
     for seed in seeds(5) {
         let mut cluster = nodes(1..=5).conditions(delay(1, 10)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
@@ -131,7 +132,7 @@ fn a_leader_is_reelected_if_the_target_ignores_timeout_now() {
 
 /// The target is dead. The cluster has no lease for one election timeout, and no longer.
 #[test]
-fn a_transfer_to_a_dead_node_costs_one_election_timeout() -> Result<(), Failure> {
+fn a_transfer_to_a_dead_node_costs_one_election_timeout() -> Result<(), Failed> {
     for seed in seeds(5) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 5)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
@@ -194,7 +195,7 @@ fn the_old_leader_steps_down_on_the_targets_vote_request() {
 /// redpanda-data/redpanda#2606, hashicorp/raft#487: leadership was transferred to a node whose log was behind. It raised the
 /// term and lost, and nobody led.
 #[test]
-fn redpanda_2606_a_lagging_node_gets_no_timeout_now() -> Result<(), Failure> {
+fn redpanda_2606_a_lagging_node_gets_no_timeout_now() -> Result<(), Failed> {
     for seed in seeds(4) {
         let (nodes, sent) = watched(nodes(1..=3).conditions(delay(1, 10)));
         let mut cluster = nodes.build(seed)?;
@@ -227,7 +228,7 @@ fn redpanda_2606_a_lagging_node_gets_no_timeout_now() -> Result<(), Failure> {
 
 /// databendlabs/openraft#2088: the `TimeoutNow` of a transfer was lost. The leader had stopped serving and never resumed.
 #[test]
-fn openraft_2088_a_lost_timeout_now_costs_one_election_timeout() -> Result<(), Failure> {
+fn openraft_2088_a_lost_timeout_now_costs_one_election_timeout() -> Result<(), Failed> {
     for seed in seeds(5) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;

@@ -1,9 +1,8 @@
 //! `force_nodes` replaces a majority that is lost.
 
-use streamraft::sim::Failure;
 use streamraft::{Command, Inbound, NodeType};
 
-use crate::cluster::{holder, ms, order, separate, settled, state};
+use crate::cluster::{Failed, holder, ms, order, separate, settled, state};
 use crate::membership::{await_voters, led, node_type, wish};
 use crate::one::One;
 
@@ -20,7 +19,7 @@ fn force_nodes_moves_to_a_term_far_ahead() {
 }
 
 #[test]
-fn force_nodes_replaces_a_lost_majority() -> Result<(), Failure> {
+fn force_nodes_replaces_a_lost_majority() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3, 4, 5], &[])?;
     let left: Vec<u64> = (1..=5).filter(|id| *id != leader).take(2).collect();
     for id in (1..=5).filter(|id| !left.contains(id)) {
@@ -45,7 +44,7 @@ fn force_nodes_replaces_a_lost_majority() -> Result<(), Failure> {
 }
 
 #[test]
-fn force_nodes_works_on_a_lagging_node() -> Result<(), Failure> {
+fn force_nodes_works_on_a_lagging_node() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3, 4, 5], &[])?;
     let behind = leader % 5 + 1;
     let rest: Vec<u64> = (1..=5).filter(|id| *id != behind).collect();
@@ -70,7 +69,7 @@ fn force_nodes_works_on_a_lagging_node() -> Result<(), Failure> {
 
 /// An accepted request must be visible in the state.
 #[test]
-fn a_survivor_without_a_quorum_shows_which_voters_it_was_asked_for() -> Result<(), Failure> {
+fn a_survivor_without_a_quorum_shows_which_voters_it_was_asked_for() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3], &[])?;
     let lost: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     for id in &lost {

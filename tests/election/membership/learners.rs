@@ -1,11 +1,10 @@
 //! A new node is a learner first. A learner never campaigns.
 
-use streamraft::sim::Failure;
 use streamraft::{
     Command, HardState, Membership, MembershipVersion, Message, MessageKind, NodeType,
 };
 
-use crate::cluster::{World, holder, ms, quick, state, tuned, watched};
+use crate::cluster::{Failed, World, holder, ms, quick, state, tuned, watched};
 use crate::membership::{await_voters, led, node_type, wish};
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, One, ask_pre_vote, ask_vote, config, granted, heartbeat,
@@ -14,7 +13,7 @@ use crate::one::{
 };
 
 #[test]
-fn a_node_is_added_and_votes() -> Result<(), Failure> {
+fn a_node_is_added_and_votes() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3], &[4])?;
     assert_eq!(
         node_type(&cluster, 4),
@@ -37,7 +36,7 @@ fn a_node_is_added_and_votes() -> Result<(), Failure> {
 }
 
 #[test]
-fn a_new_node_is_a_learner_before_it_is_a_voter() -> Result<(), Failure> {
+fn a_new_node_is_a_learner_before_it_is_a_voter() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3], &[4])?;
     wish(&mut cluster, leader, &[1, 2, 3, 4])?;
     let observes = |world: &World| world.state(&leader).unwrap().learners() == [4];
@@ -59,7 +58,7 @@ fn a_new_node_is_a_learner_before_it_is_a_voter() -> Result<(), Failure> {
 }
 
 #[test]
-fn a_learner_unaware_of_its_promotion_still_votes() -> Result<(), Failure> {
+fn a_learner_unaware_of_its_promotion_still_votes() -> Result<(), Failed> {
     // raft-rs#57, etcd#10998: the learner's vote was needed, and refused.
     let (mut cluster, leader) = led(&[1, 2], &[3])?;
     let other = 3 - leader;
@@ -89,7 +88,7 @@ fn a_learner_unaware_of_its_promotion_still_votes() -> Result<(), Failure> {
 }
 
 #[test]
-fn a_node_that_has_not_joined_never_votes_or_campaigns() -> Result<(), Failure> {
+fn a_node_that_has_not_joined_never_votes_or_campaigns() -> Result<(), Failed> {
     let (nodes, sent) = watched(tuned([1], quick).joiners([2]));
     let mut cluster = nodes.build(5)?;
     cluster.run(ms(5_000))?;

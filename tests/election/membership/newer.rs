@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use streamraft::sim::Failure;
 use streamraft::{Command, Config, HardState, Membership, MembershipVersion, NodeType};
 
-use crate::cluster::{elected, holder, ms, quick, state, tuned};
+use crate::cluster::{Failed, elected, holder, ms, quick, state, tuned};
 use crate::membership::node_type;
 use crate::one::{
     ELECTION_TIMEOUT, One, Outputs, ask_vote, config, granted, heartbeat, heartbeat_response, held,
@@ -220,7 +219,7 @@ fn a_membership_of_the_current_term_does_not_clear_the_vote() {
 }
 
 #[test]
-fn a_node_started_with_a_wrong_node_list_disturbs_nobody() -> Result<(), Failure> {
+fn a_node_started_with_a_wrong_node_list_disturbs_nobody() -> Result<(), Failed> {
     // The list names two of the real voters, and the node itself.
     let nodes = tuned(1..=3, |config| match config.node_id() {
         4 => quick(Config::with_id(4, [1, 2, 4]).expect("a good list by itself")),
@@ -239,7 +238,7 @@ fn a_node_started_with_a_wrong_node_list_disturbs_nobody() -> Result<(), Failure
 }
 
 #[test]
-fn nodes_with_conflicting_memberships_refuse_each_other() -> Result<(), Failure> {
+fn nodes_with_conflicting_memberships_refuse_each_other() -> Result<(), Failed> {
     let nodes = tuned(1..=2, |config| match config.node_id() {
         3 => quick(Config::with_id(3, [1, 2, 3]).expect("a good list by itself")),
         _ => quick(config),

@@ -4,7 +4,7 @@ use streamraft::sim::Failure;
 use streamraft::{Command, Config, HardState, Inbound, LogPosition, Membership, Message, NodeType};
 
 use crate::cluster::{
-    Cluster, Sent, delay, elected, holder, ms, nodes, order, quick, separate, set_position,
+    Cluster, Failed, Sent, delay, elected, holder, ms, nodes, order, quick, separate, set_position,
     settled, state, tuned, watched,
 };
 use crate::membership::{await_voters, led, node_type, wish};
@@ -33,7 +33,7 @@ fn with_one_removed(seed: u64) -> Result<(Cluster, Sent, u64, u64), Failure> {
 /// logcabin/logcabin#56, hashicorp/raft#12: a server that was removed timed out and raised the term of a stable
 /// cluster, again and again.
 #[test]
-fn logcabin_56_a_removed_node_stops_campaigning_once_notified() -> Result<(), Failure> {
+fn logcabin_56_a_removed_node_stops_campaigning_once_notified() -> Result<(), Failed> {
     for seed in seeds(4) {
         let (mut cluster, sent, leader, gone) = with_one_removed(seed)?;
         cluster.heal();
@@ -56,7 +56,7 @@ fn logcabin_56_a_removed_node_stops_campaigning_once_notified() -> Result<(), Fa
 
 /// The removed node can send but not receive, so it never learns of its removal.
 #[test]
-fn logcabin_56_an_unreachable_removed_node_does_not_depose_the_leader() -> Result<(), Failure> {
+fn logcabin_56_an_unreachable_removed_node_does_not_depose_the_leader() -> Result<(), Failed> {
     for seed in seeds(4) {
         let (mut cluster, sent, leader, gone) = with_one_removed(seed)?;
         cluster.heal();
@@ -92,7 +92,7 @@ fn scylladb_10618_a_leaving_node_is_a_voter_until_it_is_removed() {
 
 /// Only the node that is to leave can win. One of the others is dead, and one has a log that is behind.
 #[test]
-fn scylladb_10618_a_leaving_node_is_elected_if_no_other_can_win() -> Result<(), Failure> {
+fn scylladb_10618_a_leaving_node_is_elected_if_no_other_can_win() -> Result<(), Failed> {
     for seed in seeds(4) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 5)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
@@ -171,7 +171,7 @@ fn a_node_removed_and_added_again_at_once_is_not_a_stranger() {
 }
 
 #[test]
-fn nodes_are_removed_one_by_one_down_to_one() -> Result<(), Failure> {
+fn nodes_are_removed_one_by_one_down_to_one() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3, 4, 5], &[])?;
     let mut left = vec![1, 2, 3, 4, 5];
     while left.len() > 1 {
@@ -206,7 +206,7 @@ fn nodes_are_removed_one_by_one_down_to_one() -> Result<(), Failure> {
 }
 
 #[test]
-fn set_nodes_on_every_live_node_replaces_a_dead_leader() -> Result<(), Failure> {
+fn set_nodes_on_every_live_node_replaces_a_dead_leader() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3], &[4])?;
     cluster.lose_power(&leader)?;
     let mut nodes: Vec<u64> = [1, 2, 3].into_iter().filter(|id| *id != leader).collect();
@@ -235,7 +235,7 @@ fn set_nodes_on_every_live_node_replaces_a_dead_leader() -> Result<(), Failure> 
 
 /// One voter has lost its disk. The other one no longer hears the leader, and asks for votes.
 #[test]
-fn a_voter_that_does_not_hear_the_leader_keeps_its_vote() -> Result<(), Failure> {
+fn a_voter_that_does_not_hear_the_leader_keeps_its_vote() -> Result<(), Failed> {
     let lead_long = |config: Config<u64>| quick(config).leadership_timeout(ms(600));
     let mut cluster = tuned(1..=3, lead_long).build(7)?;
     let leader = cluster.settle(ms(2_000))?;
@@ -253,7 +253,7 @@ fn a_voter_that_does_not_hear_the_leader_keeps_its_vote() -> Result<(), Failure>
 }
 
 #[test]
-fn a_voter_is_kept_while_its_removal_would_lose_the_quorum() -> Result<(), Failure> {
+fn a_voter_is_kept_while_its_removal_would_lose_the_quorum() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3], &[])?;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     let (dead, alive) = (others[0], others[1]);

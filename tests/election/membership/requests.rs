@@ -1,9 +1,8 @@
 //! `set_nodes`: which lists are accepted, and which of several requests wins.
 
-use streamraft::sim::Failure;
 use streamraft::{Command, Error, Membership};
 
-use crate::cluster::{ms, refusal, state};
+use crate::cluster::{Failed, ms, refusal, state};
 use crate::membership::{await_voters, led, wish};
 use crate::one::{HEARTBEAT, One, heartbeat_response, held, learn};
 
@@ -86,7 +85,7 @@ fn set_nodes_accepts_at_most_max_nodes() {
 }
 
 #[test]
-fn a_follower_forwards_set_nodes_to_the_leader() -> Result<(), Failure> {
+fn a_follower_forwards_set_nodes_to_the_leader() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3], &[4])?;
     let follower = (1..=3).find(|id| *id != leader).expect("three nodes");
     wish(&mut cluster, follower, &[1, 2, 3, 4])?;
@@ -99,7 +98,7 @@ fn a_follower_forwards_set_nodes_to_the_leader() -> Result<(), Failure> {
 }
 
 #[test]
-fn a_newer_set_nodes_replaces_a_pending_membership_change() -> Result<(), Failure> {
+fn a_newer_set_nodes_replaces_a_pending_membership_change() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3], &[4, 5])?;
     cluster.lose_power(&5)?;
     wish(&mut cluster, leader, &[1, 2, 3, 5])?;
@@ -125,7 +124,7 @@ fn a_newer_set_nodes_replaces_a_pending_membership_change() -> Result<(), Failur
 }
 
 #[test]
-fn set_nodes_ignores_the_same_list_and_refuses_invalid_lists() -> Result<(), Failure> {
+fn set_nodes_ignores_the_same_list_and_refuses_invalid_lists() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3], &[])?;
     let before = state(&cluster, leader).clone();
     wish(&mut cluster, leader, &[3, 1, 2])?;
@@ -155,7 +154,7 @@ fn set_nodes_ignores_the_same_list_and_refuses_invalid_lists() -> Result<(), Fai
 }
 
 #[test]
-fn set_nodes_on_a_follower_overrides_a_running_membership_change() -> Result<(), Failure> {
+fn set_nodes_on_a_follower_overrides_a_running_membership_change() -> Result<(), Failed> {
     // Begin when every node has heard of the first request. Two requests that cross on the way count as one, and the leader's
     // is the one that counts.
     for after in 4..40 {

@@ -1,9 +1,8 @@
 //! A leader tracks which peers have its membership, and sends it to the others.
 
-use streamraft::sim::Failure;
 use streamraft::{Inbound, MembershipVersion, Message, MessageKind};
 
-use crate::cluster::{Cluster, ms, settled};
+use crate::cluster::{Cluster, Failed, ms, settled};
 use crate::membership::{await_voters, led, wish};
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, One, ask_pre_vote, brings_membership, heartbeat_response,
@@ -72,7 +71,7 @@ fn a_stranger_gets_the_membership_but_is_not_added() {
 }
 
 #[test]
-fn a_joined_node_that_lost_its_disk_rejoins() -> Result<(), Failure> {
+fn a_joined_node_that_lost_its_disk_rejoins() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1], &[4])?;
     wish(&mut cluster, leader, &[1, 4])?;
     await_voters(&mut cluster, &[1, 4], ms(2_000))?;
@@ -87,7 +86,7 @@ fn a_joined_node_that_lost_its_disk_rejoins() -> Result<(), Failure> {
 /// A voter that does not hear its leader asks for votes, and so shows that it knows the membership. Then it loses its disk. The leader must
 /// send the membership again.
 #[test]
-fn a_voter_that_loses_its_disk_right_after_a_partition_rejoins() -> Result<(), Failure> {
+fn a_voter_that_loses_its_disk_right_after_a_partition_rejoins() -> Result<(), Failed> {
     let mut cluster = Cluster::elections(1..=3).build(7)?;
     let leader = cluster.settle(ms(2_000))?;
     let voter = leader % 3 + 1;

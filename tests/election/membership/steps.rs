@@ -1,15 +1,14 @@
 //! A change moves one voter at a time, and a quorum confirms each step.
 
-use streamraft::sim::Failure;
 use streamraft::{Command, NodeType};
 
-use crate::cluster::{World, delay, ms, quick, separate, settled, state, tuned};
+use crate::cluster::{Failed, World, delay, ms, quick, separate, settled, state, tuned};
 use crate::membership::{await_voters, led, node_type, wish};
 use crate::one::{ELECTION_TIMEOUT, HEARTBEAT, One, heartbeat_response, vote};
 use support::seeds::seeds;
 
 #[test]
-fn one_set_nodes_can_replace_every_node() -> Result<(), Failure> {
+fn one_set_nodes_can_replace_every_node() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3], &[4, 5, 6])?;
     wish(&mut cluster, leader, &[4, 5, 6])?;
     let new = await_voters(&mut cluster, &[4, 5, 6], ms(5_000))?;
@@ -22,7 +21,7 @@ fn one_set_nodes_can_replace_every_node() -> Result<(), Failure> {
 }
 
 #[test]
-fn the_next_leader_resumes_an_interrupted_membership_change() -> Result<(), Failure> {
+fn the_next_leader_resumes_an_interrupted_membership_change() -> Result<(), Failed> {
     // Kill the leader after every possible number of events of the membership change.
     for events in 1..120 {
         let (mut cluster, leader) = led(&[1, 2, 3], &[4, 5])?;
@@ -51,7 +50,7 @@ fn the_next_leader_resumes_an_interrupted_membership_change() -> Result<(), Fail
 }
 
 #[test]
-fn allow_membership_change_can_pause_a_change() -> Result<(), Failure> {
+fn allow_membership_change_can_pause_a_change() -> Result<(), Failed> {
     let (mut cluster, leader) = led(&[1, 2, 3], &[4])?;
     cluster.call(&leader, |node, _| node.allow_membership_change(false))?;
     wish(&mut cluster, leader, &[1, 2, 3, 4])?;
@@ -63,7 +62,7 @@ fn allow_membership_change_can_pause_a_change() -> Result<(), Failure> {
 }
 
 #[test]
-fn adding_voters_during_a_partition_elects_no_second_leader() -> Result<(), Failure> {
+fn adding_voters_during_a_partition_elects_no_second_leader() -> Result<(), Failed> {
     // tokioraft: growing from 3 to 5 on one side gave two leaders in one term in 135 of 200 runs. The simulator checks
     // leaders and leases at every step.
     for seed in seeds(10) {

@@ -2,7 +2,7 @@
 
 use streamraft::{Inbound, MembershipVersion, Message, MessageKind};
 
-use crate::cluster::{hear, ms};
+use crate::cluster::ms;
 use crate::one::{
     HEARTBEAT, One, ask_pre_vote, ask_vote, ask_vote_marked, config, heartbeat, heartbeat_response,
     pre_vote, vote,

@@ -5,6 +5,7 @@ use streamraft::sim::{Cluster, Conditions};
 
 use crate::cluster::ms;
 use crate::invariants::random::cluster;
+use support::seeds::seeds;
 
 /// The digest of a run with many kinds of faults, `gap` milliseconds apart.
 fn digest_of(seed: u64, gap: u64) -> u64 {
@@ -35,14 +36,14 @@ fn digest_of(seed: u64, gap: u64) -> u64 {
 
 #[test]
 fn a_seed_replays_a_run_exactly() {
-    for seed in 0..50 {
+    for seed in seeds(50) {
         assert_eq!(digest_of(seed, 150), digest_of(seed, 150), "seed {seed}");
     }
 }
 
 #[test]
 fn a_different_seed_or_step_gives_a_different_run() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         assert_ne!(digest_of(seed, 150), digest_of(seed + 45, 150));
         assert_ne!(digest_of(seed, 150), digest_of(seed, 151));
     }
@@ -50,7 +51,7 @@ fn a_different_seed_or_step_gives_a_different_run() {
 
 #[test]
 fn random_runs_with_the_same_seed_are_identical() {
-    for seed in 0..50 {
+    for seed in seeds(50) {
         let [one, other] = [(), ()].map(|()| cluster(seed).run(seed).unwrap());
         assert_eq!(one.digest, other.digest, "seed {seed}");
         assert_eq!(one, other, "seed {seed}");

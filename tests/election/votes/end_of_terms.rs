@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use streamraft::sim::Failure;
 use streamraft::{
     Command, Config, HardState, Inbound, Membership, MembershipVersion, Message, MessageKind,
 };
 
-use crate::cluster::{delay, elected, hear, holder, ms, nodes, state};
+use crate::cluster::{Failed, delay, elected, hear, holder, ms, nodes, state};
 use crate::one::{
     ELECTION_TIMEOUT, One, ask_vote_marked, config, heartbeat, heartbeat_response,
     is_pre_vote_request,
@@ -69,7 +68,7 @@ fn forcing_voters_never_lowers_the_term() {
 
 /// rqlite/rqlite#1712: a message with the term `u64::MAX` was accepted, and no election was possible any more.
 #[test]
-fn rqlite_1712_a_forged_term_does_not_exhaust_the_term_counter() -> Result<(), Failure> {
+fn rqlite_1712_a_forged_term_does_not_exhaust_the_term_counter() -> Result<(), Failed> {
     for seed in seeds(4) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;

@@ -1,10 +1,9 @@
 //! Paper section 5.4.1: only a candidate with an up-to-date log and membership gets a vote.
 
-use streamraft::sim::Failure;
 use streamraft::{HardState, LogPosition, Membership, MembershipVersion, Message, MessageKind};
 
 use crate::cluster::{
-    delay, elected, hear, ms, nodes, quick, set_position, settled, state, tuned, watched,
+    Failed, delay, elected, hear, ms, nodes, quick, set_position, settled, state, tuned, watched,
 };
 use crate::one::{ELECTION_TIMEOUT, One, ask_pre_vote, ask_vote, granted, is_vote_request};
 use support::seeds::seeds;
@@ -93,7 +92,7 @@ fn a_voter_that_refuses_an_older_log_still_adopts_the_term() {
 /// ClickHouse/ClickHouse#121252: pre-votes checked only for a leader, and not the log. So a node that could not win got them
 /// and deposed the leader, again and again.
 #[test]
-fn clickhouse_121252_a_node_that_cannot_win_gets_no_pre_vote() -> Result<(), Failure> {
+fn clickhouse_121252_a_node_that_cannot_win_gets_no_pre_vote() -> Result<(), Failed> {
     let mut voter = One::restored(3, 3, 4, None);
     voter.election.set_position(LogPosition::new(4, 7));
     assert_eq!(
@@ -134,7 +133,7 @@ fn clickhouse_121252_a_node_that_cannot_win_gets_no_pre_vote() -> Result<(), Fai
 }
 
 #[test]
-fn a_candidate_with_an_older_membership_gets_an_update_but_no_vote() -> Result<(), Failure> {
+fn a_candidate_with_an_older_membership_gets_an_update_but_no_vote() -> Result<(), Failed> {
     let nodes = tuned(1..=3, |config| {
         let id = *config.node_id();
         let mut newer = Membership::initial([1, 2, 3]);

@@ -3,10 +3,9 @@
 //! sufficiently up-to-date, and the voters have not received heartbeats from a valid leader for at least a baseline
 //! election timeout)."
 
-use streamraft::sim::Failure;
 use streamraft::{Command, MessageKind, NodeType};
 
-use crate::cluster::{delay, elected, ms, nodes, order, settled, state, watched};
+use crate::cluster::{Failed, delay, elected, ms, nodes, order, settled, state, watched};
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, MOMENT, One, ask_pre_vote, config, granted, heartbeat,
     is_pre_vote_request, is_vote_request, just_before, pre_vote, quorum, saved,
@@ -34,7 +33,7 @@ fn a_pre_vote_does_not_change_the_hard_state() {
 
 /// An isolated node keeps asking for pre-votes forever.
 #[test]
-fn a_node_that_is_cut_off_does_not_raise_its_term() -> Result<(), Failure> {
+fn a_node_that_is_cut_off_does_not_raise_its_term() -> Result<(), Failed> {
     let (nodes, sent) = watched(nodes(1..=3));
     let mut cluster = nodes.build(1)?;
     let leader = cluster.settle(ms(5_000))?;
@@ -179,7 +178,7 @@ fn a_withheld_pre_vote_is_forgotten_when_the_leader_is_heard_again() {
 
 /// A voter that refuses names the leader it knows. So a node that reaches only a follower learns who leads.
 #[test]
-fn a_node_that_reaches_only_followers_learns_who_leads() -> Result<(), Failure> {
+fn a_node_that_reaches_only_followers_learns_who_leads() -> Result<(), Failed> {
     for seed in seeds(4) {
         let mut cluster = nodes(1..=5).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
@@ -244,7 +243,7 @@ fn a_withheld_pre_vote_is_dropped_when_the_leader_changes() {
 /// etcd-io/etcd#8334: with check-quorum, a follower kept its dead leader beyond its own timeout and ignored the
 /// pre-votes of its peers.
 #[test]
-fn etcd_8334_a_dead_leader_blocks_pre_votes_for_one_election_timeout() -> Result<(), Failure> {
+fn etcd_8334_a_dead_leader_blocks_pre_votes_for_one_election_timeout() -> Result<(), Failed> {
     let mut node = One::follower(3, 3, 1, 1);
     node.wait(ELECTION_TIMEOUT);
     assert_eq!(node.state().leader(), Some(&1), "it knows of no other yet");
@@ -265,7 +264,7 @@ fn etcd_8334_a_dead_leader_blocks_pre_votes_for_one_election_timeout() -> Result
 /// canonical/raft#279 and #280: a restarted node of a low term was needed for a quorum, but its answers to pre-votes
 /// were dropped as stale.
 #[test]
-fn canonical_raft_279_the_pre_vote_of_a_node_in_a_lower_term_counts() -> Result<(), Failure> {
+fn canonical_raft_279_the_pre_vote_of_a_node_in_a_lower_term_counts() -> Result<(), Failed> {
     let mut node = One::restored(3, 3, 7, None);
     let out = node.campaign(&[]);
     assert_eq!(out.0, []);

@@ -1,9 +1,9 @@
 //! Paper section 5.1: terms.
 
-use streamraft::sim::{Failure, Rng};
+use streamraft::sim::Rng;
 use streamraft::{Message, MessageKind, NodeType};
 
-use crate::cluster::{delay, elected, hear, ms, nodes, state, tuned, watched};
+use crate::cluster::{Failed, delay, elected, hear, ms, nodes, state, tuned, watched};
 use crate::one::{
     One, ask_pre_vote, ask_vote, config, granted, heartbeat, heartbeat_response, saved, vote,
 };
@@ -114,9 +114,8 @@ fn no_message_of_an_older_term_changes_the_term() {
 /// "Raft ensures that there is at most one leader in a given term." Links are slow here, and messages are lost. The simulator
 /// refuses a second leader of a term at every step, and no term is led twice. (5.1-5)
 #[test]
-fn a_term_has_at_most_one_leader() -> Result<(), Failure> {
-    let mut terms = 0;
-    for seed in 0..50 {
+fn a_term_has_at_most_one_leader() -> Result<(), Failed> {
+    for seed in seeds(50) {
         let nodes = nodes(1..=4).conditions(delay(1, 60).loss(100));
         let mut cluster = nodes.build(seed)?;
         let mut last = 0;
@@ -129,18 +128,17 @@ fn a_term_has_at_most_one_leader() -> Result<(), Failure> {
             cluster.run(ms(1_500))?;
             cluster.start(&leader)?;
         }
-        terms += elected(&cluster);
+        assert!(elected(&cluster) >= 6);
     }
-    assert!(terms >= 300, "only {terms} terms were led");
     Ok(())
 }
 
 /// "In some situations an election will result in a split vote. In this case the term will end with no leader; a new term
 /// (with a new election) will begin shortly." (5.1-6)
 #[test]
-fn a_split_vote_ends_its_term_and_a_new_one_begins_shortly() -> Result<(), Failure> {
+fn a_split_vote_ends_its_term_and_a_new_one_begins_shortly() -> Result<(), Failed> {
     let mut split = 0;
-    for seed in 0..200 {
+    for seed in seeds(200) {
         let nodes = tuned(1..=4, |config| config.random_timeout(ms(40)).bootstrap());
         let (nodes, sent) = watched(nodes.conditions(delay(5, 30)));
         let mut cluster = nodes.build(seed)?;
@@ -159,12 +157,15 @@ fn a_split_vote_ends_its_term_and_a_new_one_begins_shortly() -> Result<(), Failu
             assert!(took <= Some(ms(3_000 * term)), "seed {seed}: {took:?}");
         }
     }
-    assert!(split > 5, "only {split} elections were split");
+    assert!(
+        split >= seeds(200).count() * 3 / 100,
+        "only {split} elections were split"
+    );
     Ok(())
 }
 
 #[test]
-fn a_restarted_cluster_elects_a_leader_in_a_newer_term() -> Result<(), Failure> {
+fn a_restarted_cluster_elects_a_leader_in_a_newer_term() -> Result<(), Failed> {
     for seed in seeds(2) {
         for size in [1, 3] {
             let mut cluster = nodes(1..=size).conditions(delay(1, 5)).build(seed)?;
@@ -183,7 +184,7 @@ fn a_restarted_cluster_elects_a_leader_in_a_newer_term() -> Result<(), Failure> 
 /// redpanda-data/redpanda#31547: replies that only said "busy" carried no term. So a follower in a higher term neither deposed
 /// the leader nor followed it.
 #[test]
-fn redpanda_31547_every_refusal_carries_the_term() -> Result<(), Failure> {
+fn redpanda_31547_every_refusal_carries_the_term() -> Result<(), Failed> {
     // After a restart the node withholds its votes for a while, but it answers.
     let mut node = One::new(config(3, 3).restore(saved(9, None, 3)));
     for kind in [heartbeat(0), ask_vote(), ask_pre_vote(1)] {
@@ -210,7 +211,7 @@ fn redpanda_31547_every_refusal_carries_the_term() -> Result<(), Failure> {
 
 /// In an older crate, a restarted leader led its old term again without an election.
 #[test]
-fn a_restarted_leader_does_not_lead_its_term_again() -> Result<(), Failure> {
+fn a_restarted_leader_does_not_lead_its_term_again() -> Result<(), Failed> {
     for seed in seeds(10) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;

@@ -54,22 +54,11 @@ fn the_election_core_uses_no_clock_os_randomness_io_or_async() {
     let mut sources = module("src/election");
     sources.extend(module("src/membership"));
     sources.extend(["message", "state", "error"].map(|name| root().join(format!("src/{name}.rs"))));
-    let anywhere = [
-        "election",
-        "follow",
-        "lead",
-        "members",
-        "operations",
-        "pace",
-        "receive",
-        "record",
-        "settings",
-        "sharing",
-        "trust",
-        "words",
-    ];
-    sources.extend(anywhere.map(|name| root().join(format!("src/anywhere/{name}.rs"))));
-    sources.extend(module("src/anywhere/shares"));
+    // These modules drive the core. Any other file there belongs to it, including a new one.
+    let drivers = ["client", "node", "views"].map(|name| module(&format!("src/anywhere/{name}")));
+    let drivers = drivers.concat();
+    sources.extend(module("src/anywhere"));
+    sources.retain(|source| !drivers.contains(source));
     assert!(sources.len() > 15, "{sources:?}");
     let words = [
         "Instant::now",

@@ -127,6 +127,9 @@ pub mod contributing {
     #[doc = include_str!("guide/contributing/safety.md")]
     pub mod safety {}
 
+    #[doc = include_str!("guide/contributing/tests.md")]
+    pub mod tests {}
+
     #[doc = include_str!("guide/contributing/benchmarks.md")]
     pub mod benchmarks {}
 }

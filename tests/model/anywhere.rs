@@ -6,11 +6,9 @@
 
 mod world;
 
-use std::time::Instant;
+use stateright::{Model, Property};
 
-use stateright::{Checker, HasDiscoveries, Model, Property};
-
-use crate::run::{THREADS, is_large, one_at_a_time};
+use crate::run::{Search, check, detect, is_large};
 use world::{Event, Fault, World};
 
 /// Microseconds in a millisecond. All times are in microseconds.
@@ -88,25 +86,22 @@ impl Model for Bounds {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![Property::always(
-            "one lease at a time",
-            |_, world: &World| world.broken.is_none(),
-        )]
+        <Self as Search>::properties()
     }
 }
 
-fn search(bounds: Bounds) -> impl Checker<Bounds> {
-    let _one_at_a_time = one_at_a_time();
-    let (name, start) = (bounds.name, Instant::now());
-    let checker = bounds.checker().threads(THREADS);
-    let checker = checker.finish_when(HasDiscoveries::AnyFailures);
-    let checker = checker.spawn_dfs().join();
-    println!(
-        "evidence | model check of a register | config={name} states={} seconds={:.1}",
-        checker.unique_state_count(),
-        start.elapsed().as_secs_f64()
-    );
-    checker
+impl Search for Bounds {
+    type Model = Self;
+    type State = World;
+    type Fault = String;
+
+    fn model(self) -> (&'static str, Self) {
+        (self.name, self)
+    }
+
+    fn judge(_: &Self, world: &World) -> Option<String> {
+        world.broken.clone()
+    }
 }
 
 fn two() -> Bounds {
@@ -124,7 +119,7 @@ fn two() -> Bounds {
 
 #[test]
 fn leases_of_two_replicas_with_a_register_never_overlap() {
-    search(two()).assert_properties();
+    check(two());
 }
 
 #[test]
@@ -135,7 +130,7 @@ fn leases_of_three_replicas_with_a_register_never_overlap() {
         rates: if is_large() { two().rates } else { &[100] },
         ..two()
     };
-    search(three).assert_properties();
+    check(three);
 }
 
 #[test]
@@ -148,7 +143,7 @@ fn leases_do_not_overlap_after_the_value_of_the_register_was_deleted() {
         begins: &[Fault::Delete],
         ..two()
     };
-    search(deleted).assert_properties();
+    check(deleted);
 }
 
 #[test]
@@ -166,7 +161,7 @@ fn forged_messages_make_no_second_leader() {
         ],
         ..two()
     };
-    search(forged).assert_properties();
+    check(forged);
 }
 
 /// With this lifetime, a promise ends at one second, so each run outlasts it.
@@ -181,7 +176,7 @@ fn leases_do_not_overlap_after_a_pause_has_lengthened_the_promise() {
         begins: &[Fault::Pause(LONG / 2), Fault::Pause(LONG * 3 / 4)],
         ..two()
     };
-    search(busy).assert_properties();
+    check(busy);
 }
 
 #[test]
@@ -190,5 +185,5 @@ fn the_model_of_a_register_detects_clocks_beyond_the_drift_limit() {
         rates: &[80, 120],
         ..two()
     };
-    assert_eq!(search(beyond).discoveries().len(), 1);
+    detect(beyond, |_| true);
 }

@@ -2,23 +2,24 @@
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
 use std::time::Instant;
 
 use stateright::{Model, Property};
-use streamraft::Command;
+use streamraft::{Command, Message};
 
 use crate::bounds::{Bounds, MOST_NODES};
 use crate::clocks::Clocks;
-use crate::judge::{self, Sights};
+use crate::judge;
 use crate::letters::Letter;
 use crate::node::{Body, Fault, Input, Node};
-use crate::tables::{Outcome, Tables};
+use crate::post::Post;
+use crate::run::Search;
+use crate::tables::{Outcome, Sights, Tables};
 
 /// A cluster within bounds.
 pub(crate) struct Cluster {
     pub(crate) bounds: Bounds,
-    pub(crate) tables: Arc<Tables>,
+    pub(crate) tables: Tables<Body>,
     first: World,
 }
 
@@ -26,9 +27,7 @@ pub(crate) struct Cluster {
 #[derive(Clone, Debug)]
 pub(crate) struct World {
     pub(crate) nodes: [Option<&'static Node>; MOST_NODES],
-    /// All messages in flight, ordered by number. Each may be delivered at any time, any number of times, or never. So
-    /// loss, duplication, delay and reordering are unbounded.
-    pub(crate) post: Arc<[&'static Letter]>,
+    pub(crate) post: Post<Message<u8>>,
     clocks: Clocks,
     ticks: u8,
     pub(crate) restarts: u8,
@@ -64,44 +63,13 @@ pub(crate) enum Action {
 
 impl Hash for World {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.nodes.hash(state);
-        for pair in self.post.chunks(2) {
-            let both = pair.iter().fold(0, |both, letter| {
-                (both << 32) | u64::from(letter.number + 1)
-            });
-            state.write_u64(both);
-        }
-        self.clocks.hash(state);
-        (
-            self.ticks,
-            self.restarts,
-            self.losses,
-            &self.exits,
-            self.orders,
-            self.leased,
-            self.fault,
-        )
-            .hash(state);
+        self.key().hash(state);
     }
 }
 
 impl PartialEq for World {
     fn eq(&self, other: &Self) -> bool {
-        let counts = |world: &Self| {
-            (
-                world.ticks,
-                world.restarts,
-                world.losses,
-                world.exits.clone(),
-                world.orders,
-                world.leased,
-                world.fault,
-            )
-        };
-        self.nodes == other.nodes
-            && self.post == other.post
-            && self.clocks == other.clocks
-            && counts(self) == counts(other)
+        self.key() == other.key()
     }
 }
 
@@ -133,7 +101,7 @@ impl std::fmt::Debug for Action {
 
 impl Cluster {
     pub(crate) fn new(bounds: Bounds) -> Self {
-        let tables = Arc::new(Tables::default());
+        let tables = Tables::new();
         let mut nodes = [None; MOST_NODES];
         let now = Instant::now();
         for id in bounds.nodes() {
@@ -142,7 +110,7 @@ impl Cluster {
         }
         let first = World {
             nodes,
-            post: Arc::new([]),
+            post: Post::new(),
             clocks: Clocks::default(),
             ticks: 0,
             restarts: 0,
@@ -199,7 +167,7 @@ impl Cluster {
         letters.find(|letter| letter.number >= from && !is_cut(letter))
     }
 
-    fn outcome(&self, world: &World, id: u8, input: Input<'_>) -> Option<&'static Outcome> {
+    fn outcome(&self, world: &World, id: u8, input: Input<'_>) -> Option<&'static Outcome<Body>> {
         self.tables.step(&self.bounds, world.node(id)?, input)
     }
 
@@ -220,7 +188,8 @@ impl Cluster {
         let mut heard: Vec<_> = if outcome.next == before {
             Vec::new()
         } else {
-            self.clear(&mut next, id);
+            next.post
+                .remove(|letter| letter.to == id && self.is_spent(letter, outcome.next));
             next.post
                 .iter()
                 .copied()
@@ -256,30 +225,13 @@ impl Cluster {
     }
 
     /// Puts in flight what the node sends in this step, and returns the letters that are new.
-    fn put(&self, world: &mut World, outcome: &Outcome) -> Vec<&'static Letter> {
-        let is_new = |letter: &&'static Letter| {
-            let receiver = world.node(letter.to);
-            !world.post.contains(letter)
-                && receiver.is_some_and(|node| !self.is_spent(letter, node))
-        };
-        let new: Vec<_> = outcome.sent.iter().copied().filter(is_new).collect();
-        if !new.is_empty() {
-            judge::look_at_letters(world, &new);
-            let mut post: Vec<_> = world.post.iter().chain(&new).copied().collect();
-            post.sort_unstable_by_key(|letter| letter.number);
-            world.post = post.into();
-        }
+    fn put(&self, world: &mut World, outcome: &Outcome<Body>) -> Vec<&'static Letter> {
+        let new = world.post.put(&outcome.sent, |letter| {
+            let receiver = world.nodes[usize::from(letter.to) - 1];
+            receiver.is_some_and(|node| !self.is_spent(letter, node))
+        });
+        judge::look_at_letters(world, &new);
         new
-    }
-
-    /// Removes letters from flight that can no longer affect this node.
-    fn clear(&self, world: &mut World, id: u8) {
-        let Some(node) = world.node(id) else { return };
-        let is_spent = |letter: &&'static Letter| letter.to == id && self.is_spent(letter, node);
-        if world.post.iter().any(&is_spent) {
-            let post = world.post.iter().copied();
-            world.post = post.filter(|letter| !is_spent(letter)).collect();
-        }
     }
 
     /// Whether a node has no more use for a letter. While a cluster is founded, even a late response tells which disk its sender
@@ -307,8 +259,7 @@ impl Cluster {
     fn exited(&self, world: &World, id: u8) -> Option<World> {
         let mut before = world.clone();
         let is_over = |letter: &Letter| letter.from == id && letter.is_heartbeat();
-        let post = world.post.iter().copied();
-        before.post = post.filter(|letter| !is_over(letter)).collect();
+        before.post.remove(is_over);
         let followers = world.nodes.iter().flatten().filter(|node| node.follows(id));
         before.exits.extend(followers.map(|node| (id, node.id)));
         self.after(&before, id, Input::Restart)
@@ -341,6 +292,13 @@ impl Cluster {
 }
 
 impl World {
+    /// Everything but the events of the last step.
+    fn key(&self) -> impl Hash + PartialEq {
+        let counts = (self.ticks, self.restarts, self.losses, self.orders);
+        let parts = (&self.nodes, &self.post, &self.clocks, &self.exits);
+        (parts, counts, self.leased, self.fault)
+    }
+
     pub(crate) fn node(&self, id: u8) -> Option<&'static Node> {
         self.nodes[usize::from(id) - 1]
     }
@@ -426,6 +384,29 @@ impl Model for Cluster {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        judge::properties(&self.bounds)
+        Bounds::properties()
+    }
+}
+
+impl Search for Bounds {
+    type Model = Cluster;
+    type State = World;
+    type Fault = Fault;
+
+    fn model(self) -> (&'static str, Cluster) {
+        (self.name, Cluster::new(self))
+    }
+
+    fn judge(model: &Cluster, world: &World) -> Option<Fault> {
+        model.tables.saw(world.sights);
+        world.fault
+    }
+
+    fn audit(Cluster { bounds, tables, .. }: &Cluster) -> String {
+        tables.audit(bounds, &bounds.sights, |node, letter| {
+            // While a cluster is founded, each letter is checked when it is removed from flight.
+            let is_spent = !bounds.founding && letter.is_spent(node) && !node.changes_voters();
+            is_spent.then_some((Input::Letter(letter), Some(Input::Noise)))
+        })
     }
 }

@@ -17,21 +17,16 @@ mod bounds;
 mod judge;
 mod letters;
 mod machine;
-mod tables;
 mod view;
 mod world;
 
-use std::sync::Arc;
-use std::time::Instant;
-
-use stateright::{Checker, HasDiscoveries, Model};
 use streamraft::Command;
 
 use crate::clocks::Drift;
-use crate::run::{THREADS, is_large, one_at_a_time};
+use crate::node::Fault;
+use crate::run::{check, detect, is_large};
 use bounds::{Bounds, Order};
 use judge::Sight;
-use world::Groups;
 
 /// Two machines. Heartbeats of the leader arrive late or never. Only the leader is polled.
 fn silent() -> Bounds {
@@ -249,10 +244,7 @@ fn the_model_detects_an_incarnation_reused_after_a_restart() {
         nameless: true,
         ..restarted()
     };
-    assert_eq!(
-        broken(nameless),
-        ["the end of an attachment is reported to the other end"]
-    );
+    detect(nameless, |fault| *fault == Fault::LeftBehind);
 }
 
 #[test]
@@ -262,50 +254,5 @@ fn the_groups_model_detects_clocks_beyond_the_drift_limit() {
         drift: Drift::Bounded(3),
         ..silent()
     };
-    assert_eq!(broken(beyond), ["a quorum withholds while a lease holds"]);
-}
-
-/// Searches. Fails if a rule is broken, and shows the steps that led there. Also fails if a promised event was never seen.
-fn check(bounds: Bounds) {
-    let checker = search(bounds);
-    checker.assert_properties();
-    let Groups { bounds, tables, .. } = checker.model();
-    let seen = tables.sights().list();
-    let is_missed = |sight: &&Sight| !seen.contains(sight);
-    let missed: Vec<_> = bounds.sights.iter().filter(is_missed).collect();
-    assert!(missed.is_empty(), "never seen: {missed:?}");
-    let (name, spent) = (bounds.name, tables.check_spent(bounds));
-    println!("evidence | model check of groups | config={name} spent={spent}");
-}
-
-/// The rules that were broken when the search stopped, which is soon after the first. Empty if none was.
-fn broken(bounds: Bounds) -> Vec<&'static str> {
-    search(bounds).discoveries().into_keys().collect()
-}
-
-fn search(bounds: Bounds) -> impl Checker<Groups> {
-    let _one_at_a_time = one_at_a_time();
-    let (name, start) = (bounds.name, Instant::now());
-    let groups = Groups::new(bounds);
-    let tables = Arc::clone(&groups.tables);
-    let checker = groups.checker().threads(THREADS);
-    let checker = checker
-        .finish_when(HasDiscoveries::AnyFailures)
-        .spawn_dfs()
-        .join();
-    let sizes = tables.sizes();
-    println!(
-        "evidence | model check of groups | config={name} unique_states={} states={} depth={} seconds={:.1} \
-         machine_states={} messages={} core_steps={} compared={} sights={:?}",
-        checker.unique_state_count(),
-        checker.state_count(),
-        checker.max_depth(),
-        start.elapsed().as_secs_f64(),
-        sizes.machines,
-        sizes.letters,
-        sizes.calls,
-        sizes.compared,
-        tables.sights().list(),
-    );
-    checker
+    detect(beyond, |fault| *fault == Fault::NotWithheld);
 }

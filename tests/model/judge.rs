@@ -1,11 +1,10 @@
 //! Rules that must hold in every state, and events that a run must have seen to prove anything.
 
-use stateright::Property;
 use streamraft::{Membership, MessageKind};
 
 use crate::bounds::Bounds;
 use crate::clocks::Drift;
-use crate::cluster::{Cluster, World};
+use crate::cluster::World;
 use crate::letters::Letter;
 use crate::node::{Fault, Node};
 
@@ -13,133 +12,24 @@ use crate::node::{Fault, Node};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sight {
     Leader,
+    /// Another node leads in a later term.
     LaterLeader,
     LeaderAfterRestart,
     Transfer,
     Lease,
+    /// A lease ends and another begins.
     NextLease,
     FourVoters,
+    /// A new voter has replaced one of three.
     OtherThree,
     Founded,
     FoundedAfterLoss,
 }
 
-/// All events of one step.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sights(u16);
-
-impl Sights {
-    fn add(&mut self, sight: Sight) {
-        self.0 |= 1 << sight as u16;
+impl From<Sight> for u32 {
+    fn from(sight: Sight) -> Self {
+        sight as Self
     }
-
-    fn has(self, sight: Sight) -> bool {
-        self.0 & (1 << sight as u16) != 0
-    }
-}
-
-type Condition = fn(&Cluster, &World) -> bool;
-
-const NEVER: [(&str, Condition); 15] = [
-    ("one leader a term", |_, world| {
-        world.fault != Some(Fault::TwoLeaders)
-    }),
-    ("one vote a term", |_, world| {
-        world.fault != Some(Fault::TwoVotes)
-    }),
-    ("one lease at a time", |_, world| {
-        world.fault != Some(Fault::TwoLeases)
-    }),
-    ("one lease a term", |_, world| {
-        world.fault != Some(Fault::TokenTwice)
-    }),
-    ("terms grow at a node", |_, world| {
-        world.fault != Some(Fault::TermFell)
-    }),
-    ("memberships grow at a node", |_, world| {
-        world.fault != Some(Fault::MembershipFell)
-    }),
-    ("messages say what was saved", |_, world| {
-        world.fault != Some(Fault::SaidUnsaved)
-    }),
-    ("a step changes one voter", |_, world| {
-        world.fault != Some(Fault::StepTooLong)
-    }),
-    ("a leader has the votes of a quorum", |_, world| {
-        world.fault != Some(Fault::NoQuorum)
-    }),
-    (
-        "a quorum has each membership before the next one",
-        |_, world| world.fault != Some(Fault::StepTooEarly),
-    ),
-    (
-        "a voter votes only for nodes that know as much",
-        |_, world| world.fault != Some(Fault::VoteForOlder),
-    ),
-    (
-        "a membership is left out only for a peer that has named it",
-        |_, world| world.fault != Some(Fault::Presumed),
-    ),
-    ("quorums that can act overlap", |_, world| {
-        world.fault != Some(Fault::QuorumsApart)
-    }),
-    ("the founders found one cluster", |_, world| {
-        world.fault != Some(Fault::TwoClusters)
-    }),
-    ("a node stays in its cluster", |_, world| {
-        world.fault != Some(Fault::ClusterLeft)
-    }),
-];
-
-const SOMETIMES: [(Sight, &str, Condition); 10] = [
-    (Sight::Leader, "a leader is elected", |_, world| {
-        world.sights.has(Sight::Leader)
-    }),
-    (
-        Sight::LaterLeader,
-        "another leads in a later term",
-        |_, world| world.sights.has(Sight::LaterLeader),
-    ),
-    (
-        Sight::LeaderAfterRestart,
-        "a restart, then a leader",
-        |_, world| world.sights.has(Sight::LeaderAfterRestart),
-    ),
-    (Sight::Transfer, "a transfer completes", |_, world| {
-        world.sights.has(Sight::Transfer)
-    }),
-    (Sight::Lease, "a lease begins", |_, world| {
-        world.sights.has(Sight::Lease)
-    }),
-    (
-        Sight::NextLease,
-        "a lease ends and another begins",
-        |_, world| world.sights.has(Sight::NextLease),
-    ),
-    (Sight::FourVoters, "four vote", |_, world| {
-        world.sights.has(Sight::FourVoters)
-    }),
-    (Sight::OtherThree, "three others vote", |_, world| {
-        world.sights.has(Sight::OtherThree)
-    }),
-    (Sight::Founded, "a cluster is founded", |_, world| {
-        world.sights.has(Sight::Founded)
-    }),
-    (
-        Sight::FoundedAfterLoss,
-        "a disk is lost, then a cluster founded",
-        |_, world| world.sights.has(Sight::FoundedAfterLoss),
-    ),
-];
-
-/// All rules, and the events that a run within these bounds must see.
-pub(crate) fn properties(bounds: &Bounds) -> Vec<Property<Cluster>> {
-    let never = NEVER.map(|(name, condition)| Property::always(name, condition));
-    let promised = SOMETIMES
-        .into_iter()
-        .filter(|(sight, ..)| bounds.sights.contains(sight));
-    let promised = promised.map(|(_, name, condition)| Property::sometimes(name, condition));
-    never.into_iter().chain(promised).collect()
 }
 
 /// Checks what a step has done to one node.
@@ -167,16 +57,11 @@ pub(crate) fn look(bounds: &Bounds, before: &World, after: &mut World, was: &Nod
     }
 }
 
-/// Checks whether new letters contradict each other or any letter in flight. Letters stay in flight, so a contradiction
+/// Checks whether new letters contradict any letter in flight. Letters stay in flight, so a contradiction
 /// is found when the second letter is sent.
 pub(crate) fn look_at_letters(world: &mut World, sent: &[&'static Letter]) {
-    let clashes = |letter: &&'static Letter| {
-        world
-            .post
-            .iter()
-            .chain(sent)
-            .find_map(|other| clash(letter, other))
-    };
+    let clashes =
+        |letter: &&'static Letter| world.post.iter().find_map(|other| clash(letter, other));
     world.fault = world.fault.or(sent.iter().find_map(clashes));
 }
 

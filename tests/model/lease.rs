@@ -3,7 +3,8 @@
 use crate::bounds::{Bounds, MOST_NODES};
 use crate::clocks::Drift;
 use crate::judge::Sight;
-use crate::run::{broken, check, is_large};
+use crate::node::Fault;
+use crate::run::{check, detect, is_large};
 
 /// An election timeout of two ticks gives a lease of one. No clock ticks twice while another stands still.
 fn small() -> Bounds {
@@ -110,5 +111,5 @@ fn the_lease_model_detects_clocks_beyond_the_drift_limit() {
         drift: Drift::Bounded(3),
         ..restarted()
     };
-    assert_eq!(broken(beyond), ["one lease at a time"]);
+    detect(beyond, |fault| *fault == Fault::TwoLeases);
 }

@@ -9,14 +9,7 @@ use streamraft::{MembershipVersion, Message, MessageKind};
 use crate::node::Node;
 use crate::view::Round;
 
-/// One message in flight. Each distinct content has one letter, so the number identifies it.
-#[derive(Debug)]
-pub(crate) struct Letter {
-    pub(crate) number: u32,
-    pub(crate) from: u8,
-    pub(crate) to: u8,
-    pub(crate) message: Message<u8>,
-}
+pub(crate) type Letter = crate::post::Letter<Message<u8>>;
 
 /// The part of a node's state that decides which letters are spent.
 #[derive(Clone, Copy, Debug)]
@@ -29,19 +22,13 @@ pub(crate) struct Standing {
     pub(crate) campaign: Option<Round>,
 }
 
-impl PartialEq for Letter {
-    fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
-    }
-}
-
 impl Letter {
     pub(crate) fn is_heartbeat(&self) -> bool {
         matches!(self.message.kind, MessageKind::Heartbeat { .. })
     }
 
     /// Whether the receiver, `node`, has no use for the letter in this or any later state, even after a restart. Terms
-    /// and versions only grow, a finished campaign never resumes, and no node leads or campaigns twice in a term. `run.rs`
+    /// and versions only grow, a finished campaign never resumes, and no node leads or campaigns twice in a term. `tables.rs`
     /// checks, for node states that were met, that a spent letter changes nothing and gets no response.
     pub(crate) fn is_spent(&self, node: &Node) -> bool {
         self.is_spent_at(&node.standing())

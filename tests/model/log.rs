@@ -34,20 +34,14 @@ mod disk;
 mod judge;
 mod letters;
 mod node;
-mod tables;
 mod view;
 mod world;
 
-use std::sync::Arc;
-use std::time::Instant;
-
-use stateright::{Checker, HasDiscoveries, Model};
 use streamraft::Command;
 
-use crate::run::{THREADS, is_large, one_at_a_time};
+use crate::run::{check, detect, is_large};
 use bounds::Bounds;
-use judge::Sight;
-use world::Logs;
+use judge::{Fault, Sight};
 
 /// Two nodes, both with slow disks.
 fn two() -> Bounds {
@@ -344,54 +338,5 @@ fn the_model_detects_a_disk_that_loses_flushed_entries() {
         forgetful: true,
         ..crash()
     };
-    let broken = broken(forgetful);
-    assert!(
-        broken.contains(&"what is committed is on the disks of a quorum"),
-        "{broken:?}"
-    );
-}
-
-/// Searches. Fails if a rule is broken, and shows the steps that led there. Also fails if a promised event was never seen.
-fn check(bounds: Bounds) {
-    let checker = search(bounds);
-    checker.assert_properties();
-    let Logs { bounds, tables, .. } = checker.model();
-    let seen = tables.sights().list();
-    let is_missed = |sight: &&Sight| !seen.contains(sight);
-    let missed: Vec<_> = bounds.sights.iter().filter(is_missed).collect();
-    assert!(missed.is_empty(), "never seen: {missed:?}");
-    let (name, spent) = (bounds.name, tables.check_spent(bounds));
-    println!("evidence | model check of logs | config={name} spent={spent}");
-}
-
-/// The rules that were broken when the search stopped, which is soon after the first. Empty if none was.
-fn broken(bounds: Bounds) -> Vec<&'static str> {
-    search(bounds).discoveries().into_keys().collect()
-}
-
-fn search(bounds: Bounds) -> impl Checker<Logs> {
-    let _one_at_a_time = one_at_a_time();
-    let (name, start) = (bounds.name, Instant::now());
-    let logs = Logs::new(bounds);
-    let tables = Arc::clone(&logs.tables);
-    let checker = logs.checker().threads(THREADS);
-    let checker = checker
-        .finish_when(HasDiscoveries::AnyFailures)
-        .spawn_dfs()
-        .join();
-    let sizes = tables.sizes();
-    println!(
-        "evidence | model check of logs | config={name} unique_states={} states={} depth={} seconds={:.1} \
-         node_states={} messages={} core_steps={} compared={} sights={:?}",
-        checker.unique_state_count(),
-        checker.state_count(),
-        checker.max_depth(),
-        start.elapsed().as_secs_f64(),
-        sizes.nodes,
-        sizes.letters,
-        sizes.calls,
-        sizes.compared,
-        tables.sights().list(),
-    );
-    checker
+    detect(forgetful, |fault| *fault == Fault::NotOnQuorum);
 }

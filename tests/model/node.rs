@@ -1,6 +1,5 @@
 //! One node of the model: the shipping core, its clock and its disk, and what happens to it in one step.
 
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -11,7 +10,7 @@ use streamraft::{
 
 use crate::bounds::{Bounds, MOST_NODES};
 use crate::letters::{Letter, Standing};
-use crate::tables::Memo;
+use crate::tables::{self, Core};
 use crate::view::{Round, TICK, view};
 
 /// Violations that no run may find.
@@ -30,12 +29,19 @@ pub(crate) enum Fault {
     GroundsApart,
     TermFell,
     MembershipFell,
+    /// A message or a state says something that was not saved.
     SaidUnsaved,
+    /// One step changes more than one voter.
     StepTooLong,
+    /// Two quorums that can act do not overlap.
     QuorumsApart,
+    /// A membership is left out for a peer that has not named it.
     Presumed,
+    /// A voter votes for a node with an older membership.
     VoteForOlder,
+    /// A leader lacks the votes of a quorum.
     NoQuorum,
+    /// The voters change before a quorum has the previous membership.
     StepTooEarly,
     TwoClusters,
     ClusterLeft,
@@ -62,14 +68,13 @@ pub(crate) enum Input<'a> {
     Order(u32, &'a Command<u8>),
 }
 
-/// The state of one node. Each view has one `Node`, so the number identifies it.
-pub(crate) struct Node {
-    pub(crate) number: u32,
-    pub(crate) id: u8,
-    pub(crate) body: Body,
+pub(crate) type Node = tables::Node<Body>;
+pub(crate) type Step = tables::Step<Body>;
+
+/// The values that rules read of a node.
+pub(crate) struct Facts {
     /// The node's campaign, if it is a candidate.
     pub(crate) campaign: Option<Round>,
-    pub(crate) memo: Memo,
 }
 
 /// The parts of a node: a core, the instant that its clock shows, and the last hard state that the core returned.
@@ -87,26 +92,6 @@ pub(crate) struct Body {
     /// The core draws a random id, which depends on how often the node has drawn before. With such ids, no search would ever meet a
     /// state again. So other nodes get an id made from the first leader's disk and term.
     drawn: (u32, u32),
-}
-
-/// The result of a step.
-#[derive(Debug)]
-pub(crate) struct Step {
-    pub(crate) body: Body,
-    pub(crate) sent: Vec<(u8, Message<u8>)>,
-    pub(crate) fault: Option<Fault>,
-}
-
-impl PartialEq for Node {
-    fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
-    }
-}
-
-impl Hash for Node {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u32(self.number);
-    }
 }
 
 impl std::fmt::Debug for Node {
@@ -173,28 +158,22 @@ impl Node {
     }
 }
 
-impl Body {
-    /// Boots a node on an empty disk.
-    pub(crate) fn new(bounds: &Bounds, id: u8, now: Instant, boots: u8) -> Self {
-        let config = bounds.config(id, None, boots);
-        let mut election = Election::new(config, now).expect("good settings");
-        let saved = election.poll_output();
-        assert_eq!(saved.is_some(), bounds.founding, "the id of its disk");
-        let disk = election.state().hard_state().clone();
-        Self {
-            election,
-            now,
-            disk,
-            boots,
-            named: [MembershipVersion::default(); MOST_NODES],
-            drawn: (0, 0),
-        }
+impl Core for Body {
+    type Bounds = Bounds;
+    type Input<'a> = Input<'a>;
+    type Message = Message<u8>;
+    type Fault = Fault;
+    type Parsed = Option<Round>;
+    type Facts = Facts;
+
+    const MOST_TWINS: usize = 2;
+
+    fn id(&self) -> u8 {
+        *self.election.node_id()
     }
 
-    /// The view that identifies this state, and the node's campaign if it has one.
-    pub(crate) fn view(&self, bounds: &Bounds) -> (String, Option<Round>) {
-        let id = *self.election.node_id();
-        let timeout = bounds.timeouts[usize::from(id) - 1];
+    fn view(&self, bounds: &Bounds) -> (String, Option<Round>) {
+        let timeout = bounds.timeouts[usize::from(self.id()) - 1];
         let (mut view, campaign) = view(&self.election, self.now, timeout.into());
         if self.disk != *self.election.state().hard_state() {
             view.push_str(&format!("{:?}", self.disk));
@@ -206,10 +185,31 @@ impl Body {
         (view, campaign)
     }
 
+    fn facts(&self, _: &Bounds, campaign: Option<Round>) -> Facts {
+        Facts { campaign }
+    }
+
+    fn is_twin(&self, _: &Option<Round>, node: &Node) -> bool {
+        self.election != node.body.election
+    }
+
+    fn code(input: Input<'_>) -> u32 {
+        match input {
+            Input::Tick => 0,
+            Input::Fire => 1,
+            Input::Restart => 2,
+            Input::Noise => 3,
+            Input::LoseDisk => 4,
+            Input::Disconnected { exited } => 5 + u32::from(exited),
+            Input::Order(number, _) => 8 + number,
+            Input::Letter(letter) => 32 + letter.number,
+        }
+    }
+
     /// Takes one step with this input. Outputs are handled at once and in order: each state is saved before the next output
     /// is read. This misses no crash. A crash before the save equals one before the input, since its message stays in
     /// flight. A crash after the save equals one after the step, if its messages are never delivered.
-    pub(crate) fn step(&self, bounds: &Bounds, input: Input<'_>) -> Step {
+    fn step(&self, bounds: &Bounds, input: Input<'_>) -> Step {
         let mut body = self.clone();
         match input {
             Input::Letter(letter) => {
@@ -268,7 +268,7 @@ impl Body {
                         wrong = wrong.or(is_guess.then_some(Fault::Presumed));
                         message = message.with_membership(Arc::clone(body.disk.membership()));
                     }
-                    sent.push((to, renamed(message, body.drawn)));
+                    sent.push((0, to, renamed(message, body.drawn)));
                     wrong
                 }
                 _ => unreachable!("no other output"),
@@ -278,7 +278,26 @@ impl Body {
         if body.disk != *body.election.state().hard_state() {
             fault = fault.or(Some(Fault::SaidUnsaved));
         }
-        Step { body, sent, fault }
+        Step::new(body, sent, fault)
+    }
+}
+
+impl Body {
+    /// Boots a node on an empty disk.
+    pub(crate) fn new(bounds: &Bounds, id: u8, now: Instant, boots: u8) -> Self {
+        let config = bounds.config(id, None, boots);
+        let mut election = Election::new(config, now).expect("good settings");
+        let saved = election.poll_output();
+        assert_eq!(saved.is_some(), bounds.founding, "the id of its disk");
+        let disk = election.state().hard_state().clone();
+        Self {
+            election,
+            now,
+            disk,
+            boots,
+            named: [MembershipVersion::default(); MOST_NODES],
+            drawn: (0, 0),
+        }
     }
 
     /// Records the cluster id that a first leader has just drawn.

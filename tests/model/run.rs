@@ -1,14 +1,42 @@
 //! Explores everything within the bounds of a run, and reports the counts.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::fmt::Debug;
+use std::hash::Hash;
+use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use stateright::{Checker, HasDiscoveries, Model};
+use stateright::{Checker, HasDiscoveries, Model, Property};
+use support::seeds::Repeat;
 
-use crate::bounds::Bounds;
-use crate::cluster::Cluster;
+const THREADS: usize = 2;
 
-pub(crate) const THREADS: usize = 2;
+/// The bounds of a run in one of the worlds.
+pub(crate) trait Search: Sized {
+    type Model: Model<State = Self::State, Action: Clone + Debug + PartialEq>
+        + Send
+        + Sync
+        + 'static;
+    type State: Clone + Debug + Hash + PartialEq + Send + Sync + 'static;
+    type Fault: Debug;
+
+    /// The name of the run, and its model.
+    fn model(self) -> (&'static str, Self::Model);
+
+    /// Returns the rule that a state breaks. The search calls this for every state within the bounds.
+    fn judge(model: &Self::Model, state: &Self::State) -> Option<Self::Fault>;
+
+    /// Checks that a search without faults has proved something. Returns further counts.
+    fn audit(_: &Self::Model) -> String {
+        String::new()
+    }
+
+    /// The only property of each model.
+    fn properties() -> Vec<Property<Self::Model>> {
+        vec![Property::always("no rule is broken", |model, state| {
+            Self::judge(model, state).is_none()
+        })]
+    }
+}
 
 /// Whether to run the large searches: `STREAMRAFT_MODEL=large`.
 pub(crate) fn is_large() -> bool {
@@ -17,50 +45,43 @@ pub(crate) fn is_large() -> bool {
 
 /// Searches and prints the counts. Fails if a rule is broken, and shows the steps that led there. Also fails if a promised
 /// event was never seen.
-pub(crate) fn check(bounds: Bounds) {
-    search(bounds).assert_properties();
+pub(crate) fn check(bounds: impl Search) {
+    let _repeat = Repeat::new(None);
+    if let Some((fault, steps)) = search(bounds) {
+        panic!("a rule is broken: {fault:?}\n{steps}");
+    }
 }
 
-/// The rules that were broken when the search stopped, which is soon after the first. Empty if none was.
-pub(crate) fn broken(bounds: Bounds) -> Vec<&'static str> {
-    let checker = search(bounds);
-    let found = checker.discoveries().into_keys();
-    let is_rule = |name: &&'static str| {
-        let property = checker.model().property(name);
-        property.expectation.discovery_is_failure()
-    };
-    found.filter(is_rule).collect()
+/// Fails unless the search finds the expected fault. This tests the model itself.
+pub(crate) fn detect<S: Search>(bounds: S, is_expected: fn(&S::Fault) -> bool) {
+    let _repeat = Repeat::new(None);
+    let (fault, steps) = search(bounds).expect("a rule is broken");
+    assert!(is_expected(&fault), "unexpected: {fault:?}\n{steps}");
 }
 
-fn search(bounds: Bounds) -> impl Checker<Cluster> {
-    let _one_at_a_time = one_at_a_time();
-    let (name, start) = (bounds.name, Instant::now());
-    let cluster = Cluster::new(bounds);
-    let tables = std::sync::Arc::clone(&cluster.tables);
-    let checker = cluster.checker().threads(THREADS);
-    let checker = checker
-        .finish_when(HasDiscoveries::AnyFailures)
-        .spawn_dfs()
-        .join();
-    let spent = tables.check_spent(&checker.model().bounds);
-    let sizes = tables.sizes();
+/// Stops at the first broken rule, and returns it with the steps that led there.
+fn search<S: Search>(bounds: S) -> Option<(S::Fault, String)> {
+    // Two searches at a time would need the memory of both.
+    static RUNNING: Mutex<()> = Mutex::new(());
+    let _one_at_a_time = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+    let start = Instant::now();
+    let (name, model) = bounds.model();
+    let checker = model.checker().threads(THREADS);
+    let checker = checker.finish_when(HasDiscoveries::AnyFailures);
+    let checker = checker.spawn_dfs().join();
+    if let Some(path) = checker.discoveries().into_values().next() {
+        let last = path.last_state();
+        let fault = S::judge(checker.model(), last).expect("the same steps break the rule again");
+        return Some((fault, format!("{path}Last state: {last:?}")));
+    }
+    assert!(checker.is_done(), "the search is incomplete");
+    let counts = S::audit(checker.model());
     println!(
-        "evidence | model check | config={name} unique_states={} states={} depth={} seconds={:.1} node_states={} \
-         messages={} core_steps={} compared={} spent={spent}",
+        "evidence | model check | config={name} unique_states={} states={} depth={} seconds={:.1} {counts}",
         checker.unique_state_count(),
         checker.state_count(),
         checker.max_depth(),
         start.elapsed().as_secs_f64(),
-        sizes.nodes,
-        sizes.letters,
-        sizes.calls,
-        sizes.compared,
     );
-    checker
-}
-
-/// Runs one search at a time, because two would need the memory of both.
-pub(crate) fn one_at_a_time() -> MutexGuard<'static, ()> {
-    static RUNNING: Mutex<()> = Mutex::new(());
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+    None
 }

@@ -6,7 +6,8 @@ use streamraft::Command;
 use crate::bounds::{Bounds, MOST_NODES};
 use crate::clocks::Drift;
 use crate::judge::Sight;
-use crate::run::{broken, check, is_large};
+use crate::node::Fault;
+use crate::run::{check, detect, is_large};
 
 fn small() -> Bounds {
     Bounds {
@@ -87,10 +88,7 @@ fn the_model_detects_a_disk_that_loses_a_vote() {
         restarts: 1,
         ..lapsed()
     };
-    let broken = broken(forgetful);
-    let follows = |rule: &&str| ["one vote a term", "one leader a term"].contains(rule);
-    assert!(
-        !broken.is_empty() && broken.iter().all(follows),
-        "{broken:?}"
-    );
+    detect(forgetful, |fault| {
+        matches!(fault, Fault::TwoVotes | Fault::TwoLeaders)
+    });
 }

@@ -1,17 +1,17 @@
 //! Rules that must hold in every state of machines that share groups, and events that a run must have seen.
 
-use stateright::Property;
 use streamraft::MessageKind;
 use streamraft::groups::LinkMessage;
 
 use crate::clocks::Drift;
 use crate::groups::bounds::Bounds;
-use crate::groups::letters::Letter;
 use crate::groups::machine::{Input, Machine, Step};
 use crate::groups::view::End;
-use crate::groups::world::{Groups, World};
+use crate::groups::world::World;
 use crate::judge::clash;
+use crate::letters::Letter;
 use crate::node::Fault;
+use crate::tables::Sights;
 
 /// An event that a step can show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,81 +40,10 @@ pub(crate) enum Sight {
     ChangedInLease,
 }
 
-const ALL: [Sight; 11] = [
-    Sight::Attached,
-    Sight::ProlongedByBeat,
-    Sight::EndedByBeat,
-    Sight::EndedByAnswer,
-    Sight::VoidedBySpeaker,
-    Sight::VoidedByListener,
-    Sight::LateOffer,
-    Sight::NextLease,
-    Sight::Returned,
-    Sight::Changed,
-    Sight::ChangedInLease,
-];
-
-/// All events that were seen.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sights(pub(crate) u32);
-
-impl Sights {
-    pub(crate) fn add(&mut self, sight: Sight, is_seen: bool) {
-        self.0 |= u32::from(is_seen) << sight as u32;
+impl From<Sight> for u32 {
+    fn from(sight: Sight) -> Self {
+        sight as Self
     }
-
-    pub(crate) fn list(self) -> Vec<Sight> {
-        let has = |sight: &Sight| self.0 & (1 << *sight as u32) != 0;
-        ALL.into_iter().filter(has).collect()
-    }
-}
-
-/// All rules.
-pub(crate) fn properties() -> Vec<Property<Groups>> {
-    type Condition = fn(&Groups, &World) -> bool;
-    let never: [(&'static str, Condition); 12] = [
-        ("one leader a term", |_, world| {
-            world.fault != Some(Fault::TwoLeaders)
-        }),
-        ("one vote a term", |_, world| {
-            world.fault != Some(Fault::TwoVotes)
-        }),
-        ("one lease at a time", |_, world| {
-            world.fault != Some(Fault::TwoLeases)
-        }),
-        ("one lease a term", |_, world| {
-            world.fault != Some(Fault::TokenTwice)
-        }),
-        ("a quorum withholds while a lease holds", |_, world| {
-            world.fault != Some(Fault::NotWithheld)
-        }),
-        (
-            "the end of an attachment is reported to the other end",
-            |_, world| world.fault != Some(Fault::LeftBehind),
-        ),
-        (
-            "both ends of an attachment stand on the same",
-            |_, world| world.fault != Some(Fault::GroundsApart),
-        ),
-        ("terms grow at a node", |_, world| {
-            world.fault != Some(Fault::TermFell)
-        }),
-        ("memberships grow at a node", |_, world| {
-            world.fault != Some(Fault::MembershipFell)
-        }),
-        ("messages say what was saved", |_, world| {
-            world.fault != Some(Fault::SaidUnsaved)
-        }),
-        ("a step changes one voter", |_, world| {
-            world.fault != Some(Fault::StepTooLong)
-        }),
-        (
-            "a membership is left out only for a peer that has it",
-            |_, world| world.fault != Some(Fault::Presumed),
-        ),
-    ];
-    let always = |(name, condition)| Property::always(name, condition);
-    never.into_iter().map(always).collect()
 }
 
 /// Checks that each group has at most one lease, and that enough voters withhold their votes until it ends.
@@ -242,13 +171,13 @@ pub(crate) fn at(id: u8) -> usize {
     usize::from(id) - 1
 }
 
-/// Checks whether new letters contradict each other or any letter in flight. Letters stay in flight, so a contradiction
+/// Checks whether new letters contradict any letter in flight. Letters stay in flight, so a contradiction
 /// is found when the second letter is sent.
 pub(crate) fn look_at_letters(world: &World, sent: &[&'static Letter]) -> Option<Fault> {
     let clashes = |letter: &&'static Letter| {
-        let others = world.post.iter().chain(sent);
+        let others = world.post.iter();
         let mut others = others.filter(|other| other.key == letter.key);
-        others.find_map(|other| clash(&letter.plain, &other.plain))
+        others.find_map(|other| clash(letter, other))
     };
     sent.iter().find_map(clashes)
 }
@@ -271,9 +200,9 @@ pub(crate) fn see(before: &Machine, after: &Machine, input: Input<'_>) -> Sights
     for (old, new) in before.groups.iter().zip(&after.groups) {
         let is_newer =
             new.standing.membership_version.number > old.standing.membership_version.number;
-        sights.add(Sight::Changed, is_newer && old.following > 0);
+        sights.add_if(Sight::Changed, is_newer && old.following > 0);
         let leased = new.standing.leads && new.lease.is_some();
-        sights.add(Sight::ChangedInLease, is_newer && leased);
+        sights.add_if(Sight::ChangedInLease, is_newer && leased);
     }
     let Input::Letter(letter) = input else {
         return sights;
@@ -281,32 +210,29 @@ pub(crate) fn see(before: &Machine, after: &Machine, input: Input<'_>) -> Sights
     let groups = || before.groups.iter().zip(&after.groups);
     let leads_less = groups().any(|(old, new)| old.leading.len() > new.leading.len());
     let follows_less = groups().any(|(old, new)| old.following > new.following);
-    let link = before
-        .links
-        .iter()
-        .find(|link| link.id == letter.plain.from);
+    let link = before.links.iter().find(|link| link.id == letter.from);
     match letter.kind() {
         MessageKind::Link(LinkMessage::Heartbeat(beat)) => {
             let knows = link.is_some_and(|link| link.listener.names.0 == Some(beat.session));
             let told = knows && !beat.news.is_empty();
-            sights.add(Sight::EndedByBeat, told && follows_less);
-            sights.add(Sight::VoidedBySpeaker, !knows && follows_less);
+            sights.add_if(Sight::EndedByBeat, told && follows_less);
+            sights.add_if(Sight::VoidedBySpeaker, !knows && follows_less);
         }
         MessageKind::Link(LinkMessage::HeartbeatResponse(answer)) => {
             let knows = link.is_some_and(|link| link.speaker.names.1 == answer.listener);
             let told = knows && !answer.news.is_empty();
-            sights.add(Sight::EndedByAnswer, told && leads_less);
-            sights.add(Sight::VoidedByListener, !knows && leads_less);
+            sights.add_if(Sight::EndedByAnswer, told && leads_less);
+            sights.add_if(Sight::VoidedByListener, !knows && leads_less);
             let is_longer = groups().any(|(old, new)| old.lease < new.lease);
-            sights.add(Sight::ProlongedByBeat, is_longer);
+            sights.add_if(Sight::ProlongedByBeat, is_longer);
         }
         MessageKind::Link(LinkMessage::Attached(_)) => {
             let leads_more = groups().any(|(old, new)| old.leading.len() < new.leading.len());
-            sights.add(Sight::Attached, leads_more);
+            sights.add_if(Sight::Attached, leads_more);
         }
         MessageKind::Link(LinkMessage::Attach(offer)) => {
             let group = &before.groups[usize::from(letter.key)];
-            let message = &letter.plain.message;
+            let message = &letter.message;
             let is_present = link.is_some_and(|link| {
                 link.listener.names == (Some(offer.session), Some(offer.listener))
             });
@@ -317,9 +243,9 @@ pub(crate) fn see(before: &Machine, after: &Machine, input: Input<'_>) -> Sights
             let is_late = link.is_some_and(|link| offer.detached < link.listener.heard);
             let is_refused = before == after && group.following == 0;
             let is_late = is_present && is_of_now && is_late && is_refused;
-            sights.add(Sight::LateOffer, is_late);
+            sights.add_if(Sight::LateOffer, is_late);
             let follows_more = groups().any(|(old, new)| old.following < new.following);
-            sights.add(Sight::Returned, follows_more && before.body.has_returned());
+            sights.add_if(Sight::Returned, follows_more && before.body.has_returned());
         }
         _ => {}
     }

@@ -4,33 +4,11 @@ use streamraft::MessageKind;
 use streamraft::groups::LinkMessage;
 
 use crate::groups::machine::Machine;
-use crate::letters;
-
-/// One message in flight. Each distinct content has one letter, so the number identifies it.
-#[derive(Debug)]
-pub(crate) struct Letter {
-    /// The group of the message. Always 0 for a link heartbeat and its response, because no machine reads their group.
-    pub(crate) key: u8,
-    pub(crate) plain: letters::Letter,
-}
-
-impl PartialEq for Letter {
-    fn eq(&self, other: &Self) -> bool {
-        self.number() == other.number()
-    }
-}
+use crate::letters::Letter;
 
 impl Letter {
-    pub(crate) fn number(&self) -> u32 {
-        self.plain.number
-    }
-
-    pub(crate) fn to(&self) -> u8 {
-        self.plain.to
-    }
-
     pub(crate) fn kind(&self) -> &MessageKind<u8> {
-        &self.plain.message.kind
+        &self.message.kind
     }
 
     pub(crate) fn is_answer_to_a_beat(&self) -> bool {
@@ -56,11 +34,9 @@ impl Letter {
     /// Whether the receiver, `machine`, has no use for the letter in this or any later state: the letter does no more than any
     /// noise in its group. Link messages are never considered spent. Neither are responses to a heartbeat, because they make a
     /// leader ask again.
-    pub(crate) fn is_spent(&self, machine: &Machine) -> bool {
+    pub(crate) fn is_spent_on(&self, machine: &Machine) -> bool {
         !self.is_of_link()
             && !matches!(self.kind(), MessageKind::HeartbeatResponse { .. })
-            && self
-                .plain
-                .is_spent_at(&machine.groups[usize::from(self.key)].standing)
+            && self.is_spent_at(&machine.groups[usize::from(self.key)].standing)
     }
 }

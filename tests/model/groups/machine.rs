@@ -1,6 +1,5 @@
 //! One machine of the model: the shipping `Elections`, a clock and disks, and what happens to them in one step.
 
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -12,11 +11,12 @@ use streamraft::{
 };
 
 use crate::groups::bounds::{Bounds, Order};
-use crate::groups::letters::Letter;
-use crate::groups::tables::Memo;
+use crate::groups::judge;
 use crate::groups::view::{Link, View};
+use crate::letters::Letter;
 use crate::letters::Standing;
 use crate::node::{Fault, judge_message, judge_save};
+use crate::tables::{self, Core, Sights};
 use crate::view::TICK;
 
 /// An input to a machine.
@@ -36,16 +36,15 @@ pub(crate) enum Input<'a> {
     Insert(u8),
 }
 
-/// The state of one machine. Each view has one `Machine`, so the number identifies it.
-pub(crate) struct Machine {
-    pub(crate) number: u32,
-    pub(crate) id: u8,
-    pub(crate) body: Body,
+pub(crate) type Machine = tables::Node<Body>;
+pub(crate) type Step = tables::Step<Body>;
+
+/// The values that rules read of a machine.
+pub(crate) struct Facts {
     pub(crate) groups: Vec<Group>,
     pub(crate) links: Vec<Link>,
     /// How many sessions the machine has renewed since it started.
     pub(crate) renewals: u64,
-    pub(crate) memo: Memo,
 }
 
 /// The visible state of one group on a machine.
@@ -75,29 +74,6 @@ pub(crate) struct Body {
     returns: u8,
 }
 
-/// The result of a step.
-#[derive(Debug)]
-pub(crate) struct Step {
-    pub(crate) body: Body,
-    /// Each message with its group and its receiver.
-    pub(crate) sent: Vec<(u8, u8, Message<u8>)>,
-    /// The group and the receiver of each message without a membership. The sender assumes that the receiver holds it.
-    pub(crate) presumed: Vec<(u8, u8)>,
-    pub(crate) fault: Option<Fault>,
-}
-
-impl PartialEq for Machine {
-    fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
-    }
-}
-
-impl Hash for Machine {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u32(self.number);
-    }
-}
-
 impl std::fmt::Debug for Machine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {:?} {:?}", self.id, self.groups, self.links)
@@ -105,21 +81,6 @@ impl std::fmt::Debug for Machine {
 }
 
 impl Machine {
-    pub(crate) fn new(bounds: &Bounds, number: u32, body: Body, view: &View) -> Self {
-        let groups = bounds.keys().map(|key| group(bounds, &body, view, key));
-        let others = u64::from(bounds.machines - 1);
-        Self {
-            number,
-            id: *body.elections.node_id(),
-            groups: groups.collect(),
-            links: view.links.clone(),
-            // Each link has two sessions from the start.
-            renewals: view.sessions.saturating_sub(2 * others),
-            body,
-            memo: Memo::default(),
-        }
-    }
-
     pub(crate) fn is_due(&self) -> bool {
         let deadline = self.body.elections.poll_timeout();
         deadline.is_some_and(|at| at <= self.body.now)
@@ -188,33 +149,22 @@ fn withholds(election: &Election<u8>, at: Instant) -> bool {
     asked.state().term() == disk.term()
 }
 
-impl Body {
-    /// Boots a machine that has never run.
-    pub(crate) fn new(bounds: &Bounds, id: u8, now: Instant) -> Self {
-        let elections = start(bounds, id, 0);
-        let mut body = Self {
-            elections,
-            now,
-            disks: Vec::new(),
-            boots: 0,
-            returns: 0,
-        };
-        for key in bounds.keys() {
-            body.insert(bounds, key, None);
-            let state = body.elections.state(&key).expect("just put in");
-            body.disks.push(state.hard_state().clone());
-        }
-        body
+impl Core for Body {
+    type Bounds = Bounds;
+    type Input<'a> = Input<'a>;
+    type Message = Message<u8>;
+    type Fault = Fault;
+    type Parsed = View;
+    type Facts = Facts;
+
+    // Few letters are ever spent here, because most belong to links.
+    const MOST_PAIRS: usize = 200_000;
+
+    fn id(&self) -> u8 {
+        *self.elections.node_id()
     }
 
-    fn insert(&mut self, bounds: &Bounds, key: u8, disk: Option<HardState<u8>>) {
-        let starts = u64::from(key) + 8 * u64::from(self.boots) + 64 * u64::from(self.returns);
-        let config = bounds.config(*self.elections.node_id(), disk, starts);
-        let inserted = self.elections.insert(self.now, key, config);
-        inserted.expect("good settings of a group that is not there");
-    }
-
-    pub(crate) fn view(&self, bounds: &Bounds) -> View {
+    fn view(&self, bounds: &Bounds) -> (String, View) {
         let mut view = View::new(&self.elections, self.now, bounds.timeout.into());
         for (key, disk) in bounds.keys().zip(&self.disks) {
             let state = self.elections.state(&key);
@@ -222,18 +172,52 @@ impl Body {
                 view.text.push_str(&format!("{disk:?}"));
             }
         }
-        view
+        (std::mem::take(&mut view.text), view)
+    }
+
+    fn facts(&self, bounds: &Bounds, view: View) -> Facts {
+        let groups = bounds.keys().map(|key| group(bounds, self, &view, key));
+        let others = u64::from(bounds.machines - 1);
+        Facts {
+            groups: groups.collect(),
+            links: view.links,
+            // Each link has two sessions from the start.
+            renewals: view.sessions.saturating_sub(2 * others),
+        }
+    }
+
+    fn is_twin(&self, _: &View, machine: &Machine) -> bool {
+        self.elections != machine.body.elections
+    }
+
+    fn check(machine: &Machine, step: &Step, input: Input<'_>) -> Option<Fault> {
+        judge::look_at_vote(machine, step, input)
+    }
+
+    fn see(before: &Machine, after: &Machine, input: Input<'_>) -> Sights {
+        judge::see(before, after, input)
+    }
+
+    fn code(input: Input<'_>) -> u32 {
+        match input {
+            Input::Tick => 0,
+            Input::Fire => 1,
+            Input::Restart => 2,
+            Input::Noise(key) => 4 + u32::from(key),
+            Input::Insert(key) => 8 + u32::from(key),
+            Input::Order(number, _) => 16 + number,
+            Input::Letter(letter) => 64 + letter.number,
+        }
     }
 
     /// Takes one step with this input. Outputs are handled at once and in order (`node.rs` says why that misses no
     /// crash).
-    pub(crate) fn step(&self, bounds: &Bounds, input: Input<'_>) -> Step {
+    fn step(&self, bounds: &Bounds, input: Input<'_>) -> Step {
         let mut body = self.clone();
         let now = body.now;
         match input {
             Input::Letter(letter) => {
-                let plain = &letter.plain;
-                let input = Inbound::FromNode(plain.from, plain.message.clone());
+                let input = Inbound::FromNode(letter.from, letter.message.clone());
                 let taken = body.elections.handle(now, &letter.key, input);
                 taken.expect("a machine that runs takes every message");
             }
@@ -261,6 +245,33 @@ impl Body {
             }
         }
         drain(body)
+    }
+}
+
+impl Body {
+    /// Boots a machine that has never run.
+    pub(crate) fn new(bounds: &Bounds, id: u8, now: Instant) -> Self {
+        let elections = start(bounds, id, 0);
+        let mut body = Self {
+            elections,
+            now,
+            disks: Vec::new(),
+            boots: 0,
+            returns: 0,
+        };
+        for key in bounds.keys() {
+            body.insert(bounds, key, None);
+            let state = body.elections.state(&key).expect("just put in");
+            body.disks.push(state.hard_state().clone());
+        }
+        body
+    }
+
+    fn insert(&mut self, bounds: &Bounds, key: u8, disk: Option<HardState<u8>>) {
+        let starts = u64::from(key) + 8 * u64::from(self.boots) + 64 * u64::from(self.returns);
+        let config = bounds.config(*self.elections.node_id(), disk, starts);
+        let inserted = self.elections.insert(self.now, key, config);
+        inserted.expect("good settings of a group that is not there");
     }
 
     pub(crate) fn has_returned(&self) -> bool {
@@ -338,9 +349,7 @@ fn drain(mut body: Body) -> Step {
         fault = fault.or(Some(Fault::SaidUnsaved));
     }
     Step {
-        body,
-        sent,
         presumed,
-        fault,
+        ..Step::new(body, sent, fault)
     }
 }

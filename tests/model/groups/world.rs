@@ -1,19 +1,19 @@
 //! Machines that share groups as a [`Model`]: messages in flight, clocks, and what may happen next.
 
-use std::hash::{Hash, Hasher};
-use std::sync::Arc;
 use std::time::Instant;
 
 use stateright::{Model, Property};
-use streamraft::Command;
+use streamraft::{Command, Message};
 
 use crate::clocks::Clocks;
 use crate::groups::bounds::{Bounds, MOST_GROUPS, MOST_MACHINES, Order};
-use crate::groups::judge::{self, Sight, Sights, at};
-use crate::groups::letters::Letter;
+use crate::groups::judge::{self, Sight, at};
 use crate::groups::machine::{Body, Input, Machine};
-use crate::groups::tables::{Outcome, Tables};
+use crate::letters::Letter;
 use crate::node::Fault;
+use crate::post::Post;
+use crate::run::Search;
+use crate::tables::{Outcome, Sights, Tables};
 
 /// After this many heartbeats, all machines have met and all followers are attached.
 const SETTLED: usize = 2;
@@ -21,16 +21,15 @@ const SETTLED: usize = 2;
 /// Machines that share groups, within bounds.
 pub(crate) struct Groups {
     pub(crate) bounds: Bounds,
-    pub(crate) tables: Arc<Tables>,
+    pub(crate) tables: Tables<Body>,
     first: World,
 }
 
 /// One state of all machines.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Hash)]
 pub(crate) struct World {
     pub(crate) machines: [Option<&'static Machine>; MOST_MACHINES],
-    /// All messages in flight, ordered by number (`cluster.rs`).
-    pub(crate) post: Arc<[&'static Letter]>,
+    pub(crate) post: Post<Message<u8>>,
     pub(crate) clocks: Clocks,
     ticks: u8,
     restarts: u8,
@@ -66,63 +65,15 @@ impl World {
         self.machines[at(id)]
     }
 
-    fn counts(&self) -> impl Hash + PartialEq {
-        let fault = self.fault;
-        (self.ticks, self.restarts, self.orders, self.leased, fault)
-    }
-
     /// Puts in flight what the machine sends in this step, and returns the letters that are new.
-    fn put(&mut self, outcome: &Outcome, from: u8) -> Vec<&'static Letter> {
+    fn put(&mut self, outcome: &Outcome<Body>, from: u8) -> Vec<&'static Letter> {
         let presumed = judge::look_at_presumed(self, &outcome.presumed, from);
         self.fault = self.fault.or(presumed);
-        let is_new = |letter: &&'static Letter| {
-            let receiver = self.machine(letter.to());
-            !self.post.contains(letter) && receiver.is_some_and(|machine| !letter.is_spent(machine))
-        };
-        let mut new: Vec<_> = outcome.sent.iter().copied().filter(is_new).collect();
-        new.dedup();
-        if !new.is_empty() {
-            self.fault = self.fault.or(judge::look_at_letters(self, &new));
-            let mut post: Vec<_> = self.post.iter().chain(&new).copied().collect();
-            post.sort_unstable_by_key(|letter| letter.number());
-            self.post = post.into();
-        }
+        let new = self.post.put(&outcome.sent, |letter| {
+            self.machines[at(letter.to)].is_some_and(|machine| !letter.is_spent_on(machine))
+        });
+        self.fault = self.fault.or(judge::look_at_letters(self, &new));
         new
-    }
-
-    /// Removes letters from flight that can no longer affect this machine.
-    fn clear(&mut self, id: u8) {
-        let Some(machine) = self.machine(id) else {
-            return;
-        };
-        let is_spent = |letter: &Letter| letter.to() == id && letter.is_spent(machine);
-        if self.post.iter().any(|letter| is_spent(letter)) {
-            let kept = self.post.iter().filter(|letter| !is_spent(letter));
-            self.post = kept.copied().collect();
-        }
-    }
-}
-
-impl Hash for World {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.machines.hash(state);
-        for pair in self.post.chunks(2) {
-            let both = pair.iter().fold(0, |both, letter| {
-                (both << 32) | u64::from(letter.number() + 1)
-            });
-            state.write_u64(both);
-        }
-        self.clocks.hash(state);
-        self.counts().hash(state);
-    }
-}
-
-impl PartialEq for World {
-    fn eq(&self, other: &Self) -> bool {
-        self.machines == other.machines
-            && self.post == other.post
-            && self.clocks == other.clocks
-            && self.counts() == other.counts()
     }
 }
 
@@ -130,8 +81,8 @@ impl std::fmt::Debug for Action {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Deliver(letter) => {
-                let (key, plain) = (letter.key, &letter.plain);
-                let (from, to, message) = (plain.from, plain.to, &plain.message);
+                let (key, from, to, message) =
+                    (letter.key, letter.from, letter.to, &letter.message);
                 let (term, kind) = (message.term, &message.kind);
                 write!(f, "{from} to {to}, group {key}, term {term}: {kind:?}")
             }
@@ -147,16 +98,16 @@ impl std::fmt::Debug for Action {
 
 impl Groups {
     pub(crate) fn new(bounds: Bounds) -> Self {
-        let tables = Arc::new(Tables::default());
+        let tables = Tables::new();
         let mut machines = [None; MOST_MACHINES];
         let now = Instant::now();
         for id in bounds.ids() {
             let body = Body::new(&bounds, id, now);
-            machines[at(id)] = Some(tables.machine(&bounds, body));
+            machines[at(id)] = Some(tables.node(&bounds, body));
         }
         let first = World {
             machines,
-            post: Arc::new([]),
+            post: Post::new(),
             clocks: Clocks::default(),
             ticks: 0,
             restarts: 0,
@@ -219,8 +170,8 @@ impl Groups {
                 world.machines
             );
         }
-        let is_kept = |letter: &&&'static Letter| self.bounds.kept && letter.is_of_link();
-        let post = world.post.iter().filter(is_kept).copied().collect();
+        let mut post = world.post;
+        post.remove(|letter| !(self.bounds.kept && letter.is_of_link()));
         let mut first = World {
             machines: world.machines,
             post,
@@ -247,16 +198,16 @@ impl Groups {
     fn deliver(&self, mut world: World, delivered: &mut Vec<u32>) -> World {
         let unread = |world: &World, delivered: &[u32]| {
             let mut post = world.post.iter().copied();
-            post.find(|letter| !delivered.contains(&letter.number()))
+            post.find(|letter| !delivered.contains(&letter.number))
         };
         while let Some(letter) = unread(&world, delivered) {
-            delivered.push(letter.number());
-            world = self.try_after(world, letter.to(), Input::Letter(letter));
+            delivered.push(letter.number);
+            world = self.try_after(world, letter.to, Input::Letter(letter));
         }
         world
     }
 
-    fn outcome(&self, world: &World, id: u8, input: Input<'_>) -> Option<&'static Outcome> {
+    fn outcome(&self, world: &World, id: u8, input: Input<'_>) -> Option<&'static Outcome<Body>> {
         self.tables.step(&self.bounds, world.machine(id)?, input)
     }
 
@@ -275,8 +226,9 @@ impl Groups {
         let mut heard: Vec<_> = if outcome.next == before {
             Vec::new()
         } else {
-            next.clear(id);
-            let to_it = next.post.iter().filter(|letter| letter.to() == id);
+            next.post
+                .remove(|letter| letter.to == id && letter.is_spent_on(outcome.next));
+            let to_it = next.post.iter().filter(|letter| letter.to == id);
             to_it.copied().collect()
         };
         next.fault = next.fault.or(judge::look_at_links(&next, id));
@@ -294,11 +246,11 @@ impl Groups {
     fn answers(&self, world: &mut World, letters: &[&'static Letter]) -> Vec<&'static Letter> {
         let mut answers = Vec::new();
         for letter in letters {
-            let outcome = self.outcome(world, letter.to(), Input::Letter(letter));
-            let receiver = world.machine(letter.to());
+            let outcome = self.outcome(world, letter.to, Input::Letter(letter));
+            let receiver = world.machine(letter.to);
             if let Some(outcome) = outcome.filter(|outcome| Some(outcome.next) == receiver) {
                 world.fault = world.fault.or(outcome.fault);
-                answers.append(&mut world.put(outcome, letter.to()));
+                answers.append(&mut world.put(outcome, letter.to));
             }
         }
         answers
@@ -319,7 +271,7 @@ impl Groups {
 
     fn step(&self, world: &World, action: Action) -> Option<World> {
         match action {
-            Action::Deliver(letter) => self.after(world, letter.to(), Input::Letter(letter)),
+            Action::Deliver(letter) => self.after(world, letter.to, Input::Letter(letter)),
             Action::Tick(id) => self.ticked(world, id),
             Action::Fire(id) => self.after(world, id, Input::Fire),
             Action::Noise(id, key) => self.after(world, id, Input::Noise(key)),
@@ -426,7 +378,7 @@ impl Model for Groups {
         let leases = judge::look_at_leases(&self.bounds, &next);
         next.fault = next.fault.or(leases);
         let (id, is_beat) = match action {
-            Action::Deliver(letter) => (letter.to(), letter.is_answer_to_a_beat()),
+            Action::Deliver(letter) => (letter.to, letter.is_answer_to_a_beat()),
             Action::Tick(id)
             | Action::Fire(id)
             | Action::Noise(id, _)
@@ -438,7 +390,7 @@ impl Model for Groups {
         next.fault = next.fault.or(is_back.then_some(Fault::TokenTwice));
         let follows = next.look_at_last_leases(&self.bounds, id, is_beat);
         let mut sights = Sights::default();
-        sights.add(Sight::NextLease, follows);
+        sights.add_if(Sight::NextLease, follows);
         self.tables.saw(sights);
         Some(next)
     }
@@ -458,6 +410,31 @@ impl Model for Groups {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        judge::properties()
+        Bounds::properties()
+    }
+}
+
+impl Search for Bounds {
+    type Model = Groups;
+    type State = World;
+    type Fault = Fault;
+
+    fn model(self) -> (&'static str, Groups) {
+        (self.name, Groups::new(self))
+    }
+
+    fn judge(_: &Groups, world: &World) -> Option<Fault> {
+        world.fault
+    }
+
+    fn audit(Groups { bounds, tables, .. }: &Groups) -> String {
+        tables.audit(bounds, &bounds.sights, |machine, letter| {
+            let group = &machine.groups[usize::from(letter.key)];
+            // Such a letter would make a leader send a node again what it already has (`main.rs`).
+            let is_old = letter.message.membership_version < group.standing.membership_version;
+            let is_spent = letter.is_spent_on(machine) && !(group.standing.leads && is_old);
+            let noise = group.is_here.then_some(Input::Noise(letter.key));
+            is_spent.then_some((Input::Letter(letter), noise))
+        })
     }
 }

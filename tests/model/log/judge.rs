@@ -1,64 +1,36 @@
 //! Rules that must hold in every state, and events that a run must have seen to prove anything.
 
-use stateright::Property;
 use streamraft::NodeType;
 
 use crate::log::disk::Held;
 use crate::log::node::{Body, Node};
-use crate::log::world::{Logs, World};
+use crate::log::world::World;
+use crate::tables::Sights;
 
 /// Violations that no run may find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Fault {
     TwoLeaders,
+    /// A message says something that was not saved.
     SaidUnsaved,
     AckedUnsaved,
+    /// Two logs have an entry in common, but differ before it.
     LogsApart,
+    /// A leader drops a part of its log.
     Rewritten,
+    /// A leader lacks an entry that was committed before its term.
     Incomplete,
+    /// Two nodes have committed different entries at one index.
     AppliedApart,
+    /// A committed entry is not on the disks of a quorum.
     NotOnQuorum,
     StaleRead,
     CommitFell,
+    /// A node is wrong about the writes that it has handed over.
     StoreApart,
+    /// A node cannot start from the disk that a crash has left.
     Damaged,
 }
-
-const NEVER: [(&str, Fault); 12] = [
-    ("one leader a term", Fault::TwoLeaders),
-    ("messages say what was saved", Fault::SaidUnsaved),
-    (
-        "nothing is acknowledged that is not on the disk",
-        Fault::AckedUnsaved,
-    ),
-    (
-        "logs that have an entry in common have all before it",
-        Fault::LogsApart,
-    ),
-    ("a leader drops nothing of its log", Fault::Rewritten),
-    (
-        "a leader has all that was committed before its term",
-        Fault::Incomplete,
-    ),
-    (
-        "what is committed at an index is the same everywhere",
-        Fault::AppliedApart,
-    ),
-    (
-        "what is committed is on the disks of a quorum",
-        Fault::NotOnQuorum,
-    ),
-    (
-        "a read sees all that was committed before it",
-        Fault::StaleRead,
-    ),
-    ("a commit does not fall", Fault::CommitFell),
-    ("a node knows what it has handed over", Fault::StoreApart),
-    (
-        "a node starts from whatever a crash has left",
-        Fault::Damaged,
-    ),
-];
 
 /// An event that a step can show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,61 +67,27 @@ pub(crate) enum Sight {
     Changed,
 }
 
-const ALL: [Sight; 16] = [
-    Sight::Commit,
-    Sight::OlderCommit,
-    Sight::Truncated,
-    Sight::Refusal,
-    Sight::TwoTerms,
-    Sight::Torn,
-    Sight::Mended,
-    Sight::Compacted,
-    Sight::Part,
-    Sight::Installed,
-    Sight::ReadWaits,
-    Sight::Answered,
-    Sight::Confirmed,
-    Sight::GaveUp,
-    Sight::Transferred,
-    Sight::Changed,
-];
-
-/// All events that steps have shown.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sights(pub(crate) u32);
-
-impl Sights {
-    pub(crate) fn add(&mut self, sight: Sight) {
-        self.0 |= 1 << sight as u32;
+impl From<Sight> for u32 {
+    fn from(sight: Sight) -> Self {
+        sight as Self
     }
+}
 
-    pub(crate) fn add_if(&mut self, sight: Sight, is_seen: bool) {
-        if is_seen {
-            self.add(sight);
-        }
-    }
-
-    pub(crate) fn list(self) -> Vec<Sight> {
-        let has = |sight: &Sight| self.0 & (1 << *sight as u32) != 0;
-        ALL.into_iter().filter(has).collect()
-    }
-
-    /// Adds the events of one step of one node.
-    pub(crate) fn see(&mut self, before: &Body, after: &Body, has_heard: bool) {
-        let is_same_start = after.has_run_since(before);
-        self.add_if(
-            Sight::Truncated,
-            is_same_start && after.has_truncated(before),
-        );
-        self.add_if(
-            Sight::Installed,
-            has_heard && after.snapshot() > before.snapshot(),
-        );
-        let (were, are) = (before.waiting_reads(), after.waiting_reads());
-        let leads = after.raft.state().node_type() == NodeType::Leader;
-        self.add_if(Sight::Confirmed, has_heard && are < were && leads);
-        self.add_if(Sight::ReadWaits, are > were);
-    }
+/// Adds the events of one step of one node.
+pub(crate) fn see(sights: &mut Sights, before: &Body, after: &Body, has_heard: bool) {
+    let is_same_start = after.has_run_since(before);
+    sights.add_if(
+        Sight::Truncated,
+        is_same_start && after.has_truncated(before),
+    );
+    sights.add_if(
+        Sight::Installed,
+        has_heard && after.snapshot() > before.snapshot(),
+    );
+    let (were, are) = (before.waiting_reads(), after.waiting_reads());
+    let leads = after.raft.state().node_type() == NodeType::Leader;
+    sights.add_if(Sight::Confirmed, has_heard && are < were && leads);
+    sights.add_if(Sight::ReadWaits, are > were);
 }
 
 /// A committed entry, and the term in which the commit was first known.
@@ -157,18 +95,6 @@ impl Sights {
 pub(crate) struct Committed {
     pub(crate) held: Held,
     pub(crate) in_term: u64,
-}
-
-pub(crate) fn properties() -> Vec<Property<Logs>> {
-    // The conditions are plain functions, so each needs a literal index into the list.
-    macro_rules! never {
-        ($($at:literal)*) => {
-            vec![$(Property::always(NEVER[$at].0, |_: &Logs, world: &World| {
-                world.fault != Some(NEVER[$at].1)
-            })),*]
-        };
-    }
-    never!(0 1 2 3 4 5 6 7 8 9 10 11)
 }
 
 /// Checks what a step has done to one node, and records what it committed.

@@ -5,20 +5,7 @@ use streamraft::raft::RaftMessage;
 use crate::log::bounds::MOST_ATTEMPTS;
 use crate::log::node::Node;
 
-/// One message. Each distinct content has one letter, so the number identifies it.
-#[derive(Debug)]
-pub(crate) struct Letter {
-    pub(crate) number: u32,
-    pub(crate) from: u8,
-    pub(crate) to: u8,
-    pub(crate) message: RaftMessage<u8>,
-}
-
-impl PartialEq for Letter {
-    fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
-    }
-}
+pub(crate) type Letter = crate::post::Letter<RaftMessage<u8>>;
 
 impl Letter {
     /// Whether the message belongs to the election, not to the log.
@@ -35,7 +22,7 @@ impl Letter {
     }
 
     /// Whether the receiver, `node`, has no use for the letter in this or any later state, even after a crash. Either the letter's
-    /// term is over, or the letter responds to a leader that no longer leads. No node leads twice in a term. `tables.rs` checks, for
+    /// term is over, or the letter responds to a leader that no longer leads. No node leads twice in a term. `../tables.rs` checks, for
     /// node states that were met, that a spent letter changes nothing and gets no response.
     pub(crate) fn is_spent(&self, node: &Node) -> bool {
         let (term, is_answer) = match &self.message {

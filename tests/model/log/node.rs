@@ -1,7 +1,6 @@
 //! One node with a log: the shipping [`Replication`], its clock, its disk, the writes that wait for the disk, and what happens to
 //! the node in one step.
 
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -12,10 +11,10 @@ use streamraft::{Command, MsgRouter, NodeType};
 
 use crate::log::bounds::Bounds;
 use crate::log::disk::{Disk, Found, Log};
-use crate::log::judge::{Fault, Sight, Sights};
+use crate::log::judge::{Fault, Sight, see};
 use crate::log::letters::Letter;
-use crate::log::tables::Memo;
 use crate::log::view::view;
+use crate::tables::{self, Core};
 use crate::view::TICK;
 
 /// An input to a node.
@@ -41,14 +40,13 @@ pub(crate) enum Input<'a> {
     Order(u32, &'a Command<u8>),
 }
 
-/// The state of one node. Each view has one `Node`, so the number identifies it.
-pub(crate) struct Node {
-    pub(crate) number: u32,
-    pub(crate) id: u8,
-    pub(crate) body: Body,
+pub(crate) type Node = tables::Node<Body>;
+pub(crate) type Step = tables::Step<Body>;
+
+/// The values that rules read of a node.
+pub(crate) struct Facts {
     /// A digest that distinguishes states with the same view.
     pub(crate) exact: u64,
-    pub(crate) memo: Memo,
     pub(crate) term: u64,
     pub(crate) leads: bool,
     pub(crate) commit: u64,
@@ -77,27 +75,6 @@ pub(crate) struct Body {
     starts: u8,
 }
 
-/// The result of a step.
-#[derive(Debug)]
-pub(crate) struct Step {
-    pub(crate) body: Body,
-    pub(crate) sent: Vec<(u8, RaftMessage<u8>)>,
-    pub(crate) fault: Option<Fault>,
-    pub(crate) sights: Sights,
-}
-
-impl PartialEq for Node {
-    fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
-    }
-}
-
-impl Hash for Node {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u32(self.number);
-    }
-}
-
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let kind = self.body.raft.state().node_type();
@@ -115,26 +92,6 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    pub(crate) fn new(number: u32, exact: u64, body: Body) -> Self {
-        let state = body.raft.state();
-        let hard_state = body.disk.hard_state.as_ref();
-        Self {
-            number,
-            id: body.id(),
-            exact,
-            memo: Memo::default(),
-            term: state.term(),
-            leads: state.node_type() == NodeType::Leader,
-            commit: body.raft.commit(),
-            log: body.whole().log(),
-            disk: body.disk.log(),
-            saved_term: hard_state.map_or(0, streamraft::HardState::term),
-            voters: state.voters().to_vec(),
-            tears: body.tears(),
-            body,
-        }
-    }
-
     pub(crate) fn is_saved(&self) -> bool {
         self.body.raft.is_saved()
     }
@@ -144,58 +101,62 @@ impl Node {
     }
 }
 
-impl Body {
-    /// Starts a node that has never run.
-    pub(crate) fn new(bounds: &Bounds, id: u8, now: Instant) -> Self {
-        let started = Self::start(bounds, id, Disk::default(), now, 0);
-        started.expect("good settings")
-    }
+impl Core for Body {
+    type Bounds = Bounds;
+    type Input<'a> = Input<'a>;
+    type Message = RaftMessage<u8>;
+    type Fault = Fault;
+    type Parsed = u64;
+    type Facts = Facts;
 
-    fn start(bounds: &Bounds, id: u8, disk: Disk, now: Instant, starts: u8) -> Option<Self> {
-        let config = bounds.config(id, starts);
-        let raft = Replication::new(config, bounds.limits(), disk.recovered(), now).ok()?;
-        Some(Self {
-            raft,
-            now,
-            disk,
-            pending: Vec::new(),
-            flushing: None,
-            reads: Vec::new(),
-            starts,
-        })
-    }
-
-    pub(crate) fn id(&self) -> u8 {
+    fn id(&self) -> u8 {
         *self.raft.election().node_id()
     }
 
-    pub(crate) fn view(&self) -> (String, u64) {
+    fn view(&self, _: &Bounds) -> (String, u64) {
         let rest = (&self.disk, &self.pending, self.flushing, &self.reads);
         view(&self.raft, self.now, &rest)
     }
 
-    /// The content of the disk once all pending writes are on it.
-    fn whole(&self) -> Disk {
-        let mut disk = self.disk.clone();
-        self.pending.iter().for_each(|write| disk.apply(write));
-        disk
+    fn facts(&self, _: &Bounds, exact: u64) -> Facts {
+        let state = self.raft.state();
+        let hard_state = self.disk.hard_state.as_ref();
+        Facts {
+            exact,
+            term: state.term(),
+            leads: state.node_type() == NodeType::Leader,
+            commit: self.raft.commit(),
+            log: self.whole().log(),
+            disk: self.disk.log(),
+            saved_term: hard_state.map_or(0, streamraft::HardState::term),
+            voters: state.voters().to_vec(),
+            tears: self.tears(),
+        }
     }
 
-    /// How many entries and other writes wait for the disk.
-    fn tears(&self) -> u8 {
-        let units = self.pending.iter().map(units).sum::<usize>();
-        u8::try_from(units).expect("few")
+    fn is_twin(&self, exact: &u64, node: &Node) -> bool {
+        *exact != node.exact
+    }
+
+    fn code(input: Input<'_>) -> u32 {
+        match input {
+            Input::Tick => 0,
+            Input::Fire => 1,
+            Input::Flushed => 2,
+            Input::Failed => 3,
+            Input::Compact => 4,
+            Input::Order(number, _) => 16 + number,
+            Input::Crash(kept) => 32 + u32::from(kept),
+            Input::Propose(name) => 256 + u32::from(name),
+            Input::Read(least) => 512 + u32::from(least),
+            Input::Letter(letter) => 1_024 + letter.number,
+        }
     }
 
     /// Takes one step with this input. Writes are handed over at once, a flush begins as soon as it may, and all output is sent.
-    pub(crate) fn step(&self, bounds: &Bounds, input: Input<'_>) -> Step {
+    fn step(&self, bounds: &Bounds, input: Input<'_>) -> Step {
         let mut body = self.clone();
-        let mut step = Step {
-            body: self.clone(),
-            sent: Vec::new(),
-            fault: None,
-            sights: Sights::default(),
-        };
+        let mut step = Step::new(self.clone(), Vec::new(), None);
         match input {
             Input::Letter(letter) => {
                 let message = letter.message.clone();
@@ -233,10 +194,49 @@ impl Body {
         body.settle(bounds, &mut step);
         body.answer(&mut step);
         step.fault = step.fault.or_else(|| body.judge(self, input));
-        step.sights
-            .see(self, &body, matches!(input, Input::Letter(_)));
+        see(
+            &mut step.sights,
+            self,
+            &body,
+            matches!(input, Input::Letter(_)),
+        );
         step.body = body;
         step
+    }
+}
+
+impl Body {
+    /// Starts a node that has never run.
+    pub(crate) fn new(bounds: &Bounds, id: u8, now: Instant) -> Self {
+        let started = Self::start(bounds, id, Disk::default(), now, 0);
+        started.expect("good settings")
+    }
+
+    fn start(bounds: &Bounds, id: u8, disk: Disk, now: Instant, starts: u8) -> Option<Self> {
+        let config = bounds.config(id, starts);
+        let raft = Replication::new(config, bounds.limits(), disk.recovered(), now).ok()?;
+        Some(Self {
+            raft,
+            now,
+            disk,
+            pending: Vec::new(),
+            flushing: None,
+            reads: Vec::new(),
+            starts,
+        })
+    }
+
+    /// The content of the disk once all pending writes are on it.
+    fn whole(&self) -> Disk {
+        let mut disk = self.disk.clone();
+        self.pending.iter().for_each(|write| disk.apply(write));
+        disk
+    }
+
+    /// How many entries and other writes wait for the disk.
+    fn tears(&self) -> u8 {
+        let units = self.pending.iter().map(units).sum::<usize>();
+        u8::try_from(units).expect("few")
     }
 
     fn hand_over(&mut self) -> bool {
@@ -304,7 +304,7 @@ impl Body {
             Sight::Part,
             matches!(message, RaftMessage::InstallSnapshot(_)),
         );
-        step.sent.push((to, message));
+        step.sent.push((0, to, message));
     }
 
     fn flush(&mut self) {

@@ -1,4 +1,4 @@
-//! The part of a node's state that matters: two nodes with the same view behave the same from here on. `tables.rs` checks that on
+//! The part of a node's state that matters: two nodes with the same view behave the same from here on. `../tables.rs` checks that on
 //! every run.
 //!
 //! `../view.rs` defines the view of an election. The log is shown nearly unchanged.

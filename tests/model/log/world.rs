@@ -1,17 +1,19 @@
 //! Nodes with a log as a [`Model`]: messages in flight, slow disks, and what may happen next.
 
 use std::collections::VecDeque;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Instant;
 
 use stateright::{Model, Property};
+use streamraft::raft::RaftMessage;
 
 use crate::log::bounds::{Bounds, MOST_NODES, TIMEOUT};
-use crate::log::judge::{self, Committed, Fault, Sight, Sights};
+use crate::log::judge::{self, Committed, Fault, Sight};
 use crate::log::letters::Letter;
 use crate::log::node::{Body, Input, Node};
-use crate::log::tables::{Outcome, Tables};
+use crate::post::Post;
+use crate::run::Search;
+use crate::tables::{Outcome, Sights, Tables};
 
 /// All terms are less than this.
 pub(crate) const MOST_TERMS: usize = 8;
@@ -19,17 +21,16 @@ pub(crate) const MOST_TERMS: usize = 8;
 /// Nodes with a log, within bounds.
 pub(crate) struct Logs {
     pub(crate) bounds: Bounds,
-    pub(crate) tables: Arc<Tables>,
+    pub(crate) tables: Tables<Body>,
     first: World,
 }
 
 /// One state of all nodes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Hash)]
 pub(crate) struct World {
     pub(crate) nodes: [Option<&'static Node>; MOST_NODES],
-    /// All messages about the log in flight, ordered by number. Each may be delivered at any time, any number of times, or never
-    /// (`../cluster.rs`).
-    pub(crate) post: Arc<[&'static Letter]>,
+    /// Only messages about the log stay in flight.
+    pub(crate) post: Post<RaftMessage<u8>>,
     pub(crate) count: Counts,
     /// Everything that was ever known as committed, in order.
     pub(crate) committed: Arc<[Committed]>,
@@ -78,28 +79,6 @@ pub(crate) enum Action {
     Fail(u8, Group),
 }
 
-impl Hash for World {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.nodes.hash(state);
-        for pair in self.post.chunks(2) {
-            let both = pair.iter().fold(0, |both, letter| {
-                (both << 32) | u64::from(letter.number + 1)
-            });
-            state.write_u64(both);
-        }
-        (self.count, &self.committed, self.led, self.fault).hash(state);
-    }
-}
-
-impl PartialEq for World {
-    fn eq(&self, other: &Self) -> bool {
-        self.nodes == other.nodes
-            && self.post == other.post
-            && self.committed == other.committed
-            && (self.count, self.led, self.fault) == (other.count, other.led, other.fault)
-    }
-}
-
 impl std::fmt::Debug for Action {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let names = |group: Group| -> Vec<u8> { members(group).collect() };
@@ -143,45 +122,25 @@ impl World {
 
     /// Puts in flight the new messages of this step about the log, and returns them.
     fn put(&mut self, sent: &[&'static Letter]) -> Vec<&'static Letter> {
-        let is_new = |letter: &&'static Letter| {
-            let receiver = self.node(letter.to);
+        self.post.put(sent, |letter| {
             !letter.is_of_election()
                 && letter.is_in_bounds()
-                && !self.post.contains(letter)
-                && receiver.is_some_and(|node| !letter.is_spent(node))
-        };
-        let mut new: Vec<_> = sent.iter().copied().filter(is_new).collect();
-        new.dedup();
-        if !new.is_empty() {
-            let mut post: Vec<_> = self.post.iter().chain(&new).copied().collect();
-            post.sort_unstable_by_key(|letter| letter.number);
-            self.post = post.into();
-        }
-        new
-    }
-
-    /// Removes letters from flight that can no longer affect this node.
-    fn clear(&mut self, id: u8) {
-        let Some(node) = self.node(id) else { return };
-        let is_spent = |letter: &Letter| letter.to == id && letter.is_spent(node);
-        if self.post.iter().any(|letter| is_spent(letter)) {
-            let kept = self.post.iter().filter(|letter| !is_spent(letter));
-            self.post = kept.copied().collect();
-        }
+                && self.nodes[at(letter.to)].is_some_and(|node| !letter.is_spent(node))
+        })
     }
 }
 
 impl Logs {
     pub(crate) fn new(bounds: Bounds) -> Self {
-        let tables = Arc::new(Tables::default());
+        let tables = Tables::new();
         let mut nodes = [None; MOST_NODES];
         let now = Instant::now();
         for id in bounds.nodes() {
-            nodes[at(id)] = Some(tables.node(Body::new(&bounds, id, now)));
+            nodes[at(id)] = Some(tables.node(&bounds, Body::new(&bounds, id, now)));
         }
         let first = World {
             nodes,
-            post: Arc::new([]),
+            post: Post::new(),
             count: Counts::default(),
             committed: Arc::new([]),
             led: [0; MOST_TERMS],
@@ -211,14 +170,14 @@ impl Logs {
         assert!(self.bounds.voters.iter().all(knows), "{world:?}");
         assert!(world.fault.is_none(), "{world:?}");
         World {
-            post: Arc::new([]),
+            post: Post::new(),
             ..world
         }
     }
 
     fn deliver_all(&self, world: &mut World) {
         for _ in 0..8 {
-            let post = Arc::clone(&world.post);
+            let post = world.post.clone();
             for letter in post.iter() {
                 self.pump(world, letter.to, Input::Letter(letter), 0);
             }
@@ -239,7 +198,8 @@ impl Logs {
         world.nodes[at(id)] = Some(outcome.next);
         world.fault = world.fault.or(outcome.fault);
         if outcome.next != was {
-            world.clear(id);
+            let is_spent = |letter: &Letter| letter.to == id && letter.is_spent(outcome.next);
+            world.post.remove(is_spent);
             let sights = judge::look(self.bounds.keeps_voters(), world, was);
             self.tables.saw(sights);
         }
@@ -314,7 +274,7 @@ impl Logs {
         all.fold(0, |group, node| group | 1 << node.id)
     }
 
-    fn outcome(&self, world: &World, id: u8, input: Input<'_>) -> Option<&'static Outcome> {
+    fn outcome(&self, world: &World, id: u8, input: Input<'_>) -> Option<&'static Outcome<Body>> {
         self.tables.step(&self.bounds, world.node(id)?, input)
     }
 
@@ -494,6 +454,27 @@ impl Model for Logs {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        judge::properties()
+        Bounds::properties()
+    }
+}
+
+impl Search for Bounds {
+    type Model = Logs;
+    type State = World;
+    type Fault = Fault;
+
+    fn model(self) -> (&'static str, Logs) {
+        (self.name, Logs::new(self))
+    }
+
+    fn judge(_: &Logs, world: &World) -> Option<Fault> {
+        world.fault
+    }
+
+    fn audit(Logs { bounds, tables, .. }: &Logs) -> String {
+        tables.audit(bounds, &bounds.sights, |node, letter| {
+            let is_spent = letter.is_spent(node);
+            is_spent.then_some((Input::Letter(letter), None))
+        })
     }
 }

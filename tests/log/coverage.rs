@@ -7,7 +7,7 @@ use streamraft::raft::RaftMessage;
 use streamraft::sim::{Event, Invariant, LogInput, LogNode, World};
 
 use crate::random::cluster;
-use support::seeds::seeds;
+use support::seeds::{is_repeated, seeds};
 
 type Counts = Arc<Mutex<BTreeMap<&'static str, u64>>>;
 
@@ -107,12 +107,13 @@ impl Invariant<LogNode<u64>> for Count {
 fn random_runs_reach_every_rule() {
     let counts = Counts::default();
     for seed in seeds(40) {
-        let counts = Arc::clone(&counts);
+        let shared = Arc::clone(&counts);
         let count = move || Count {
-            counts: Arc::clone(&counts),
+            counts: Arc::clone(&shared),
             seen: BTreeMap::new(),
         };
         cluster(seed).invariant(count).run(seed).unwrap();
+        assert_eq!(counts.lock().unwrap()["malformed"], 0, "nobody sends such");
     }
     let counts = counts.lock().unwrap().clone();
     println!("{counts:?}");
@@ -128,9 +129,8 @@ fn random_runs_reach_every_rule() {
         "full disks of leaders",
     ] {
         assert!(
-            counts.get(what).is_some_and(|count| *count > 0),
+            is_repeated() || counts.get(what).is_some_and(|count| *count > 0),
             "{what}: {counts:?}"
         );
     }
-    assert_eq!(counts.get("malformed"), Some(&0), "nobody sends such");
 }

@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use streamraft::raft::{
     Batch, Entry, Session, SessionError, SessionLimits, SessionRequest, Sessions,
 };
+use support::seeds::for_any;
 
 const SESSIONS: usize = 3;
 const ANSWERS: usize = 3;
@@ -341,18 +342,20 @@ fn run(acts: Vec<(u8, u8, u16)>) -> BTreeSet<&'static str> {
     world.end()
 }
 
-proptest! {
-    #[test]
-    fn each_command_runs_at_most_once_and_replicas_stay_equal(
-        acts in proptest::collection::vec(any::<(u8, u8, u16)>(), 0..400)
-    ) {
+#[test]
+fn each_command_runs_at_most_once_and_replicas_stay_equal() {
+    let acts = proptest::collection::vec(any::<(u8, u8, u16)>(), 0..400);
+    for_any(256, acts, |acts| {
         run(acts);
-    }
+    });
+}
 
-    #[test]
-    fn any_bytes_decode_to_sessions_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+#[test]
+fn any_bytes_decode_to_sessions_or_an_error() {
+    let bytes = proptest::collection::vec(any::<u8>(), 0..200);
+    for_any(256, bytes, |bytes| {
         if let Ok(sessions) = Sessions::decode(SessionLimits::default(), &bytes) {
-            prop_assert_eq!(sessions.encode(), bytes.clone());
+            assert_eq!(sessions.encode(), bytes.clone());
         }
         // The same bytes as a proposal.
         if let Some(batch) = Batch::of_proposals(1, 1, [&bytes]) {
@@ -360,9 +363,9 @@ proptest! {
             for entry in batch.entries() {
                 let _ = replica.apply(&entry);
             }
-            prop_assert!(replica.ran.is_empty(), "it has no session");
+            assert!(replica.ran.is_empty(), "it has no session");
         }
-    }
+    });
 }
 
 #[test]

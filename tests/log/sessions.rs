@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::ms;
 use crate::node::{Group, config};
-use support::seeds::seeds;
+use support::seeds::{is_repeated, seeds};
 
 /// A state machine that records its commands. The answer to a command is its place.
 struct Machine {
@@ -418,8 +418,10 @@ async fn every_answered_command_runs_exactly_once_despite_crashes() {
         without += LocalSet::new().run_until(story(seed, false)).await.0;
     }
     println!("{answered} answered; without sessions {without} would be run twice");
-    assert!(answered > 300);
-    assert!(without > 5, "the faults are such that it matters");
+    if !is_repeated() {
+        assert!(answered > 300);
+        assert!(without > 5, "the faults are such that it matters");
+    }
 }
 
 #[test]

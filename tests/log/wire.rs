@@ -15,6 +15,7 @@ use tokio_util::codec::{Decoder, Encoder};
 
 use crate::one::{One, at, entries};
 use support::sample::{assert_sample, sample};
+use support::seeds::for_any;
 
 type Codec = MessageCodec<RaftMessage<u64>>;
 
@@ -129,20 +130,21 @@ fn messages() -> impl Strategy<Value = RaftMessage<u64>> {
     ]
 }
 
-proptest! {
-    #[test]
-    fn raft_messages_survive_encoding_and_decoding(message in messages()) {
-        prop_assert_eq!(read(&written(message.clone())).unwrap(), Some(message));
-    }
+#[test]
+fn raft_messages_survive_encoding_and_decoding() {
+    for_any(256, messages(), |message| {
+        assert_eq!(read(&written(message.clone())).unwrap(), Some(message));
+    });
+}
 
-    /// Changed bytes and lengths give another message or an error.
-    #[test]
-    fn decoding_damaged_bytes_does_not_panic(
-        message in messages(),
-        damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
-        cut in any::<prop::sample::Index>(),
-        tail in prop::collection::vec(any::<u8>(), 0..20),
-    ) {
+/// Changed bytes and lengths give another message or an error.
+#[test]
+fn decoding_damaged_bytes_does_not_panic() {
+    let index = any::<prop::sample::Index>;
+    let damage = prop::collection::vec((index(), any::<u8>()), 0..4);
+    let tail = prop::collection::vec(any::<u8>(), 0..20);
+    let inputs = (messages(), damage, index(), tail);
+    for_any(256, inputs, |(message, damage, cut, tail)| {
         let mut payload = written(message)[4..].to_vec();
         for (place, byte) in damage {
             let place = place.index(payload.len());
@@ -151,19 +153,27 @@ proptest! {
         payload.truncate(cut.index(payload.len()) + 1);
         payload.extend(tail);
         if let Ok(Some(message)) = read(&framed(&payload))
-            && let RaftMessage::AppendEntries(AppendEntries { entries: Some(batch), .. }) = &message
+            && let RaftMessage::AppendEntries(AppendEntries {
+                entries: Some(batch),
+                ..
+            }) = &message
         {
             // A batch that was read is valid.
-            prop_assert_eq!(batch.entries().count(), batch.len());
-            prop_assert!(batch.first() > 0 && batch.last() >= batch.first());
+            assert_eq!(batch.entries().count(), batch.len());
+            assert!(batch.first() > 0 && batch.last() >= batch.first());
         }
-    }
+    });
+}
 
-    #[test]
-    fn decoding_any_bytes_does_not_panic(payload in prop::collection::vec(any::<u8>(), 0..100), tag in 0..6_u8) {
+#[test]
+fn decoding_any_bytes_does_not_panic() {
+    let payload = prop::collection::vec(any::<u8>(), 0..100);
+    for_any(256, (payload, 0..6_u8), |(payload, tag)| {
         let _ = read(&framed(&payload));
-        let _ = read(&framed(&[&[streamraft::codec::WIRE_VERSION, tag], &*payload].concat()));
-    }
+        let _ = read(&framed(
+            &[&[streamraft::codec::WIRE_VERSION, tag], &*payload].concat(),
+        ));
+    });
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::FileFailurePersistence;
+use support::seeds::for_any;
 
 use crate::properties::{codec, election, log, store};
 
@@ -15,58 +15,29 @@ fn bytes(most: usize) -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![vec(any::<u8>(), 0..most), vec(byte, 0..most)]
 }
 
-/// 256 cases, or as many as `PROPTEST_CASES` says. Failures are saved in `log/properties/regressions/`, and tried first in later runs.
-fn config(file: &'static str) -> ProptestConfig {
-    let usual = ProptestConfig::default();
-    ProptestConfig {
-        failure_persistence: Some(Box::new(FileFailurePersistence::Direct(file))),
-        ..usual
-    }
+#[test]
+fn codecs_survive_any_bytes_split_at_any_point() {
+    for_any(256, bytes(300), |data| codec::check(&data));
 }
 
-proptest! {
-    #![proptest_config(config("log/properties/regressions/codec.txt"))]
-
-    #[test]
-    fn codecs_survive_any_bytes_split_at_any_point(data in bytes(300)) {
-        codec::check(&data);
-    }
+#[test]
+fn no_order_of_inputs_breaks_a_rule_of_one_election() {
+    for_any(256, bytes(1_500), |data| election::check(&data));
 }
 
-proptest! {
-    #![proptest_config(config("log/properties/regressions/election.txt"))]
-
-    #[test]
-    fn no_order_of_inputs_breaks_a_rule_of_one_election(data in bytes(1_500)) {
-        election::check(&data);
-    }
+#[test]
+fn a_damaged_vote_file_is_never_read_as_a_vote() {
+    for_any(256, bytes(300), |data| store::check(&data));
 }
 
-proptest! {
-    #![proptest_config(config("log/properties/regressions/store.txt"))]
-
-    #[test]
-    fn a_damaged_vote_file_is_never_read_as_a_vote(data in bytes(300)) {
-        store::check(&data);
-    }
+#[test]
+fn log_messages_decoded_from_any_bytes_round_trip() {
+    for_any(256, bytes(300), |data| log::wire::check(&data));
 }
 
-proptest! {
-    #![proptest_config(config("log/properties/regressions/log_wire.txt"))]
-
-    #[test]
-    fn log_messages_decoded_from_any_bytes_round_trip(data in bytes(300)) {
-        log::wire::check(&data);
-    }
-}
-
-proptest! {
-    #![proptest_config(config("log/properties/regressions/log.txt"))]
-
-    #[test]
-    fn no_order_of_inputs_breaks_a_rule_of_a_node_with_a_log(data in bytes(1_500)) {
-        log::check(&data);
-    }
+#[test]
+fn no_order_of_inputs_breaks_a_rule_of_a_node_with_a_log() {
+    for_any(256, bytes(1_500), |data| log::check(&data));
 }
 
 /// Runs a check on every saved input, and names the one that fails. Each line of the file is an input in hexadecimal.

@@ -173,10 +173,28 @@ fn draw(dice: &mut SmallRng, model: &MemoryLog, term: &mut u64) -> Write {
     }
 }
 
+/// Prints the command that repeats a seed, if a panic drops it. Unit tests cannot use `tests/support/seeds.rs`.
+struct Repeat(u64);
+
+impl Drop for Repeat {
+    #[expect(clippy::print_stderr, reason = "the output of a failed test")]
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!(
+                "To repeat this failure:\nSTREAMRAFT_SEED={} cargo test --lib -- --exact {}",
+                self.0,
+                std::thread::current().name().unwrap_or_default()
+            );
+        }
+    }
+}
+
 #[test]
 fn flushed_data_survives_a_power_loss_at_any_instant() {
-    let seeds = std::env::var("STREAMRAFT_SEEDS").map_or(1, |seeds| seeds.parse().unwrap());
-    for seed in 0..seeds {
+    let number = |name, usual| std::env::var(name).map_or(usual, |it| it.trim().parse().unwrap());
+    let first: u64 = number("STREAMRAFT_SEED", 0);
+    for seed in first..first + number("STREAMRAFT_SEEDS", 1) {
+        let _repeat = Repeat(seed);
         let mut dice = SmallRng::seed_from_u64(seed);
         let (disk, reported) = FaultyDisk::new();
         let database = load(disk).unwrap();

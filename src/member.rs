@@ -5,6 +5,7 @@
 pub(crate) mod host;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod misspelled;
 mod open;
 mod promise;
 mod run;

@@ -8,7 +8,7 @@
 //! | `postgres://user@host/database` | a row of a table | `postgres` |
 //! | `s3://bucket/orders`, `az://container/orders`, `gs://bucket/orders` | an object in S3, Azure or Google Cloud | `object-store` |
 //! | `kubernetes:orders`, `kubernetes:namespace/orders` | a Lease | `kubernetes` |
-//! | `file:/tmp/orders` | a file, to try it out on one machine | `file` |
+//! | `file:/tmp/orders`, `/tmp/orders` | a file, to try it out on one machine | `file` |
 //!
 //! [`check`] tests a register of your own.
 //!
@@ -107,6 +107,8 @@
 //!
 //! It ends with its machine, so it only serves to try something out. Its folder must exist. `<file>.lock` appears beside it, and
 //! during a write the folder `<file>.tmps`.
+//!
+//! A path that begins with `/` or `.` needs no `file:`. If the path names a folder, the file is inside it and has the name of the service.
 //!
 //! A replica that is frozen or killed during a write does not block the others. The exception is a replica of commit 591148c: it
 //! waits for a frozen writer, and blocks all writers if it is frozen itself.

@@ -93,6 +93,13 @@ impl MemberConfig {
 
     /// The id of this replica as the list has it. Host names have no case.
     fn listed_id(&self, peers: &[Peer]) -> Result<NodeId, MemberError> {
+        if peers.is_empty() {
+            let problem = format!(
+                "the list is empty: list all replicas as HOST:PORT, or set {} for a `Replica` without a list",
+                self.name("register")
+            );
+            return Err(wrong(self.name("peers"), problem));
+        }
         let me = self.own_id()?;
         let is_me = |peer: &&Peer| peer.id.as_str().eq_ignore_ascii_case(me.as_str());
         let same = peers.iter().find(|peer| peer.id == me);
@@ -231,6 +238,10 @@ impl MemberConfig {
         if !is_plain {
             let problem = format!("{:?}: it must be usable as a file name", me.as_str());
             return Err(wrong(self.name("id"), problem));
+        }
+        if self.data_dir.as_os_str().is_empty() {
+            let problem = "it is not set: name a folder that survives restarts";
+            return Err(wrong(self.name("data_dir"), problem.to_owned()));
         }
         if !self.data_dir.is_dir() {
             let problem = format!(

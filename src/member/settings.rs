@@ -6,19 +6,9 @@ use std::time::Duration;
 
 use super::open::first_label;
 use super::secret::Secret;
-use super::{MemberError, typed};
+use super::{MemberError, misspelled, typed};
 
-/// The settings of a [`Member`](crate::Member): from the environment, from this builder, or by serde from any configuration file.
-///
-/// ```
-/// use streamraft::MemberConfig;
-///
-/// let replicas = ["orders-0.orders:7000", "orders-1.orders:7000", "orders-2.orders:7000"];
-/// let config = MemberConfig::new("orders", replicas, "/data").id("orders-0");
-/// # let text = r#"{ "cluster": "orders", "peers": ["orders-0.orders:7000"], "data_dir": "/data", "drain_timeout": "10s" }"#;
-/// # let _: MemberConfig = serde_json::from_str(text)?;
-/// # Ok::<(), serde_json::Error>(())
-/// ```
+#[doc = include_str!("settings.md")]
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 #[must_use = "settings do nothing until a member is created from them"]
@@ -131,30 +121,18 @@ impl MemberConfig {
         }
     }
 
-    /// Settings from the environment. With the prefix `ORDERS`:
+    /// Settings from the environment. [`MemberConfig`] lists the variables, for the prefix `ORDERS`.
     ///
-    /// | variable | |
-    /// |---|---|
-    /// | `ORDERS_PEERS` | all replicas, as in [`new`](Self::new), separated by commas |
-    /// | `ORDERS_DATA_DIR` | the folder that survives restarts |
-    /// | `ORDERS_REGISTER` | in place of these two: see [`with_register`](Self::with_register) |
-    /// | `ORDERS_ADDRESS` | only with a register: see [`address`](Self::address); by default `POD_IP`, if set |
-    /// | `ORDERS_ID` | see [`id`](Self::id); by default the first part of `POD_NAME` or `HOSTNAME`, if set |
-    /// | `ORDERS_CLUSTER` | the name of the service; by default the prefix in lower case |
-    /// | `ORDERS_LISTEN` | see [`listen`](Self::listen) |
-    /// | `ORDERS_SERVICE` | see [`service`](Self::service) |
-    /// | `ORDERS_PEERS_SECRET` | only with a list: see [`peers_secret`](Self::peers_secret) |
-    /// | `ORDERS_PEERS_SECRET_FILE` | in its place: see [`peers_secret_file`](Self::peers_secret_file) |
-    /// | `ORDERS_TLS_DIR` | see [`tls_dir`](Self::tls_dir) |
-    /// | `ORDERS_DRAIN_TIMEOUT` | such as `20s`; see [`drain_timeout`](Self::drain_timeout) |
-    /// | `ORDERS_PROMISE` | such as `5s`; see [`promise`](Self::promise) |
-    /// | `ORDERS_CAN_LEAD` | `true` or `false`; see [`can_lead`](Self::can_lead) |
-    /// | `ORDERS_NO_PROXIES` | `true` or `false`; see [`no_proxies`](Self::no_proxies) |
+    /// Without `ORDERS_ID`, the first part of `POD_NAME` or `HOSTNAME` is the id. Without `ORDERS_ADDRESS`, `POD_IP` is the address.
+    ///
+    /// A misspelled variable, such as `ORDERS_DRAIN_TIMOUT`, is ignored with a warning in the log. So install your `tracing` subscriber
+    /// first. Your own variables can share the prefix.
     ///
     /// # Errors
     /// `ORDERS_PEERS` or `ORDERS_DATA_DIR` is missing, although there is no `ORDERS_REGISTER`, or a variable is malformed. An empty
     /// variable counts as missing, but a replica with an empty secret does not start.
     pub fn from_env(prefix: &str) -> Result<Self, MemberError> {
+        misspelled::warn(prefix);
         Self::from_variables(prefix, |name| match std::env::var(name) {
             // A secret of raw bytes must be refused, and not count as missing.
             Err(VarError::NotUnicode(bytes)) if name.contains("_PEERS_SECRET") => {
@@ -164,7 +142,7 @@ impl MemberConfig {
         })
     }
 
-    /// Settings from the variables that [`from_env`](Self::from_env) lists. `get` returns the value of a variable, for example
+    /// Settings from the variables that [`MemberConfig`] lists. `get` returns the value of a variable, for example
     /// from a map in a test.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 mod package;
 mod paper;
 mod readme;
+mod settings;
 mod snippets;
 mod sources;
 

@@ -400,14 +400,14 @@ mod embed {
 type Outlet = std::pin::Pin<
     Box<dyn futures::Sink<streamraft::Message, Error = futures::channel::mpsc::SendError>>,
 >;
-type Parts = (
+pub(crate) type Parts = (
     streamraft::TinyRaft,
     streamraft::transport::Router<streamraft::NodeId, Outlet>,
     futures::channel::mpsc::Receiver<(streamraft::NodeId, streamraft::Message)>,
 );
 
 /// Three nodes, connected by bounded channels.
-fn three_nodes() -> [Parts; 3] {
+pub(crate) fn three_nodes() -> [Parts; 3] {
     use futures::SinkExt;
     use streamraft::transport::Router;
     use streamraft::{Config, NodeId, TinyRaft};
@@ -436,7 +436,7 @@ fn three_nodes() -> [Parts; 3] {
 }
 
 /// The code blocks that begin with this line, without the lines that the documentation hides.
-fn snippets(path: &str, opening: &str) -> Vec<String> {
+pub(crate) fn snippets(path: &str, opening: &str) -> Vec<String> {
     let text = read(path);
     let blocks = text.split("\n```").skip(1).step_by(2);
     let blocks = blocks.filter_map(|block| block.strip_prefix(opening)?.split_once('\n'));

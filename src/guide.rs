@@ -17,7 +17,7 @@
 //! | run thousands of elections in one process | [`groups`] |
 //! | test my service with simulated faults | [`simulation`] |
 //! | compose a node with other streams and sinks | [`compose`] |
-//! | solve a common task | [`recipes`] |
+//! | solve a common task, or find the template for a service | [`recipes`] |
 //! | move from tokioraft, tinyraft, a Kubernetes lease, an advisory lock, etcd or openraft | [`moving`] |
 //! | compare the cost with alternatives | [`performance`] |
 //! | contribute, or find the test behind a guarantee | [`contributing`] |

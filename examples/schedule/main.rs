@@ -9,10 +9,10 @@
 //! ```
 
 use std::env;
-use std::error::Error;
-use std::time::{Duration, SystemTime};
+use std::num::NonZeroU64;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use streamraft::Replica;
+use streamraft::{Replica, Term, Token};
 use tokio_postgres::NoTls;
 
 const TABLES: &str = "
@@ -20,33 +20,58 @@ const TABLES: &str = "
     create table if not exists invoices (hour bigint, token bigint);
 ";
 
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// Calls `round` at once, and then whenever `now` shows another hour. A test passes a clock of its own.
+async fn every_hour<F: Future<Output = Result<(), Failure>>>(
+    mut term: Term,
+    period: NonZeroU64,
+    now: impl Fn() -> SystemTime,
+    round: impl Fn(i64) -> F,
+) -> Result<(), Failure> {
+    let mut last = None;
+    while term.tick(Duration::from_secs(1)).await {
+        let hour = now().duration_since(UNIX_EPOCH)?.as_secs() / period;
+        if last.replace(hour) != Some(hour) {
+            round(hour.try_into()?).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn once(address: &str, hour: i64, token: Token) -> Result<(), Failure> {
+    let (mut database, connection) = tokio_postgres::connect(address, NoTls).await?;
+    tokio::spawn(connection);
+    database.batch_execute(TABLES).await?;
+    // The insert waits if an old leader is still at work on this hour. The limit ends that transaction if its leader has vanished.
+    let round = database.transaction().await?;
+    let limit = "set local idle_in_transaction_session_timeout = '10s'";
+    round.batch_execute(limit).await?;
+    let insert = "insert into runs values ('invoices', $1) on conflict do nothing";
+    if round.execute(insert, &[&hour]).await? == 1 {
+        // Your work. Everything that it writes must belong to `round`.
+        let token = i64::try_from(token.get())?;
+        let insert = "insert into invoices values ($1, $2)";
+        round.execute(insert, &[&hour, &token]).await?;
+        round.commit().await?;
+        println!("hour {hour} is done, with token {token}");
+    }
+    Ok(())
+}
+
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> Result<(), Failure> {
     tracing_subscriber::fmt().init();
     let address = env::var("DATABASE").map_err(|_| "set DATABASE to the address of a database")?;
-    let period: u64 = env::var("PERIOD").map_or(Ok(3600), |period| period.parse())?;
+    let period = env::var("PERIOD").unwrap_or_else(|_| "3600".to_owned());
+    let period: NonZeroU64 = period
+        .parse()
+        .map_err(|_| "set PERIOD to 1 or more seconds")?;
     let replica = Replica::from_env("ORDERS")?;
-    let job = replica.leadership().try_each(async |mut term| {
-        let (mut database, connection) = tokio_postgres::connect(&address, NoTls).await?;
-        tokio::spawn(connection);
-        database.batch_execute(TABLES).await?;
-        let token = i64::try_from(term.token().get())?;
-        while term.tick(Duration::from_secs(1)).await {
-            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
-            let hour = i64::try_from(now.as_secs() / period)?;
-            let transaction = database.transaction().await?;
-            // Waits if an old leader is still at work on this hour.
-            let insert = "insert into runs values ('invoices', $1) on conflict do nothing";
-            if transaction.execute(insert, &[&hour]).await? == 0 {
-                continue; // it is done
-            }
-            // Your work. Everything that it writes must belong to the transaction.
-            let insert = "insert into invoices values ($1, $2)";
-            transaction.execute(insert, &[&hour, &token]).await?;
-            transaction.commit().await?;
-            println!("hour {hour} is done, with token {token}");
-        }
-        Ok(())
+    let job = replica.leadership().try_each(async |term| {
+        let token = term.token();
+        let round = |hour| once(&address, hour, token);
+        every_hour(term, period, SystemTime::now, round).await
     });
     Ok(replica.run(job, Replica::stop_signal()).await?)
 }

@@ -3,6 +3,8 @@
 mod package;
 mod paper;
 mod readme;
+mod recipes;
+mod row_locks;
 mod settings;
 mod snippets;
 mod sources;

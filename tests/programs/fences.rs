@@ -55,6 +55,7 @@ fn statements() -> (Vec<String>, String) {
         .filter(|statement| !statement.is_empty())
         .collect();
     let update = statements.pop().expect("a statement");
+    statements.retain(|statement| !statement.starts_with("set local"));
     (statements, update)
 }
 

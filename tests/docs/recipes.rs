@@ -1,0 +1,121 @@
+//! Runs the code of the guide's recipes on the paused clock.
+
+use std::cell::RefCell;
+use std::io;
+use std::pin::pin;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures::{SinkExt, StreamExt};
+use streamraft::{Config, Term, TinyRaft};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::read;
+use crate::snippets::{Parts, snippets, three_nodes};
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+async fn every_hour<F: Future<Output = Result<(), Failure>>>(
+    mut term: Term,
+    now: impl Fn() -> SystemTime,
+    round: impl Fn(i64) -> F,
+) -> Result<(), Failure> {
+    let mut last = None;
+    while term.tick(Duration::from_secs(1)).await {
+        let hour = now().duration_since(UNIX_EPOCH)?.as_secs() / 3600;
+        if last.replace(hour) != Some(hour) {
+            round(hour.try_into()?).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn talk(
+    mut term: Term,
+    connect: impl Future<Output = io::Result<impl AsyncWrite + Unpin>>,
+) -> io::Result<()> {
+    let wait = Duration::from_secs(12); // the partner's 10 s, and a margin
+    if timeout(wait, term.ending()).await.is_ok() {
+        return Ok(());
+    }
+    let mut partner = connect.await?;
+    while term.tick(Duration::from_secs(3)).await {
+        partner.write_all(b"ping\n").await?; // and your messages
+    }
+    partner.shutdown().await
+}
+
+#[test]
+fn the_recipes_show_the_code_that_is_tested() {
+    let blocks = snippets("src/guide/recipes.md", "");
+    let block = |name| blocks.iter().find(|it| it.contains(name)).expect(name);
+    let here = read("tests/docs/recipes.rs");
+    assert!(here.contains(block("fn every_hour")) && here.contains(block("fn talk")));
+    let example = read("examples/schedule/main.rs");
+    for line in block("fn once").lines().skip(1) {
+        assert!(example.contains(line), "{line}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_hourly_job_follows_the_clock_of_its_test() {
+    let node = TinyRaft::new(Config::new("a", ["a"]).unwrap()).unwrap();
+    let start = Instant::now();
+    let time = || Duration::from_secs((14 * 60 + 58) * 60) + start.elapsed();
+    let rounds = RefCell::new(Vec::new());
+    let round = |hour| {
+        rounds.borrow_mut().push((hour, time().as_secs() / 60 % 60));
+        async { Ok(()) }
+    };
+    let job = async |term| every_hour(term, || UNIX_EPOCH + time(), round).await;
+    let job = node.leadership().try_each(job);
+    let both = futures::future::join(job, node.count());
+    let _ = timeout(Duration::from_secs(63 * 60), both).await;
+    assert_eq!(rounds.take(), [(14, 58), (15, 0), (16, 0)]);
+}
+
+/// A replica that talks to a partner. The partner notes when each connection began and ended.
+async fn replica(parts: Parts, partner: &RefCell<JoinSet<(Instant, Instant)>>) {
+    let (mut node, mut router, mut inbox) = parts;
+    let connect = async || {
+        let (ours, mut theirs) = duplex(64);
+        partner.borrow_mut().spawn(async move {
+            let began = Instant::now();
+            while let Ok(Ok(_)) = timeout(Duration::from_secs(10), theirs.read_u8()).await {}
+            (began, Instant::now())
+        });
+        Ok(ours)
+    };
+    let job = async |term| Ok(talk(term, connect()).await?);
+    let mut job = pin!(node.leadership().try_each(job));
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut job => return,
+            Some(item) = node.next() => { let Ok(()) = router.send(item).await; }
+            Some((from, message)) = inbox.next() => node.on_receive(from, message),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_partner_sees_one_connection_at_a_time_though_the_leader_freezes() {
+    for pause in [5, 30] {
+        let partner = RefCell::default();
+        let [a, b, c] = three_nodes().map(|parts| replica(parts, &partner));
+        // The first node by name leads. It is frozen while nobody polls it.
+        let a = async {
+            let mut a = pin!(a);
+            let _ = timeout(Duration::from_secs(20), &mut a).await;
+            sleep(Duration::from_secs(pause)).await;
+            a.await;
+        };
+        let _ = timeout(Duration::from_secs(70), futures::future::join3(a, b, c)).await;
+        let seen = partner.take().join_all().await;
+        assert!(
+            seen.len() == 2 && seen[0].1 < seen[1].0,
+            "{pause}: {seen:?}"
+        );
+    }
+}

@@ -1,0 +1,38 @@
+//! The SQL of the guide on a real Postgres: a leader that vanishes in a transaction does not block the next one.
+#![cfg(unix)]
+
+use std::time::Duration;
+
+use support::postgres::Server;
+use tokio_postgres::{Client, NoTls};
+
+use crate::snippets::snippets;
+
+async fn connect(server: &Server) -> Client {
+    let address = format!("host={} user=test dbname=postgres", server.folder.display());
+    let (client, connection) = tokio_postgres::connect(&address, NoTls).await.unwrap();
+    tokio::spawn(connection);
+    client
+}
+
+#[tokio::test]
+async fn the_fence_and_the_hourly_job_free_the_row_of_a_silent_leader() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let fence = snippets("src/guide/production.md", "sql").remove(0);
+    let fence = fence.split_once("\n\n").expect("tables, and a transaction");
+    let runs = snippets("src/guide/recipes.md", "sql").remove(0);
+    let blocks = snippets("src/guide/recipes.md", "");
+    let once = blocks.iter().find(|it| it.contains("fn once")).unwrap();
+    let once: Vec<&str> = once.split('"').skip(1).step_by(2).collect();
+    for (tables, round) in [fence, (&runs, &once.join(";"))] {
+        let round = round.replace("$1", "7").replace("'10s'", "'100ms'");
+        let (old, new) = (connect(&server).await, connect(&server).await);
+        old.batch_execute(tables).await.unwrap();
+        old.batch_execute(&format!("begin; {round}")).await.unwrap();
+        let next = tokio::time::timeout(Duration::from_secs(120), new.batch_execute(&round));
+        next.await.expect("the row is freed").unwrap();
+        assert!(old.batch_execute("commit").await.is_err(), "{round}");
+    }
+}

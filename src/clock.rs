@@ -9,6 +9,7 @@ use tokio::time::Sleep;
 
 use crate::config::Config;
 use crate::id::Id;
+use crate::state::TOKENS_PER_SECOND;
 
 /// The time on tokio's clock, which tests can pause. Outside a runtime it is the system's clock.
 pub(crate) fn now() -> Instant {
@@ -50,11 +51,8 @@ pub(crate) fn seeded<I: Id>(mut config: Config<I>) -> Config<I> {
 pub(crate) fn date_token() -> u64 {
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let millis = since_1970.map_or(0, |since| since.as_millis());
-    u64::try_from(millis * FOUNDERS_PER_SECOND / 1_000).unwrap_or(0)
+    u64::try_from(millis * u128::from(TOKENS_PER_SECOND) / 1_000).unwrap_or(0)
 }
-
-/// First terms per second of the date. Two clusters rarely get the same one, and a later cluster gets a higher one.
-const FOUNDERS_PER_SECOND: u128 = 512;
 
 /// Wakes the task that polls a node: at the node's next deadline, and when the node gets input.
 #[derive(Debug, Default)]

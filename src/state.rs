@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 use crate::id::{Id, NodeId};
 use crate::membership::{Membership, SharedMembership};
 
+/// First terms and tokens per second of the date. Two clusters rarely get the same one, and a later cluster gets a higher one.
+pub(crate) const TOKENS_PER_SECOND: u64 = 512;
+
 /// The role of a node.
 ///
 /// ```text

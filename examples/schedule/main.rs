@@ -50,11 +50,11 @@ async fn once(address: &str, hour: i64, token: Token) -> Result<(), Failure> {
     let insert = "insert into runs values ('invoices', $1) on conflict do nothing";
     if round.execute(insert, &[&hour]).await? == 1 {
         // Your work. Everything that it writes must belong to `round`.
-        let token = i64::try_from(token.get())?;
+        let number = i64::try_from(token.get())?; // a `bigint` does not round it
         let insert = "insert into invoices values ($1, $2)";
-        round.execute(insert, &[&hour, &token]).await?;
+        round.execute(insert, &[&hour, &number]).await?;
         round.commit().await?;
-        println!("hour {hour} is done, with token {token}");
+        println!("hour {hour} is done, with token {}", token.to_text());
     }
     Ok(())
 }

@@ -5,15 +5,13 @@ use std::time::Duration;
 use super::record::{LONGEST, MOST};
 use super::shares::MOST_SHARES;
 use crate::election::timestamp::{Nanos, nanos};
+use crate::state::TOKENS_PER_SECOND;
 
 /// How many heartbeats in a row a member may miss.
 pub(super) const MISSES: u64 = 3;
 
 /// How many leases a leader can have one after the other before it needs a new token from the register.
 pub(super) const TOKENS: u64 = 16;
-
-/// First tokens per second of the date, as in `clock.rs`.
-const TOKENS_PER_SECOND: u64 = 512;
 
 pub(super) const fn tokens_in(time: Nanos) -> u64 {
     time / (1_000_000_000 / TOKENS_PER_SECOND)

@@ -24,7 +24,7 @@ use crate::config::ConfigError;
 use crate::election::Election;
 use crate::id::Id;
 use crate::message::{Command, Message};
-use crate::state::{HardState, NodeState};
+use crate::state::{HardState, NodeState, TOKENS_PER_SECOND};
 use replica::Replica;
 
 /// A machine, and a number that is new at each start.
@@ -120,7 +120,7 @@ impl<I: Id> Place<I> {
 
 /// The date so long after the beginning of a run, as a token.
 fn date(time: Duration) -> u64 {
-    u64::try_from(time.as_millis() * 512 / 1_000).unwrap_or(0)
+    u64::try_from(time.as_millis() * u128::from(TOKENS_PER_SECOND) / 1_000).unwrap_or(0)
 }
 
 impl<I: Id> Protocol for Node<I> {

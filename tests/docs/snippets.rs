@@ -23,13 +23,12 @@ mod replica {
 
     use std::collections::BTreeMap;
     use std::env;
-    use std::io::{BufRead, BufReader};
-    use std::process::{Child, Command, Stdio};
+    use std::process::Stdio;
     use std::sync::mpsc::{Receiver, Sender, channel};
-    use std::thread;
 
     use support::folder::Folder;
-    use support::program::name_of_test;
+    use support::process::{Output, Process};
+    use support::program::own_test;
     use support::reserved_port::ReservedPort;
 
     /// The limit of every wait. Nothing takes that long, even on a busy machine.
@@ -38,37 +37,23 @@ mod replica {
     /// Set in the processes that run as replicas.
     const REPLICA: &str = "STREAMRAFT_TEST_REPLICA";
 
-    struct Process(Child);
-
-    impl Drop for Process {
-        fn drop(&mut self) {
-            // Both calls fail only if the process has already ended.
-            let _ = self.0.kill();
-            let _ = self.0.wait();
-        }
-    }
-
     /// Starts this test again as a replica, and passes on the tokens under which it works.
     fn start(id: &str, peers: &str, folder: &Folder, tokens: &Sender<(String, u64)>) -> Process {
-        let test = name_of_test(module_path!(), "replicas_do_the_job_one_at_a_time");
-        let mut child = Command::new(env::current_exe().expect("a test has a path"))
-            .args(["--exact", &test, "--nocapture"])
+        let mut command = own_test(module_path!(), "replicas_do_the_job_one_at_a_time");
+        command
             .envs([("ORDERS_PEERS", peers), ("ORDERS_ID", id), (REPLICA, "yes")])
             .env("ORDERS_DATA_DIR", &**folder)
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("a process");
-        let stdout = child.stdout.take().expect("piped");
+            .stdout(Stdio::piped());
+        let mut child = Process::start(&mut command);
         let (id, tokens) = (id.to_owned(), tokens.clone());
-        thread::spawn(move || {
-            for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                if let Some((_, token)) = line.split_once("your job, with fencing token ") {
-                    let token = token.parse().expect("a number");
-                    let _ = tokens.send((id.clone(), token));
-                }
+        child.watch(move |output| {
+            if let Output::Out(line) = output
+                && let Some((_, token)) = line.split_once("your job, with fencing token ")
+            {
+                let _ = tokens.send((id.clone(), token.parse().expect("a number")));
             }
         });
-        Process(child)
+        child
     }
 
     /// The next replica that works with a token other than this one.

@@ -9,9 +9,10 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair,
 use streamraft::raft::{ClientError, LogLimits, Raft};
 use streamraft::transport::MeshTls;
 use streamraft::{Config, NodeType};
+use support::folder::Folder;
 use tokio::time::timeout;
 
-use crate::loopback::{CLUSTER, Carried, Folder, PATIENCE, builder, fill, open, start, three};
+use crate::loopback::{CLUSTER, Carried, PATIENCE, builder, fill, open, start, three};
 
 /// A certificate authority for tests.
 struct Ca(CertifiedIssuer<'static, KeyPair>);
@@ -45,7 +46,7 @@ impl Ca {
 
 #[tokio::test]
 async fn a_tls_cluster_replaces_its_leader_and_refuses_an_impostor() {
-    let (folder, ca) = (Folder::new("tls"), Ca::new());
+    let (folder, ca) = (Folder::new(), Ca::new());
     let pem = ca.0.pem();
     let (mut nodes, addrs) = three(&folder, |id| ca.mesh(id, &pem, &BTreeMap::new())).await;
     let (first, last) = fill(&nodes, 0..10).await;
@@ -61,12 +62,12 @@ async fn a_tls_cluster_replaces_its_leader_and_refuses_an_impostor() {
     }
 
     // An impostor uses the id of the killed node, with a certificate of another CA. It trusts both CAs.
-    let (other, impostors) = (Ca::new(), Folder::new("impostor"));
+    let (other, impostors) = (Ca::new(), Folder::new());
     let both = other.0.pem() + &pem;
     let peers = addrs.iter().filter(|(id, _)| **id != first);
     let peers: BTreeMap<u64, SocketAddr> = peers.map(|(id, addr)| (*id, *addr)).collect();
     let config = Config::with_id(first, 1..=3).unwrap().cluster(CLUSTER);
-    let store = open(&impostors.of(first), first).await;
+    let store = open(&impostors, first).await;
     let raft = Raft::new(config, LogLimits::default(), store).unwrap();
     let client = raft.client();
     let mut impostor = raft.over(other.mesh(first, &both, &peers));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use streamraft::raft::{
     Applied, AppliedStream, Client, DiskLog, DiskLogError, LogLimits, Raft, RaftMessage,
 };
 use streamraft::transport::{Mesh, MeshBuilder};
+use support::folder::Folder;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -23,31 +24,6 @@ pub(crate) const CLUSTER: &str = "orders";
 
 /// The time limit of every wait. Nothing takes that long on a working machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
-
-/// A folder that is removed after its test.
-pub(crate) struct Folder(PathBuf);
-
-impl Folder {
-    /// A folder for the test with this name.
-    pub(crate) fn new(test: &str) -> Self {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR"));
-        let path = path.join(format!("loopback-{test}-{}", std::process::id()));
-        for id in 1..=3 {
-            fs::create_dir_all(path.join(id.to_string())).unwrap();
-        }
-        Self(path)
-    }
-
-    pub(crate) fn of(&self, id: u64) -> PathBuf {
-        self.0.join(id.to_string())
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
 
 /// A node in a task, and the entries that it has applied.
 pub(crate) struct Running {
@@ -128,7 +104,9 @@ async fn keep(mut applied: AppliedStream, log: watch::Sender<Vec<Bytes>>) {
 
 pub(crate) async fn start(id: u64, mesh: Carried, folder: &Folder) -> Running {
     let config = Config::with_id(id, 1..=3).unwrap().cluster(CLUSTER);
-    let store = open(&folder.of(id), id).await;
+    let folder = folder.join(id.to_string());
+    fs::create_dir_all(&folder).unwrap();
+    let store = open(&folder, id).await;
     let mut raft = Raft::new(config, LogLimits::default(), store).unwrap();
     let (seen, log) = watch::channel(Vec::new());
     tokio::spawn(keep(raft.applied(0), seen));
@@ -180,7 +158,7 @@ pub(crate) async fn fill(
 
 #[tokio::test]
 async fn three_nodes_replace_a_killed_leader_and_let_it_rejoin() {
-    let folder = Folder::new("plain");
+    let folder = Folder::new();
     let (mut nodes, addrs) = three(&folder, |id| mesh(id, &BTreeMap::new())).await;
     let (first, last) = fill(&nodes, 0..30).await;
     for node in nodes.values_mut() {

@@ -63,7 +63,7 @@ async fn each_passes_a_panic_on_except_for_a_share() {
     let job = shares.each(async |share, _term| {
         runs.borrow_mut()[share as usize] += 1;
         assert_eq!(share, 0);
-        pending().await
+        pending::<()>().await;
     });
     let _ = timeout(4 * SECOND, job).await;
     assert_eq!(runs.take(), [1, 3]);
@@ -115,12 +115,12 @@ async fn only_the_time_within_a_round_counts_for_its_timeout() {
     assert_eq!(runs_of(async |_| ()).await, 1);
     let after_a_cancelled_wait = async |term: &mut Term| {
         let _ = timeout(SECOND, term.ending()).await;
-        pending().await
+        pending::<()>().await;
     };
     assert_eq!(runs_of(after_a_cancelled_wait).await, 6);
     let unlimited = async |term: &mut Term| {
         term.set_round_timeout(Duration::MAX);
-        pending().await
+        pending::<()>().await;
     };
     assert_eq!(runs_of(unlimited).await, 1);
 }

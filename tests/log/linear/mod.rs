@@ -12,6 +12,7 @@ mod simulated;
 
 use std::time::Duration;
 
+#[cfg(unix)]
 use support::seeds::number;
 
 fn ms(millis: u64) -> Duration {

@@ -107,7 +107,9 @@ impl<I: Id> Election<I> {
             self.pace.learned /= 2;
             self.pace.calm_at = self.pace.calm_at + self.settings.promise() * CALM;
         }
-        if self.pace.cause.is_some() && self.wanted_promise() == self.least_promise() {
+        // A distance is named once: it may vary around the least one that counts.
+        if self.pace.cause > Some(Cause::Distance) && self.wanted_promise() == self.least_promise()
+        {
             self.pace.cause = None;
             let promise = Duration::from_nanos(self.least_promise());
             tracing::info!(node = ?self.me, "calm again: this replica needs a lease of only {promise:?}");

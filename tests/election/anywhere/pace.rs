@@ -182,3 +182,14 @@ fn a_leader_that_stops_does_not_wait_for_a_dead_member_with_a_long_promise() {
     world.run(20);
     assert!(world.replicas.is_empty() && world.value.expect("a record").record.is_free);
 }
+
+#[test]
+fn a_round_trip_that_varies_a_little_is_logged_once() {
+    let (traced, _listening) = support::traces::listen(Level::INFO);
+    let mut world = World::new(2, 0);
+    for delay in [13, 12, 13, 12, 13] {
+        world.delay = ms(delay);
+        world.run(4_000);
+    }
+    assert_eq!(traced.count("a round trip"), 1, "{:?}", traced.lines());
+}

@@ -143,7 +143,7 @@ impl<I: Id> Election<I> {
         }
         self.outbox.state_changed |= before != (lease_ms, state.hard_state.lease_ms);
         if let Some(pace) = &mut self.pace {
-            pace.patience = 0;
+            (pace.patience, pace.lease_end) = (0, None);
         }
     }
 }

@@ -55,7 +55,7 @@ pub(super) struct Pace {
     pub(super) cause: Option<Cause>,
     /// For a leader: all heartbeats after this one ask for at least `wanted`. `None`: all of this term do.
     pub(super) asked_after: Option<Timestamp>,
-    /// For a leader: until when a quorum is bound by the extra time.
+    /// For a leader: until when a quorum is bound by the extra time. Kept until this node follows or leads again.
     pub(super) lease_end: Option<Timestamp>,
 }
 
@@ -156,6 +156,10 @@ impl<I: Id> Election<I> {
     /// Notes a pause of a node that does not lead. It may be the next leader, and its election takes longer, too.
     #[cold]
     pub(super) fn note_late_timer(&mut self, now: Timestamp) {
+        if self.rank.is_some() {
+            // No timer ends the period of a follower.
+            self.pace.take_if(|pace| pace.calm_at <= now);
+        }
         let late = self.timers.next().map_or(0, |due| now.since(due));
         let span = self.settings.lease_span;
         if late <= span / 4 || self.settings.has_groups {
@@ -250,8 +254,14 @@ impl<I: Id> Election<I> {
         let patience = self.patience();
         self.state.lease_ms = self.settings.lease_ms;
         self.pace.take_if(|pace| pace.calm_at <= now);
+        // All earlier leases are over, so a restart need not wait for them.
+        let saved = &mut self.state.hard_state.lease_ms;
+        *saved = self.settings.lease_ms.min(*saved);
         let extra = asked.max(self.wanted());
-        if extra > 0 || patience > 0 {
+        if self.pace.as_ref().is_some_and(|it| it.lease_end.is_some()) {
+            // It succeeds itself, so its period goes on. Otherwise a job that often fails would keep the lease long forever.
+            self.want(self.wanted().min(self.max_extra()));
+        } else if extra > 0 || patience > 0 {
             self.need(now, extra, None);
             self.want(extra.min(self.max_extra()));
         }
@@ -262,8 +272,11 @@ impl<I: Id> Election<I> {
 
     /// Ends a period: halves the lease, as far as the delays allow. `acked`: the heartbeat from which the lease runs.
     pub(super) fn calm_down(&mut self, now: Timestamp, acked: Timestamp) {
-        // Shared heartbeats are not measured one by one.
-        let present = self.extra_for(now.since(acked));
+        // Shared heartbeats are not measured one by one. A witness is asked so seldom that its last ack would look late.
+        let present = match self.settings.witness {
+            Some(_) => 0,
+            None => self.extra_for(now.since(acked)),
+        };
         let (calm_at, asked) = (now + self.calm_period(), self.asked());
         let Some(pace) = self.pace.as_mut().filter(|pace| pace.calm_at <= now) else {
             return;

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 
 use super::campaign::Ballot;
 use super::drain::Then;
-use super::peer::{Extra, Request};
+use super::peer::{Extra, Peer, Request};
 use super::receive::Rejection;
 use super::timer::Timer;
 use super::timestamp::{Nanos, Timestamp};
@@ -158,7 +158,13 @@ impl<I: Id> Election<I> {
                 let rank = peer.progress.rank;
                 let is_chosen = chosen.as_ref() == Some(&peer.id);
                 let behind = Reverse(peer.extra().position.min(position));
-                (!is_chosen, behind, has_resigned, rank)
+                (
+                    !is_chosen,
+                    self.is_overdue(peer),
+                    behind,
+                    has_resigned,
+                    rank,
+                )
             })
             .map(|(index, _)| index);
         self.trace_step_down(self.term(), true, format_args!("resigned"));
@@ -166,6 +172,14 @@ impl<I: Id> Election<I> {
         if let Some(peer) = best.and_then(|index| self.peers.get_mut(index)) {
             self.outbox.request(peer, Request::TimeoutNow);
         }
+    }
+
+    /// Whether a peer has been silent for an election timeout while a quorum answered. Under a long lease it still counts as live. But if
+    /// it is dead, a handover to it leaves the cluster without a leader for that whole lease.
+    fn is_overdue(&self, peer: &Peer<I>) -> bool {
+        let heard = peer.progress.last_heard;
+        let due = heard.map(|at| at + self.settings.election_timeout);
+        matches!(&self.role, Role::Leader(lead) if due < lead.quorum_acked)
     }
 
     /// This leader must leave the cluster: hands over to a node that stays. An unfit one is better than none.
@@ -176,8 +190,10 @@ impl<I: Id> Election<I> {
             .iter()
             .filter(|peer| peer.is_live_voter() && target.binary_search(&peer.id).is_ok());
         // A node that was tried in vain comes last, so that one that cannot win does not keep this leader here.
-        let best =
-            successors.min_by_key(|peer| (peer.extra().transfer_attempts, peer.progress.rank));
+        let best = successors.min_by_key(|peer| {
+            let attempts = peer.extra().transfer_attempts;
+            (attempts, self.is_overdue(peer), peer.progress.rank)
+        });
         if let Some(to) = best.map(|peer| peer.id.clone()) {
             self.start_transfer(now, to);
         }
@@ -215,7 +231,7 @@ impl<I: Id> Election<I> {
         let due = self.peers.iter().filter(|peer| {
             let wait = transfer_wait(timeout, peer.extra());
             let since = peer.extra().preferred_since;
-            since.is_some_and(|since| now.since(since) >= wait)
+            since.is_some_and(|since| now.since(since) >= wait) && !self.is_overdue(peer)
         });
         let best = due.max_by_key(|peer| (peer.extra().priority, Reverse(peer.progress.rank)));
         let has_lease = |end| self.timestamp(end) > now;

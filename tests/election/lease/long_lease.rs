@@ -111,3 +111,67 @@ fn durations_that_a_program_has_chosen_are_fixed() {
         assert_eq!(tuned.get_max_lease_duration(), tuned.get_lease_duration());
     }
 }
+
+#[test]
+fn a_leader_with_a_long_lease_does_not_hand_over_to_a_dead_voter() {
+    let mut one = paused();
+    one.receive(3, 1, heartbeat_response(440_000));
+    let mut unfit = one.clone();
+    one.wait_answered(ms(700), &[3]);
+    let out = one.command(streamraft::Command::Resign).unwrap();
+    assert_eq!(out.receivers(crate::one::is_timeout_now), [3]);
+
+    unfit.receive(2, 1, heartbeat_response(440_000));
+    unfit.wait_answered(ms(200), &[3]);
+    unfit.command(streamraft::Command::SetFit(false)).unwrap();
+    unfit.wait_answered(ms(1_200), &[3]);
+    assert_eq!(unfit.state().transferring_to(), Some(&3));
+}
+
+#[test]
+fn a_lease_gets_short_again_even_if_its_leader_often_takes_a_new_term() {
+    let mut one = paused();
+    one.receive(2, 1, heartbeat_response(440_000));
+    for term in 2..8 {
+        // Node 3 does not take over.
+        one.command(streamraft::Command::Transfer(3)).unwrap();
+        one.wait_answered(ms(1_500), &[2]);
+        one.receive(2, term, vote(true));
+        one.wait_answered(ms(12_000), &[2]);
+    }
+    assert_eq!(one.state().lease_duration(), Some(WITHHELD));
+}
+
+fn asks_for(round: u64, lease_ms: u32) -> MessageKind<u64> {
+    MessageKind::Heartbeat {
+        round,
+        succession: Some(0),
+        lease_ms,
+    }
+}
+
+#[test]
+fn an_old_pause_of_a_follower_does_not_slow_its_next_election() {
+    let mut one = One::new(config(1, 3));
+    one.receive(2, 1, asks_for(0, 500));
+    one.now += ms(1_500);
+    for round in 1..400 {
+        one.receive(2, 1, asks_for(round, 500));
+        one.wait(HEARTBEAT);
+    }
+    // The request for votes gets no answer.
+    one.campaign(&[3]);
+    assert!(one.wait(ms(2_100)).round_asked().is_some());
+}
+
+#[test]
+fn a_leader_that_restarts_does_not_wait_for_the_long_lease_of_an_earlier_term() {
+    let mut one = One::new(config(1, 3));
+    one.receive(2, 1, asks_for(0, 8_000));
+    one.receive(2, 1, asks_for(1, 500));
+    one.campaign(&[3]);
+    one.receive(3, 2, vote(true));
+    one = One::new(config(1, 3).restore(one.state().hard_state().clone()));
+    one.wait(WITHHELD);
+    assert_eq!(granted(&one.receive(3, 2, ask_pre_vote(1)).to(3)), [true]);
+}

@@ -189,3 +189,20 @@ fn nodes_that_stand_still_at_different_times_keep_their_leader() {
         assert_eq!(runs.len(), 2, "{longest} ms, seed {seed}: {runs:?}");
     }
 }
+
+#[test]
+fn a_lease_gets_short_again_while_only_the_witness_answers() {
+    // With this seed, each calm period ends just before the witness is asked.
+    let nodes = Cluster::witnessed(1..=2, 3).config(defaults);
+    let (mut cluster, mut rng) = (nodes.build(13).unwrap(), Rng::new(13));
+    cluster.run(ms(5_000)).unwrap();
+    for _ in 0..5 {
+        (1..=2).for_each(|id| cluster.pause(&id, ms(rng.up_to(2_000))));
+        cluster.run(ms(2_300)).unwrap();
+    }
+    let (leader, _) = elect(&mut cluster);
+    cluster.lose_power(&(3 - leader)).unwrap();
+    cluster.run(ms(160_000)).unwrap();
+    let (_, state) = cluster.world().lease_holders().next().unwrap();
+    assert_eq!(state.lease_duration(), Some(ms(500)));
+}

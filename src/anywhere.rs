@@ -18,6 +18,7 @@ mod members;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod node;
 mod operations;
+mod others;
 mod pace;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod place;

@@ -101,6 +101,9 @@
 //! - **Rights.** The service account needs `get`, `create` and `update` on `leases` in the group `coordination.k8s.io`.
 //! - **A Lease from a manifest**, without that annotation and without a holder, is an empty value. After the Lease was deleted, do not apply
 //!   the manifest again while replicas run.
+//! - **Programs with client-go** can [share the Lease](crate::guide::moving#from-a-kubernetes-lease) with replicas. A witness needs its own.
+//! - **The token and `ca.crt`** are read for each request, so both can change while a replica runs.
+//! - **`Retry-After`** of an overloaded API server is followed for up to 5 s, so that the leader can try again before its lease ends.
 //! - **Outside a cluster**, run `kubectl proxy`, and write `kubernetes://127.0.0.1:8001/namespace/orders`.
 //!
 //! # A file
@@ -135,6 +138,8 @@ use std::error::Error;
 use std::fmt;
 use std::future::Future;
 
+#[cfg(feature = "tcp")]
+pub(crate) use address::read_shared;
 #[cfg(feature = "codec")]
 pub(crate) use address::swap_or_restore;
 pub use address::{Opened, open};
@@ -178,6 +183,25 @@ pub struct Versioned {
     pub version: String,
     /// The value, as it was written.
     pub value: Vec<u8>,
+}
+
+/// The traces of programs that elect their leader on the same Lease by the rules of client-go.
+#[cfg(any(feature = "tcp", feature = "kubernetes"))]
+#[derive(Default)]
+pub(crate) struct Others {
+    /// A holder that the value does not name, and how long it may lead after its last write.
+    pub(crate) holder: Option<(String, std::time::Duration)>,
+    /// Such a program has written the Lease since a replica last did.
+    #[cfg_attr(not(feature = "tcp"), expect(dead_code, reason = "for replicas"))]
+    pub(crate) have_written: bool,
+}
+
+#[cfg(any(feature = "tcp", feature = "kubernetes"))]
+impl Others {
+    /// The name of a holder, so that it can neither forge a line in the log nor fill it.
+    pub(crate) fn quote(name: &str) -> String {
+        format!("{:?}", name.chars().take(200).collect::<String>())
+    }
 }
 
 /// A ready register that could not be opened, or an operation that failed. The text is one line that names the register, the cause

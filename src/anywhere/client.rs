@@ -8,7 +8,7 @@ use super::record::Rank;
 use super::{Action, Election, Entry, Outcome, Record, Seat, Settings, codec};
 use crate::clock::{Alarm, now, seed};
 use crate::register::probe::{BoxError, Operation, Probe};
-use crate::register::{Register, swap_or_restore};
+use crate::register::{Others, Register, read_shared, swap_or_restore};
 
 /// A register that usually answers within this time gets another try beside one that hangs for so long.
 const QUICK: Duration = Duration::from_secs(1);
@@ -86,11 +86,18 @@ impl Client {
         };
         let probe = Probe::new(Arc::clone(&register), blank);
         Self {
-            me,
+            me: me.clone(),
             server,
             operate: Box::new(move |action, hints| {
                 let (register, service) = (Arc::clone(&register), Arc::clone(&service));
-                Box::pin(operate(register, service, lifetime, action, hints))
+                Box::pin(operate(
+                    register,
+                    service,
+                    me.clone(),
+                    lifetime,
+                    action,
+                    hints,
+                ))
             }),
             running: None,
             held: None,
@@ -325,24 +332,50 @@ impl Failures {
     }
 }
 
+/// The record that a value stands for, beside the traces of other programs.
+fn interpret(
+    service: &str,
+    me: &Seat,
+    lifetime: Duration,
+    value: &[u8],
+    others: Others,
+) -> Result<Record<Seat>, String> {
+    let mut record = codec::decode(service, lifetime, value)?.unwrap_or_else(|| {
+        tracing::warn!(
+            "the register: somebody has changed its value by hand, so nobody trusts it. The leader writes it anew, or a new one does in {lifetime:?}"
+        );
+        Record::first(false, lifetime)
+    });
+    // A leader must recognize its own write.
+    if others.have_written && record.leader.as_ref() != Some(me) {
+        record = record.shared();
+    }
+    Ok(match others.holder {
+        None => record,
+        Some((name, _)) if name == me.id.as_str() => {
+            tracing::warn!(
+                "the register: somebody has removed or replaced the annotation streamraft/value of the Lease, so this replica writes it anew"
+            );
+            Record::first(false, lifetime)
+        }
+        Some((name, duration)) => record.held(Others::quote(&name), duration),
+    })
+}
+
 async fn operate<R: Register>(
     register: Arc<R>,
     service: Arc<str>,
+    me: Seat,
     lifetime: Duration,
     action: Action<Seat>,
     hints: Hints,
 ) -> Result<Outcome<Seat>, BoxError> {
     match action {
         Action::Read => {
-            let Some(found) = register.read().await.map_err(Into::into)? else {
+            let Some((found, others)) = read_shared(&*register).await? else {
                 return Ok(Outcome::Read(None));
             };
-            let record = codec::decode(&service, lifetime, &found.value)?.unwrap_or_else(|| {
-                tracing::warn!(
-                    "the register: somebody has changed its value by hand, so nobody trusts it. The leader writes it anew, or a new one does in {lifetime:?}"
-                );
-                Record::first(false, lifetime)
-            });
+            let record = interpret(&service, &me, lifetime, &found.value, others)?;
             let version = Some(found.version.into());
             Ok(Outcome::Read(Some(Arc::new(Entry { version, record }))))
         }
@@ -361,8 +394,8 @@ async fn operate<R: Register>(
             }
             // Otherwise the replica would read and write in turn, as fast as the register answers, without a word.
             if hints.was_refused {
-                let found = register.read().await.map_err(Into::into)?;
-                if found.map(|found| found.version) == before {
+                let found = read_shared(&*register).await?;
+                if found.map(|(found, _)| found.version) == before {
                     return Err(REFUSES.into());
                 }
             }

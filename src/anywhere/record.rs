@@ -104,7 +104,8 @@ impl<I: Id> Record<I> {
 
     /// Whether this value can come back after a leader has replaced it: no value, an edit by hand, or an older release's first record.
     pub(super) fn can_come_back(&self) -> bool {
-        self.rank() == (0, 0) && !self.is_free && !self.more.contains_key(SALT)
+        let is_unique = self.more.contains_key(SALT) || self.holder().is_some();
+        self.rank() == (0, 0) && !self.is_free && !is_unique
     }
 
     /// A token that has been used already, although this leader did not know it. 0: there is none.

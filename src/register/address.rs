@@ -184,6 +184,21 @@ pub(crate) async fn swap_or_restore<R: Register>(
     register.swap(before, value).await.map_err(Into::into)
 }
 
+/// A read for a caller that respects the leaders of other programs. A plain read of a Lease fails while one of them holds it.
+#[cfg(feature = "tcp")]
+pub(crate) async fn read_shared<R: Register>(
+    register: &R,
+) -> Result<Option<(Versioned, super::Others)>, super::probe::BoxError> {
+    #[cfg(feature = "kubernetes")]
+    if let Some(opened) = (register as &(dyn std::any::Any + Send + Sync)).downcast_ref::<Opened>()
+        && let Kind::Kubernetes(lease) = &opened.kind
+    {
+        return Ok(lease.read_shared().await?);
+    }
+    let found = register.read().await.map_err(Into::into)?;
+    Ok(found.map(|found| (found, super::Others::default())))
+}
+
 impl Register for Opened {
     type Error = RegisterError;
 

@@ -1,32 +1,49 @@
 //! A register in a Kubernetes Lease.
 
+mod spec;
+
 use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
-use humantime_serde::re::humantime::format_rfc3339_micros;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{Register, RegisterError, Versioned, hex, http};
+use super::{Others, Register, RegisterError, Versioned, hex, http};
+use crate::clock::now;
 
 /// Where Kubernetes tells a pod who it is.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+/// The file in that folder with the CAs of the API server.
+const CA: &str = "ca.crt";
+
+/// The longest `Retry-After` that counts. A leader has at least 8.5 s for a renewal, and must get a second try.
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The annotation that holds the value. Bytes that are no text are written in hexadecimal digits, after `hex:`.
 const ANNOTATION: &str = "streamraft/value";
 
 /// A register in a Kubernetes Lease.
 pub(super) struct Kubernetes {
-    client: reqwest::Client,
+    /// The client, and the content of [`CA`] that it trusts.
+    client: ArcSwap<(reqwest::Client, Vec<u8>)>,
     /// The URL of all Leases of the namespace.
     leases: String,
     namespace: String,
     name: String,
     server: String,
-    /// The file with the token, which Kubernetes replaces from time to time. `None`: somebody else signs in.
-    token: Option<PathBuf>,
+    /// The folder with the CAs and the token, which Kubernetes replaces from time to time. `None`: somebody else signs in.
+    account: Option<PathBuf>,
+    /// The API server wants no request until then. Meanwhile each operation fails with this error.
+    pause: ArcSwapOption<(Instant, String)>,
+    /// A bit for each verb that the API server has allowed.
+    allowed: AtomicU8,
 }
 
 impl Kubernetes {
@@ -83,20 +100,35 @@ impl Kubernetes {
                 return Err(RegisterError::new(text));
             }
         }
-        let ca = account.map(|account| account.join("ca.crt"));
+        let ca = account.map(|account| account.join(CA));
         Ok(Self {
-            client: http::client(ca.as_deref())?,
+            client: ArcSwap::from_pointee((http::client(ca.as_deref())?, Vec::new())),
             leases: format!("{url}/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases"),
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             server: http::authority(url),
-            token: account.map(|account| account.join("token")),
+            account: account.map(Path::to_owned),
+            pause: ArcSwapOption::empty(),
+            allowed: AtomicU8::new(0),
         })
     }
 
     /// `HOST:PORT` of the API server.
     pub(super) fn server(&self) -> &str {
         &self.server
+    }
+
+    /// The client for the CAs that the account has now. Kubernetes adds a new CA to the file before the API server uses it.
+    fn client(&self) -> reqwest::Client {
+        // If the file is missing or empty for a moment, the last CAs stay.
+        if let Some(path) = self.account.as_ref().map(|it| it.join(CA))
+            && let Ok(roots) = fs::read(&path)
+            && roots != self.client.load().1
+            && let Ok(client) = http::client(Some(&path))
+        {
+            self.client.store(Arc::new((client, roots)));
+        }
+        self.client.load().0.clone()
     }
 
     /// Sends a request, and returns the status and the answer.
@@ -106,10 +138,20 @@ impl Kubernetes {
         url: &str,
         body: Option<&Value>,
     ) -> Result<(StatusCode, Value), RegisterError> {
+        if let Some((until, error)) = self.pause.load().as_deref()
+            && now() < *until
+        {
+            return Err(RegisterError::new(error));
+        }
+        let verb = match method {
+            Method::GET => 1,
+            Method::POST => 2,
+            _ => 4,
+        };
         let failed = |error: reqwest::Error| self.explain(&http::in_full(&error), "");
-        let mut request = self.client.request(method, url);
-        if let Some(path) = &self.token {
-            let token = fs::read_to_string(path).map_err(no_account)?;
+        let mut request = self.client().request(method, url);
+        if let Some(account) = &self.account {
+            let token = fs::read_to_string(account.join("token")).map_err(no_account)?;
             request = request.bearer_auth(token.trim());
         }
         if let Some(body) = body {
@@ -117,13 +159,33 @@ impl Kubernetes {
             request = request.header("content-type", json).body(body.to_string());
         }
         let answer = request.send().await.map_err(failed)?;
-        let status = answer.status();
+        let (status, pause) = (answer.status(), retry_after(&answer));
         let text = answer.text().await.map_err(failed)?;
-        Ok((status, serde_json::from_str(&text).unwrap_or_default()))
+        let answer = serde_json::from_str(&text).unwrap_or_default();
+        if status.is_success() || matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
+            self.allowed.fetch_or(verb, Relaxed);
+        } else if status == StatusCode::FORBIDDEN && self.allowed.load(Relaxed) & verb != 0 {
+            let cure = "this was allowed before, so the API server may be starting; if it lasts, look for a change of the pod's role";
+            return Err(self.explain(&reason(status, &answer), cure));
+        } else if let Some(pause) = pause {
+            let error = self.refused(status, &answer).to_string();
+            self.pause.store(Some(Arc::new((now() + pause, error))));
+        }
+        Ok((status, answer))
     }
 
-    /// The content of the Lease. An error if another program uses it.
-    fn decode(&self, mut lease: Value) -> Result<Versioned, RegisterError> {
+    /// Reads the value, even if another program holds the Lease.
+    pub(super) async fn read_shared(&self) -> Result<Option<(Versioned, Others)>, RegisterError> {
+        // Without `resourceVersion`, the API server asks its store for the newest one.
+        let url = format!("{}/{}", self.leases, self.name);
+        match self.send(Method::GET, &url, None).await? {
+            (StatusCode::OK, lease) => self.decode(lease).map(Some),
+            (StatusCode::NOT_FOUND, _) => Ok(None),
+            (status, answer) => Err(self.refused(status, &answer)),
+        }
+    }
+
+    fn decode(&self, mut lease: Value) -> Result<(Versioned, Others), RegisterError> {
         let broken = || self.explain("the answer is no Lease", "");
         let metadata = lease.get_mut("metadata").and_then(Value::as_object_mut);
         let metadata = metadata.ok_or_else(broken)?;
@@ -132,31 +194,19 @@ impl Kubernetes {
             .get_mut("annotations")
             .and_then(Value::as_object_mut);
         let value = annotations.and_then(|annotations| annotations.remove(ANNOTATION));
-        let holder = holder(&lease);
         let value = match value.as_ref().and_then(Value::as_str) {
             Some(text) => match text.strip_prefix("hex:") {
                 Some(digits) => hex::decode(digits).ok_or_else(broken)?,
                 None => text.as_bytes().to_vec(),
             },
-            None if holder.is_empty() => Vec::new(),
-            None => {
-                let text =
-                    format!("{holder:?} holds this Lease, which is no replica of this crate");
-                return Err(self.explain(&text, "choose another name for the Lease"));
-            }
+            None => Vec::new(),
         };
         // The next write sends back what others have added. Its `uid` and `resourceVersion` make the version unique.
-        Ok(Versioned {
-            version: lease.to_string(),
-            value,
-        })
+        let (version, others) = (lease.to_string(), spec::read(&lease, &value));
+        Ok((Versioned { version, value }, others))
     }
 
     fn refused(&self, status: StatusCode, answer: &Value) -> RegisterError {
-        let message = answer
-            .get("message")
-            .and_then(Value::as_str)
-            .unwrap_or_default();
         let namespace = &self.namespace;
         let cure = match status {
             StatusCode::UNAUTHORIZED => "check the service account of the pod".to_owned(),
@@ -167,7 +217,7 @@ impl Kubernetes {
             StatusCode::NOT_FOUND => format!("create the namespace {namespace}"),
             _ => String::new(),
         };
-        self.explain(&format!("{status}: {message}"), &cure)
+        self.explain(&reason(status, answer), &cure)
     }
 
     fn explain(&self, text: &str, cure: &str) -> RegisterError {
@@ -178,6 +228,19 @@ impl Kubernetes {
             cure => format!("{place}: {cure}: {text}"),
         })
     }
+}
+
+/// The status and the message of a refusal, on one line.
+fn reason(status: StatusCode, answer: &Value) -> String {
+    let message = answer.get("message").and_then(Value::as_str);
+    let message = message.unwrap_or_default().replace(char::is_control, " ");
+    format!("{status}: {message}")
+}
+
+/// The pause that an answer asks for. The API server gives it in seconds, never as a date.
+fn retry_after(answer: &reqwest::Response) -> Option<Duration> {
+    let seconds = answer.headers().get("retry-after")?.to_str().ok()?;
+    Some(Duration::from_secs(seconds.parse().ok()?).min(LONGEST_PAUSE))
 }
 
 /// The namespace, if there is one, and the name of the Lease.
@@ -197,44 +260,22 @@ fn no_account(error: std::io::Error) -> RegisterError {
     ))
 }
 
-fn holder(lease: &Value) -> &str {
-    let holder = lease
-        .pointer("/spec/holderIdentity")
-        .and_then(Value::as_str);
-    holder.unwrap_or_default()
-}
-
-/// The fields of a record that `kubectl get lease` shows. Empty if the value is no record of this crate.
-fn spec(record: &[u8], before: &Value) -> Value {
-    let record: Value = serde_json::from_slice(record).unwrap_or_default();
-    let leader = record.pointer("/leader/id").and_then(Value::as_str);
-    let seconds = record
-        .get("lifetime")
-        .and_then(Value::as_u64)
-        .map(|lifetime| lifetime.div_ceil(1000).max(1));
-    let transitions = before
-        .pointer("/spec/leaseTransitions")
-        .and_then(Value::as_u64);
-    let has_changed = leader.is_some_and(|leader| leader != holder(before));
-    json!({
-        "holderIdentity": leader,
-        "leaseDurationSeconds": seconds,
-        "renewTime": format_rfc3339_micros(SystemTime::now()).to_string(),
-        "leaseTransitions": transitions.unwrap_or(0) + u64::from(has_changed),
-    })
-}
-
 impl Register for Kubernetes {
     type Error = RegisterError;
 
     async fn read(&self) -> Result<Option<Versioned>, RegisterError> {
-        // Without `resourceVersion`, the API server asks its store for the newest one.
-        let url = format!("{}/{}", self.leases, self.name);
-        match self.send(Method::GET, &url, None).await? {
-            (StatusCode::OK, lease) => self.decode(lease).map(Some),
-            (StatusCode::NOT_FOUND, _) => Ok(None),
-            (status, answer) => Err(self.refused(status, &answer)),
+        let Some((found, others)) = self.read_shared().await? else {
+            return Ok(None);
+        };
+        // The vote of a witness counts whoever holds the Lease. A record or an empty value would hide a leader.
+        let names_leader = matches!(found.value.trim_ascii(), [] | [b'{', ..]);
+        if let Some((name, _)) = others.holder.filter(|_| names_leader) {
+            let name = Others::quote(&name);
+            let text = format!("{name} holds this Lease, and {ANNOTATION} does not name it");
+            let cure = "if another program uses it, choose another name for the Lease";
+            return Err(self.explain(&text, cure));
         }
+        Ok(Some(found))
     }
 
     async fn swap(
@@ -255,7 +296,7 @@ impl Register for Kubernetes {
                 _ => return Ok(None),
             },
         };
-        let spec = spec(&value, &lease);
+        let spec = spec::write(&value, &lease);
         let text = match String::from_utf8(value) {
             Ok(text) if !text.starts_with("hex:") => text,
             Ok(text) => format!("hex:{}", hex::encode(text.as_bytes())),
@@ -276,7 +317,9 @@ impl Register for Kubernetes {
             false => (Method::PUT, format!("{}/{}", self.leases, self.name)),
         };
         match self.send(method, &url, Some(&lease)).await? {
-            (StatusCode::OK | StatusCode::CREATED, lease) => Ok(Some(self.decode(lease)?.version)),
+            (StatusCode::OK | StatusCode::CREATED, lease) => {
+                Ok(Some(self.decode(lease)?.0.version))
+            }
             (StatusCode::CONFLICT, _) => Ok(None),
             (StatusCode::NOT_FOUND, _) if !is_new => Ok(None),
             (status, answer) => Err(self.refused(status, &answer)),
@@ -296,8 +339,6 @@ impl fmt::Debug for Kubernetes {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use rcgen::{CertificateParams, KeyPair};
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::TcpListener;
@@ -328,9 +369,8 @@ mod tests {
         token
     }
 
-    #[tokio::test]
-    async fn a_pod_trusts_the_ca_of_its_account_and_reads_a_new_token() {
-        let account = example_support::folder::Folder::new();
+    /// Writes a new CA into the account, and returns a server that uses it.
+    fn new_ca(account: &Path) -> TlsAcceptor {
         let key = KeyPair::generate().unwrap();
         let certificate = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         let certificate = certificate.self_signed(&key).unwrap();
@@ -342,11 +382,22 @@ mod tests {
             .with_no_client_auth()
             .with_single_cert(vec![certificate.der().clone()], key)
             .unwrap();
-        let tls = TlsAcceptor::from(Arc::new(tls));
+        TlsAcceptor::from(Arc::new(tls))
+    }
+
+    #[tokio::test]
+    async fn a_pod_reads_a_new_ca_and_a_new_token() {
+        let account = example_support::folder::Folder::new();
+        let mut tls = new_ca(&account);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let lease = Kubernetes::at(&url, Some(&account), "shop", "orders").unwrap();
-        for token in ["first", "second"] {
+        for token in ["first", "new CA", "no CA"] {
+            match token {
+                "new CA" => tls = new_ca(&account),
+                "no CA" => fs::write(account.join(CA), "").unwrap(),
+                _ => {}
+            }
             fs::write(account.join("token"), format!("{token}\n")).unwrap();
             let (read, given) = tokio::join!(lease.read(), refuse(&listener, &tls));
             assert_eq!(given, token);

@@ -13,7 +13,7 @@ use support::sample::sample;
 use tokio::time::sleep;
 
 use crate::servers::{Guarded, Kind, Server, installed};
-use crate::{leaders, refusal, rules};
+use crate::{client_go, leaders, refusal, rules};
 
 /// The limit of every wait. Nothing takes that long, even on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
@@ -61,12 +61,13 @@ async fn a_lease_is_a_register() {
     a_value_need_not_be_text(&server).await;
     kubectl_shows_the_leader_and_a_manifest_is_an_empty_value(&server).await;
     a_foreign_lease_and_missing_rights_have_a_cure(&server).await;
+    client_go::a_replica_waits_for_a_holder_and_releases_the_lease(&server).await;
     replicas_share_a_lease_that_names_the_leader(&server).await;
     rules::a_confirmed_write_survives_a_crash(&mut server).await;
 }
 
 /// Creates a Lease from a manifest.
-fn create(server: &Server, name: &str, spec: &Value) {
+pub(crate) fn create(server: &Server, name: &str, spec: &Value) {
     let lease = json!({
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",
@@ -123,6 +124,37 @@ async fn an_error_never_looks_like_a_conflict() {
     assert_eq!(register.read().await.unwrap().unwrap().value, [1]);
 }
 
+#[tokio::test]
+async fn an_overloaded_server_gets_its_pause_but_not_forever() {
+    let api = Api::start();
+    let register = open(&address(&api), "orders").unwrap();
+    let (began, pause) = (Instant::now(), Duration::from_secs(5));
+    api.fail(Fault::Overloaded(u64::MAX));
+    register.swap(None, vec![1]).await.expect_err("refused");
+    match register.read().await {
+        Ok(_) => assert!(began.elapsed() >= pause),
+        Err(error) => assert!(error.to_string().contains("429"), "{error}"),
+    }
+    tokio::time::pause();
+    tokio::time::advance(pause).await;
+    tokio::time::resume();
+    assert_eq!(register.read().await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn only_a_verb_that_was_never_allowed_asks_for_a_role() {
+    let api = Api::start();
+    let register = open(&address(&api), "orders").unwrap();
+    register.read().await.unwrap();
+    for cure in ["give the service account", "may be starting"] {
+        api.fail(Fault::Refused(403));
+        let error = register.swap(None, vec![1]).await.unwrap_err().to_string();
+        assert!(error.contains(cure), "{error}");
+        register.swap(None, vec![1]).await.unwrap();
+    }
+}
+
+/// A witness reads in this way. Only replicas share a Lease with other programs.
 async fn a_foreign_lease_and_missing_rights_have_a_cure(server: &Server) {
     create(server, "foreign", &json!({ "holderIdentity": "other" }));
     let error = refusal(&server.address("foreign")).await;

@@ -44,7 +44,7 @@ pub(crate) struct Running {
 
 impl Running {
     /// All replicas have the same name, which must prove nothing.
-    fn start(address: &str) -> Self {
+    pub(crate) fn start(address: &str) -> Self {
         Self::with_variables(address, &[])
     }
 
@@ -62,11 +62,11 @@ impl Running {
         fs::read_to_string(self.folder.join("log")).unwrap()
     }
 
-    async fn says(&self, text: &str) {
+    pub(crate) async fn says(&self, text: &str) {
         self.until(async || self.log().contains(text)).await;
     }
 
-    async fn until(&self, holds: impl AsyncFn() -> bool) {
+    pub(crate) async fn until(&self, holds: impl AsyncFn() -> bool) {
         let began = Instant::now();
         while !holds().await {
             assert!(began.elapsed() < PATIENCE, "{}", self.log());
@@ -74,7 +74,7 @@ impl Running {
         }
     }
 
-    fn has_not_worked(&self) {
+    pub(crate) fn has_not_worked(&self) {
         assert!(!self.log().contains(WORKS), "{}", self.log());
     }
 }

@@ -3,6 +3,7 @@
 //! Stand-ins serve only for Google Cloud, for a Deployment, and for faults that a real server cannot be made to show.
 #![cfg(unix)]
 
+mod client_go;
 mod deployment;
 mod kubectl;
 mod kubernetes;

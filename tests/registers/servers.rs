@@ -185,6 +185,16 @@ impl Server {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// Starts a program that elects its leader with client-go on this Lease, and has nothing else to do.
+    pub(crate) fn client_go(&self, lease: &str, log: &Path) -> Guarded {
+        let mut command = self.command(&format!(
+            "kube-controller-manager --master http://{} --secure-port 0 --controllers ttl-after-finished-controller \
+             --leader-elect-resource-namespace votes --leader-elect-resource-name {lease}",
+            self.socket()
+        ));
+        Guarded::start(command.stderr(File::create(log).unwrap()))
+    }
+
     /// Sends a signed request without a body to an object store. The request must succeed.
     pub(crate) fn ask(&self, method: &str, path: &str, headers: &[(&'static str, &str)]) {
         let answer = self.send(method, path, headers).unwrap();

@@ -36,6 +36,8 @@ pub enum Fault {
     Refused(u16),
     /// The request takes effect, but is answered with this status.
     Done(u16),
+    /// The request is refused with 429, and this `Retry-After`.
+    Overloaded(u64),
 }
 
 #[derive(Default)]
@@ -157,6 +159,11 @@ impl State {
         let fault = self.faults.pop_front();
         if let Some(Fault::Refused(status)) = fault {
             return refuse(status, "Refused");
+        }
+        if let Some(Fault::Overloaded(seconds)) = fault {
+            let mut answer = refuse(429, "TooManyRequests");
+            answer.headers.push(("retry-after", seconds.to_string()));
+            return answer;
         }
         let done = self.write(request);
         match fault {

@@ -22,6 +22,11 @@ impl Registered {
             return "the register has not answered yet".to_owned();
         };
         let lifetime = record.lifetime;
+        if let Some(holder) = record.holder() {
+            return format!(
+                "{holder} holds the Lease: waiting until it releases it or is silent for {lifetime:?}; if it belongs to another service, choose another name for the Lease"
+            );
+        }
         match &record.leader {
             Some(leader) if *leader == self.me => {
                 "this replica waits for answers of those that may take over from it".to_owned()

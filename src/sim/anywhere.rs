@@ -1,6 +1,7 @@
 //! Replicas that elect leaders [`anywhere`](crate::anywhere), in the simulator. A node of the simulator is a machine. Each start on
 //! it is a new process with an id of its own, and the register that they share is a node, too.
 
+mod client_go;
 mod replica;
 mod strangers;
 
@@ -25,6 +26,7 @@ use crate::election::Election;
 use crate::id::Id;
 use crate::message::{Command, Message};
 use crate::state::{HardState, NodeState, TOKENS_PER_SECOND};
+use client_go::ClientGo;
 use replica::Replica;
 
 /// A machine, and a number that is new at each start.
@@ -62,6 +64,9 @@ pub(super) struct Place<I> {
     is_shared: bool,
     /// The dates of the machines differ by more than tokens allow.
     are_dates_wrong: bool,
+    client_go: Option<ClientGo<I>>,
+    /// A replica has taken the Lease from that program while it worked.
+    pub(super) has_displaced: bool,
 }
 
 impl<I: Id> Node<I> {
@@ -91,8 +96,15 @@ pub(super) fn connected<I: Id>(world: &World<Node<I>>) -> impl Iterator<Item = (
 }
 
 impl<I: Id> Place<I> {
-    fn ask(&mut self, command: &Command<I>) -> bool {
+    fn ask(&mut self, now: Instant, command: &Command<I>) -> bool {
+        // Nothing protects a client-go program from an edit.
+        self.client_go
+            .take_if(|_| matches!(command, Command::SetFit(_)));
         match command {
+            Command::Stop if self.client_go.is_none() => {
+                self.client_go = self.lifetime.map(|it| ClientGo::new(now, it));
+                self.client_go.is_some()
+            }
             // Somebody deletes the value.
             Command::SetFit(false) => {
                 self.lifetime.is_some() && self.register.edit(None, self.are_dates_wrong)
@@ -134,6 +146,8 @@ impl<I: Id> Protocol for Node<I> {
         match (self, letter) {
             (Self::Register(place), Letter::Operation(operation)) => {
                 place.register.operate(from, operation);
+                let mut other = place.client_go.iter();
+                place.has_displaced |= other.any(|it| it.is_displaced(now, &place.register));
             }
             (Self::Replica(replica), Letter::Done(done)) => replica.finish(now, done),
             (Self::Replica(replica), Letter::Peer(mail)) => replica.receive(now, from, mail),
@@ -157,20 +171,25 @@ impl<I: Id> Protocol for Node<I> {
                 replica.handle(now, input);
                 true
             }
-            Self::Register(place) => place.ask(&command),
+            Self::Register(place) => place.ask(now, &command),
         }
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        if let Self::Replica(replica) = self {
-            replica.handle_timeout(now);
+        match self {
+            Self::Replica(replica) => replica.handle_timeout(now),
+            Self::Register(place) => {
+                if let Some(due) = place.client_go.take_if(|it| it.acts_at <= now) {
+                    place.client_go = due.act(now, &mut place.register);
+                }
+            }
         }
     }
 
     fn poll_timeout(&self) -> Option<Instant> {
         match self {
             Self::Replica(replica) => replica.poll_timeout(),
-            Self::Register(_) => None,
+            Self::Register(place) => place.client_go.as_ref().map(|it| it.acts_at),
         }
     }
 
@@ -244,7 +263,8 @@ impl<I: Id> Cluster<Election<I>> {
     ///
     /// `settings` tells those of each machine. The simulator adds the date of the run to theirs. Random runs also cut the register off, for one
     /// machine even for good. They slow it down, lose its answers, let it fail before or after it has written, delete its value, and put
-    /// a backup back. Strangers send forged and copied messages to every third process.
+    /// a backup back. Strangers send forged and copied messages to every third process. Now and then, a program
+    /// with the rules of client-go competes for the register.
     pub fn anywhere(
         machines: impl IntoIterator<Item = I>,
         register: I,
@@ -257,7 +277,8 @@ impl<I: Id> Cluster<Election<I>> {
         let (promise, lifetime) = (longest(|it| it.promise), longest(|it| it.lifetime));
         // The first leader may have a token that has fallen, and the next one may not be the preferred one.
         let handovers = longest(|it| it.drain_timeout) * 2;
-        let settled = promise * 12 + lifetime * 23 / 10 + handovers;
+        // A client-go program may lead for two lifetimes before them.
+        let settled = promise * 12 + lifetime * 43 / 10 + handovers;
         // After the leader has settled, one that went may still have its shares, and newcomers wait for theirs.
         let moves = longest(|it| it.hold) * 2 + longest(|it| it.drain_timeout) + promise * 2;
         let divided = match all.iter().any(|it| it.shares > 0) {
@@ -290,6 +311,8 @@ impl<I: Id> Cluster<Election<I>> {
                     running,
                     is_shared,
                     are_dates_wrong,
+                    client_go: None,
+                    has_displaced: false,
                 })));
             }
             let mut settings = settings(boot.id);
@@ -310,7 +333,7 @@ impl<I: Id> Cluster<Election<I>> {
                     .heartbeat_interval(promise / 5);
                 // A run goes on for twice two campaigns after the last fault, which is long enough for the last two invariants.
                 let config = config
-                    .random_timeout(promise * 2 + lifetime * 7 / 10 + (handovers + divided) / 3);
+                    .random_timeout(promise * 2 + lifetime * 12 / 10 + (handovers + divided) / 3);
                 config.max_clock_drift(f64::from(drift) / 100.0)
             })
             .inputs(|rng, ids| {

@@ -147,6 +147,19 @@ impl<I: PartialEq, C: Clone + Hash> Register<I, C> {
         self.answers.push((from.clone(), done));
     }
 
+    pub(super) const fn content(&self) -> Option<&C> {
+        self.stored.content.as_ref()
+    }
+
+    pub(super) fn version(&self) -> Option<u64> {
+        self.stored.version()
+    }
+
+    /// Another program writes. Unlike an edit, that excuses no broken invariant.
+    pub(super) fn replace(&mut self, content: C) {
+        (self.stored.content, self.is_unsaved) = (Some(content), true);
+    }
+
     /// Lets the next operations fail.
     pub(super) fn fail(&mut self, operations: u64) {
         self.failures = operations;

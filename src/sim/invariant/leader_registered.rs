@@ -20,6 +20,10 @@ impl<I: Id> Invariant<Node<I>> for LeaderRegistered {
         let (Event::Drained { .. } | Event::Saved { .. }) = event else {
             return Ok(());
         };
+        let mut nodes = world.running();
+        if nodes.any(|(_, it)| matches!(it, Node::Register(place) if place.has_displaced)) {
+            return Err("a replica has replaced a client-go program that still works".to_owned());
+        }
         let stored = world.ids().find_map(|id| world.saved(id)?.as_ref());
         let Some(stored) = stored.filter(|stored| !stored.was_edited) else {
             return Ok(());

@@ -2,6 +2,7 @@
 //! replicas.
 
 mod losses;
+mod others;
 mod outages;
 mod pace;
 mod random;

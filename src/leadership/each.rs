@@ -67,10 +67,10 @@ impl<I: Id> Leadership<I> {
         async move {
             while let Some(term) = runs.next().await {
                 let token = term.token();
-                let work = async {
+                let work = Box::pin(async {
                     work(term).await;
                     Outcome(Ok(()))
-                };
+                });
                 runs.attempt(token, work).await;
             }
         }
@@ -116,7 +116,7 @@ impl<I: Id> Leadership<I> {
         async move {
             while let Some(term) = runs.next().await {
                 let token = term.token();
-                let work = async { Outcome(work(term).await) };
+                let work = Box::pin(async { Outcome(work(term).await) });
                 runs.attempt(token, work).await;
             }
         }
@@ -148,7 +148,7 @@ impl<I: Id> Leadership<I> {
         Box::pin(async move {
             while let Some(term) = runs.next().await {
                 let token = term.token();
-                let work = async { Outcome(work(term).await) };
+                let work = Box::pin(async { Outcome(work(term).await) });
                 runs.attempt(token, work).await;
             }
         })

@@ -1,7 +1,7 @@
 //! A leadership for tests, without a node.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -14,8 +14,11 @@ use crate::id::NodeId;
 use crate::membership::Membership;
 use crate::state::{HardState, NodeState, NodeType};
 
-/// Longer than any test, even on a paused clock.
+/// The lease that the state shows.
 const LEASE: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
+
+/// The lease that a lone voter has left at any time. A paused clock jumps this far, again and again, while a test waits for a socket.
+const LEASE_SPAN: Duration = Duration::from_secs(60 * 60);
 
 /// The default of a replica.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -52,6 +55,8 @@ static NEXT_TOKEN: AtomicU64 = AtomicU64::new(1 << 60);
 ///
 /// Work that fails is tried again with a new token, as on a replica that is alone. Each token is greater than all earlier ones in the
 /// process, so two values can stand for two replicas.
+///
+/// A paused clock stands still during [blocking work](crate::Term::spawn_blocking). Use the real clock if that work waits for your test.
 #[derive(Debug)]
 pub struct ManualLeadership(Arc<Control>);
 
@@ -63,29 +68,34 @@ impl ManualLeadership {
     }
 
     pub(crate) fn of_share(share: Option<u32>) -> Self {
-        let control = Arc::new(Control(Publisher::new(&follower(), None, LEASE, None)));
+        let control = Arc::new(Control {
+            publisher: Publisher::new(&follower(), None, LEASE_SPAN, None),
+            is_leaving: AtomicBool::new(false),
+        });
         let owner = Owner {
             share,
             manual: Arc::downgrade(&control),
             ..Owner::default()
         };
-        let _ = control.0.view().lease.owner.set(Box::new(owner));
+        let _ = control.publisher.view().lease.owner.set(Box::new(owner));
         Self(control)
     }
 
     /// The view for the job under test.
     pub fn leadership(&self) -> Leadership {
-        self.0.0.view()
+        self.0.publisher.view()
     }
 
     /// Begins a leadership with a new token, and revokes the one before. The job begins when it is polled next.
     pub fn grant(&self) -> Token {
+        self.0.is_leaving.store(false, Ordering::Relaxed);
         self.0.grant()
     }
 
     /// Tells the work to finish, as in a deployment, and ends the leadership when it has. Returns `false` if the work took longer than
     /// `drain_timeout`, and was cut off.
     pub async fn hand_over(&self, drain_timeout: Duration) -> bool {
+        self.0.is_leaving.store(true, Ordering::Relaxed);
         let has_finished = self.0.drain(drain_timeout).await;
         self.revoke();
         has_finished
@@ -103,13 +113,24 @@ impl Default for ManualLeadership {
     }
 }
 
+impl Drop for ManualLeadership {
+    fn drop(&mut self) {
+        // A job that waits for a new token keeps the publisher alive.
+        self.revoke();
+    }
+}
+
 /// Does for the views what a node would do.
 #[derive(Debug)]
-pub(super) struct Control(Publisher<NodeId>);
+pub(super) struct Control {
+    publisher: Publisher<NodeId>,
+    /// The test has begun to hand the present leadership over.
+    is_leaving: AtomicBool,
+}
 
 impl Control {
     fn show(&self, state: &NodeState) {
-        self.0.show(state.clone(), state);
+        self.publisher.show(state.clone(), state);
     }
 
     fn grant(&self) -> Token {
@@ -121,7 +142,7 @@ impl Control {
     }
 
     async fn drain(&self, limit: Duration) -> bool {
-        let view = self.0.view();
+        let view = self.publisher.view();
         let finished = async {
             loop {
                 // At each step, because failed work may just have got a new token.
@@ -130,7 +151,7 @@ impl Control {
                     state.set_draining(true);
                     self.show(&state);
                 }
-                if !self.0.has_work() {
+                if !self.publisher.has_work() {
                     return;
                 }
                 sleep(STEP).await;
@@ -142,10 +163,14 @@ impl Control {
     /// Failed work needs another token. The other jobs may finish first.
     pub(super) async fn renew(&self) {
         self.drain(DRAIN_TIMEOUT).await;
-        self.grant();
+        if !self.is_leaving.load(Ordering::Relaxed) {
+            self.grant();
+        }
     }
 }
 
 fn follower() -> NodeState {
-    NodeState::new(HardState::new(0, None, Membership::initial([])))
+    // The lease of a lone voter never runs out.
+    let alone = Membership::initial(NodeId::checked("manual"));
+    NodeState::new(HardState::new(0, None, alone))
 }

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::jobs::Failure;
@@ -79,8 +80,7 @@ impl Run {
                 let _ = rounds.changed().await;
                 continue;
             };
-            // Work that has used up tokio's budget leaves `changed` pending, even after a change.
-            if timeout_at(end, rounds.changed()).await.is_err() && *rounds.borrow() == round {
+            if timeout_at(end, rounds.changed()).await.is_err() {
                 return limit;
             }
         }
@@ -180,10 +180,23 @@ impl<I: Id> Runs<I> {
     }
 
     /// Does the work of one run. Returns when the next run may be prepared.
+    ///
+    /// Pass the work in a box. Each future on the way has room for its own copy, so work with a buffer could overflow the stack.
     pub(super) async fn attempt(&mut self, token: Token, work: impl Future<Output = Outcome>) {
         let pause = {
-            let watched = self.watch(token, work);
-            match self.leadership.until_lost(token, watched).await {
+            let mut watched = Box::pin(self.watch(token, work));
+            let failure = {
+                // Work that loops forever may use up tokio's budget in each poll. After that, no timer would fire.
+                let mut overdue = pin!(unconstrained(self.last.overdue()));
+                let failed = poll_fn(|cx| match poll_caught(watched.as_mut(), cx) {
+                    Poll::Pending => overdue.as_mut().poll(cx).map(Failure::Timeout),
+                    failed @ Poll::Ready(_) => failed,
+                });
+                self.leadership.until_lost(token, failed).await
+            };
+            // Work that is cut off may panic in a destructor.
+            let dropped = catch_unwind(AssertUnwindSafe(|| drop(watched)));
+            match failure.or(dropped.err().map(Failure::Panic)) {
                 Some(failure) => self.note_failure(token, failure),
                 None => return,
             }
@@ -193,22 +206,14 @@ impl<I: Id> Runs<I> {
 
     /// Returns only if the work fails. Even after a handover that failed, work that has finished needs another token.
     async fn watch(&self, token: Token, work: impl Future<Output = Outcome>) -> Failure {
-        let mut work = pin!(async {
-            let working = Working(&self.last, &self.leadership.lease);
-            if let Outcome(Err(error)) = work.await {
-                return Failure::Error(error);
-            }
-            drop(working);
-            let jobs = &self.leadership.lease.owner().jobs;
-            let _returned = self.has_left(token).then(|| jobs.count_returned());
-            std::future::pending().await
-        });
-        let mut overdue = pin!(self.last.overdue());
-        poll_fn(|cx| match poll_caught(work.as_mut(), cx) {
-            Poll::Pending => overdue.as_mut().poll(cx).map(Failure::Timeout),
-            failed @ Poll::Ready(_) => failed,
-        })
-        .await
+        let working = Working(&self.last, &self.leadership.lease);
+        if let Outcome(Err(error)) = work.await {
+            return Failure::Error(error);
+        }
+        drop(working);
+        let jobs = &self.leadership.lease.owner().jobs;
+        let _returned = self.has_left(token).then(|| jobs.count_returned());
+        std::future::pending().await
     }
 
     /// The work has returned. Says whether that leaves the job undone, and warns then.

@@ -77,11 +77,7 @@ impl<I: Id> Term<I> {
     /// Cancel safe. For a library that takes such a future, use [`shutdown_signal`](Self::shutdown_signal).
     pub async fn ending(&mut self) {
         let _break = self.round_timeout.map(|it| Break::new(&self.run, it));
-        let (lease, token) = (&self.lease, Some(self.token));
-        // Work in a task of its own is not dropped when leadership is lost.
-        let is_over = |state: &NodeState<I>| state.is_draining() || lease.token_at(now()) != token;
-        // An error: the node was dropped.
-        let _ = self.states.wait_for(is_over).await;
+        await_ending(self.token, &self.lease, &mut self.states).await;
         self.run.was_told_to_finish.store(true, Ordering::Relaxed);
     }
 
@@ -98,14 +94,23 @@ impl<I: Id> Term<I> {
     /// ```
     pub fn shutdown_signal(&self) -> impl Future<Output = ()> + Send + Sync + 'static + use<I> {
         self.run.hold(&self.lease);
-        let mut term = Self::create(self.token, &self.lease, &self.states, &self.run);
-        async move { term.ending().await }
+        // No `Term`: a library may keep this future after the work has ended, and each later handover would wait for it.
+        let (token, run) = (self.token, Arc::downgrade(&self.run));
+        let (lease, mut states) = (Arc::clone(&self.lease), self.states.clone());
+        async move {
+            await_ending(token, &lease, &mut states).await;
+            if let Some(run) = run.upgrade() {
+                run.was_told_to_finish.store(true, Ordering::Relaxed);
+            }
+        }
     }
 
     /// Limits how long a round of the work may take. Without a limit, work that hangs keeps the leadership forever.
     ///
     /// A round begins now, and after each [`tick`](Self::tick) or [`ending`](Self::ending). The time within these two does not count. Work
     /// without them calls this method again after each step. The limit ends with this `Term`. Set it on only one `Term` of a run.
+    ///
+    /// A future that runs beside `tick` or `ending` in a `select!` has no limit. Do the work in the body of a branch.
     ///
     /// Work that takes longer is dropped, and another fit replica takes over. Without one, the work is tried again here, with a new token.
     pub fn set_round_timeout(&mut self, limit: Duration) {
@@ -218,6 +223,18 @@ impl<I: Id> Term<I> {
         self.next = begun.checked_add(period).or(now.checked_add(FOREVER));
         true
     }
+}
+
+/// Waits until the work with this token should finish.
+async fn await_ending<I: Id>(
+    token: Token,
+    lease: &LeaseCell,
+    states: &mut watch::Receiver<NodeState<I>>,
+) {
+    // Work in a task of its own is not dropped when leadership is lost.
+    let is_over = |it: &NodeState<I>| it.is_draining() || lease.token_at(now()) != Some(token);
+    // An error: the node was dropped.
+    let _ = states.wait_for(is_over).await;
 }
 
 /// The time between two rounds. The next round begins when this value is dropped, even if that cancels a wait.

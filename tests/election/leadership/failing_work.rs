@@ -162,3 +162,106 @@ async fn tokens_in_json_are_text_that_sorts_like_their_numbers() {
     assert!(texts.is_sorted_by(|a, b| a < b), "{json}");
     assert_eq!(texts[0], "00000000000000000009");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_share_survives_work_that_panics_when_it_is_dropped() {
+    struct Uncommitted;
+    impl Drop for Uncommitted {
+        fn drop(&mut self) {
+            panic!("not committed");
+        }
+    }
+    let ((shares, manual), runs) = (ManualLeadership::shares(1), Cell::new(0));
+    let job = shares.each(async |_, mut term| {
+        runs.set(runs.get() + 1);
+        term.set_round_timeout(10 * SECOND);
+        let _batch = Uncommitted;
+        term.shutdown_signal().await;
+    });
+    let script = async move {
+        // The first run loses its share, and the second one takes too long.
+        for time in [1, 20] {
+            manual[0].grant();
+            sleep(time * SECOND).await;
+        }
+        assert!(manual[0].hand_over(SECOND).await);
+    };
+    join!(job, script);
+    assert_eq!(runs.get(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_round_times_out_even_if_it_uses_up_the_budget_of_its_task() {
+    let manual = granted();
+    let first = manual.leadership().token();
+    tokio::spawn(manual.leadership().each(async |mut term| {
+        term.set_round_timeout(SECOND);
+        loop {
+            tokio::task::coop::consume_budget().await;
+        }
+    }));
+    for _ in 0..20 {
+        tokio::time::advance(SECOND).await;
+    }
+    assert!(manual.leadership().token() > first);
+}
+
+#[test]
+fn a_job_is_sync_and_does_not_multiply_the_size_of_its_work() {
+    const BUFFER: usize = 16 * 1024;
+    fn size(job: impl Send + Sync) -> usize {
+        size_of_val(&job)
+    }
+    async fn work(mut term: Term) {
+        let buffer = [0_u8; BUFFER];
+        term.ending().await;
+        std::hint::black_box(&buffer);
+    }
+    let view = ManualLeadership::new().leadership();
+    let fallible = view.try_each(|term| work(term).map(Ok));
+    let sizes = [size(view.each(work)), size_of_val(&fallible)];
+    assert!(sizes.iter().all(|it| *it < 3 * BUFFER), "{sizes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_signal_that_outlives_its_work_does_not_count_as_work() {
+    let (log, _guard) = listen(Level::WARN);
+    let (manual, mut kept) = (granted(), Vec::new());
+    let view = manual.leadership();
+    let job = view.each(async |term| kept.push(term.shutdown_signal()));
+    let _ = timeout(SECOND, job).await;
+    let has_finished = manual.hand_over(SECOND).await;
+    assert_eq!((has_finished, log.count("the job has ended")), (true, 1));
+}
+
+/// A leadership with a failed job that waits for a new token, while another job takes 30 s to finish.
+async fn renewing() -> ManualLeadership {
+    let manual = granted();
+    tokio::spawn(manual.leadership().try_each(async |_| Err("bad".into())));
+    tokio::spawn(manual.leadership().each(async |mut term| {
+        term.ending().await;
+        sleep(30 * SECOND).await;
+    }));
+    sleep(2 * SECOND).await;
+    manual
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_job_begins_no_leadership_during_a_handover() {
+    assert!(renewing().await.hand_over(35 * SECOND).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_job_does_not_keep_a_dropped_leadership() {
+    let view = renewing().await.leadership();
+    assert!(!view.is_leader());
+}
+
+/// A paused clock jumps from timer to timer while a test waits for a socket or a thread.
+#[tokio::test(start_paused = true)]
+async fn a_granted_leadership_outlasts_any_jump_of_the_clock() {
+    let manual = granted();
+    let view = manual.leadership();
+    tokio::time::sleep_until(view.lease().unwrap().into()).await;
+    assert!(view.is_leader());
+}

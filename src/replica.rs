@@ -14,7 +14,7 @@ use futures_sink::Sink;
 use crate::anywhere::Shares;
 use crate::error::Error;
 use crate::leadership::Leadership;
-use crate::member::{Host, Member, MemberConfig, MemberError, MemberHandle, run, wrong};
+use crate::member::{Host, Member, MemberConfig, MemberError, MemberHandle, host, run, wrong};
 use crate::message::Command;
 use crate::register::Register;
 use crate::state::NodeState;
@@ -73,7 +73,8 @@ impl Replica {
     /// A setting is wrong, the folder or its vote file cannot be used, or the replica cannot listen.
     pub fn new(config: MemberConfig) -> Result<Self, MemberError> {
         let config = config.tidied();
-        Ok(Self(match config.open_register()? {
+        let register = host::span(config.cluster.trim()).in_scope(|| config.open_register());
+        Ok(Self(match register? {
             None => Kind::Listed(Box::new(Member::new(config)?)),
             Some(register) => {
                 let is_trial = register.is_trial();

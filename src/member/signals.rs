@@ -22,6 +22,7 @@ static IS_FATAL: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 /// The number of [`Listener`]s.
 static LISTENERS: AtomicUsize = AtomicUsize::new(0);
 
+/// A replica has run since signals last got their effect back.
 static HAS_RUN: AtomicBool = AtomicBool::new(false);
 
 impl Member {
@@ -29,6 +30,7 @@ impl Member {
     ///
     /// After the first call, these signals do not end the process by themselves. [`run`](Self::run) takes a second signal as the
     /// order to end at once. When every `run` has returned and nobody waits here, the next signal ends the process, even if it hangs.
+    /// A later call catches the signals again.
     pub async fn stop_signal() {
         let _listener = Listener::new();
         let mut interrupt = pin!(tokio::signal::ctrl_c());
@@ -104,7 +106,7 @@ impl Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        let is_last = LISTENERS.fetch_sub(1, SeqCst) == 1 && HAS_RUN.load(SeqCst);
+        let is_last = LISTENERS.fetch_sub(1, SeqCst) == 1 && HAS_RUN.swap(false, SeqCst);
         if let Some(is_fatal) = IS_FATAL.get().filter(|_| is_last) {
             // A follower stops within a millisecond. The copy of its signal must not cut off the requests of its web server.
             let _ = blocking::run("last-signal", || {

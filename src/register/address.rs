@@ -76,7 +76,7 @@ fn open_kubernetes(rest: &str, name: &str) -> Result<Opened, RegisterError> {
     let register = Kubernetes::new(rest, name)?;
     Ok(Opened {
         server: Some(register.server().to_owned()),
-        kind: Kind::Kubernetes(register),
+        kind: Kind::Kubernetes(Box::new(register)),
     })
 }
 
@@ -151,7 +151,7 @@ enum Kind {
     #[cfg(feature = "object-store")]
     Object(Object),
     #[cfg(feature = "kubernetes")]
-    Kubernetes(Kubernetes),
+    Kubernetes(Box<Kubernetes>),
 }
 
 impl Opened {

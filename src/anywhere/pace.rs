@@ -186,11 +186,11 @@ impl<I: Id> Election<I> {
             ),
             Cause::Others => tracing::warn!(
                 ?node,
-                "other replicas are heard late, so leases and failovers take longer while that lasts: give them a CPU request, and check the network"
+                "other replicas are heard late, so leases and failovers may take longer for some minutes: give them a CPU request, and check the network"
             ),
             Cause::Pause => tracing::warn!(
                 ?node,
-                "this node was not run in time, so leases and failovers take longer while that lasts: give it a CPU request, and do not block its thread"
+                "this node was not run in time, so leases and failovers may take longer for some minutes: give it a CPU request, and do not block its thread"
             ),
         }
     }

@@ -180,7 +180,9 @@ impl<I: Id> Election<I> {
     /// answer.
     pub(crate) fn explain_failure(&self) -> Option<String> {
         let Role::Candidate(campaign) = &self.role else {
-            return self.explain_missing_vote();
+            return self
+                .explain_missing_vote()
+                .or_else(|| self.explain_restart());
         };
         if let Some(reason) = self.explain_lost_quorum() {
             return Some(reason);
@@ -189,7 +191,9 @@ impl<I: Id> Election<I> {
             return None;
         }
         let voters = self.peers.iter().filter(|peer| peer.voter);
-        let silent: Vec<_> = voters.filter(|peer| peer.vote.is_none()).collect();
+        let silent: Vec<_> = voters
+            .filter(|peer| peer.vote.is_none() && !peer.answered_pre_vote)
+            .collect();
         let needed = if self.would_found() {
             "a new cluster needs all its nodes once".to_owned()
         } else {
@@ -201,8 +205,23 @@ impl<I: Id> Election<I> {
         };
         Some(if silent.is_empty() {
             "all voters answer, but this node may not lead yet".to_owned()
+        } else if self.peers.iter().any(|peer| peer.answered_pre_vote) && !self.would_found() {
+            format!(
+                "no answer from {}, and other voters refuse their votes for now",
+                names(silent)
+            )
         } else {
             format!("no answer from {}; {needed}", names(silent))
+        })
+    }
+
+    /// This node has not heard a leader since its start, and had promised a long lease before.
+    fn explain_restart(&self) -> Option<String> {
+        let span = self.withhold_span();
+        let waits = self.restored_until.is_some() && self.heard.0 == 0 && self.is_promotable();
+        (waits && span > self.settings.election_timeout).then(|| {
+            let span = std::time::Duration::from_nanos(span);
+            format!("this node withholds its vote for {span:?} after its start, because so long a lease may still run")
         })
     }
 
@@ -245,6 +264,10 @@ impl<I: Id> Election<I> {
                 self.campaign(now);
             }
         } else if term == self.term() {
+            if let Some(peer) = self.peers.get_mut(index) {
+                // The log must not blame the network.
+                peer.answered_pre_vote = true;
+            }
             self.note_leader(leader);
         }
         Ok(())
@@ -331,4 +354,46 @@ pub(super) fn names<'a, I: Id>(peers: impl IntoIterator<Item = &'a Peer<I>>) -> 
     let names = peers.into_iter().map(|peer| format!("{:?}", peer.id));
     let names: Vec<_> = names.collect();
     names.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use crate::config::Config;
+    use crate::election::Election;
+    use crate::membership::Membership;
+    use crate::message::{Inbound, MsgRouter};
+    use crate::state::HardState;
+
+    #[test]
+    fn a_vote_that_is_withheld_after_a_restart_is_named_and_is_no_silence() {
+        let mut now = Instant::now();
+        let mut nodes = [(0, 500), (1, 8_000)].map(|(id, lease_ms)| {
+            let mut saved = HardState::new(1, None, Membership::initial([0, 1]));
+            saved.lease_ms = lease_ms;
+            Election::new(
+                Config::with_id(id, [0_usize, 1]).unwrap().restore(saved),
+                now,
+            )
+            .unwrap()
+        });
+        for id in [0, 1].repeat(300) {
+            now += Duration::from_millis(10);
+            nodes[id].handle_timeout(now);
+            while let Some(output) = nodes[id].poll_output() {
+                if let MsgRouter::ToNode(to, message) = output {
+                    nodes[to]
+                        .handle(now, Inbound::FromNode(id, message))
+                        .unwrap();
+                }
+            }
+            if let Some(reason) = nodes[0].explain_failure() {
+                assert!(reason.contains("all voters answer"), "{reason}");
+                let reason = nodes[1].explain_failure().unwrap();
+                return assert!(reason.contains("withholds its vote for 8s"), "{reason}");
+            }
+        }
+        unreachable!("the first node campaigns");
+    }
 }

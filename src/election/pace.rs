@@ -35,7 +35,7 @@ impl Cause {
         };
         tracing::warn!(
             ?node,
-            "{cause}, so leases and failovers take longer while that lasts: {cure}"
+            "{cause}, so leases and failovers may take longer for some minutes: {cure}"
         );
     }
 }

@@ -28,6 +28,7 @@ impl MemberConfig {
     ///
     /// With a list, this is the [`lease_duration`](Config::lease_duration). A promise above 1 s is also the
     /// [`election_timeout`](Config::election_timeout), so a leader that is cut off, or whose disk hangs, steps down as late.
+    /// After a restart of all replicas, nobody leads for that long either.
     pub fn promise(mut self, promise: Duration) -> Self {
         self.promise = Some(promise);
         self

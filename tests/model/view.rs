@@ -158,7 +158,7 @@ impl Writer<'_> {
             ("Campaign", "since") => self.campaign != Some("PreVote"),
             // Only candidates read votes. Every campaign resets them.
             ("Peer", "vote") => self.campaign.is_none(),
-            ("Peer", "answered_pre_vote") => self.campaign.is_none() || self.by_order,
+            ("Peer", "answered_pre_vote") => self.campaign != Some("Vote") || self.by_order,
             // Tells whether a message needs the membership, which every message has here (`letters.rs`), and what a leader
             // may rely on during a membership change. Every election and every change resets it.
             ("Peer", "membership") => !(self.leads && self.knows),

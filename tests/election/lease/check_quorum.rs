@@ -1,3 +1,5 @@
+//! A leader without a quorum steps down.
+//!
 //! Thesis section 6.2: "a leader in Raft steps down if an election timeout elapses without a successful round of
 //! heartbeats to a majority of its cluster". Here that timeout is `leadership_timeout`.
 

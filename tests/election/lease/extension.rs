@@ -1,3 +1,5 @@
+//! Answers of a quorum extend the lease.
+//!
 //! Thesis section 6.4.1: the lease, "start + election timeout / clock drift bound, since the followers shouldn't time
 //! out before then" (figure 6.3).
 

@@ -1,3 +1,5 @@
+//! A voter that has heard a leader withholds its vote.
+//!
 //! Thesis section 4.2.3: "if a server receives a `RequestVote` request within the minimum election timeout of hearing
 //! from a current leader, it does not update its term or grant its vote." The leader's lease (6.4.1) relies on it.
 

@@ -3,13 +3,13 @@
 //! Thesis section 4.2.3: "if a server receives a `RequestVote` request within the minimum election timeout of hearing
 //! from a current leader, it does not update its term or grant its vote." The leader's lease (6.4.1) relies on it.
 
-use streamraft::{Command, Config, Message, MessageKind, NodeType};
+use streamraft::{Command, Config, HardState, Inbound, Message, MessageKind, NodeType};
 
 use crate::cluster::{Failed, delay, elected, hear, holder, ms, nodes, state, tuned};
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, LEASE_SPAN, MOMENT, One, WITHHELD, ask_pre_vote, ask_vote,
     ask_vote_marked, config, granted, heartbeat, is_pre_vote_request, is_vote_request, just_before,
-    saved, vote,
+    saved, second_version, vote,
 };
 use support::seeds::seeds;
 
@@ -94,6 +94,22 @@ fn a_node_withholds_its_vote_after_a_restart() {
     alone.wait(HEARTBEAT * 11);
     assert_eq!(alone.state().node_type(), NodeType::Leader);
     assert_eq!(alone.state().term(), 6);
+}
+
+/// An older release saved no id of the disk. The node gets one at its start, but unlike a node on an empty disk, it may have
+/// granted a lease.
+#[test]
+fn a_node_withholds_its_vote_after_an_upgrade_gives_its_disk_an_id() {
+    let mut membership = second_version(1..=3);
+    membership.cluster_id = 7;
+    let request = Message::new(9, membership.version, ask_vote()).with_origin(7, 0);
+    let mut node = One::new(config(3, 3).restore(HardState::new(5, Some(1), membership)));
+    for (time, is_granted) in [(just_before(ELECTION_TIMEOUT), false), (MOMENT, true)] {
+        node.wait(time);
+        let input = Inbound::FromNode(2, request.clone());
+        node.election.handle(node.now, input).expect("a message");
+        assert_eq!(granted(&node.drain().to(2)), [is_granted]);
+    }
 }
 
 /// "I have permission to disrupt the leader—it told me to!"

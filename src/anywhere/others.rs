@@ -56,3 +56,18 @@ impl<I: Id> Record<I> {
         }
     }
 }
+
+#[cfg(all(test, feature = "sim"))]
+mod tests {
+    use super::*;
+
+    /// A member that has missed the last write trusts the held record, and would take over after one promise.
+    #[test]
+    fn a_held_record_names_nobody_and_outlasts_both_leaders() {
+        let mut record = Record::first(false, Duration::from_secs(30));
+        (record.leader, record.members) = (Some(9), vec![1]);
+        let held = record.held("go".to_owned(), Duration::from_secs(16));
+        assert_eq!((held.leader, held.members), (None, Vec::new()));
+        assert_eq!(held.lifetime.as_secs(), 30);
+    }
+}

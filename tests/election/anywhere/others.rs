@@ -73,3 +73,28 @@ fn a_late_heartbeat_with_a_fallen_token_overwrites_no_holder() {
     replica.done(Outcome::Conflict);
     assert_eq!(replica.writes(), None);
 }
+
+#[test]
+fn a_lease_ends_before_the_shorter_lifetime() {
+    let mut replica = Replica::new();
+    replica.finds(&released(1_000));
+    replica.swapped();
+    replica.at(13_400);
+    assert_eq!(replica.lease(), Some(13_500));
+}
+
+#[test]
+fn an_old_copy_with_a_shorter_lifetime_does_not_shorten_the_wait() {
+    let mut shared = record(1_000, 8, &[]);
+    shared.lifetime /= 2;
+    for copy in [held(0), shared] {
+        let mut replica = Replica::new();
+        // This leader may be cut off, and then has a lease for 27 s.
+        replica.finds(&record(2_000, 9, &[]));
+        replica.is_changed_to(&copy);
+        replica.at(LIFETIME);
+        assert_eq!(replica.writes(), None);
+        replica.at(LIFETIME + PROMISE);
+        assert!(replica.writes().is_some());
+    }
+}

@@ -84,6 +84,14 @@ pub(super) fn cut_off<I: Id>(world: &World<Node<I>>) -> Option<&I> {
     })
 }
 
+/// Whether a client-go program holds the Lease. The time for the replicas to settle begins after that.
+pub(super) fn is_held<I: Id>(world: &World<Node<I>>) -> bool {
+    world.running().any(|(_, node)| match node {
+        Node::Register(place) => place.client_go.iter().any(|it| it.taken.is_some()),
+        Node::Replica(_) => false,
+    })
+}
+
 /// The replicas that can take part: not one that is cut off from the register for good, and has not found the leader.
 pub(super) fn connected<I: Id>(world: &World<Node<I>>) -> impl Iterator<Item = (&I, &Replica<I>)> {
     let cut_off = cut_off(world);
@@ -277,8 +285,7 @@ impl<I: Id> Cluster<Election<I>> {
         let (promise, lifetime) = (longest(|it| it.promise), longest(|it| it.lifetime));
         // The first leader may have a token that has fallen, and the next one may not be the preferred one.
         let handovers = longest(|it| it.drain_timeout) * 2;
-        // A client-go program may lead for two lifetimes before them.
-        let settled = promise * 12 + lifetime * 43 / 10 + handovers;
+        let settled = promise * 12 + lifetime * 23 / 10 + handovers;
         // After the leader has settled, one that went may still have its shares, and newcomers wait for theirs.
         let moves = longest(|it| it.hold) * 2 + longest(|it| it.drain_timeout) + promise * 2;
         let divided = match all.iter().any(|it| it.shares > 0) {
@@ -333,7 +340,7 @@ impl<I: Id> Cluster<Election<I>> {
                     .heartbeat_interval(promise / 5);
                 // A run goes on for twice two campaigns after the last fault, which is long enough for the last two invariants.
                 let config = config
-                    .random_timeout(promise * 2 + lifetime * 12 / 10 + (handovers + divided) / 3);
+                    .random_timeout(promise * 2 + lifetime * 7 / 10 + (handovers + divided) / 3);
                 config.max_clock_drift(f64::from(drift) / 100.0)
             })
             .inputs(|rng, ids| {

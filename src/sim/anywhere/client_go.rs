@@ -15,7 +15,7 @@ pub(super) struct ClientGo<I> {
     /// The last content that it has seen or written, and since when.
     seen: Option<(Record<Process<I>>, Instant)>,
     /// It holds the Lease, whose annotation still has this record.
-    taken: Option<Record<Process<I>>>,
+    pub(super) taken: Option<Record<Process<I>>>,
 }
 
 impl<I: Id> ClientGo<I> {

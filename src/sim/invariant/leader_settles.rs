@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Event, Invariant};
 use crate::id::Id;
-use crate::sim::anywhere::{Node, connected};
+use crate::sim::anywhere::{Node, connected, is_held};
 use crate::sim::world::World;
 
 /// A while after the last fault, a replica has the lease and keeps it, and as many others as possible may take over from it.
@@ -33,7 +33,7 @@ impl<I: Id> Invariant<Node<I>> for LeaderSettles<I> {
     }
 
     fn check(&mut self, event: &Event<'_, Node<I>>, world: &World<Node<I>>) -> Result<(), String> {
-        if let Event::Recovered = event {
+        if matches!(event, Event::Recovered) || self.from.is_some() && is_held(world) {
             self.from = Some(world.now() + self.limit);
         }
         if self.from.is_none_or(|from| world.now() < from) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::one_owner::owned;
 use super::{Event, Invariant};
 use crate::id::Id;
-use crate::sim::anywhere::{Node, connected, cut_off};
+use crate::sim::anywhere::{Node, connected, cut_off, is_held};
 use crate::sim::world::World;
 
 /// A while after the last fault, each replica that can work owns as many shares as the others, or one more or less, and keeps them.
@@ -35,7 +35,7 @@ impl<I: Id> Invariant<Node<I>> for SharesSettle<I> {
     }
 
     fn check(&mut self, event: &Event<'_, Node<I>>, world: &World<Node<I>>) -> Result<(), String> {
-        if let Event::Recovered = event {
+        if matches!(event, Event::Recovered) || self.from.is_some() && is_held(world) {
             self.from = Some(world.now() + self.limit);
         }
         if self.from.is_none_or(|from| world.now() < from) {

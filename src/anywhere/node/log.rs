@@ -24,7 +24,7 @@ impl Registered {
         let lifetime = record.lifetime;
         if let Some(holder) = record.holder() {
             return format!(
-                "{holder} holds the Lease: waiting until it releases it or is silent for {lifetime:?}; if it belongs to another service, choose another name for the Lease"
+                "{holder} holds the Lease, which is normal during a move from another library: waiting until it releases it or is silent for {lifetime:?}; if it belongs to another service, choose another name for the Lease"
             );
         }
         match &record.leader {

@@ -1,5 +1,5 @@
 # The example `service` as a plain Deployment: any number of replicas, without names and without disks. One of them does the job.
-# `kubectl get lease orders` shows which one.
+# `kubectl get lease orders` shows which one. `kustomization.yaml` changes the name, the labels and the image.
 #
 # The very first leader comes after 30s, because nobody can know that there is none. There is no Lease in this file on purpose: an empty one says
 # that nobody leads. If you delete and apply the file while an old replica still finishes its work, two would lead.
@@ -33,6 +33,16 @@ subjects:
   - kind: ServiceAccount
     name: orders
 ---
+apiVersion: policy/v1
+kind: PodDisruptionBudget # or else a drain ends all replicas together if they share a machine
+metadata:
+  name: orders
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app: orders
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -55,23 +65,26 @@ spec:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
+          matchLabelKeys: [pod-template-hash] # in an update, the old replicas do not count
           labelSelector:
             matchLabels:
               app: orders
       terminationGracePeriodSeconds: 30 # more than ORDERS_DRAIN_TIMEOUT, which is 20s by default
       containers:
         - name: orders
-          image: orders # built with the feature `kubernetes`, as the Containerfile does
+          image: orders:0.1.0 # from the Containerfile; without a tag, Kubernetes ignores an image that is already on the machine
+          resources:
+            requests: { cpu: 50m, memory: 32Mi } # without a CPU request, a busy neighbour can cost the leadership
           env:
             - name: ORDERS_REGISTER
               value: kubernetes:orders
-            # With a NetworkPolicy, let the replicas reach each other on a fixed port: ORDERS_LISTEN=0.0.0.0:7000.
+            # With a NetworkPolicy, let the replicas reach each other on a fixed port: ORDERS_LISTEN=7000.
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - name: POD_NAME # names the leader in `kubectl get lease` and in the log
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: ORDERS_SERVICE
-              value: http://$(POD_IP):8080
+              value: http://$(POD_IP):8080 # the program puts an IPv6 address in brackets
           ports:
             - containerPort: 8080
           livenessProbe:

@@ -75,19 +75,26 @@ async fn fit(State(replica): State<MemberHandle>, is_fit: String) -> StatusCode 
     StatusCode::OK
 }
 
+/// Opens the port of the web server. Also returns the URL at which clients reach this replica.
+async fn listen() -> std::io::Result<(TcpListener, String)> {
+    let ipv6 = env::var("POD_IP").ok().filter(|ip| ip.contains(':'));
+    let any = if ipv6.is_some() { "[::]" } else { "0.0.0.0" };
+    let web = TcpListener::bind(env::var("HTTP").unwrap_or(format!("{any}:8080"))).await?;
+    let mut url = env::var("ORDERS_SERVICE").unwrap_or(format!("http://{}", web.local_addr()?));
+    // Kubernetes puts an IPv6 address into `http://$(POD_IP):8080` without the brackets that a URL needs.
+    if let Some(ip) = ipv6 {
+        url = url.replace(&format!("//{ip}:"), &format!("//[{ip}]:"));
+    }
+    Ok((web, url))
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .init();
-    let web = env::var("HTTP").unwrap_or_else(|_| "0.0.0.0:8080".to_owned());
-    let web = TcpListener::bind(web).await?;
-    let address = format!("http://{}", web.local_addr()?);
-    let mut config = MemberConfig::from_env("ORDERS")?;
-    if env::var_os("ORDERS_SERVICE").is_none() {
-        config = config.service(address);
-    }
-    let replica = Replica::new(config)?;
+    let (web, address) = listen().await?;
+    let replica = Replica::new(MemberConfig::from_env("ORDERS")?.service(address))?;
 
     // Without buckets, the exporter makes summaries of the histograms.
     let metrics = PrometheusBuilder::new().set_buckets(&BUCKETS)?;

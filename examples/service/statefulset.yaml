@@ -54,7 +54,9 @@ spec:
       terminationGracePeriodSeconds: 30 # more than ORDERS_DRAIN_TIMEOUT, which is 20s by default
       containers:
         - name: orders
-          image: orders
+          image: orders:0.1.0
+          resources:
+            requests: { cpu: 50m, memory: 32Mi } # without a CPU request, a busy neighbour can cost the leadership
           env:
             - name: ORDERS_PEERS
               value: orders-0.orders:7000,orders-1.orders:7000,orders-2.orders:7000
@@ -64,6 +66,8 @@ spec:
             #   valueFrom: { secretKeyRef: { name: orders-peers, key: secret } }
             - name: ORDERS_DATA_DIR
               value: /data
+            - name: POD_IP # tells the web server whether to listen on IPv6
+              valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: ORDERS_SERVICE

@@ -14,13 +14,19 @@ const LEASES: &str = "coordination.k8s.io/v1";
 const RIGHTS: &str = "rbac.authorization.k8s.io/v1";
 
 /// The kinds of objects: their place, and the version and kind of the objects sent there. A slash begins a part of an object.
-const KINDS: [(&str, &str, &str, &str); 9] = [
+const KINDS: [(&str, &str, &str, &str); 10] = [
     ("v1", "nodes", "v1", "Node"),
     ("v1", "pods", "v1", "Pod"),
     ("v1", "pods/eviction", "policy/v1", "Eviction"),
     ("v1", "serviceaccounts", "v1", "ServiceAccount"),
     ("apps/v1", "deployments", "apps/v1", "Deployment"),
     ("apps/v1", "deployments/scale", "autoscaling/v1", "Scale"),
+    (
+        "policy/v1",
+        "poddisruptionbudgets",
+        "policy/v1",
+        "PodDisruptionBudget",
+    ),
     (LEASES, "leases", LEASES, "Lease"),
     (RIGHTS, "roles", RIGHTS, "Role"),
     (RIGHTS, "rolebindings", RIGHTS, "RoleBinding"),

@@ -6,7 +6,7 @@ use support::process::Process;
 
 use super::*;
 
-/// Sends a request. Returns the status line and the body of the answer.
+/// Sends a request. Returns the head and the body of the answer.
 fn ask(at: SocketAddr, request: &str) -> (String, String) {
     let mut socket = TcpStream::connect(at).expect("it listens");
     socket.set_read_timeout(Some(PATIENCE)).expect("a socket");
@@ -18,8 +18,7 @@ fn ask(at: SocketAddr, request: &str) -> (String, String) {
     let mut answer = String::new();
     socket.read_to_string(&mut answer).expect("an answer");
     let (head, body) = answer.split_once("\r\n\r\n").expect("HTTP");
-    let status = head.lines().next().unwrap_or_default();
-    (status.to_owned(), body.to_owned())
+    (head.to_owned(), body.to_owned())
 }
 
 #[test]
@@ -43,8 +42,9 @@ fn a_service_reports_health_and_finishes_its_round_and_its_requests_on_sigterm()
         ("/readyz", "ready\n"),
         ("/leader", "this replica does the job\n"),
     ] {
-        let (status, body) = ask(web.address(), &format!("GET {path}"));
-        assert_eq!((&*status, &*body), ("HTTP/1.1 200 OK", expected), "{path}");
+        let (head, body) = ask(web.address(), &format!("GET {path}"));
+        let status = head.lines().next().unwrap_or_default();
+        assert_eq!((status, &*body), ("HTTP/1.1 200 OK", expected), "{path}");
     }
     let (_, metrics) = ask(web.address(), "GET /metrics");
     let bucket = "streamraft_leaderless_seconds_bucket{service=\"orders\",le=\"60\"} 1";
@@ -75,4 +75,32 @@ fn a_service_reports_health_and_finishes_its_round_and_its_requests_on_sigterm()
     assert!(answer.contains("200 OK"), "{answer}");
     assert_eq!(lines.next(), None, "no other round begins");
     assert!(process.wait().expect("it has ended").success());
+}
+
+#[test]
+fn a_pod_with_an_ipv6_address_redirects_to_a_valid_url() {
+    let folder = Folder::new();
+    let ports = [(); 4].map(|()| ReservedPort::new().expect("a free port"));
+    let [a, b, webs @ ..] = ports.each_ref().map(ReservedPort::address);
+    let _pods = [("a", webs[0]), ("b", webs[1])].map(|(id, web)| {
+        let mut command = Command::new(support::program::of_example("service"));
+        command
+            .env("ORDERS_PEERS", format!("a={a},b={b}"))
+            .env("ORDERS_DATA_DIR", &*folder)
+            .env("ORDERS_ID", id)
+            .env("HTTP", web.to_string())
+            .envs([("POD_IP", "::1"), ("ORDERS_SERVICE", "http://::1:8080")]);
+        Process::start(command.stdout(Stdio::null()).stderr(Stdio::null()))
+    });
+    let began = std::time::Instant::now();
+    let head = loop {
+        let open = webs.iter().filter(|web| TcpStream::connect(web).is_ok());
+        let mut heads = open.map(|web| ask(*web, "GET /leader").0);
+        if let Some(head) = heads.find(|head| head.contains("location")) {
+            break head;
+        }
+        assert!(began.elapsed() < PATIENCE, "nobody redirects");
+        std::thread::sleep(Duration::from_millis(50));
+    };
+    assert!(head.contains("http://[::1]:8080/leader"), "{head}");
 }

@@ -7,6 +7,7 @@
 //! | run a service whose replicas elect a leader | [`anywhere`], or [`production`] with a list of peers |
 //! | divide queues, tenants or partitions over all replicas | [`shares`] |
 //! | do that with two replicas and no third machine | [`two_replicas`] |
+//! | deploy in Kubernetes, or write an operator with kube-rs | [`kubernetes`] |
 //! | survive errors, panics and hangs of a job, end a service cleanly, and test a job | [`jobs`] |
 //! | know what a leader may do, and until when | [`leadership`] |
 //! | add, remove or replace nodes | [`membership`] |
@@ -42,6 +43,13 @@ pub mod jobs {}
     doc = "The chapter on replicas with a register comes with the features `tcp` and `file`."
 )]
 pub mod anywhere {}
+
+#[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/kubernetes.md"))]
+#[cfg_attr(
+    not(all(feature = "tcp", feature = "file")),
+    doc = "The chapter on Kubernetes comes with the features `tcp` and `file`."
+)]
+pub mod kubernetes {}
 
 #[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/shares.md"))]
 #[cfg_attr(

@@ -7,7 +7,8 @@
 //! ORDERS_REGISTER=file:/tmp/operator cargo run --manifest-path examples/operator/package/Cargo.toml --target-dir target/operator --bin operator
 //! ```
 //!
-//! `deployment.yaml` runs three replicas in the cluster. Build its image like that of the example `service`.
+//! `deployment.yaml` runs three replicas in the cluster. For its image, copy `examples/service/Containerfile`. Build there with
+//! the three options above and `--release`, and copy `target/operator/release/operator`.
 
 mod controller;
 

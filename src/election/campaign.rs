@@ -388,12 +388,12 @@ mod tests {
                         .unwrap();
                 }
             }
-            if let Some(reason) = nodes[0].explain_failure() {
-                assert!(reason.contains("all voters answer"), "{reason}");
-                let reason = nodes[1].explain_failure().unwrap();
-                return assert!(reason.contains("withholds its vote for 8s"), "{reason}");
+            if nodes[0].explain_failure().is_some() {
+                break;
             }
         }
-        unreachable!("the first node campaigns");
+        let [candidate, voter] = nodes.map(|node| node.explain_failure().unwrap());
+        assert!(candidate.contains("all voters answer"), "{candidate}");
+        assert!(voter.contains("withholds its vote for 8s"), "{voter}");
     }
 }

@@ -267,7 +267,7 @@ impl Register for Kubernetes {
         let Some((found, others)) = self.read_shared().await? else {
             return Ok(None);
         };
-        // The vote of a witness counts whoever holds the Lease. A record or an empty value would hide a leader.
+        // The vote of a witness counts with any holder of the Lease. A record or an empty value would hide a leader.
         let names_leader = matches!(found.value.trim_ascii(), [] | [b'{', ..]);
         if let Some((name, _)) = others.holder.filter(|_| names_leader) {
             let name = Others::quote(&name);

@@ -14,7 +14,9 @@
 
 mod applied;
 mod applied_index;
+mod bulk;
 mod client;
+mod compaction;
 mod entry;
 mod error;
 mod feed;
@@ -22,6 +24,7 @@ mod leader_finder;
 mod limits;
 mod message;
 mod node;
+mod pace;
 mod pending;
 #[cfg(feature = "codec")]
 mod remote;

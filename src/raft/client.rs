@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 #[cfg(feature = "codec")]
@@ -33,6 +34,8 @@ pub(super) enum ClientRequest<I> {
         permit: OwnedSemaphorePermit,
         reply: oneshot::Sender<Result<u64, ClientError<I>>>,
     },
+    /// A proposal that others may overtake.
+    Bulk(Box<Self>),
     Read(oneshot::Sender<Result<u64, ClientError<I>>>),
     Compact {
         index: u64,
@@ -40,6 +43,13 @@ pub(super) enum ClientRequest<I> {
         checksum: u32,
         reply: oneshot::Sender<Result<(), CompactError>>,
     },
+}
+
+impl<I> ClientRequest<I> {
+    /// Whether this is a proposal whose caller no longer waits.
+    pub(super) fn is_abandoned(&self) -> bool {
+        matches!(self, Self::Propose { reply, .. } if reply.is_closed())
+    }
 }
 
 /// Proposes to a node and reads from it. Cheap to clone, and usable from any task or thread.
@@ -56,6 +66,8 @@ pub(super) enum ClientRequest<I> {
 pub struct Client<I = NodeId> {
     requests: mpsc::Sender<ClientRequest<I>>,
     permits: Arc<Semaphore>,
+    bulk_permits: Arc<Semaphore>,
+    pub(super) wants_snapshot: Arc<AtomicBool>,
     max_proposal: usize,
     /// The sessions of the newest [`Raft::state_machine`](super::Raft::state_machine).
     #[cfg(feature = "codec")]
@@ -67,6 +79,8 @@ impl<I> Clone for Client<I> {
         Self {
             requests: self.requests.clone(),
             permits: Arc::clone(&self.permits),
+            bulk_permits: Arc::clone(&self.bulk_permits),
+            wants_snapshot: Arc::clone(&self.wants_snapshot),
             max_proposal: self.max_proposal,
             #[cfg(feature = "codec")]
             sessions: self.sessions.clone(),
@@ -94,11 +108,25 @@ impl<I: Id> Client<I> {
         let client = Self {
             requests,
             permits: Arc::new(Semaphore::new(permits)),
+            bulk_permits: Arc::new(Semaphore::new(permits)),
+            wants_snapshot: Arc::default(),
             max_proposal,
             #[cfg(feature = "codec")]
             sessions: watch::Sender::new(watch::channel(Sessions::default()).1),
         };
         (client, receiver)
+    }
+
+    /// A client for imports and large values, which does not delay the other clients.
+    ///
+    /// Its proposals wait outside the log until the disks have time for them. Any other proposal may overtake them, even a later one of
+    /// this client. All bulk clients of a node share a [`LogLimits::uncommitted`](super::LogLimits::uncommitted) of their own.
+    #[must_use]
+    pub fn bulk(&self) -> Self {
+        Self {
+            permits: Arc::clone(&self.bulk_permits),
+            ..self.clone()
+        }
     }
 
     /// Proposes an entry and waits until it is committed and applied. Returns its index in the log.
@@ -115,11 +143,14 @@ impl<I: Id> Client<I> {
         let permit = Arc::clone(&self.permits).acquire_many_owned(permits).await;
         let permit = permit.map_err(|_| ClientError::Stopped)?;
         let (reply, response) = oneshot::channel();
-        let request = ClientRequest::Propose {
+        let mut request = ClientRequest::Propose {
             data,
             permit,
             reply,
         };
+        if Arc::ptr_eq(&self.permits, &self.bulk_permits) {
+            request = ClientRequest::Bulk(Box::new(request));
+        }
         self.send(request).await?;
         // The node was dropped with the request. It may have sent the entry to others.
         let response = response.await;
@@ -179,6 +210,15 @@ impl<I: Id> Client<I> {
         let sent = self.send(request).await;
         sent.map_err(|_| CompactError::Stopped)?;
         response.await.map_err(|_| CompactError::Stopped)?
+    }
+
+    /// Whether the disk is nearly full, so that the state machine should [`compact`](Self::compact) before its usual time.
+    ///
+    /// Ask after each applied entry. The answer is true at most once per `leadership_timeout`.
+    #[must_use]
+    pub fn wants_snapshot(&self) -> bool {
+        let flag = &self.wants_snapshot;
+        flag.load(Ordering::Relaxed) && flag.swap(false, Ordering::Relaxed)
     }
 
     async fn send(&self, request: ClientRequest<I>) -> Result<(), ClientError<I>> {

@@ -181,6 +181,8 @@ pub enum CompactError {
     Checksum,
     /// The node has stopped.
     Stopped,
+    /// The disk has no room for the snapshot.
+    Full,
 }
 
 impl fmt::Display for CompactError {
@@ -196,6 +198,9 @@ impl fmt::Display for CompactError {
                  but not after entry {commit} (the last committed one)"
             ),
             Self::Busy => f.write_str("another snapshot is in progress: try again later"),
+            Self::Full => f.write_str(
+                "the disk has no room for the snapshot: delete data, or enlarge the volume",
+            ),
             Self::Order => f.write_str("the part does not follow the previous one"),
             Self::Checksum => f.write_str("the parts do not match the checksum of the snapshot"),
             Self::Stopped => f.write_str("the node has stopped"),

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -69,11 +70,11 @@ type RaftOutput<I> = Result<MsgRouter<I, RaftMessage<I>>, LogStoreError>;
 /// ```
 ///
 /// - **Durability.** A command is acknowledged when a majority of the voters has it on disk. The leader sends entries while it
-///   writes them to its own disk. One flush covers all entries that have arrived in the meantime.
+///   writes them to its own disk. One flush covers the entries that have arrived in the meantime.
 /// - **Memory.** [`LogLimits`] bound everything that the node holds. The sink is always ready: a node that is not
 ///   polled discards messages for which it has no room.
-/// - **Slow parts.** A slow state machine slows down the node's clients. A slow follower slows down nobody. A leader
-///   whose disk stalls for a `leadership_timeout` steps down.
+/// - **Slow parts.** A slow state machine slows down the node's clients. A slow follower slows down nobody. A slow disk
+///   gets smaller flushes. A leader whose disk stalls for a `leadership_timeout` steps down.
 /// - **Store errors.** [`LogStoreError::Full`] comes out as an item, and the stream continues. A leader steps down, and
 ///   the node tries again every `leadership_timeout` until there is room. Any other error is the last item.
 /// - **Wakes, time, closing, cancel safety** are the same as for [`TinyRaft`](crate::TinyRaft). When the node has
@@ -97,6 +98,8 @@ pub struct Raft<S, I = NodeId> {
     flush: FlushState,
     /// How often the store has failed since its last flush.
     failures: u32,
+    /// When the state machine may be asked for a snapshot again.
+    next_snapshot: Option<Instant>,
     error: Option<LogStoreError>,
     has_ended: bool,
 }
@@ -133,6 +136,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             alarm: Alarm::default(),
             flush: FlushState::Idle,
             failures: 0,
+            next_snapshot: None,
             error: None,
             has_ended: false,
         })
@@ -374,7 +378,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
                         // A warning, so that it is in every log that has the error.
                         tracing::warn!(node = ?self.core.election().node_id(), failures, "the log store works again");
                     }
-                    self.core.flushed();
+                    self.core.flushed_at(now);
+                    self.check_room(now);
                 }
                 Poll::Ready(Err(error)) => {
                     self.core.flush_failed(now);
@@ -385,6 +390,22 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             self.pending.retry(&mut self.core, now);
         }
         self.core.read_from(&mut self.store, cx)
+    }
+
+    /// Asks for snapshots while the disk is nearly full. Only a snapshot frees the room of data that clients have deleted.
+    fn check_room(&mut self, now: Instant) {
+        let room = self.store.room_left();
+        match (self.core.set_room_left(room), room) {
+            (None, Some(free)) => {
+                tracing::warn!(node = ?self.node_id(), free, "the disk is nearly full: delete data, or enlarge the volume");
+            }
+            (Some(_), None) => tracing::warn!(node = ?self.node_id(), "the disk has room again"),
+            _ => {}
+        }
+        if room.is_some() && self.next_snapshot.is_none_or(|at| at <= now) {
+            self.next_snapshot = now.checked_add(self.core.leadership_timeout());
+            self.client.wants_snapshot.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Sends committed entries to the state machine.

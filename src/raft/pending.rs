@@ -3,30 +3,21 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::Sender;
 
 use super::applied_index::AppliedIndex;
+use super::bulk::BulkQueue;
 use super::client::ClientRequest;
+use super::compaction::Compaction;
 use super::error::{ClientError, CompactError};
 use super::replication::{ReadIndex, Replication};
-use super::store::{Snapshot, SnapshotPart};
+use super::store::Snapshot;
 use crate::id::Id;
 use crate::message::LogPosition;
 
 /// How many reads can be pending.
 const MAX_READS: usize = 1_024;
-
-/// How many bytes of a snapshot one flush makes durable, if the log does not grow faster.
-const PART: usize = 1 << 20;
-
-/// How many bytes of a snapshot are written for each byte by which the log grows meanwhile. So a snapshot is complete before the log has
-/// grown by half its size, and clients pay for it at most twice what their own writes cost.
-const PER_NEW_BYTE: usize = 2;
-
-/// The pause after each part of a snapshot, as a multiple of the time that the part took. Entries have the disk meanwhile.
-const PAUSES: u32 = 2;
 
 type ReplySender<I> = Sender<Result<u64, ClientError<I>>>;
 
@@ -43,7 +34,8 @@ pub(super) struct PendingRequests<I> {
     confirmed: VecDeque<(u64, ReplySender<I>)>,
     /// A proposal that waits for room in the log, or a request that waits for the end of a leadership transfer.
     blocked: Option<ClientRequest<I>>,
-    compaction: Option<Compaction>,
+    bulk: BulkQueue<I>,
+    compaction: Option<(Compaction, Sender<Result<(), CompactError>>)>,
     /// The last entry that the state machine has applied, if its state comes from another log.
     pub(super) foreign_state: Option<u64>,
 }
@@ -62,20 +54,6 @@ struct Committed<I> {
     reply: ReplySender<I>,
 }
 
-/// A snapshot that is being written part by part.
-#[derive(Debug)]
-struct Compaction {
-    snapshot: Snapshot,
-    data: Bytes,
-    written: usize,
-    /// When the last part was written, and how many bytes the log had taken by then.
-    began: Instant,
-    log_bytes: u64,
-    /// When the next part may be written. `None`: the last one is not durable yet.
-    resume: Option<Instant>,
-    reply: Sender<Result<(), CompactError>>,
-}
-
 /// Responds to a client. If the client has gone, the response is dropped.
 fn respond<T>(reply: Sender<T>, response: T) {
     let _ = reply.send(response);
@@ -92,6 +70,7 @@ fn refuse<I: Id>(core: &Replication<I>, request: ClientRequest<I>, applied: u64)
             };
             respond(reply, Err(error));
         }
+        ClientRequest::Bulk(proposal) => refuse(core, *proposal, applied),
         ClientRequest::Compact { index, reply, .. } => {
             let installed = core.snapshot().map_or(0, |it| it.position.index);
             let commit = core.commit().min(applied.saturating_sub(1));
@@ -113,6 +92,7 @@ impl<I: Id> PendingRequests<I> {
             reads: VecDeque::new(),
             confirmed: VecDeque::new(),
             blocked: None,
+            bulk: BulkQueue::new(),
             compaction: None,
             foreign_state: None,
         }
@@ -160,6 +140,10 @@ impl<I: Id> PendingRequests<I> {
                 }
                 Err(error) => respond(reply, Err(error)),
             },
+            ClientRequest::Bulk(proposal) => {
+                self.bulk.push(now, *proposal);
+                self.admit_bulk(core, now);
+            }
             ClientRequest::Read(reply) => match core.read(now) {
                 Ok(read) => self.reads.push_back((read, reply)),
                 Err(error) => respond(reply, Err(error)),
@@ -175,15 +159,9 @@ impl<I: Id> PendingRequests<I> {
             } => {
                 let term = core.term_at(index).unwrap_or_default();
                 let position = LogPosition::new(term, index);
-                self.compaction = Some(Compaction {
-                    snapshot: Snapshot::new(position, data.len() as u64, checksum),
-                    data,
-                    written: 0,
-                    began: now,
-                    log_bytes: core.log_bytes(),
-                    resume: Some(now),
-                    reply,
-                });
+                let snapshot = Snapshot::new(position, data.len() as u64, checksum);
+                let compaction = Compaction::new(snapshot, data, core.written_bytes(), now);
+                self.compaction = Some((compaction, reply));
                 self.write_snapshot(core, now);
             }
         }
@@ -195,7 +173,22 @@ impl<I: Id> PendingRequests<I> {
         if let Some(request) = self.blocked.take() {
             self.accept(core, now, request);
         }
+        if !self.bulk.is_idle() {
+            self.admit_bulk(core, now);
+        }
         self.write_snapshot(core, now);
+    }
+
+    fn admit_bulk(&mut self, core: &mut Replication<I>, now: Instant) {
+        let oldest = self.proposals.front();
+        if oldest.is_some_and(|proposal| proposal.entry.reply.is_closed()) {
+            self.bulk.on_abandoned(now);
+        }
+        while self.blocked.is_none()
+            && let Some(proposal) = self.bulk.pop(core, now)
+        {
+            self.accept(core, now, proposal);
+        }
     }
 
     /// A leader that was elected again must confirm its reads in the new term.
@@ -213,42 +206,15 @@ impl<I: Id> PendingRequests<I> {
 
     /// When to write the next part of a snapshot.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.compaction.as_ref()?.resume
+        self.compaction.as_ref()?.0.resume
     }
 
-    /// Writes the next part of the snapshot: some time after the previous one has become durable, or as soon as the log has grown.
     fn write_snapshot(&mut self, core: &mut Replication<I>, now: Instant) {
-        if let Some(compaction) = &mut self.compaction
-            && compaction.resume.is_none()
-            && core.can_compact()
+        if let Some((compaction, _)) = &mut self.compaction
+            && let Some(result) = compaction.advance(core, now)
+            && let Some((_, reply)) = self.compaction.take()
         {
-            let took = now.saturating_duration_since(compaction.began);
-            compaction.resume = now.checked_add(took * PAUSES);
-        }
-        let log_bytes = core.log_bytes();
-        let share = |it: &Compaction| {
-            let new = log_bytes.saturating_sub(it.log_bytes);
-            usize::try_from(new)
-                .unwrap_or(usize::MAX)
-                .saturating_mul(PER_NEW_BYTE)
-        };
-        let is_due =
-            |it: &mut Compaction| it.resume.is_some_and(|at| at <= now || share(it) >= PART);
-        let Some(mut compaction) = self.compaction.take_if(is_due) else {
-            return;
-        };
-        let (data, start) = (&compaction.data, compaction.written);
-        let len = share(&compaction).max(PART);
-        let end = data.len().min(start.saturating_add(len));
-        let part = SnapshotPart::new(compaction.snapshot, start as u64, data.slice(start..end));
-        match core.compact(&part) {
-            Ok(()) if end < data.len() => {
-                compaction.written = end;
-                (compaction.began, compaction.resume) = (now, None);
-                compaction.log_bytes = log_bytes;
-                self.compaction = Some(compaction);
-            }
-            result => respond(compaction.reply, result),
+            respond(reply, result);
         }
     }
 

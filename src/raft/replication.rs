@@ -37,6 +37,7 @@ use write_behind::WriteBehind;
 
 pub use progress::Read;
 pub use read::ReadIndex;
+pub(super) use storage::PER_NEW_BYTE;
 
 /// The replicated log of one node, driven by hand. [`Raft`](super::Raft) drives it on tokio.
 ///
@@ -47,7 +48,7 @@ pub use read::ReadIndex;
 /// 3. Pass the store to [`read_from`](Self::read_from).
 /// 4. Apply the [committed](Self::for_each_committed) entries.
 /// 5. Wait for a message, for the end of the flush, or until [`poll_timeout`](Self::poll_timeout). Then call
-///    [`receive`](Self::receive), [`flushed`](Self::flushed) or [`handle_timeout`](Self::handle_timeout).
+///    [`receive`](Self::receive), [`flushed_at`](Self::flushed_at) or [`handle_timeout`](Self::handle_timeout).
 ///
 /// `now` must never go backwards. No input causes a panic.
 ///
@@ -62,7 +63,7 @@ pub use read::ReadIndex;
 /// let index = node.propose(b"x = 1")?;
 /// node.write_to(&mut store);
 /// node.begin_flush(now);
-/// node.flushed(); // the entry is durable on a majority: this node
+/// node.flushed_at(now); // the entry is durable on a majority: this node
 /// assert_eq!(node.commit(), index);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

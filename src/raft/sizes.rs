@@ -74,7 +74,7 @@ impl Sizes {
     }
 
     /// The bytes of all entries since the log began here, with those that were purged.
-    pub(super) fn all(&self) -> u64 {
+    fn all(&self) -> u64 {
         self.marks.last().map_or(0, |mark| mark.bytes)
     }
 

@@ -173,7 +173,8 @@ where
     }
 
     fn compact_if_due(&mut self, index: u64) {
-        if self.new_bytes < self.snapshot_len.max(MIN_BYTES) || self.compacting.is_some() {
+        let is_due = self.new_bytes >= self.snapshot_len.max(MIN_BYTES);
+        if self.compacting.is_some() || !(is_due || self.client.wants_snapshot()) {
             return;
         }
         self.new_bytes = 0;

@@ -105,6 +105,14 @@ pub trait LogStore<I = NodeId> {
         offset: u64,
         max_bytes: usize,
     ) -> Poll<Result<Bytes, LogStoreError>>;
+
+    /// How many bytes were free after the last flush, if the disk is nearly full. The default is `None`: there is enough room.
+    ///
+    /// Meanwhile, the node [wants snapshots](super::Client::wants_snapshot), refuses those that do not fit, and keeps no
+    /// [trailing](super::LogLimits::trailing) entries.
+    fn room_left(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// A [`LogStore`] failed. The cause names the file and what is wrong with it.

@@ -142,6 +142,7 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     // holds each key of its map once. A `Queue` drops what exceeds its bounds. The lists of a log are limited in bytes.
     let bounded = [
         "src/transport/mesh/accept.rs",
+        "src/raft/bulk.rs",
         "src/raft/tail.rs",
         "src/raft/pending.rs",
         "src/transport/keyed_queue.rs",

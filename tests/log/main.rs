@@ -2,6 +2,7 @@
 
 use simulator as _;
 
+mod busy;
 mod commit_index;
 mod conversation;
 mod coverage;

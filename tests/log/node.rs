@@ -29,6 +29,9 @@ pub(crate) struct Trouble {
     pub(crate) stalls: bool,
     /// How long a flush takes.
     pub(crate) flush_time: Duration,
+    /// A flush with a `flush_time` takes one more millisecond for this many bytes. 0: none.
+    pub(crate) speed: usize,
+    pub(crate) longest_flush: Duration,
     /// Flushes and reads fail with this error.
     pub(crate) fails: Option<fn(Cause) -> LogStoreError>,
     flushes: u64,
@@ -38,6 +41,7 @@ pub(crate) struct Trouble {
 #[derive(Debug, Default)]
 pub(crate) struct Troubled {
     log: MemoryLog<u64>,
+    new_bytes: usize,
     flush: Option<Pin<Box<Sleep>>>,
     pub(crate) trouble: Rc<RefCell<Trouble>>,
 }
@@ -62,6 +66,7 @@ impl LogStore<u64> for Troubled {
     }
 
     fn append(&mut self, batch: &Batch) {
+        self.new_bytes += batch.size();
         self.log.append(batch);
     }
 
@@ -74,6 +79,7 @@ impl LogStore<u64> for Troubled {
     }
 
     fn write_snapshot(&mut self, part: &SnapshotPart) {
+        self.new_bytes += part.data.len();
         self.log.write_snapshot(part);
     }
 
@@ -93,8 +99,12 @@ impl LogStore<u64> for Troubled {
             return Poll::Pending;
         }
         if !trouble.flush_time.is_zero() {
-            let time = trouble.flush_time;
-            let flush = self.flush.get_or_insert_with(|| Box::pin(sleep(time)));
+            let flush = self.flush.get_or_insert_with(|| {
+                let more = std::mem::take(&mut self.new_bytes).checked_div(trouble.speed);
+                let time = trouble.flush_time + ms(more.unwrap_or(0) as u64);
+                trouble.longest_flush = trouble.longest_flush.max(time);
+                Box::pin(sleep(time))
+            });
             ready!(flush.as_mut().poll(cx));
             self.flush = None;
         }

@@ -138,6 +138,7 @@ async fn a_snapshot_is_complete_before_the_log_has_grown_by_half_its_size() {
         }
     };
     group.until(both).await;
-    assert!(grown <= len / 2 + 2 * entry, "{grown} bytes meanwhile");
+    // The first part, the rest and the last byte each take a flush.
+    assert!(grown <= len / 2 + 3 * entry, "{grown} bytes meanwhile");
     assert!(grown >= len / 4, "{grown} bytes: clients go on meanwhile");
 }

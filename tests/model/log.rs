@@ -59,6 +59,18 @@ fn two() -> Bounds {
     }
 }
 
+/// More entries arrive than the running flush and the next one can hold.
+fn busy() -> Bounds {
+    Bounds {
+        slow: vec![2],
+        narrow: true,
+        proposals: 3,
+        campaigns: vec![(2, vec![1])],
+        crashes: 1,
+        ..Bounds::two("log-busy")
+    }
+}
+
 /// Three nodes, from the first election on.
 fn cold() -> Bounds {
     Bounds {
@@ -231,6 +243,12 @@ fn logs_agree_from_the_first_election_on() {
         proposals: 1,
         ..cold
     }));
+}
+
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn logs_agree_while_entries_wait_for_a_busy_disk() {
+    check(busy());
 }
 
 #[test]

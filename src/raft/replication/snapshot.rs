@@ -154,6 +154,14 @@ impl<I: Id> Replication<I> {
             return Err(CompactError::Order);
         }
         let is_first = part.offset == 0 && !part.data.is_empty() || part.snapshot.len == 0;
+        let load = &mut self.store.load;
+        if is_first {
+            let fits = load.room_left.is_none_or(|room| part.snapshot.len <= room);
+            load.too_large = Some(part.snapshot).filter(|_| !fits);
+        }
+        if load.too_large == Some(part.snapshot) {
+            return Err(CompactError::Full);
+        }
         if is_first {
             self.own_snapshot = Some(SnapshotReceiver::new(part.snapshot));
         }
@@ -185,9 +193,21 @@ impl<I: Id> Replication<I> {
         self.store.has_durable_parts() && self.store.install.is_none()
     }
 
-    /// How many bytes of entries the log has taken so far, whether it still has them or not.
-    pub(in crate::raft) fn log_bytes(&self) -> u64 {
-        self.sizes.all()
+    /// Gives back the room of a snapshot that is not complete. One that is arriving from the leader stays: the node cannot go on without it.
+    pub(in crate::raft) fn discard_unfinished_snapshot(&mut self) {
+        if !matches!(&self.role, LogRole::Follower(follower) if follower.incoming.is_some()) {
+            self.own_snapshot = None;
+            self.store.discard_parts();
+        }
+    }
+
+    /// Takes the value of [`LogStore::room_left`](crate::raft::LogStore::room_left), and returns the previous one.
+    pub(in crate::raft) fn set_room_left(&mut self, room: Option<u64>) -> Option<u64> {
+        let before = std::mem::replace(&mut self.store.load.room_left, room);
+        if room.is_some() {
+            self.purge_old_entries();
+        }
+        before
     }
 
     /// Whether the installed snapshot is on its way to a live follower, or one is on its way to this node.
@@ -223,7 +243,8 @@ impl<I: Id> Replication<I> {
     }
 
     /// Purges the entries that are in the snapshot, except for
-    /// [`LogLimits::trailing`](crate::raft::LogLimits::trailing) and for those that a live follower is reading.
+    /// [`LogLimits::trailing`](crate::raft::LogLimits::trailing) and for those that a live follower is reading. A nearly full disk keeps
+    /// neither.
     fn purge_old_entries(&mut self) {
         let Some(snapshot) = self.snapshot else {
             return;
@@ -233,7 +254,9 @@ impl<I: Id> Replication<I> {
         let keeps_some = self.limits.trailing > 0;
         let is_reading =
             |it: &FollowerProgress<I>| keeps_some && !it.needs_snapshot() && it.matched < trailing;
-        let index = if self.live_followers().any(is_reading) {
+        let index = if self.store.load.room_left.is_some() && self.limits.trailing < u64::MAX {
+            end
+        } else if self.live_followers().any(is_reading) {
             self.sizes.start_of(end, self.catch_up_bytes())
         } else {
             trailing

@@ -1,7 +1,7 @@
 //! How the log uses its [`LogStore`]: writes, flushes, and reads for followers.
 
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -9,10 +9,22 @@ use super::progress::Read;
 use super::{LogRole, Replication};
 use crate::id::Id;
 use crate::raft::entry::Batch;
+use crate::raft::pace::Pace;
 use crate::raft::store::{LogStore, LogStoreError, Write, checked_part};
 
+/// The bytes of one flush should take this share of the `leadership_timeout`. A flush cannot be interrupted, so votes and small commands
+/// wait for it. Without a limit, 300 busy clients make a flush take seconds, and the leader takes its healthy disk for dead.
+const SHARE: u32 = 12;
+
+/// The most bytes of a flush before the speed of the disk is known.
+const FIRST_FLUSH: usize = 256 << 10;
+
+/// How many bytes of a snapshot are written for each byte by which the log grows meanwhile. So a snapshot is complete before the log has
+/// grown by half its size, and clients pay for it at most twice what their own writes cost.
+pub(in crate::raft) const PER_NEW_BYTE: u64 = 2;
+
 impl<I: Id> Replication<I> {
-    /// Writes everything new to the store. The writes are durable after a flush.
+    /// Writes everything new to the store, as far as [one flush may hold it](Self::flushed_at). The writes are durable after a flush.
     pub fn write_to(&mut self, store: &mut impl LogStore<I>) {
         while let Some(write) = self.write_before_entries() {
             write.apply_to(store);
@@ -46,13 +58,44 @@ impl<I: Id> Replication<I> {
     fn next_entries(&mut self) -> Option<&Batch> {
         self.close_batch();
         let first = self.store.written + 1;
-        if first > self.terms.last().index {
+        if first > self.terms.last().index || self.is_flush_full() {
             return None;
         }
         let batch = self.tail.batch_starting_at(first)?;
         self.store.written = batch.last();
+        self.store.load.total += batch.size() as u64;
+        self.store.load.entries += batch.size() as u64;
         self.store.is_dirty = true;
         Some(batch)
+    }
+
+    /// Whether more entries must wait in memory for a later flush. One batch always fits.
+    fn is_flush_full(&self) -> bool {
+        let entries = self.store.load.entries;
+        let parts = || u64::from(self.own_snapshot.is_some()) * PER_NEW_BYTE * entries;
+        entries > 0 && entries + parts() >= self.max_flush()
+    }
+
+    /// How many bytes one flush should hold.
+    pub(in crate::raft) fn max_flush(&self) -> u64 {
+        let pace = self.store.load.pace.as_ref();
+        pace.map_or(u64::MAX, Pace::bytes)
+    }
+
+    pub(in crate::raft) fn first_flush(&self) -> u64 {
+        self.limits.message.min(FIRST_FLUSH) as u64
+    }
+
+    /// How many bytes of entries the store has taken so far.
+    pub(in crate::raft) fn written_bytes(&self) -> u64 {
+        self.store.load.total
+    }
+
+    /// The last entry that is committed and durable here, and the bytes after it. `None` if this node does not lead.
+    pub(in crate::raft) fn backlog(&self) -> Option<(u64, u64)> {
+        let done = self.store.durable.min(self.commit);
+        let bytes = self.tail.bytes_after(done) + self.open_batch.size() as u64;
+        matches!(self.role, LogRole::Leader(_)).then_some((done, bytes))
     }
 
     fn write_after_entries(&mut self) -> Option<Write<I>> {
@@ -72,7 +115,21 @@ impl<I: Id> Replication<I> {
         self.store.begin_flush(now);
     }
 
-    /// Tells the node that the flush has succeeded. No effect if no flush is running.
+    /// Tells the node that the flush has succeeded, and when. No effect if no flush is running.
+    ///
+    /// The node learns the speed of the disk from this, and keeps later flushes so small that a busy disk does not look like one that hangs.
+    pub fn flushed_at(&mut self, now: Instant) {
+        if let Some(began) = self.store.flush_began() {
+            let first = || Pace::new(self.leadership_timeout / SHARE, self.first_flush());
+            let mut pace = self.store.load.pace.unwrap_or_else(first);
+            let time = now.saturating_duration_since(began);
+            pace.learn(self.store.load.flushing, time);
+            self.store.load.pace = Some(pace);
+        }
+        self.flushed();
+    }
+
+    /// Tells the node that the flush has succeeded. Prefer [`flushed_at`](Self::flushed_at): without the time, flushes have no limit.
     pub fn flushed(&mut self) {
         if self.store.end_flush() {
             let durable = self.store.durable;
@@ -82,10 +139,14 @@ impl<I: Id> Replication<I> {
         }
     }
 
-    /// Tells the node that the flush has failed. A leader steps down. The node then [wants another
+    /// Tells the node that the flush has failed. A leader steps down, and an unfinished snapshot is given up. The node then [wants another
     /// flush](Self::wants_flush) of the same writes.
     pub fn flush_failed(&mut self, now: Instant) {
         self.store.fail_flush();
+        if let Some(own) = &self.own_snapshot {
+            self.store.load.too_large = Some(own.snapshot);
+        }
+        self.discard_unfinished_snapshot();
         self.step_down(now);
         self.follow_election();
     }
@@ -95,7 +156,13 @@ impl<I: Id> Replication<I> {
     pub(super) fn flush_deadline(&self) -> Option<Instant> {
         let leads = matches!(self.role, LogRole::Leader(_));
         let began = self.store.flush_began().filter(|_| leads)?;
-        began.checked_add(self.leadership_timeout)
+        // A single entry can be many times as large as a flush should be.
+        let excess = (self.store.load.flushing / self.max_flush()).saturating_sub(1);
+        let more = match excess {
+            0 => Duration::ZERO,
+            _ => (self.leadership_timeout / 3).saturating_mul(u32::try_from(excess).ok()?),
+        };
+        began.checked_add(self.leadership_timeout.saturating_add(more))
     }
 
     /// Reads entries and parts of the snapshot that followers need and that are no longer in memory. If a read takes

@@ -5,8 +5,11 @@
 
 use std::time::Instant;
 
+use bytes::Bytes;
+
 use crate::id::Id;
 use crate::message::LogPosition;
+use crate::raft::pace::Pace;
 use crate::raft::store::{Snapshot, SnapshotPart, Write};
 use crate::state::HardState;
 
@@ -35,6 +38,27 @@ pub(super) struct WriteBehind<I> {
     /// Something was written since the last flush began.
     pub(super) is_dirty: bool,
     flush: Option<RunningFlush>,
+    /// The snapshot of which the store has parts, until it is complete.
+    unfinished: Option<Snapshot>,
+    pub(super) load: Load,
+}
+
+/// How many bytes the store gets, and how many it can take.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Load {
+    /// Of all entries so far.
+    pub(super) total: u64,
+    /// Of the entries, and of the parts of snapshots, that wait for the next flush.
+    pub(super) entries: u64,
+    parts: u64,
+    /// Of the running flush.
+    pub(super) flushing: u64,
+    /// `None` until a flush was measured.
+    pub(super) pace: Option<Pace>,
+    /// See [`LogStore::room_left`](crate::raft::LogStore::room_left).
+    pub(super) room_left: Option<u64>,
+    /// The last snapshot for which the store had no room.
+    pub(super) too_large: Option<Snapshot>,
 }
 
 /// How far a write has got.
@@ -70,6 +94,8 @@ impl<I: Id> WriteBehind<I> {
             purge: None,
             is_dirty: false,
             flush: None,
+            unfinished: None,
+            load: Load::default(),
         }
     }
 
@@ -92,6 +118,7 @@ impl<I: Id> WriteBehind<I> {
             Write::Save(hard_state.clone())
         } else if let Some(part) = self.part.take() {
             self.parts_state = Durability::Written;
+            self.load.parts += part.data.len() as u64;
             Write::WriteSnapshot(part)
         } else if let Some(snapshot) = self.install.take() {
             self.installed_state = Durability::Written;
@@ -129,6 +156,14 @@ impl<I: Id> WriteBehind<I> {
             next.data = [waiting.data, next.data].concat().into();
         }
         self.part = Some(next);
+        self.unfinished = Some(part.snapshot).filter(|whole| part.end() < whole.len);
+    }
+
+    /// Frees the room of an unfinished snapshot: a part at offset 0 discards the earlier ones.
+    pub(super) fn discard_parts(&mut self) {
+        if let Some(snapshot) = self.unfinished.take() {
+            self.part = Some(SnapshotPart::new(snapshot, 0, Bytes::new()));
+        }
     }
 
     /// How many bytes of snapshots wait for the disk. All parts count until the last one is durable.
@@ -178,6 +213,8 @@ impl<I: Id> WriteBehind<I> {
 
     pub(super) fn begin_flush(&mut self, now: Instant) {
         self.is_dirty = false;
+        let load = &mut self.load;
+        (load.flushing, load.entries, load.parts) = (load.entries + load.parts, 0, 0);
         self.advance(Durability::Written, Durability::Flushing);
         self.flush = Some(RunningFlush {
             began: now,
@@ -202,6 +239,7 @@ impl<I: Id> WriteBehind<I> {
     pub(super) fn fail_flush(&mut self) {
         if self.flush.take().is_some() {
             self.is_dirty = true;
+            self.load.entries += self.load.flushing;
             self.advance(Durability::Flushing, Durability::Written);
         }
     }

@@ -8,6 +8,7 @@ mod flush_count;
 mod folder;
 mod full_disk;
 mod journal;
+mod reserve;
 mod snapshots;
 mod tables;
 #[cfg(test)]
@@ -68,14 +69,14 @@ use crate::state::HardState;
 ///   the next flush.
 /// - **Files.** `log` is a [redb](https://www.redb.org) database. `journal` holds small flushes until a larger one moves them
 ///   into the database. `snapshot-<term>-<index>-<checksum>` is the installed snapshot, and `snapshot.part` an incomplete one.
-///   `flushed` counts the durable flushes, and `lock` is locked while the store is in use.
+///   `flushed` counts the durable flushes, `reserve` keeps room for a full disk, and `lock` is locked while the store is in use.
 /// - **Damage.** Opening checks every page and every entry. A file that is truncated, changed or missing is an error,
 ///   and so is a folder of another node or cluster. Snapshots are checked when they are read.
 /// - **Earlier releases.** Opening the log of an earlier release changes it to today's format, in one transaction.
 /// - **Time.** Opening reads the whole log on the calling thread, which takes a few seconds per GiB. Dropping the store
 ///   waits for the disk.
 /// - **Full disk.** A flush fails with [`LogStoreError::Full`] and keeps its writes. The next flush continues with
-///   them. Reads may have to wait.
+///   them, in the room of a discarded snapshot or of the reserve. Reads may have to wait.
 /// - **Size.** Purged entries make room for new ones. The file `log` may keep its size.
 /// - **Cancel safety.** A flush continues in the background if its future is dropped. The next flush waits for it.
 ///
@@ -99,6 +100,7 @@ pub struct DiskLog<I = NodeId> {
     blocked_writes: mpsc::Receiver<BlockedWrite>,
     /// Continues a flush that waits because the disk is full.
     retry: Option<oneshot::Sender<()>>,
+    room_left: Option<u64>,
     installed: Option<Arc<InstalledSnapshot>>,
     /// The flushed entries that are not in the database yet.
     journaled: Vec<Batch>,
@@ -114,6 +116,7 @@ pub struct DiskLog<I = NodeId> {
 struct FlushTask<I> {
     /// The number of writes up to its end.
     written: u64,
+    installs_snapshot: bool,
     answer: Answer<Result<LogWriter<I>, DiskLogError>>,
 }
 
@@ -164,6 +167,7 @@ impl<I> DiskLog<I> {
             flush: None,
             blocked_writes: opened.blocked_writes,
             retry: None,
+            room_left: None,
             journaled: Vec::new(),
             read: PendingRead(None),
             snapshot_read: PendingRead(None),
@@ -193,6 +197,7 @@ impl<I: Id + Serialize> DiskLog<I> {
             return Err(DiskLogError::Failed { path });
         };
         let writes = std::mem::take(&mut self.writes);
+        let installs_snapshot = installs_snapshot(&writes);
         let database = Arc::clone(&self.database);
         let answer = self.flusher.run(move || {
             writer.flush(&database, &writes)?;
@@ -200,6 +205,7 @@ impl<I: Id + Serialize> DiskLog<I> {
         });
         Ok(FlushTask {
             written: self.written,
+            installs_snapshot,
             answer,
         })
     }
@@ -234,6 +240,7 @@ impl<I: Id + Serialize> DiskLog<I> {
         }
         let new = journaled.get(self.journaled.len()..).unwrap_or_default();
         self.journaled.extend_from_slice(new);
+        self.room_left = writer.room_left;
         self.writer = Some(writer);
         self.flushed = written;
         Poll::Ready(Ok(()))
@@ -249,6 +256,11 @@ impl<I: Id + Serialize> DiskLog<I> {
             self.flush = Some(self.begin_flush()?);
         }
     }
+}
+
+fn installs_snapshot<I>(writes: &[Write<I>]) -> bool {
+    let installs = |write: &Write<I>| matches!(write, Write::InstallSnapshot(_));
+    writes.iter().any(installs)
 }
 
 /// The result of blocking work. A panic becomes an error.
@@ -318,6 +330,16 @@ impl<I: Id + Serialize> LogStore<I> for DiskLog<I> {
     }
 
     fn write_snapshot(&mut self, part: &SnapshotPart) {
+        // The new snapshot discards an incomplete one. A flush that waits for room must not wait for that write.
+        if part.offset == 0
+            && self.retry.is_some()
+            && self.flush.as_ref().is_some_and(|it| !it.installs_snapshot)
+            && !installs_snapshot(&self.writes)
+        {
+            self.writes
+                .retain(|write| !matches!(write, Write::WriteSnapshot(_)));
+            self.database.waiter.discard_part();
+        }
         self.write(Write::WriteSnapshot(part.clone()));
     }
 
@@ -335,6 +357,10 @@ impl<I: Id + Serialize> LogStore<I> for DiskLog<I> {
         let result = ready!(self.poll_goal(cx));
         self.goal = None;
         Poll::Ready(result.map_err(LogStoreError::from))
+    }
+
+    fn room_left(&self) -> Option<u64> {
+        self.room_left
     }
 
     fn poll_read(

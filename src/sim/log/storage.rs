@@ -78,7 +78,7 @@ impl<I: Id> LogNode<I> {
     /// Ends a flush. On a full disk it fails, as with [`LogStoreError::Full`](crate::raft::LogStoreError::Full).
     pub(super) fn end_flush(&mut self, now: Instant) {
         if stored_bytes(&self.store) <= self.disk_size {
-            return self.raft.flushed();
+            return self.raft.flushed_at(now);
         }
         self.raft.flush_failed(now);
         self.retry_at = now.checked_add(self.raft.leadership_timeout());

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use crate::disk::tools::{CLUSTER, NodeFolder, Store, batch, noise, parts, snapshot, when_free};
 
-const DISK: &str = "STREAMRAFT_TEST_DISK";
+pub(super) const DISK: &str = "STREAMRAFT_TEST_DISK";
 
 /// Not a test: the code of the process on the small disk.
 #[test]
@@ -51,6 +51,8 @@ fn child_process_fills_its_disk() {
         text.contains("No space left") && text.contains("node"),
         "{text}"
     );
+    // Another program takes the room of the reserve.
+    fs::rename(folder.join("reserve"), disk.join("taken")).unwrap();
     let again = store.try_flush().unwrap_err();
     assert!(matches!(again, LogStoreError::Full(_)), "still");
 
@@ -88,8 +90,12 @@ fn child_process_fills_its_disk() {
     eprintln!("done");
 }
 
-/// Runs a test of this file in a namespace with a small disk. Returns false if the system does not allow that.
 fn on_a_small_disk(test: &str) -> bool {
+    run_on_a_small_disk(&name_of_test(module_path!(), test))
+}
+
+/// Runs a test in a namespace with a disk of 16 MiB. Returns false if the system does not allow that.
+pub(super) fn run_on_a_small_disk(test: &str) -> bool {
     let disk = NodeFolder::new();
     let inside =
         r#"mount -t tmpfs -o size=16m none "$0" && exec "$1" --exact "$2" --ignored --nocapture"#;
@@ -106,7 +112,7 @@ fn on_a_small_disk(test: &str) -> bool {
         .args(["sh", "-c", inside])
         .arg(&*disk)
         .arg(std::env::current_exe().unwrap())
-        .arg(name_of_test(module_path!(), test))
+        .arg(test)
         .env(DISK, &*disk)
         .output()
         .unwrap();

@@ -10,4 +10,5 @@ mod model;
 mod processes;
 mod snapshots;
 mod tools;
+mod volume;
 mod whole;

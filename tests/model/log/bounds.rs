@@ -30,6 +30,8 @@ pub(crate) struct Bounds {
     pub(crate) joiners: Vec<u8>,
     /// Nodes with slow disks. On any other disk, a flush ends as soon as it begins.
     pub(crate) slow: Vec<u8>,
+    /// Whether a flush holds only one batch, so that others wait in memory. Not for runs with snapshots.
+    pub(crate) narrow: bool,
     /// Whether all logs are empty at the start, and nobody has ever led.
     pub(crate) cold: bool,
     pub(crate) proposals: u8,
@@ -62,6 +64,7 @@ impl Bounds {
             voters: vec![1, 2, 3],
             joiners: Vec::new(),
             slow: Vec::new(),
+            narrow: false,
             cold: false,
             proposals: 1,
             max_term: 2,

@@ -214,7 +214,12 @@ impl Body {
 
     fn start(bounds: &Bounds, id: u8, disk: Disk, now: Instant, starts: u8) -> Option<Self> {
         let config = bounds.config(id, starts);
-        let raft = Replication::new(config, bounds.limits(), disk.recovered(), now).ok()?;
+        let mut raft = Replication::new(config, bounds.limits(), disk.recovered(), now).ok()?;
+        if bounds.narrow {
+            // The first measured flush sets the limit to the size of a message. No later one is measured.
+            raft.begin_flush(now);
+            raft.flushed_at(now);
+        }
         Some(Self {
             raft,
             now,

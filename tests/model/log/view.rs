@@ -13,7 +13,7 @@ use crate::log::bounds::TIMEOUT;
 use crate::view::{Value, nanos, ticks, write};
 
 /// Fields that no rule reads within the bounds of a run.
-const NEVER: [(&str, &str); 10] = [
+const NEVER: [(&str, &str); 14] = [
     // Constant for a node's whole life.
     ("Replication", "limits"),
     ("Replication", "cluster"),
@@ -25,6 +25,11 @@ const NEVER: [(&str, &str); 10] = [
     ("TailBatch", "end"),
     ("FollowerProgress", "sent"),
     ("FollowerProgress", "acknowledged"),
+    ("Load", "total"),
+    // These follow from the pending writes, which are part of the view.
+    ("Load", "entries"),
+    ("Load", "parts"),
+    ("Load", "flushing"),
     // Only a buffer for counting.
     ("LeaderState", "counts"),
 ];

@@ -34,7 +34,7 @@ const PURGE: usize = if cfg!(test) { 1 << 20 } else { 16 << 20 };
 pub(super) struct LogDatabase {
     database: Database,
     pub(super) folder: LogFolder,
-    waiter: FullDiskWaiter,
+    pub(super) waiter: FullDiskWaiter,
 }
 
 /// The state that only a flush needs.
@@ -51,6 +51,8 @@ pub(super) struct LogWriter<I> {
     pub(super) installed: Option<Arc<InstalledSnapshot>>,
     /// The file of a snapshot that was replaced.
     pub(super) unused: Option<PathBuf>,
+    /// The free bytes, while the reserve is not complete.
+    pub(super) room_left: Option<u64>,
 }
 
 pub(super) struct Opened<I> {
@@ -71,7 +73,7 @@ pub(super) fn open<I: Id + Serialize + DeserializeOwned>(
     }
     // The process that created the log may have been killed before it synced the folder.
     folder.sync()?;
-    let (waiter, blocked_writes) = FullDiskWaiter::new();
+    let (waiter, blocked_writes) = FullDiskWaiter::new(&folder);
     let path = &folder.log;
     let file = OpenOptions::new().read(true).write(true).open(path);
     let file = file.map_err(|error| DiskLogError::io(path, "opening it", error))?;
@@ -97,7 +99,7 @@ fn create<I: Id + Serialize>(
     cluster: &str,
 ) -> Result<(), DiskLogError> {
     let path = &folder.new_log;
-    let (waiter, _) = FullDiskWaiter::new();
+    let (waiter, _) = FullDiskWaiter::new(folder);
     let file = OpenOptions::new()
         .create(true)
         .truncate(true)
@@ -172,7 +174,7 @@ impl LogDatabase {
 
     /// Reads and checks everything that the log holds.
     pub(super) fn recover<I: Id + Serialize + DeserializeOwned>(
-        self,
+        mut self,
         blocked_writes: mpsc::Receiver<BlockedWrite>,
         node_id: &I,
         cluster: &str,
@@ -226,7 +228,10 @@ impl LogDatabase {
             partial: None,
             installed,
             unused: None,
+            room_left: None,
         };
+        let shrunk = self.folder.reserve.shrink_database(&mut self.database);
+        shrunk.map_err(|error| self.folder.error(error.into(), "shrinking it"))?;
         Ok(Opened {
             database: Arc::new(self),
             writer,
@@ -274,6 +279,10 @@ impl<I: Id + Serialize> LogWriter<I> {
         database.waiter.set_flushing(true);
         let result = self.write(database, writes);
         database.waiter.set_flushing(false);
+        // A flush into the journal takes no room.
+        if self.journal.flushes == 0 || self.room_left.is_some() {
+            self.room_left = database.folder.reserve.refill();
+        }
         result
     }
 
@@ -324,8 +333,9 @@ impl<I: Id + Serialize> LogWriter<I> {
                         Write::Save(_) | Write::WriteSnapshot(_) | Write::InstallSnapshot(_) => {}
                     }
                 }
-                // More than is added, so that the log does not grow.
-                tables.purge(purge_to, PURGE + 2 * appended)
+                // More than is added, so that the log does not grow. A nearly full disk needs all the room at once.
+                let step = self.room_left.map_or(PURGE + 2 * appended, |_| usize::MAX);
+                tables.purge(purge_to, step)
             });
             self.range = changed.map_err(|fault| folder.error(fault, "writing to it"))?;
             self.purge_to = purge_to;

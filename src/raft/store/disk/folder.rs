@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::DiskLogError;
 use super::flush_count::FlushCount;
+use super::reserve::Reserve;
 use crate::raft::Snapshot;
 
 /// The first bytes of every redb file.
@@ -29,6 +30,7 @@ pub(super) struct LogFolder {
     pub(super) journal: PathBuf,
     /// An incomplete snapshot.
     pub(super) part: PathBuf,
+    pub(super) reserve: Reserve,
     /// A flush can outlive its store. The lock is held until then, so that no other store can open the folder.
     _lock: File,
 }
@@ -57,6 +59,7 @@ impl LogFolder {
             flushed: folder.join("flushed"),
             journal: folder.join("journal"),
             part: folder.join("snapshot.part"),
+            reserve: Reserve::open(&folder),
             path: folder,
             _lock: lock,
         })

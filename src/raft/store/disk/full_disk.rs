@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io;
 use std::ops::Bound;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,6 +15,8 @@ use redb::{BackendError, StorageBackend};
 use tokio::sync::{mpsc, oneshot};
 
 use super::error::is_full;
+use super::folder::LogFolder;
+use super::reserve::Reserve;
 
 /// A write that waits because the disk is full.
 #[derive(Debug)]
@@ -30,39 +33,62 @@ pub(super) struct FullDiskWaiter {
     reports: mpsc::Sender<BlockedWrite>,
     /// Only a flush may wait: it has a thread of its own, and the store polls for its reports.
     is_flushing: Arc<AtomicBool>,
+    /// The file of an incomplete snapshot, and whether it was given up during this flush.
+    part: PathBuf,
+    is_part_discarded: Arc<AtomicBool>,
+    reserve: Reserve,
 }
 
 impl FullDiskWaiter {
     /// A waiter, and the receiver of its reports.
-    pub(super) fn new() -> (Self, mpsc::Receiver<BlockedWrite>) {
+    pub(super) fn new(folder: &LogFolder) -> (Self, mpsc::Receiver<BlockedWrite>) {
         let (reports, blocked) = mpsc::channel(1);
-        let is_flushing = Arc::default();
-        (
-            Self {
-                reports,
-                is_flushing,
-            },
-            blocked,
-        )
+        let waiter = Self {
+            reports,
+            is_flushing: Arc::default(),
+            part: folder.part.clone(),
+            is_part_discarded: Arc::default(),
+            reserve: folder.reserve.clone(),
+        };
+        (waiter, blocked)
     }
 
     /// Sets whether writes wait when the disk is full. Otherwise they fail.
     pub(super) fn set_flushing(&self, is_flushing: bool) {
         self.is_flushing.store(is_flushing, Ordering::Relaxed);
+        self.is_part_discarded.store(false, Ordering::Relaxed);
+    }
+
+    /// Gives the room of the incomplete snapshot to the flush that waits.
+    pub(super) fn discard_part(&self) {
+        self.is_part_discarded.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_part_discarded(&self) -> bool {
+        self.is_part_discarded.load(Ordering::Relaxed)
     }
 
     /// Repeats a write while the disk is full and the store wants to try again.
     pub(super) fn write<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let mut is_reported = false;
         loop {
             let error = match write() {
                 Err(error) if is_full(&error) && self.is_flushing.load(Ordering::Relaxed) => error,
                 done => return done,
             };
+            if is_reported && self.reserve.give_half() {
+                continue;
+            }
             let kind = error.kind();
             let (retry, answer) = oneshot::channel();
             let blocked = BlockedWrite { error, retry };
             if self.reports.blocking_send(blocked).is_err() || answer.blocking_recv().is_err() {
                 return Err(kind.into());
+            }
+            is_reported = true;
+            if self.is_part_discarded() {
+                // Without a file, there is nothing to free.
+                let _ = File::options().write(true).truncate(true).open(&self.part);
             }
         }
     }

@@ -138,6 +138,9 @@ impl PartialSnapshot {
             return Ok(());
         };
         let write = || {
+            if waiter.is_part_discarded() {
+                return Ok(());
+            }
             partial.file.seek(SeekFrom::Start(part.offset))?;
             partial.file.write_all(&part.data)
         };

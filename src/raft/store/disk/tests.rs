@@ -249,13 +249,13 @@ fn on_disk() -> (Folder, DiskLog, Arc<AtomicU64>, Arc<AtomicBool>) {
     let folder = Folder::new();
     let (disk, _) = FaultyDisk::new();
     let (room, failed_sync) = (Arc::clone(&disk.room), Arc::clone(&disk.failed_sync));
-    let (waiter, blocked_writes) = FullDiskWaiter::new();
+    let log_folder = LogFolder::open(&folder).unwrap();
+    let (waiter, blocked_writes) = FullDiskWaiter::new(&log_folder);
     let database = load(DatabaseFile::over(disk, waiter.clone())).unwrap();
     let owned = change(&database, LogRange::default(), |tables| {
         tables.set_owner(CLUSTER, &me())
     });
     assert!(owned.is_ok());
-    let log_folder = LogFolder::open(&folder).unwrap();
     FlushCount::create(&log_folder).unwrap();
     let database = LogDatabase::new(database, log_folder, waiter);
     let opened = database.recover(blocked_writes, &me(), CLUSTER).unwrap();

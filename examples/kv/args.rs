@@ -72,12 +72,12 @@ pub(crate) struct Serve {
     /// How often the leader sends a heartbeat
     #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = parse_duration)]
     pub(crate) heartbeat_interval: Duration,
-    /// Take a snapshot after this many entries
-    #[arg(long, value_name = "ENTRIES", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) snapshot_after: u64,
-    /// Take a snapshot after this many bytes of entries
-    #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) snapshot_bytes: u64,
+    /// Take a snapshot after this many entries [default: 10000, if that frees enough]
+    #[arg(long, value_name = "ENTRIES", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) snapshot_after: Option<u64>,
+    /// Take a snapshot after this many bytes of entries [default: 64 MiB, if that frees enough]
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) snapshot_bytes: Option<u64>,
     /// How many bytes of older entries stay in the log after a snapshot, for nodes that are a little behind
     #[arg(long, value_name = "BYTES", default_value_t = 32 << 20)]
     pub(crate) trailing: u64,

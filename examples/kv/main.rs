@@ -78,6 +78,7 @@ mod machine;
 mod operator;
 mod replica;
 mod serve;
+mod snapshots;
 mod story;
 mod values;
 

@@ -14,19 +14,17 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::Failure;
 use super::machine::{Machine, Ticket, once, plain};
+use super::snapshots::{Growth, Snapshots};
 use super::values::{Change, Outcome};
 
-/// How often a snapshot is made.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Snapshots {
-    pub(crate) entries: u64,
-    pub(crate) bytes: u64,
-}
+/// Other changes may overtake a value of at least this many bytes.
+const LARGE: usize = 4 << 10;
 
 /// The replicated keys and values, as this node sees them. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Replica {
     client: Client<u64>,
+    bulk: Client<u64>,
     machine: watch::Receiver<Machine>,
     waiting: Arc<Waiting>,
 }
@@ -50,9 +48,11 @@ impl Replica {
             snapshots,
             newest_snapshot,
             bytes: 0,
+            state_before: 0,
             compacting: None,
         };
         let replica = Self {
+            bulk: client.bulk(),
             client,
             machine,
             waiting,
@@ -60,12 +60,21 @@ impl Replica {
         (replica, applying.run(applied))
     }
 
+    fn client_for(&self, change: &Change) -> &Client<u64> {
+        match &change.value {
+            Some(value) if value.len() >= LARGE => &self.bulk,
+            _ => &self.client,
+        }
+    }
+
     /// Proposes a change, and waits until it is committed and applied here. If this future is dropped early, the outcome is
     /// unknown.
     pub(crate) async fn change(&self, change: &Change) -> Result<Outcome, ChangeError> {
         let (ticket, outcome) = self.waiting.enter();
         let _leave = Leave(&self.waiting, ticket);
-        self.client.propose(plain(ticket, change)?).await?;
+        self.client_for(change)
+            .propose(plain(ticket, change)?)
+            .await?;
         // Committed, but this node has ended before it was applied.
         Ok(outcome
             .await
@@ -81,7 +90,7 @@ impl Replica {
         change: &Change,
     ) -> Result<Outcome, ChangeError> {
         let request = SessionRequest::new(session, serial, settled, once(change)?)?;
-        self.client.propose(&request).await?;
+        self.client_for(change).propose(&request).await?;
         Ok(self.peek(|machine| machine.outcome(&request))?)
     }
 
@@ -212,6 +221,8 @@ struct Applying {
     newest_snapshot: u64,
     /// How many bytes were applied since the newest snapshot.
     bytes: u64,
+    /// The size of the values in that snapshot.
+    state_before: u64,
     compacting: Option<JoinHandle<()>>,
 }
 
@@ -257,6 +268,7 @@ impl Applying {
         let machine = spawn_blocking(move || Machine::restore(&bytes)).await?;
         let machine = machine.map_err(|error| format!("the snapshot at {index}: {error}"))?;
         tracing::info!("restored from the snapshot at {index}: {len} bytes");
+        self.state_before = machine.values.size();
         self.machine.send_replace(machine);
         (self.newest_snapshot, self.bytes) = (index, 0);
         Ok(())
@@ -265,15 +277,20 @@ impl Applying {
     /// Takes a snapshot if enough was applied since the last one. Then the log can drop its oldest entries.
     fn snapshot_if_due(&mut self) {
         let index = self.machine.borrow().applied;
-        let entries = index.saturating_sub(self.newest_snapshot);
-        let is_due = entries >= self.snapshots.entries || self.bytes >= self.snapshots.bytes;
+        let growth = Growth {
+            entries: index.saturating_sub(self.newest_snapshot),
+            bytes: self.bytes,
+            state_before: self.state_before,
+            state: self.machine.borrow().values.size(),
+        };
         let is_busy = self
             .compacting
             .as_ref()
             .is_some_and(|task| !task.is_finished());
-        if !is_due || is_busy {
+        if is_busy || !(self.snapshots.is_due(growth) || self.client.wants_snapshot()) {
             return;
         }
+        self.state_before = growth.state;
         let machine = self.machine.borrow().clone();
         (self.newest_snapshot, self.bytes) = (index, 0);
         let client = self.client.clone();
@@ -322,8 +339,8 @@ mod tests {
     use super::*;
 
     const NEVER: Snapshots = Snapshots {
-        entries: u64::MAX,
-        bytes: u64::MAX,
+        entries: Some(u64::MAX),
+        bytes: Some(u64::MAX),
     };
 
     /// A cluster of one node. Its log is applied only while the returned future is polled.

@@ -20,7 +20,8 @@ use super::admin::{self, Order};
 use super::args::Serve;
 use super::http::{self, MOST_KEY, Service};
 use super::listen;
-use super::replica::{Replica, Snapshots};
+use super::replica::Replica;
+use super::snapshots::Snapshots;
 
 /// The maximum size of the rest of an entry, without its key and its value.
 const BESIDE: usize = SessionRequest::OVERHEAD + 128;

@@ -49,7 +49,20 @@ pub(crate) struct Value {
 
 /// All keys and values. Copies share their data, so even a snapshot of gigabytes does not block changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Values(OrdMap<String, Value>);
+#[serde(from = "OrdMap<String, Value>")]
+pub(crate) struct Values(OrdMap<String, Value>, #[serde(skip)] u64);
+
+impl From<OrdMap<String, Value>> for Values {
+    fn from(values: OrdMap<String, Value>) -> Self {
+        let size = values.iter().map(|(key, value)| size(key, value)).sum();
+        Self(values, size)
+    }
+}
+
+/// About how many bytes a key and its value take in a snapshot.
+fn size(key: &str, value: &Value) -> u64 {
+    (key.len() + value.bytes.len() + 8) as u64
+}
 
 impl Values {
     pub(crate) fn get(&self, key: &str) -> Option<&Value> {
@@ -64,6 +77,11 @@ impl Values {
         self.0.len()
     }
 
+    /// About how many bytes a snapshot takes.
+    pub(crate) fn size(&self) -> u64 {
+        self.1
+    }
+
     /// Applies the change at this index of the log.
     pub(crate) fn apply(&mut self, index: u64, change: Change) -> Outcome {
         let Change {
@@ -76,6 +94,7 @@ impl Values {
         if !condition.holds(written) {
             return Outcome::Refused(written);
         }
+        self.1 -= before.map_or(0, |value| size(&key, value));
         let Some(bytes) = value else {
             return Outcome::Removed(index, self.0.remove(&key).is_some());
         };
@@ -85,6 +104,7 @@ impl Values {
             index,
             version,
         };
+        self.1 += size(&key, &value);
         self.0.insert(key, value);
         Outcome::Written(index)
     }

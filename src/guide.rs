@@ -72,6 +72,9 @@ pub mod two_replicas {}
 )]
 pub mod security {}
 
+#[doc = include_str!("guide/nobody_leads.md")]
+pub mod nobody_leads {}
+
 #[doc = include_str!("guide/timing.md")]
 pub mod timing {}
 

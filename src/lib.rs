@@ -135,6 +135,7 @@ mod leadership;
 mod member;
 mod membership;
 mod message;
+mod no_leader;
 mod node;
 mod over;
 #[cfg(feature = "raft")]

@@ -30,6 +30,7 @@ use crate::error::{Error, debug_as_display};
 use crate::id::NodeId;
 use crate::leadership::Leadership;
 use crate::message::Command;
+use crate::no_leader::NoLeader;
 use crate::node::TinyRaft;
 use crate::over::{Over, OverError};
 use crate::register::Register;
@@ -280,7 +281,7 @@ impl Stream for Member {
 }
 
 /// Explains why a member has no leader.
-fn explain(node: &Node) -> Option<String> {
+fn explain(node: &Node) -> Option<NoLeader> {
     let (state, mesh) = (node.get_ref().state(), node.transport().get_ref());
     let reason = node.get_ref().get_ref().explain_failure();
     reason.or_else(|| {
@@ -289,7 +290,7 @@ fn explain(node: &Node) -> Option<String> {
             |id: &&_| **id != mesh.hello().node_id && mesh.connected().all(|other| other != *id);
         let missing = state.voters().iter().filter(is_missing);
         let missing: Vec<_> = missing.map(NodeId::as_str).collect();
-        (!missing.is_empty()).then(|| format!("no connection with {}", missing.join(", ")))
+        (!missing.is_empty()).then(|| NoLeader::NotConnected(missing.join(", ")))
     })
 }
 

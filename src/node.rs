@@ -133,7 +133,7 @@ impl<I: Id> TinyRaft<I> {
 
     /// Why this node does not win its campaign; see [`Election::explain_failure`].
     #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn explain_failure(&self) -> Option<String> {
+    pub(crate) fn explain_failure(&self) -> Option<crate::no_leader::NoLeader> {
         self.election.explain_failure()
     }
 

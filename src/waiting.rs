@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 use crate::clock::{Alarm, now};
 use crate::id::{Id, NodeId};
 use crate::membership::SharedMembership;
+use crate::no_leader::NoLeader;
 use crate::state::NodeState;
 
 /// An election is over by then, unless something is wrong.
 const FIRST: Duration = Duration::from_millis(1_500);
-
-const WAITING_FOR_OTHERS: &str = "waiting for one of the others to lead";
 
 /// The longest pause between two lines.
 const MAX_PAUSE: Duration = Duration::from_secs(300);
@@ -53,7 +52,7 @@ impl<I: Id> Waiting<I> {
         state: &NodeState<I>,
         me: &I,
         cx: &mut Context<'_>,
-        explain: impl Fn() -> Option<String>,
+        explain: impl Fn() -> Option<NoLeader>,
     ) {
         self.compare_voters(state.hard_state().membership());
         if let Some(leader) = state.leader() {
@@ -70,8 +69,7 @@ impl<I: Id> Waiting<I> {
             if *due <= now {
                 let time = now - *since;
                 let seconds = time.as_secs_f32();
-                let reason = explain();
-                let reason = reason.as_deref().unwrap_or(WAITING_FOR_OTHERS);
+                let reason = explain().unwrap_or(NoLeader::WaitingForOthers);
                 tracing::warn!("no leader for {seconds:.0}s: {reason}");
                 // The end of the wait is news, even if the same leader is back.
                 self.leader = None;

@@ -9,6 +9,7 @@ use super::{Election, Role};
 use crate::id::Id;
 use crate::membership::{Tally, tally};
 use crate::message::Slot;
+use crate::no_leader::NoLeader;
 use crate::state::NodeType;
 
 /// How often a candidate repeats its request within the first heartbeat interval.
@@ -178,7 +179,7 @@ impl<I: Id> Election<I> {
 
     /// Why this candidate does not win, or why this node has no vote. `None`: there is a leader, or the others still have time to
     /// answer.
-    pub(crate) fn explain_failure(&self) -> Option<String> {
+    pub(crate) fn explain_failure(&self) -> Option<NoLeader> {
         let Role::Candidate(campaign) = &self.role else {
             return self
                 .explain_missing_vote()
@@ -194,35 +195,31 @@ impl<I: Id> Election<I> {
         let silent: Vec<_> = voters
             .filter(|peer| peer.vote.is_none() && !peer.answered_pre_vote)
             .collect();
-        let needed = if self.would_found() {
-            "a new cluster needs all its nodes once".to_owned()
-        } else {
-            let (quorum, all) = (self.membership().quorum(), self.membership().voters.len());
-            let answering = all - silent.len();
-            format!(
-                "{quorum} of {all} voters must answer, and {answering} can: start the silent ones, or repair the network"
-            )
-        };
         Some(if silent.is_empty() {
-            "all voters answer, but this node may not lead yet".to_owned()
-        } else if self.peers.iter().any(|peer| peer.answered_pre_vote) && !self.would_found() {
-            format!(
-                "no answer from {}, and other voters refuse their votes for now",
-                names(silent)
-            )
+            NoLeader::AllAnswer
+        } else if self.would_found() {
+            NoLeader::FoundersAreSilent(names(silent))
+        } else if self.peers.iter().any(|peer| peer.answered_pre_vote) {
+            NoLeader::SomeRefuse {
+                silent: names(silent),
+            }
         } else {
-            format!("no answer from {}; {needed}", names(silent))
+            let all = self.membership().voters.len();
+            NoLeader::NoQuorum {
+                quorum: self.membership().quorum(),
+                all,
+                answering: all - silent.len(),
+                silent: names(silent),
+            }
         })
     }
 
     /// This node has not heard a leader since its start, and had promised a long lease before.
-    fn explain_restart(&self) -> Option<String> {
+    fn explain_restart(&self) -> Option<NoLeader> {
         let span = self.withhold_span();
         let waits = self.restored_until.is_some() && self.heard.0 == 0 && self.is_promotable();
-        (waits && span > self.settings.election_timeout).then(|| {
-            let span = std::time::Duration::from_nanos(span);
-            format!("this node withholds its vote for {span:?} after its start, because so long a lease may still run")
-        })
+        (waits && span > self.settings.election_timeout)
+            .then(|| NoLeader::Restarted(std::time::Duration::from_nanos(span)))
     }
 
     pub(super) fn on_pre_vote_response(
@@ -392,7 +389,7 @@ mod tests {
                 break;
             }
         }
-        let [candidate, voter] = nodes.map(|node| node.explain_failure().unwrap());
+        let [candidate, voter] = nodes.map(|node| node.explain_failure().unwrap().to_string());
         assert!(candidate.contains("all voters answer"), "{candidate}");
         assert!(voter.contains("withholds its vote for 8s"), "{voter}");
     }

@@ -31,6 +31,7 @@ use crate::config::MAX_TERM;
 use crate::id::Id;
 use crate::membership::{Membership, Tally};
 use crate::message::{LogPosition, Message, MessageKind, Slot};
+use crate::no_leader::NoLeader;
 use crate::state::NodeType;
 
 /// For how many election timeouts a blank node remembers from which disk another node has spoken. It asks once per timeout.
@@ -320,38 +321,25 @@ impl<I: Id> Election<I> {
 /// Clusters that have lost too many disks.
 impl<I: Id> Election<I> {
     /// Explains that too many voters have lost their disks, and how to recover.
-    pub(super) fn explain_lost_quorum(&self) -> Option<String> {
+    pub(super) fn explain_lost_quorum(&self) -> Option<NoLeader> {
         let has_lost = |peer: &&Peer<I>| peer.voter && peer.extra().lost_disk.is_some();
         let lost = self.peers.iter().filter(has_lost);
         let (quorum, all) = (self.membership().quorum(), self.membership().voters.len());
         let is_lost = self.membership().is_founded() && all - lost.clone().count() < quorum;
-        let cure = match self.position {
-            LogPosition { term: 0, index: 0 } => {
-                "start this node on an empty disk, too: then the nodes found a new cluster"
-            }
-            _ => "call `force_nodes` on this node",
-        };
-        is_lost.then(|| {
-            format!(
-                "these voters lost their disks, and with them their votes: {}. {quorum} of {all} voters must have theirs. Bring the \
-                 disks back. If they are lost forever, {cure}",
-                names(lost)
-            )
+        is_lost.then(|| NoLeader::DisksAreLost {
+            lost: names(lost),
+            quorum,
+            all,
+            has_log: self.position != LogPosition::default(),
         })
     }
 
     /// Explains why a member without a vote finds no leader.
-    pub(super) fn explain_missing_vote(&self) -> Option<String> {
+    pub(super) fn explain_missing_vote(&self) -> Option<NoLeader> {
         // Without any, the node is about to be new again.
         let is_waiting = !self.is_blank() || self.possible_voters().next().is_some();
-        (self.lacks_vote() && self.state.leader.is_none() && is_waiting).then(|| {
-            let otherwise = if self.is_blank() {
-                let nodes = names(self.possible_voters());
-                format!("a new cluster is founded when these nodes run on empty disks, too: {nodes}. If they were removed, delete the store of this node")
-            } else {
-                "call `force_nodes` on this node to keep its log".to_owned()
-            };
-            format!("this node started on an empty disk, and gets its vote from the next leader. If there can be none, {otherwise}")
+        (self.lacks_vote() && self.state.leader.is_none() && is_waiting).then(|| NoLeader::NoVote {
+            waits_for: self.is_blank().then(|| names(self.possible_voters())),
         })
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{MOST_FOLLOWERS, Registered, Seat};
 use crate::clock::now;
+use crate::no_leader::NoLeader;
 
 /// How long a replica waits for shares before it logs that. An update that changes their number takes some time.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -14,43 +15,33 @@ const REST: Duration = Duration::from_millis(300);
 
 impl Registered {
     /// Why there is no leader, as far as this replica knows.
-    pub(crate) fn explain(&self) -> String {
+    pub(crate) fn explain(&self) -> NoLeader {
         if let Some(problem) = self.client.problem() {
-            return format!("the register: {problem}");
+            return NoLeader::RegisterFails(problem);
         }
         let Some((record, _)) = self.election.followed() else {
-            return "the register has not answered yet".to_owned();
+            return NoLeader::RegisterIsSilent;
         };
         let lifetime = record.lifetime;
         if let Some(holder) = record.holder() {
-            return format!(
-                "{holder} holds the Lease, which is normal during a move from another library: waiting until it releases it or is silent for {lifetime:?}; if it belongs to another service, choose another name for the Lease"
-            );
+            return NoLeader::ForeignHolder(holder.to_owned(), lifetime);
         }
         match &record.leader {
-            Some(leader) if *leader == self.me => {
-                "this replica waits for answers of those that may take over from it".to_owned()
-            }
+            Some(leader) if *leader == self.me => NoLeader::MembersAreSilent,
             Some(leader) if self.election.hears_leader() => {
-                format!("{leader} runs, but does not write to the register: its log says why")
+                NoLeader::LeaderDoesNotWrite(leader.to_string())
             }
-            Some(Seat { id, address }) => {
-                let cause = match address.parse::<SocketAddr>() {
-                    Ok(address) if address.ip().is_loopback() => {
-                        "runs on another machine, it needs the setting `address`".to_owned()
-                    }
-                    _ => format!(
-                        "runs, this replica cannot reach that address, or {MOST_FOLLOWERS} others follow it already"
-                    ),
-                };
-                format!(
-                    "{id} at {address} is silent, and may lead for {lifetime:?} after its last write; if it {cause}"
-                )
-            }
-            None if record.is_free => "waiting for one of the others to lead".to_owned(),
-            None => format!(
-                "the register was empty, so somebody may still lead: waiting for {lifetime:?} in all, which is normal at the first start"
-            ),
+            Some(Seat { id, address }) => NoLeader::LeaderIsSilent {
+                id: id.to_string(),
+                address: address.to_string(),
+                lifetime,
+                is_loopback: address
+                    .parse::<SocketAddr>()
+                    .is_ok_and(|it| it.ip().is_loopback()),
+                most_followers: MOST_FOLLOWERS,
+            },
+            None if record.is_free => NoLeader::WaitingForOthers,
+            None => NoLeader::RegisterWasEmpty(lifetime),
         }
     }
 

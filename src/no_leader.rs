@@ -1,0 +1,151 @@
+//! The reasons that a node gives in its log for having no leader. Each has a row in `src/guide/nobody_leads.md`.
+
+use std::fmt;
+use std::time::Duration;
+
+/// A field with several nodes holds their names, separated by commas.
+#[derive(Debug)]
+#[cfg_attr(
+    not(all(feature = "tcp", feature = "file")),
+    expect(dead_code, reason = "only replicas give most of the reasons")
+)]
+pub(crate) enum NoLeader {
+    WaitingForOthers,
+
+    // With a register. Each duration is the lifetime of its record.
+    RegisterFails(String),
+    RegisterIsSilent,
+    RegisterWasEmpty(Duration),
+    ForeignHolder(String, Duration),
+    MembersAreSilent,
+    LeaderDoesNotWrite(String),
+    LeaderIsSilent {
+        id: String,
+        address: String,
+        lifetime: Duration,
+        is_loopback: bool,
+        most_followers: usize,
+    },
+
+    // With a list of voters.
+    FoundersAreSilent(String),
+    NoQuorum {
+        silent: String,
+        quorum: usize,
+        all: usize,
+        answering: usize,
+    },
+    SomeRefuse {
+        silent: String,
+    },
+    AllAnswer,
+    NotConnected(String),
+    Restarted(Duration),
+    DisksAreLost {
+        lost: String,
+        quorum: usize,
+        all: usize,
+        has_log: bool,
+    },
+    /// `waits_for` is `None` if this node has entries of a log.
+    NoVote {
+        waits_for: Option<String>,
+    },
+}
+
+impl fmt::Display for NoLeader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::WaitingForOthers => f.write_str("waiting for one of the others to lead"),
+            Self::RegisterFails(problem) => write!(f, "the register: {problem}"),
+            Self::RegisterIsSilent => f.write_str("the register has not answered yet"),
+            Self::RegisterWasEmpty(lifetime) => write!(
+                f,
+                "the register was empty, so somebody may still lead: waiting for {lifetime:?} in all, which is normal at the first start"
+            ),
+            Self::ForeignHolder(holder, lifetime) => write!(
+                f,
+                "{holder} holds the Lease, which is normal during a move from another library: waiting until it releases it or is \
+                 silent for {lifetime:?}; if it belongs to another service, choose another name for the Lease"
+            ),
+            Self::MembersAreSilent => {
+                f.write_str("this replica waits for answers of those that may take over from it")
+            }
+            Self::LeaderDoesNotWrite(leader) => write!(
+                f,
+                "{leader} runs, but does not write to the register: its log says why"
+            ),
+            Self::LeaderIsSilent {
+                id,
+                address,
+                lifetime,
+                is_loopback,
+                most_followers,
+            } => {
+                write!(
+                    f,
+                    "{id} at {address} is silent, and may lead for {lifetime:?} after its last write; if it "
+                )?;
+                if *is_loopback {
+                    return f.write_str("runs on another machine, it needs the setting `address`");
+                }
+                write!(
+                    f,
+                    "runs, this replica cannot reach that address, or {most_followers} others follow it already"
+                )
+            }
+            Self::FoundersAreSilent(silent) => write!(
+                f,
+                "no answer from {silent}; a new cluster needs all its nodes once"
+            ),
+            Self::NoQuorum {
+                silent,
+                quorum,
+                all,
+                answering,
+            } => write!(
+                f,
+                "no answer from {silent}; {quorum} of {all} voters must answer, and {answering} can: start the silent ones, or \
+                 repair the network"
+            ),
+            Self::SomeRefuse { silent } => write!(
+                f,
+                "no answer from {silent}, and other voters refuse their votes for now"
+            ),
+            Self::AllAnswer => f.write_str("all voters answer, but this node may not lead yet"),
+            Self::NotConnected(missing) => write!(f, "no connection with {missing}"),
+            Self::Restarted(span) => write!(
+                f,
+                "this node withholds its vote for {span:?} after its start, because so long a lease may still run"
+            ),
+            Self::DisksAreLost {
+                lost,
+                quorum,
+                all,
+                has_log,
+            } => {
+                let cure = if *has_log {
+                    "call `force_nodes` on this node"
+                } else {
+                    "start this node on an empty disk, too: then the nodes found a new cluster"
+                };
+                write!(
+                    f,
+                    "these voters lost their disks, and with them their votes: {lost}. {quorum} of {all} voters must have theirs. \
+                     Bring the disks back. If they are lost forever, {cure}"
+                )
+            }
+            Self::NoVote { waits_for } => {
+                f.write_str("this node started on an empty disk, and gets its vote from the next leader. If there can be none, ")?;
+                match waits_for {
+                    Some(nodes) => write!(
+                        f,
+                        "a new cluster is founded when these nodes run on empty disks, too: {nodes}. If they were removed, delete \
+                         the store of this node"
+                    ),
+                    None => f.write_str("call `force_nodes` on this node to keep its log"),
+                }
+            }
+        }
+    }
+}

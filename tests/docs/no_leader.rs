@@ -1,0 +1,24 @@
+//! The page "Nobody leads" has one row for each reason that the log can give.
+
+use crate::{quoted, read};
+
+#[test]
+fn each_reason_has_one_row_and_each_row_one_reason() {
+    // The compiler makes sure that each variant has an arm with its text.
+    let source = read("src/no_leader.rs");
+    assert!(!source.contains("_ =>"));
+    let arms: Vec<&str> = source.split("Self::").skip(1).collect();
+    let page = read("src/guide/nobody_leads.md");
+    let rows = page.lines().filter(|line| line.starts_with("| `"));
+    let rows: Vec<&str> = rows.filter_map(|row| quoted(row).next()).collect();
+    // A row shows the beginning of a text, with `..` for each value.
+    let fits = |row: &str, arm: &str| format!("\"{row}").split("..").all(|it| arm.contains(it));
+    for arm in &arms {
+        let count = rows.iter().filter(|row| fits(row, arm)).count();
+        assert_eq!(count, 1, "rows for {arm}");
+    }
+    for row in &rows {
+        let count = arms.iter().filter(|arm| fits(row, arm)).count();
+        assert_eq!(count, 1, "reasons for `{row}`");
+    }
+}

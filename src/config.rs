@@ -207,7 +207,7 @@ impl<I: Id> Config<I> {
     /// The time between two heartbeats of a leader. Default 100 ms; at least 1 ms, at most two thirds of the lease. The lease
     /// lasts for `lease_duration` × (1 − `max_clock_drift`), or for `leadership_timeout` if that is shorter.
     ///
-    /// At a tenth of `election_timeout`, eight heartbeats in a row can be lost before a follower campaigns.
+    /// With the defaults, the lease survives three lost heartbeats in a row.
     pub fn heartbeat_interval(mut self, value: Duration) -> Self {
         self.heartbeat_interval = value;
         self

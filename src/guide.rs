@@ -4,16 +4,18 @@
 //!
 //! | I want to | page |
 //! |---|---|
-//! | run a service whose replicas elect a leader | [`anywhere`], or [`production`] with a list of peers |
+//! | run with Kubernetes, Postgres or S3 | [`anywhere`] |
+//! | run with a list of peers | [`production`], [`two_replicas`] |
+//! | set up health checks, deployments, fences and alerts | [`operate`] |
+//! | find out why nobody leads | [`nobody_leads`] |
 //! | divide queues, tenants or partitions over all replicas | [`shares`] |
-//! | do that with two replicas and no third machine | [`two_replicas`] |
 //! | deploy in Kubernetes, or write an operator with kube-rs | [`kubernetes`] |
 //! | survive errors, panics and hangs of a job, end a service cleanly, and test a job | [`jobs`] |
 //! | know what a leader may do, and until when | [`leadership`] |
 //! | add, remove or replace nodes | [`membership`] |
 //! | keep strangers out, and encrypt the connections | [`security`] |
 //! | choose timeouts | [`timing`] |
-//! | update a running cluster, or know what stays the same | [`updates`] |
+//! | know what stays the same between releases | [`updates`] |
 //! | replicate state | [`log`], [`storage`] |
 //! | run thousands of elections in one process | [`groups`] |
 //! | test my service with simulated faults | [`simulation`] |
@@ -71,6 +73,9 @@ pub mod two_replicas {}
     doc = "The chapter on strangers and encryption comes with the features `tcp` and `file`."
 )]
 pub mod security {}
+
+#[doc = include_str!("guide/operate.md")]
+pub mod operate {}
 
 #[doc = include_str!("guide/nobody_leads.md")]
 pub mod nobody_leads {}

@@ -16,11 +16,12 @@
 //!
 //! Two replicas can lead at once if it breaks one of these rules:
 //!
-//! - **It never loses a confirmed write, and a read returns the newest one.** So it is never an asynchronous standby, a read replica or
-//!   a cache. After you have restored a backup, delete the value while no replica runs.
-//! - **No version comes back**, not even after the value was deleted. A counter in the value does, because it starts again.
+//! - **It never loses a confirmed write, and a read returns the newest one.**
+//! - **No version is used twice**, even after a deletion. A plain counter breaks this rule, because it starts again.
 //! - **One step compares the version and writes.** Two statements let another write in between.
 //! - **An error is never a conflict.** After a time-out, nobody knows whether the write was carried out.
+//!
+//! [The guide](crate::guide::anywhere#what-the-register-must-do) tells operators what that means for backups and deletions.
 //!
 //! **Each replica tests the conditions** before it first leads, with two writes that the register must refuse. One creates a value
 //! although there is one, and one names an old version. If the register accepts them, the log names the rule at `ERROR`, and that

@@ -47,7 +47,8 @@ use anchored::Anchored;
 /// - **Health.** A [handle](Self::handle) says whether the replica is alive and where the leader is, and takes the result of a health
 ///   check.
 ///
-/// A replica spawns no task. As a [`Stream`] it gives the states of its node, and as a [`Sink`] it takes [`Command`]s.
+/// A replica spawns no task, but the HTTP client for Kubernetes and object stores does.
+/// As a [`Stream`] a replica gives the states of its node, and as a [`Sink`] it takes [`Command`]s.
 /// [`run`](Self::run) polls it for you. Dropping it stops the node, and a leader hands over.
 #[derive(Debug)]
 #[must_use = "a replica does nothing unless it is polled"]
@@ -85,8 +86,10 @@ impl Replica {
 
     /// Creates a replica with a register of your own. Every replica of the service needs the same one.
     ///
-    /// The settings name no register, and [`address`](MemberConfig::address) says how the others reach this replica. A register that
-    /// accepts a write which it must refuse is named in the log, and the replica never leads.
+    /// The settings name no register: `MemberConfig::new("orders", [""; 0], "")`. Set [`address`](MemberConfig::address) unless the
+    /// others reach this replica at the address of its default route.
+    ///
+    /// A register that accepts a write which it must refuse is named in the log, and the replica never leads.
     ///
     /// # Errors
     /// A setting is wrong, or the replica cannot listen.

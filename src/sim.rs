@@ -22,7 +22,7 @@
 //! | test a state machine over a replicated log | `LogNode` (feature `raft`) |
 //! | add a rule of your own | [`Invariant`] |
 //!
-//! [The guide](crate::guide::simulation) explains each of them, and lists the rules that are checked.
+//! [The guide](crate::guide::simulation) says how to replay a failure, and lists the rules that are checked.
 
 mod anywhere;
 mod builder;

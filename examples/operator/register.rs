@@ -1,6 +1,10 @@
 //! A register over kube's client. Copy this file, and use streamraft's feature `tls` in place of `kubernetes`.
 //!
 //! Give it a Lease that nothing else uses, not even `ORDERS_REGISTER=kubernetes:`. It names no holder, so others would lead at once.
+//! To switch, stop all replicas, and choose another Lease.
+//!
+//! Unlike the built-in register, it removes the labels and annotations of others with each write, and refuses a Lease without its own
+//! annotation. It ignores `Retry-After`, and the API server's errors name no cure.
 
 use std::error::Error;
 

@@ -28,7 +28,7 @@ const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 /// In a planned handover, the leader waits for up to [`drain_timeout`](crate::Config::drain_timeout) while a `Term` exists. It
 /// hands over within a heartbeat interval after the last `Term` was dropped.
 ///
-/// Work that blocks its thread belongs into [`spawn_blocking`](Self::spawn_blocking).
+/// Work that blocks its thread belongs in [`spawn_blocking`](Self::spawn_blocking).
 #[must_use = "dropping this value lets a planned handover go ahead"]
 pub struct Term<I = NodeId> {
     token: Token,

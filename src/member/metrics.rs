@@ -1,4 +1,4 @@
-//! The metrics of a member, for the `metrics` facade. The guide's page on production lists them.
+//! The metrics of a member, for the `metrics` facade. The guide's page "Operate a service" lists them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -231,6 +231,8 @@ impl MemberConfig {
     }
 
     /// The id of this replica, as in the list. Default: the first part of the host name, which in Kubernetes is the name of the pod.
+    ///
+    /// With a register, each process adds a suffix of its own.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.id = Some(id.into());
         self
@@ -246,6 +248,8 @@ impl MemberConfig {
 
     /// The address on which this replica listens for the other replicas. Default: all addresses of the host, with the port from the
     /// replica's entry in the list. If that entry is a loopback address, the replica listens only there.
+    ///
+    /// With a register, the default is a free port.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.listen = Some(address.into());
         self
@@ -263,8 +267,8 @@ impl MemberConfig {
     /// A folder with the certificates of this replica. Set it on all replicas: they then encrypt their connections and refuse
     /// everybody without a certificate. Default: none. Needs the feature `tls`.
     ///
-    /// The files are `ca.pem`, `ID.pem` and `ID.key`, where `ID` is this replica's id. Or they are `ca.crt`, `tls.crt` and
-    /// `tls.key`, as in a Kubernetes secret.
+    /// The files are `ca.pem`, `ID.pem` and `ID.key`, where `ID` is this replica's id, or with a register the name of the service.
+    /// Or they are `ca.crt`, `tls.crt` and `tls.key`. [The guide](crate::guide::security#certificates) says how to renew them.
     pub fn tls_dir(mut self, folder: impl Into<PathBuf>) -> Self {
         self.tls_dir = Some(folder.into());
         self

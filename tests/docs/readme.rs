@@ -29,8 +29,10 @@ fn the_readme_names_every_example_and_no_other() {
         .lines()
         .skip(2)
         .take_while(|line| line.starts_with('|'));
+    let commands = readme.split("cargo run --example ").skip(1);
     let named: BTreeSet<String> = rows
         .flat_map(|row| quoted(row.split('|').nth(1).unwrap_or_default()))
+        .chain(commands.filter_map(|rest| rest.split([' ', '`', '\n']).next()))
         .map(str::to_owned)
         .collect();
     assert_eq!(named, examples);

@@ -51,7 +51,10 @@ fn the_recipes_show_the_code_that_is_tested() {
     let blocks = snippets("src/guide/recipes.md", "");
     let block = |name| blocks.iter().find(|it| it.contains(name)).expect(name);
     let here = read("tests/docs/recipes.rs");
-    assert!(here.contains(block("fn every_hour")) && here.contains(block("fn talk")));
+    for name in ["fn every_hour", "fn talk"] {
+        let (_, code) = block(name).split_once("\n\n").expect("imports, and code");
+        assert!(here.contains(code), "{name}");
+    }
     let example = read("examples/schedule/main.rs");
     for line in block("fn once").lines().skip(1) {
         assert!(example.contains(line), "{line}");

@@ -1,4 +1,4 @@
-//! The SQL of the guide on a real Postgres: a leader that vanishes in a transaction does not block the next one.
+//! The SQL of the guide on a real Postgres.
 #![cfg(unix)]
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ async fn the_fence_and_the_hourly_job_free_the_row_of_a_silent_leader() {
     let Some(server) = Server::start() else {
         return;
     };
-    let fence = snippets("src/guide/production.md", "sql").remove(0);
+    let fence = snippets("src/guide/operate.md", "sql").remove(1);
     let fence = fence.split_once("\n\n").expect("tables, and a transaction");
     let runs = snippets("src/guide/recipes.md", "sql").remove(0);
     let blocks = snippets("src/guide/recipes.md", "");
@@ -34,5 +34,18 @@ async fn the_fence_and_the_hourly_job_free_the_row_of_a_silent_leader() {
         let next = tokio::time::timeout(Duration::from_secs(120), new.batch_execute(&round));
         next.await.expect("the row is freed").unwrap();
         assert!(old.batch_execute("commit").await.is_err(), "{round}");
+    }
+    the_query_names_the_leader(&connect(&server).await).await;
+}
+
+async fn the_query_names_the_leader(database: &Client) {
+    let query = snippets("src/guide/operate.md", "sql").remove(0);
+    let query = query.trim_end_matches(';');
+    let table = "streamraft_registers (name, value) as (values ('orders', $1::bytea))";
+    let query = format!("with {table} select ({query}) ->> 'id'");
+    for value in [crate::read("tests/data/store/record.json"), String::new()] {
+        let row = database.query_one(&query, &[&value.as_bytes()]).await;
+        let leader: Option<String> = row.unwrap().get(0);
+        assert_eq!(leader.is_none(), value.is_empty());
     }
 }

@@ -329,59 +329,6 @@ mod select {
     }
 }
 
-mod embed {
-    use futures::{Sink, SinkExt, StreamExt};
-    use std::task::{Context, Poll, ready};
-    use streamraft::transport::Router;
-    use streamraft::{Message, MsgRouter, NodeId, NodeState, TinyRaft};
-
-    fn poll_state<S: Sink<Message> + Unpin>(
-        node: &mut TinyRaft,
-        router: &mut Router<NodeId, S>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<NodeState>> {
-        loop {
-            let _ = router.poll_ready_unpin(cx); // never pending; moves on what waits
-            let item = match ready!(node.poll_next_unpin(cx)) {
-                Some(MsgRouter::ToSelf(state)) => return Poll::Ready(Some(state)),
-                Some(item) => item,
-                None => return Poll::Ready(None),
-            };
-            let Ok(()) = router.start_send_unpin(item);
-        }
-    }
-
-    // end of the snippet
-
-    /// A future that owns three nodes and polls them itself.
-    #[tokio::test(start_paused = true)]
-    async fn one_future_polls_three_nodes_until_one_has_a_lease() {
-        let mut nodes = super::three_nodes();
-        let (leader, term) = std::future::poll_fn(|cx| {
-            let mut leader = Poll::Pending;
-            // Repeats until nothing moves: a message sent in this round is received in the next one.
-            let mut moved = true;
-            while std::mem::take(&mut moved) {
-                for (node, router, inbox) in &mut nodes {
-                    while let Poll::Ready(Some((from, message))) = inbox.poll_next_unpin(cx) {
-                        node.on_receive(from, message);
-                        moved = true;
-                    }
-                    while let Poll::Ready(Some(state)) = poll_state(node, router, cx) {
-                        if state.lease().is_some() {
-                            leader = Poll::Ready((node.node_id().clone(), state.term()));
-                        }
-                        moved = true;
-                    }
-                }
-            }
-            leader
-        })
-        .await;
-        assert_eq!((leader.as_str(), term), ("a", 1));
-    }
-}
-
 type Outlet = std::pin::Pin<
     Box<dyn futures::Sink<streamraft::Message, Error = futures::channel::mpsc::SendError>>,
 >;
@@ -438,8 +385,8 @@ fn code_in_the_readme_and_guide_matches_the_code_tested_here() {
     let readme = snippets("README.md", "rust");
     assert!(readme[0].lines().count() <= 15, "the short way");
     let guide = snippets("src/guide/compose.md", "");
-    assert_eq!((readme.len(), guide.len()), (2, 3));
-    let names = ["replica", "forward", "over", "select", "embed"];
+    assert_eq!((readme.len(), guide.len()), (1, 3));
+    let names = ["replica", "over", "forward", "select"];
     for (snippet, name) in readme.iter().chain(&guide).zip(names) {
         let module = here.split(&format!("\nmod {name} {{\n")).nth(1);
         let code = module.and_then(|rest| rest.split("\n    // end of the snippet").next());

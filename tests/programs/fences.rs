@@ -1,4 +1,4 @@
-//! The Postgres fence from the guide's page on production, on a real server.
+//! The Postgres fence from the guide's page "Operate a service", on a real server.
 
 use std::fs;
 use std::process::Stdio;
@@ -42,11 +42,11 @@ impl Session {
 
 /// The statements in the guide: those that create the fence, and the one with which each transaction begins.
 fn statements() -> (Vec<String>, String) {
-    let page = support::root().join("src/guide/production.md");
+    let page = support::root().join("src/guide/operate.md");
     let page = fs::read_to_string(page).expect("the page");
     let sql = page
         .split("```sql\n")
-        .nth(1)
+        .find(|rest| rest.starts_with("create table fence"))
         .and_then(|rest| rest.split("```").next());
     let mut statements: Vec<String> = sql
         .expect("a block of SQL")

@@ -25,128 +25,59 @@
 //! | compare the cost with alternatives | [`performance`] |
 //! | contribute, or find the test behind a guarantee | [`contributing`] |
 
-#[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/production.md"))]
-#[cfg_attr(
-    not(all(feature = "tcp", feature = "file")),
-    doc = "The chapter on running a service comes with the features `tcp` and `file`."
-)]
-pub mod production {}
+/// The text of a page, with the links that `src/build.rs` has translated for rustdoc.
+macro_rules! text {
+    ($($name:ident)/+) => {
+        include_str!(concat!(env!("OUT_DIR"), "/src/guide", $("/", stringify!($name),)+ ".md"))
+    };
+}
 
-#[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/jobs.md"))]
-#[cfg_attr(
-    not(all(feature = "tcp", feature = "file")),
-    doc = "The chapter on jobs comes with the features `tcp` and `file`."
-)]
-pub mod jobs {}
+/// A page, and the features that its code needs.
+macro_rules! page {
+    ($name:ident $(, $feature:literal)*) => {
+        #[cfg_attr(all($(feature = $feature),*), doc = text!($name))]
+        #[cfg_attr(not(all($(feature = $feature),*)), doc = concat!("This page needs the features:" $(, " `", $feature, "`")*))]
+        pub mod $name {}
+    };
+}
 
-#[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/anywhere.md"))]
-#[cfg_attr(
-    not(all(feature = "tcp", feature = "file")),
-    doc = "The chapter on replicas with a register comes with the features `tcp` and `file`."
-)]
-pub mod anywhere {}
+page!(anywhere, "tcp", "file");
+page!(compose, "tcp", "file");
+page!(groups, "groups");
+page!(jobs, "tcp", "file");
+page!(kubernetes, "tcp", "file");
+page!(leadership);
+page!(log, "raft");
+page!(membership);
+page!(moving);
+page!(nobody_leads);
+page!(operate, "tcp", "file");
+page!(performance);
+page!(production, "tcp", "file");
+page!(recipes);
+page!(security, "tcp", "file");
+page!(shares, "tcp", "file");
+page!(simulation, "sim");
+page!(storage, "raft-redb");
+page!(timing);
+page!(two_replicas, "tcp", "file");
+page!(updates);
 
-#[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/kubernetes.md"))]
-#[cfg_attr(
-    not(all(feature = "tcp", feature = "file")),
-    doc = "The chapter on Kubernetes comes with the features `tcp` and `file`."
-)]
-pub mod kubernetes {}
-
-#[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/shares.md"))]
-#[cfg_attr(
-    not(all(feature = "tcp", feature = "file")),
-    doc = "The chapter on shares comes with the features `tcp` and `file`."
-)]
-pub mod shares {}
-
-#[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/two_replicas.md"))]
-#[cfg_attr(
-    not(all(feature = "tcp", feature = "file")),
-    doc = "The chapter on two replicas comes with the features `tcp` and `file`."
-)]
-pub mod two_replicas {}
-
-#[cfg_attr(all(feature = "tcp", feature = "file"), doc = include_str!("guide/security.md"))]
-#[cfg_attr(
-    not(all(feature = "tcp", feature = "file")),
-    doc = "The chapter on strangers and encryption comes with the features `tcp` and `file`."
-)]
-pub mod security {}
-
-#[doc = include_str!("guide/operate.md")]
-pub mod operate {}
-
-#[doc = include_str!("guide/nobody_leads.md")]
-pub mod nobody_leads {}
-
-#[doc = include_str!("guide/timing.md")]
-pub mod timing {}
-
-#[doc = include_str!("guide/updates.md")]
-pub mod updates {}
-
-#[doc = include_str!("guide/leadership.md")]
-pub mod leadership {}
-
-#[doc = include_str!("guide/membership.md")]
-pub mod membership {}
-
-#[cfg_attr(feature = "groups", doc = include_str!("guide/groups.md"))]
-#[cfg_attr(
-    not(feature = "groups"),
-    doc = "The chapter on many elections comes with the feature `groups`."
-)]
-pub mod groups {}
-
-#[cfg_attr(feature = "raft", doc = include_str!("guide/log.md"))]
-#[cfg_attr(
-    not(feature = "raft"),
-    doc = "The chapter on the replicated log comes with the feature `raft`."
-)]
-pub mod log {}
-
-#[cfg_attr(feature = "sim", doc = include_str!("guide/simulation.md"))]
-#[cfg_attr(
-    not(feature = "sim"),
-    doc = "The chapter on the simulator comes with the feature `sim`."
-)]
-pub mod simulation {}
-
-#[cfg_attr(feature = "raft-redb", doc = include_str!("guide/storage.md"))]
-#[cfg_attr(
-    not(feature = "raft-redb"),
-    doc = "The chapter on the log on disk comes with the feature `raft-redb`."
-)]
-pub mod storage {}
-
-#[doc = include_str!("guide/performance.md")]
-pub mod performance {}
-
-#[doc = include_str!("guide/compose.md")]
-pub mod compose {}
-
-#[doc = include_str!("guide/recipes.md")]
-pub mod recipes {}
-
-#[doc = include_str!("guide/moving.md")]
-pub mod moving {}
-
-#[doc = include_str!("guide/contributing.md")]
+#[doc = text!(contributing)]
 pub mod contributing {
-    #[doc = include_str!("guide/contributing/architecture.md")]
+    #[doc = text!(contributing / architecture)]
     pub mod architecture {}
 
-    #[doc = include_str!("guide/contributing/anywhere.md")]
+    #[doc = text!(contributing / anywhere)]
     pub mod anywhere {}
 
-    #[doc = include_str!("guide/contributing/safety.md")]
+    #[doc = text!(contributing / safety)]
     pub mod safety {}
 
-    #[doc = include_str!("guide/contributing/tests.md")]
+    #[doc = text!(contributing / tests)]
     pub mod tests {}
 
-    #[doc = include_str!("guide/contributing/benchmarks.md")]
+    #[doc = text!(contributing / benchmarks)]
     pub mod benchmarks {}
 }
 

@@ -8,7 +8,7 @@ use super::open::first_label;
 use super::secret::Secret;
 use super::{MemberError, misspelled, typed};
 
-#[doc = include_str!("settings.md")]
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/member/settings.md"))]
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 #[must_use = "settings do nothing until a member is created from them"]

@@ -1,5 +1,6 @@
 //! Checks that the documentation is true.
 
+mod links;
 mod no_leader;
 mod package;
 mod paper;

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use crate::{files, root};
 
-#[test]
-fn the_package_has_the_template_and_the_sources_of_all_examples() {
+/// The files of the package, one per line.
+pub(crate) fn list() -> String {
     let output = support::program::cargo()
         .args(["package", "--list", "--offline", "--allow-dirty"])
         .args(["--exclude-lockfile", "--package", "streamraft"])
@@ -13,7 +13,12 @@ fn the_package_has_the_template_and_the_sources_of_all_examples() {
         .output()
         .expect("cargo");
     assert!(output.status.success(), "{output:?}");
-    let list = String::from_utf8_lossy(&output.stdout);
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[test]
+fn the_package_has_the_template_and_the_sources_of_all_examples() {
+    let list = list();
     for ending in [".rs", ".yaml", ".service", "Containerfile"] {
         for file in files("examples", ending) {
             let file = file.strip_prefix(root()).expect("found there");

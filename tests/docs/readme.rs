@@ -108,28 +108,16 @@ fn every_claim_of_the_safety_chapter_names_a_function_and_a_test() {
 }
 
 #[test]
-fn every_chapter_is_in_the_guide_and_readme_links_exist() {
+fn every_chapter_is_in_the_guide() {
     let guide = read("src/guide.rs");
     let chapters = files("src/guide", ".md");
     assert!(chapters.len() >= 6);
     for chapter in &chapters {
         let name = chapter.strip_prefix(root().join("src/guide"));
-        let name = name.expect("found there").to_string_lossy();
-        assert!(
-            guide.contains(&format!("include_str!(\"guide/{name}\")")),
-            "{name} is in no module"
-        );
-    }
-    let readme = read("README.md");
-    for link in readme
-        .split("](")
-        .skip(1)
-        .filter_map(|rest| rest.split([')', '#']).next())
-    {
-        assert!(
-            link.starts_with("http") || root().join(link).exists(),
-            "README: {link} leads nowhere"
-        );
+        let name = name.expect("found there").with_extension("");
+        let name = name.to_string_lossy().replace(['/', '\\'], " / ");
+        let is_in = |call| has_word(&guide, &format!("{call}!({name}"));
+        assert!(is_in("page") || is_in("text"), "{name} is in no module");
     }
 }
 

@@ -175,7 +175,7 @@ fn each_module_imports_only_those_before_it_in_the_architecture_chapter() {
     let modules: Vec<&str> = quoted(map.expect("the map"))
         .filter_map(|place| place.strip_prefix("src/")?.strip_suffix(".rs"))
         .collect();
-    let entrances = ["lib", "guide"].map(|name| root().join(format!("src/{name}.rs")));
+    let entrances = ["lib", "guide", "build"].map(|name| root().join(format!("src/{name}.rs")));
     for source in files("src", ".rs") {
         if entrances.contains(&source) {
             continue;

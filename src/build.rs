@@ -1,0 +1,70 @@
+//! The build script. It only copies the Markdown pages to `OUT_DIR`, with links that rustdoc can follow.
+//!
+//! The pages link to files, so that they work in a repository and in the package:
+//!
+//! ```text
+//! [leases](timing.md#leases)                     crate::guide::timing#leases
+//! [`Term::tick`](../leadership/term.rs)          crate::Term::tick
+//! [a round](../leadership/term.rs "Term::tick")  crate::Term::tick
+//! ```
+
+use std::path::Path;
+use std::{env, fs, io};
+
+fn main() -> io::Result<()> {
+    let out = env::var_os("OUT_DIR").ok_or(io::ErrorKind::NotFound)?;
+    for place in ["src/guide", "src/member/settings.md"] {
+        println!("cargo::rerun-if-changed={place}");
+        copy(place, Path::new(&out))?;
+    }
+    Ok(())
+}
+
+fn copy(place: &str, out: &Path) -> io::Result<()> {
+    let (folder, name) = place.rsplit_once('/').unwrap_or_default();
+    if Path::new(place).is_dir() {
+        for entry in fs::read_dir(place)? {
+            copy(&format!("{place}/{}", entry?.file_name().display()), out)?;
+        }
+    } else if name.ends_with(".md") && !name.starts_with('.') {
+        fs::create_dir_all(out.join(folder))?;
+        fs::write(out.join(place), relink(folder, &fs::read_to_string(place)?))?;
+    }
+    Ok(())
+}
+
+fn relink(folder: &str, mut rest: &str) -> String {
+    let mut page = String::new();
+    while let Some((before, after)) = rest.split_once("](")
+        && let Some((target, after)) = after.split_once(')')
+    {
+        let text = before.rsplit('[').next().unwrap_or_default();
+        let item = item(folder, text, target).map(|item| format!("crate::{item}"));
+        page += &format!("{before}]({})", item.as_deref().unwrap_or(target));
+        rest = after;
+    }
+    page + rest
+}
+
+/// The item that a link stands for. `None`: the link works as it is.
+fn item(folder: &str, text: &str, target: &str) -> Option<String> {
+    if target.contains("://") {
+        return None;
+    }
+    if let Some(title) = target.split('"').nth(1) {
+        return Some(title.to_owned());
+    }
+    if target.ends_with(".rs") {
+        return Some(text.trim_matches('`').to_owned());
+    }
+    let (page, anchor) = target.split_once(".md")?;
+    let mut modules = Vec::new();
+    for name in folder.split('/').skip(1).chain(page.split('/')) {
+        if name == ".." {
+            modules.pop();
+        } else {
+            modules.push(name);
+        }
+    }
+    Some(modules.join("::") + anchor)
+}

@@ -1,0 +1,113 @@
+//! The pages can be read as files. `src/build.rs` translates their links for rustdoc, which checks items, but no anchors.
+
+use std::path::{Path, PathBuf};
+
+use crate::{files, has_word, package, read, root};
+
+fn pages() -> Vec<PathBuf> {
+    [files("src", ".md"), vec![root().join("README.md")]].concat()
+}
+
+fn prose(text: &str) -> String {
+    text.split("```").step_by(2).collect()
+}
+
+/// The text and the target of each link.
+fn links(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.match_indices("](").filter_map(|(at, _)| {
+        Some((
+            text[..at].rsplit_once('[')?.1,
+            text[at + 2..].split_once(')')?.0,
+        ))
+    })
+}
+
+fn has_heading(file: &Path, anchor: &str) -> bool {
+    let text = prose(&read(file)).replace("//! ", "").replace("/// ", "");
+    text.lines()
+        .filter(|line| line.starts_with('#'))
+        .any(|line| {
+            let mut name = line.to_lowercase();
+            name.retain(|c| c.is_alphanumeric() || " -_".contains(c));
+            name.trim().replace(' ', "-") == anchor
+        })
+}
+
+/// Whether the file is this module, or has this item.
+fn defines(file: &Path, item: &str) -> bool {
+    let (item, anchor) = item.split_once('#').unwrap_or((item, ""));
+    let name = item.rsplit("::").next().unwrap_or_default();
+    let source = read(file.with_extension("rs"));
+    let code = source.lines().filter(|line| !line.trim().starts_with("//"));
+    let is_there =
+        file.ends_with(format!("{name}.rs")) || has_word(&code.collect::<String>(), name);
+    is_there && (anchor.is_empty() || has_heading(file, anchor))
+}
+
+#[test]
+fn every_link_of_a_page_leads_to_its_place_in_the_package() {
+    let list = package::list();
+    let packaged = list.lines().flat_map(|it| root().join(it).canonicalize());
+    let packaged: Vec<PathBuf> = packaged.collect();
+    let mut dead = Vec::new();
+    for page in pages() {
+        let in_rustdoc = !page.ends_with("README.md");
+        let prose = prose(&read(&page));
+        let pictures = prose.split('"').filter(|it| it.ends_with(".png"));
+        for (text, target) in links(&prose).chain(pictures.map(|it| ("", it))) {
+            let (path, title) = target.split_once(' ').unwrap_or((target, ""));
+            let (path, anchor) = path.split_once('#').unwrap_or((path, ""));
+            let file = if path.is_empty() {
+                page.clone()
+            } else {
+                page.with_file_name(path)
+            };
+            let works = file.canonicalize().is_ok_and(|it| packaged.contains(&it))
+                && (anchor.is_empty() || has_heading(&file, anchor))
+                && match title {
+                    _ if !in_rustdoc => true,
+                    "" if path.ends_with(".rs") => defines(&file, text.trim_matches('`')),
+                    "" => path.is_empty() || path.ends_with(".md"),
+                    _ => defines(&file, title.trim_matches('"')),
+                };
+            if !works && !target.starts_with("https://") {
+                dead.push(format!("{}: {target}", page.display()));
+            }
+        }
+    }
+    assert!(
+        dead.is_empty(),
+        "see src/build.rs for the form of links: {dead:#?}"
+    );
+}
+
+#[test]
+fn every_link_from_the_code_finds_its_heading_in_the_guide() {
+    for source in files("src", ".rs") {
+        for (_, target) in links(&read(&source)) {
+            let place = target
+                .split_once("guide::")
+                .and_then(|(_, it)| it.split_once('#'));
+            if let Some((page, anchor)) = place {
+                let page = format!("src/guide/{}.md", page.replace("::", "/"));
+                assert!(has_heading(page.as_ref(), anchor), "{source:?}: {target}");
+            }
+        }
+    }
+}
+
+#[test]
+fn no_page_has_lines_that_only_rustdoc_hides() {
+    let mut pages = pages();
+    pages.retain(|page| {
+        let text = read(page);
+        let mut blocks = text.split("```").skip(1).step_by(2);
+        blocks.any(|block| {
+            let is_rust = ["\n", "rust", "no_run"]
+                .iter()
+                .any(|it| block.starts_with(it));
+            is_rust && block.lines().any(|line| line.trim().starts_with("# "))
+        })
+    });
+    assert!(pages.is_empty(), "{pages:#?}");
+}

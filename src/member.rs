@@ -289,6 +289,7 @@ fn explain(node: &Node) -> Option<NoLeader> {
         let is_missing =
             |id: &&_| **id != mesh.hello().node_id && mesh.connected().all(|other| other != *id);
         let missing = state.voters().iter().filter(is_missing);
+        let missing = missing.filter(|id| node.transport().witness() != Some(id));
         let missing: Vec<_> = missing.map(NodeId::as_str).collect();
         (!missing.is_empty()).then(|| NoLeader::NotConnected(missing.join(", ")))
     })

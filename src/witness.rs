@@ -146,6 +146,12 @@ impl<T, I> Witnessed<T, I> {
     pub fn failures(&self) -> u64 {
         self.witness.as_ref().map_or(0, |witness| witness.failures)
     }
+
+    /// The id of the witness. No connection leads to it.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn witness(&self) -> Option<&I> {
+        self.witness.as_ref().map(|witness| &witness.id)
+    }
 }
 
 async fn operate<R: Register, I: Id + Serialize + DeserializeOwned>(

@@ -87,7 +87,7 @@ impl MemberConfig {
         if self.register.is_none() {
             return Ok(self);
         }
-        let problem = "a `Member` has a list of peers: create a `Replica` from these settings";
+        let problem = "a `Member` has a list of peers: create a `Replica` from these settings, or remove this one, because a witness gets its register as an argument";
         Err(wrong(self.name("register"), problem.to_owned()))
     }
 

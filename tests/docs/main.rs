@@ -10,6 +10,7 @@ mod row_locks;
 mod settings;
 mod snippets;
 mod sources;
+mod witness;
 
 use std::fs;
 use std::path::{Path, PathBuf};

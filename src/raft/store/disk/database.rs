@@ -300,6 +300,9 @@ impl<I: Id + Serialize> LogWriter<I> {
         let installed = self.write_snapshots(database, writes)?;
         let hard_state = self.newest_hard_state(writes, folder)?;
         let is_in_tables = |write: &Write<I>| !matches!(write, Write::WriteSnapshot(_));
+        let has_parts = !writes.iter().all(is_in_tables);
+        let partial = self.partial.as_ref().filter(|_| has_parts);
+        let syncing = partial.map(PartialSnapshot::begin_sync);
         if writes.iter().any(is_in_tables) {
             let range = LogRange {
                 flushes: self.range.flushes + self.journal.flushes,
@@ -343,6 +346,7 @@ impl<I: Id + Serialize> LogWriter<I> {
             self.flush_count
                 .write(folder, &database.waiter, self.range.flushes)?;
         }
+        syncing.map_or(Ok(()), |wait| wait(folder))?;
         if let Some(hard_state) = hard_state {
             self.hard_state = Some(hard_state.clone());
         }
@@ -428,13 +432,6 @@ impl<I: Id + Serialize> LogWriter<I> {
                 }
                 _ => {}
             }
-        }
-        let has_parts = || {
-            let is_part = |write: &Write<I>| matches!(write, Write::WriteSnapshot(_));
-            writes.iter().any(is_part)
-        };
-        if let Some(partial) = self.partial.as_ref().filter(|_| has_parts()) {
-            partial.sync(folder)?;
         }
         Ok(installed)
     }

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::error::DiskLogError;
 use super::folder::LogFolder;
 use super::full_disk::FullDiskWaiter;
+use crate::blocking;
 use crate::raft::{Snapshot, SnapshotPart};
 
 /// The size of a block.
@@ -93,7 +94,7 @@ impl InstalledSnapshot {
 #[derive(Debug)]
 pub(super) struct PartialSnapshot {
     snapshot: Snapshot,
-    file: File,
+    file: Arc<File>,
     len: u64,
     checksum: Hasher,
     blocks: Vec<u32>,
@@ -113,7 +114,7 @@ impl PartialSnapshot {
             .map_err(|error| DiskLogError::io(&folder.part, "creating it", error))?;
         Ok(Self {
             snapshot,
-            file,
+            file: Arc::new(file),
             len: 0,
             checksum: Hasher::new(),
             blocks: Vec::new(),
@@ -153,9 +154,18 @@ impl PartialSnapshot {
 
     /// Makes all parts so far durable. Otherwise, the last sync would have to write the whole snapshot, and the entries of that
     /// flush would wait for it.
-    pub(super) fn sync(&self, folder: &LogFolder) -> Result<(), DiskLogError> {
-        let synced = self.file.sync_data();
-        synced.map_err(|error| DiskLogError::io(&folder.part, "syncing it", error))
+    ///
+    /// The sync runs beside that of the database, so that entries wait for one of them, not for both. The result waits for its end.
+    pub(super) fn begin_sync(&self) -> impl FnOnce(&LogFolder) -> Result<(), DiskLogError> + use<> {
+        let (file, shared) = (Arc::clone(&self.file), Arc::clone(&self.file));
+        let syncing = blocking::run("log-sync", move || shared.sync_data());
+        move |folder| {
+            let synced = match syncing {
+                Ok(answer) => answer.0.blocking_recv().map_err(io::Error::other).flatten(),
+                Err(_) => file.sync_data(),
+            };
+            synced.map_err(|error| DiskLogError::io(&folder.part, "syncing it", error))
+        }
     }
 
     fn add_checksums(&mut self, mut data: &[u8]) {

@@ -231,10 +231,16 @@ impl Body {
         })
     }
 
-    /// The content of the disk once all pending writes are on it.
+    /// The content of the disk once all pending writes are on it, and the entries that wait for a later flush.
     fn whole(&self) -> Disk {
         let mut disk = self.disk.clone();
         self.pending.iter().for_each(|write| disk.apply(write));
+        let mut raft = self.raft.clone();
+        raft.begin_flush(self.now);
+        while let Some(write) = raft.poll_write() {
+            disk.apply(&write);
+            raft.begin_flush(self.now);
+        }
         disk
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 const SMALL: u64 = 64 << 10;
 
 /// The fixed time counts up to this multiple of the goal, so that one stall cannot excuse ever longer steps.
-const MAX_FIXED: u32 = 4;
+const MAX_FIXED: u32 = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {

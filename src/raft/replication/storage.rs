@@ -14,7 +14,8 @@ use crate::raft::store::{LogStore, LogStoreError, Write, checked_part};
 
 /// The bytes of one flush should take this share of the `leadership_timeout`. A flush cannot be interrupted, so votes and small commands
 /// wait for it. Without a limit, 300 busy clients make a flush take seconds, and the leader takes its healthy disk for dead.
-const SHARE: u32 = 12;
+/// With a twelfth, an import took three times as long on a disk with 100 operations per second.
+const SHARE: u32 = 8;
 
 /// The most bytes of a flush before the speed of the disk is known.
 const FIRST_FLUSH: usize = 256 << 10;

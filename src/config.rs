@@ -89,6 +89,9 @@ pub struct Config<I = NodeId> {
     first_term: u64,
     #[cfg_attr(feature = "serde", serde(skip))]
     has_store: bool,
+    /// Nobody has chosen `drain_timeout`: it is the default of a `MemberConfig`.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub(crate) has_default_drain: bool,
     #[cfg_attr(feature = "serde", serde(skip))]
     restore: Option<HardState<I>>,
 }
@@ -181,6 +184,7 @@ impl<I: Id> Config<I> {
             bootstrap: false,
             first_term: 0,
             has_store: false,
+            has_default_drain: false,
             restore: None,
         }
     }
@@ -260,9 +264,10 @@ impl<I: Id> Config<I> {
     ///
     /// The leader keeps its lease for up to this time, and [`Leadership::each`](crate::Leadership::each) tells your work to
     /// finish. Leadership ends as soon as that work has finished, or at once if there is none. To end the wait, call `stop` or
-    /// `resign` a second time. `Groups` accepts only zero.
+    /// `resign` a second time. `Groups` accepts only zero, and ignores the default of a `MemberConfig`.
     pub fn drain_timeout(mut self, value: Duration) -> Self {
         self.drain_timeout = value;
+        self.has_default_drain = false;
         self
     }
 

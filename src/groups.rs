@@ -142,7 +142,7 @@ impl<K: Id, I: Id> Elections<K, I> {
     /// # Errors
     /// The first invalid setting. `witness` and `drain_timeout` must not be set.
     pub fn new(config: &Config<I>, incarnation: u64) -> Result<Self, ConfigError> {
-        let (common, _) = Settings::new(config.clone())?;
+        let (common, _) = Settings::of_group(config.clone())?;
         if common.witness.is_some() {
             return Err(ConfigError::WitnessUnsupported { node: "Groups" });
         }
@@ -188,7 +188,7 @@ impl<K: Id, I: Id> Elections<K, I> {
                 group: format!("{key:?}"),
             });
         }
-        let (settings, hard_state) = Settings::new(config)?;
+        let (settings, hard_state) = Settings::of_group(config)?;
         self.common.check_same(&settings)?;
         let start = Start::new(&settings, hard_state);
         let common = &self.common;

@@ -151,6 +151,14 @@ fn restarted<I: Id>(
 
 #[cfg(feature = "groups")]
 impl<I: Id> Settings<I> {
+    /// Checks the configuration of a group. Groups do not wait for the work of a leader, so a default for that wait does not apply.
+    pub(crate) fn of_group(mut config: Config<I>) -> Result<(Self, HardState<I>), ConfigError> {
+        if config.has_default_drain {
+            config.drain_timeout = Duration::ZERO;
+        }
+        Self::new(config)
+    }
+
     /// Checks that a group has the same common settings as the other groups of its node.
     pub(crate) fn check_same(&self, other: &Self) -> Result<(), ConfigError> {
         same("node_id", &self.me, &other.me)?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 
+use super::settings::default_drain_timeout;
 use super::{MemberConfig, MemberError, typed, wrong};
 use crate::config::{Config, ConfigError};
 use crate::id::NodeId;
@@ -52,7 +53,8 @@ impl MemberConfig {
             let problem = format!("{}: {error}", folder.display());
             wrong(this.name("data_dir"), problem)
         })?;
-        let election = this.election(&me, &peers)?;
+        let mut election = this.election(&me, &peers)?;
+        election.has_default_drain = this.drain_timeout == default_drain_timeout();
         Ok((election, this.mesh(&me, peers)?, folder))
     }
 

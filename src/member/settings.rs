@@ -61,7 +61,7 @@ pub struct MemberConfig {
     prefix: Option<String>,
 }
 
-fn default_drain_timeout() -> Duration {
+pub(super) fn default_drain_timeout() -> Duration {
     Duration::from_secs(20)
 }
 

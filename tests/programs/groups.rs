@@ -17,8 +17,6 @@ const NODE: &str = "STREAMRAFT_TEST_NODE";
 
 /// The program, word for word as in the guide.
 mod shown {
-    use std::time::Duration;
-
     use futures::TryStreamExt;
     use streamraft::groups::Groups;
     use streamraft::{MemberConfig, Message};
@@ -26,7 +24,6 @@ mod shown {
     #[tokio::main]
     pub(super) async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let (config, mesh, _folder) = MemberConfig::from_env("ORDERS")?.parts()?;
-        let config = config.drain_timeout(Duration::ZERO); // groups do not wait for the work of a leader
         let mut groups = Groups::new(&config)?;
         for shard in 0..100 {
             groups.insert(shard, config.clone())?;

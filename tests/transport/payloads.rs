@@ -447,3 +447,20 @@ fn a_group_message_is_encoded_as_its_key_then_the_message() {
         assert_eq!(decoded(&whole).unwrap(), Some((key, message)));
     });
 }
+
+#[test]
+fn groups_accept_the_default_drain_timeout_of_a_member_and_no_chosen_one() {
+    use streamraft::{ConfigError, MemberConfig, groups::Groups};
+
+    let folder = support::folder::Folder::new();
+    let member = MemberConfig::new("orders", ["a=127.0.0.1:1"], &*folder).id("a");
+    let config = member.clone().parts().unwrap().0;
+    let mut groups = Groups::new(&config).unwrap();
+    groups.insert(7, config.clone()).unwrap();
+    let time = config.get_drain_timeout();
+    let of_member = member.drain_timeout(time * 2).parts().unwrap().0;
+    for chosen in [config.drain_timeout(time), of_member] {
+        let refused = Groups::<u64>::new(&chosen);
+        assert!(matches!(refused, Err(ConfigError::DrainOfGroups { .. })));
+    }
+}

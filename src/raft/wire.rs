@@ -50,10 +50,16 @@ mod bytes {
         }
 
         fn cluster_id(&self) -> Option<u32> {
-            match self {
-                Self::Election(message) => Wire::cluster_id(message),
-                _ => None,
-            }
+            let header = match self {
+                Self::Election(message) => return Wire::cluster_id(message),
+                Self::AppendEntries(message) => &message.header,
+                Self::AppendEntriesResponse(message) => &message.header,
+                Self::InstallSnapshot(message) => &message.header,
+                Self::InstallSnapshotResponse(message) => &message.header,
+                _ => return None,
+            };
+            // Only a founded cluster has a log.
+            Some(header.cluster_id).filter(|id| *id != 0)
         }
 
         fn encode(&self, to: &mut Writer<'_>) -> Result<(), CodecError> {

@@ -14,6 +14,7 @@ mod addr;
 mod backoff;
 mod builder;
 mod connection;
+mod contest;
 mod context;
 mod error;
 mod frame;

@@ -13,6 +13,7 @@ use super::addr::PeerAddr;
 use super::backoff::Backoff;
 use super::builder::MeshSettings;
 use super::connection::{Connection, ConnectionSlot};
+use super::contest::Contest;
 use super::context::MeshContext;
 use super::error::MeshError;
 use super::handshake::{FramedSocket, Handshake, Side, handshake};
@@ -60,8 +61,7 @@ pub(super) struct MeshPeer<I, M: Payload> {
     was_connected: bool,
     /// A failed dial was traced, and the peer has not been connected since.
     is_unreachable: bool,
-    /// When two nodes have spoken with this id at the same time.
-    contested_at: Option<Instant>,
+    contest: Contest,
     /// How many connections in a row have ended right after the handshake.
     brief: u32,
 }
@@ -81,7 +81,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
             backoff: Backoff::new(settings.min_backoff, settings.max_backoff),
             was_connected: false,
             is_unreachable: false,
-            contested_at: None,
+            contest: Contest::default(),
             brief: 0,
         }
     }
@@ -233,22 +233,16 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
         message.map_or(Poll::Pending, |message| Poll::Ready(Some(message)))
     }
 
-    /// Two nodes with this peer's id speak at the same time. Once, that can be one node that was cut off and has dialled again.
+    /// Two connections with this peer's id speak at the same time.
     fn warn_of_rivals(&mut self, mesh: &mut MeshContext<'_, I>) {
-        let again = self.is_contested(mesh);
-        self.contested_at = Some(mesh.now);
+        let has_rival = self.contest.add(mesh.now, mesh.settings);
         // A stranger could invent any number of ids.
-        if again && self.addr.is_some() {
+        if has_rival && self.addr.is_some() {
             let problem =
                 "two nodes have this id: stop one of them, or give their clusters different names";
             mesh.notices
                 .warn(Some(&self.id), problem.to_owned(), mesh.now);
         }
-    }
-
-    fn is_contested(&self, mesh: &MeshContext<'_, I>) -> bool {
-        let span = mesh.settings.max_backoff * 2 + mesh.settings.idle_timeout;
-        self.contested_at.is_some_and(|at| mesh.now < at + span)
     }
 
     /// Whether the peer is to be dialled: it has no connection, or its connection is in doubt.
@@ -389,7 +383,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
         {
             self.dial = Dial::Waiting(mesh.now);
         }
-        if !self.is_contested(mesh) {
+        if !self.contest.is_recent(mesh.now, mesh.settings) {
             mesh.notices.connected(&self.id);
         }
     }

@@ -29,7 +29,7 @@ pub struct MeshStats {
     /// Connections that a newer one with the same peer has replaced. They are not `lost`.
     pub replaced: u64,
     /// How often two connections with the id of one peer have carried messages at the same time. If this number grows, two nodes have
-    /// the same id.
+    /// the same id, or a peer replaces its connection on a slow link.
     pub contested: u64,
     /// Connections that ended: closed by the peer, silent for the idle timeout, broken, or with a malformed frame.
     pub lost: u64,

@@ -13,12 +13,14 @@ use bytes::BytesMut;
 use futures::SinkExt;
 use futures::channel::mpsc;
 use futures::future;
-use streamraft::codec::{MessageCodec, Wire};
+use streamraft::codec::{Hello, MessageCodec, Wire};
 use streamraft::groups::Groups;
-use streamraft::raft::{LogLimits, MemoryLog, Raft, RaftMessage};
+use streamraft::raft::{AppendEntries, LogHeader, LogLimits, MemoryLog, Raft, RaftMessage};
 use streamraft::store::MemoryStore;
 use streamraft::transport::{MeshStats, PeerAddr};
-use streamraft::{Node, NodeState, NodeType, Over};
+use streamraft::{
+    LogPosition, MembershipVersion, Message, MessageKind, Node, NodeState, NodeType, Over,
+};
 use support::sample;
 use tokio::io::{
     AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf, duplex,
@@ -450,4 +452,55 @@ async fn a_node_of_the_first_release_can_change_its_connection_and_follows_a_cha
         assert!(third.read_buf(&mut got).await.unwrap() > 0);
     }
     polling.abort();
+}
+
+/// On a slow link, a peer doubts its connection and replaces it. The old one still delivers its backlog for a second. A rival with
+/// the same id goes on forever.
+#[tokio::test(start_paused = true)]
+async fn only_a_lasting_contest_is_logged_as_a_duplicate_id() {
+    let plain = Message::new(1, MembershipVersion::new(1, 2), MessageKind::TimeoutNow);
+    let (mut proven, mut header) = (plain.clone(), LogHeader::new(1, 0));
+    (proven.cluster_id, header.cluster_id) = (7, 7);
+    let (plain, proven) = (RaftMessage::Election(plain), RaftMessage::Election(proven));
+    let entries = AppendEntries::new(header, LogPosition::default(), 0, None);
+    for message in [&proven, &RaftMessage::AppendEntries(entries), &plain] {
+        let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+        let network = Network::default();
+        let mut mesh = network.mesh::<RaftMessage<u64>>(CLUSTER, 3);
+        mesh.feed((2, proven.clone())).await.unwrap();
+        let polling = tokio::spawn(mesh.count());
+        let dial = async || {
+            let (hello, line) = (Hello::new(CLUSTER, 1_u64), network.dial(1, 3).await);
+            hello.handshake_carrying(line.unwrap()).await.unwrap().1
+        };
+        let mut current = dial().await;
+        for _ in 0..4 {
+            let mut old = Some(std::mem::replace(&mut current, dial().await));
+            for step in 0..52 {
+                old = old.filter(|_| step < 10);
+                if let Some(old) = &mut old {
+                    let _ = old.send(message.clone()).await;
+                }
+                if current.send(message.clone()).await.is_err() {
+                    assert_eq!(*message, plain, "the peer's new connection was closed");
+                    current = dial().await;
+                }
+                sleep(MS * 100).await;
+            }
+        }
+        assert_eq!(log.lines(), [""; 0], "{message:?}");
+
+        let mut rivals = [current, dial().await];
+        for _ in 0..120 {
+            for rival in &mut rivals {
+                if rival.send(message.clone()).await.is_err() {
+                    *rival = dial().await;
+                }
+            }
+            sleep(MS * 100).await;
+        }
+        assert_eq!(log.count("two nodes have this id"), 1, "{message:?}");
+        assert_eq!(log.lines().len(), 1, "{:#?}", log.lines());
+        polling.abort();
+    }
 }

@@ -115,29 +115,6 @@ async fn an_expiring_certificate_is_logged_once_by_its_node_and_its_peer() {
     assert_eq!(log.count("expires soon"), 2, "{lines:#?}");
 }
 
-/// For example, a staging node has the address of a production node, and both clusters have the same name.
-#[tokio::test]
-async fn a_duplicate_node_id_is_logged_once() {
-    let (log, _guard) = listen(Level::WARN);
-    let mut net = Net::of([eager("orders", 1)]);
-    net.0[0].mesh.insert_peer(2, "127.0.0.1:1");
-    let addr = net.0[0].addr();
-    for _ in 0..2 {
-        let rival = eager("orders", 2).peer(1, addr);
-        net.0.push(Site::new(rival.build().unwrap()));
-    }
-    while net.0[0].mesh.stats().contested < 5 {
-        // Both nodes with this id keep sending.
-        for rival in [1, 2] {
-            net.0[rival].send(1, 0);
-        }
-        net.during("a pause", tokio::time::sleep(SHORT / 10)).await;
-    }
-    let lines = log.lines();
-    assert_eq!(log.count("two nodes have this id"), 1, "{lines:#?}");
-    assert_eq!(lines.len(), 1, "{lines:#?}");
-}
-
 /// For example, a node still has the old limit while the others have a new one.
 #[tokio::test]
 async fn a_peer_with_another_frame_limit_is_logged_once() {

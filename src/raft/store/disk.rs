@@ -2,6 +2,7 @@
 //!
 //! Disks block, so threads of the store do the work (`disk/database.rs`). This module polls them.
 
+mod closer;
 mod database;
 mod error;
 mod flush_count;
@@ -27,6 +28,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
 
+use closer::Closer;
 use database::{LogDatabase, LogWriter, Opened};
 pub use error::DiskLogError;
 use full_disk::BlockedWrite;
@@ -74,7 +76,7 @@ use crate::state::HardState;
 ///   and so is a folder of another node or cluster. Snapshots are checked when they are read.
 /// - **Earlier releases.** Opening the log of an earlier release changes it to today's format, in one transaction.
 /// - **Time.** Opening reads the whole log on the calling thread, which takes a few seconds per GiB. Dropping the store
-///   waits for the disk.
+///   waits for the disk, at most 10 s.
 /// - **Full disk.** A flush fails with [`LogStoreError::Full`] and keeps its writes. The next flush continues with
 ///   them, in the room of a discarded snapshot or of the reserve. Reads may have to wait.
 /// - **Size.** Purged entries make room for new ones. The file `log` may keep its size.
@@ -109,6 +111,8 @@ pub struct DiskLog<I = NodeId> {
     /// The threads for flushes and for reads.
     flusher: Worker,
     reader: Worker,
+    /// The last field, so that it holds the last reference to the database.
+    _closer: Closer<Arc<LogDatabase>>,
 }
 
 /// A flush on its thread.
@@ -157,6 +161,7 @@ impl<I> DiskLog<I> {
             flusher: start("log-flush")?,
             reader: start("log-read")?,
             installed: opened.writer.installed.clone(),
+            _closer: Closer::new(Arc::clone(&opened.database)),
             database: opened.database,
             recovered: opened.recovered,
             writes: Vec::new(),

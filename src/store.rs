@@ -6,6 +6,7 @@ mod durable;
 mod error;
 #[cfg(feature = "file")]
 mod file;
+pub(crate) mod last_write;
 mod memory;
 #[cfg(feature = "file")]
 mod record;

@@ -11,6 +11,7 @@ use futures_sink::Sink;
 use pin_project_lite::pin_project;
 
 use super::VoteStore;
+use super::last_write::LastWrite;
 use crate::error::Error;
 use crate::id::Id;
 use crate::message::{Inbound, MsgRouter};
@@ -48,7 +49,7 @@ pin_project! {
     ///   that already holds the state writes nothing.
     /// - **Wakes.** The node wakes the task that polls the stream, and so does the store while a save is pending. The sink is
     ///   always ready.
-    /// - **Close.** The stream ends after the last state was saved and returned.
+    /// - **Close.** The stream ends after the last state was saved and returned. If the store stalls, it ends 3 s after the stop.
     /// - **Cancel safety.** `next()` and `send()` can be dropped at any await point. If this value is dropped during a save, the
     ///   state may or may not be on disk, and nothing that depends on it has left.
     #[derive(Debug)]
@@ -63,6 +64,7 @@ pin_project! {
         saved: Option<HardState<N::Id>>,
         // The state that came out last.
         shown: NodeState<N::Id>,
+        last_write: LastWrite,
     }
 }
 
@@ -100,6 +102,7 @@ where
             node,
             store,
             shown,
+            last_write: LastWrite::default(),
         }
     }
 
@@ -178,7 +181,17 @@ where
                 Save::Running(state) => {
                     let hard_state = state.hard_state();
                     if this.saved.as_ref() != Some(hard_state) {
-                        if let Err(error) = ready!(this.store.as_mut().poll_save(cx, hard_state)) {
+                        let Poll::Ready(saved) = this.store.as_mut().poll_save(cx, hard_state)
+                        else {
+                            let Err(Error::Stopped) = ready!(this.node.as_mut().poll_ready(cx))
+                            else {
+                                return Poll::Pending;
+                            };
+                            ready!(this.last_write.poll_overdue(cx));
+                            *this.save = Save::Ended;
+                            return Poll::Ready(None);
+                        };
+                        if let Err(error) = saved {
                             tracing::error!(
                                 term = hard_state.term(),
                                 "a vote could not be saved: the node stops"

@@ -455,3 +455,16 @@ async fn a_durable_node_shows_the_newest_lease_but_no_unsaved_state() {
         "prolonged without an item"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stopped_node_ends_although_its_save_hangs() {
+    let disk = MemoryStore::new();
+    disk.stall();
+    let node = TinyRaft::new(Config::with_id(1_u64, [1]).unwrap());
+    let mut node = node.unwrap().durable(disk);
+    let minute = Duration::from_secs(60);
+    tokio::time::timeout(minute, node.next()).await.unwrap_err();
+    node.get_mut().stop();
+    let last = tokio::time::timeout(minute, node.next()).await;
+    assert!(last.unwrap().is_none(), "the unsaved state stays inside");
+}

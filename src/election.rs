@@ -9,7 +9,7 @@
 //! | How does a candidate win? | `campaign.rs` |
 //! | Who may lead, and who campaigns first? | `succession.rs` |
 //! | How is a cluster founded, and how are clusters and disks told apart? | `founding.rs` |
-//! | What does a leader do? | `lead.rs`, `transfer.rs`, `drain.rs`, `reconfigure.rs` |
+//! | What does a leader do? | `lead.rs`, `transfer.rs`, `drain.rs`, `lag.rs`, `reconfigure.rs` |
 //! | What leaves the node, and when must it be called again? | `outbox.rs`, `timer.rs` |
 //!
 //! A function is `#[cold]` if no heartbeat round calls it. The compiler then keeps its code apart, and a round takes 6 % fewer
@@ -19,6 +19,7 @@ mod campaign;
 mod drain;
 mod follow;
 mod founding;
+pub(crate) mod lag;
 mod lead;
 mod lease;
 mod long_lease;

@@ -36,6 +36,7 @@ mod state_machine;
 mod store;
 mod tail;
 mod terms;
+mod watchdog;
 mod wire;
 
 pub use applied::{Applied, AppliedStream};

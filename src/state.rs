@@ -371,7 +371,7 @@ impl<I: Id> NodeState<I> {
         request.map_or(&self.hard_state.membership.target, |request| &request.nodes)
     }
 
-    /// The nodes that must answer before the next step towards the [`target`](Self::target). Without a leader, a voter that was
+    /// The nodes that must answer or catch up before the next step towards the [`target`](Self::target). Without a leader, a voter that was
     /// asked for other voters shows which votes are missing. Empty if the node waits for no other, and on a follower.
     #[must_use]
     pub fn waiting_for(&self) -> &[I] {

@@ -33,7 +33,7 @@ impl<I: Id> Election<I> {
             return false;
         }
         if lead.drain.is_none() {
-            // There is no other transfer, since a leader that hands over has no lease.
+            // No handover is running, since a leader that hands over has no lease.
             self.timers
                 .set(Timer::Handover, now + self.settings.drain_timeout);
             self.state.set_draining(true);
@@ -110,6 +110,9 @@ impl<I: Id> Election<I> {
         self.outbox.state_changed = true;
         match then {
             Then::Transfer => {
+                if self.successor().is_some_and(Peer::is_far_behind) {
+                    self.cancel_transfer();
+                }
                 let successor = self.state.transferring_to().cloned();
                 self.state.set_transferring_to(None);
                 let index = successor.as_ref().and_then(|id| self.index_of(id));

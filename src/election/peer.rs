@@ -1,5 +1,6 @@
 //! The state that a node keeps per peer.
 
+use super::lag::Lag;
 use super::timestamp::{Nanos, Timestamp};
 use crate::id::Id;
 use crate::membership::{Membership, MembershipVersion};
@@ -118,6 +119,8 @@ pub(super) struct Extra {
     pub(super) bound_until: Option<Timestamp>,
     /// For a leader: the peer has not acked a heartbeat since the length of the lease has changed.
     pub(super) is_untold: bool,
+    /// For a leader: how far the peer is behind. `None`: no log has reported that.
+    pub(super) lag: Option<Lag>,
 }
 
 impl Extra {
@@ -135,6 +138,7 @@ impl Extra {
         granted: 0,
         bound_until: None,
         is_untold: false,
+        lag: None,
     };
 }
 
@@ -193,6 +197,11 @@ impl<I: Id> Peer<I> {
     /// Whether its log reaches this far.
     pub(super) fn has_caught_up(&self, position: LogPosition) -> bool {
         self.extra().position >= position
+    }
+
+    /// Whether its log reaches this far, or lacks only the newest entries.
+    pub(super) fn keeps_up(&self, position: LogPosition) -> bool {
+        self.has_caught_up(position) || self.extra().lag == Some(Lag::Close)
     }
 
     /// Forgets what the peer answered to an earlier leadership.

@@ -181,7 +181,7 @@ impl<I: Id> Election<I> {
             return None;
         };
         // A step during a transfer would leave the successor behind.
-        if lead.is_handing_over || !self.change_allowed || !self.is_confirmed() {
+        if lead.is_handing_over || !self.is_confirmed() {
             return None;
         }
         let peer = |id: &I| self.peers.get(self.index_of(id)?);
@@ -196,6 +196,7 @@ impl<I: Id> Election<I> {
             |id| peer(id).is_some_and(|peer| peer.membership == Delivery::Confirmed),
             |id| peer(id).is_some_and(|peer| peer.extra().lost_disk.is_some()),
         );
+        let step = self.wait_for_logs(step);
         let waiting_for = match &step {
             Step::Wait(nodes) => nodes.clone(),
             _ => Vec::new(),

@@ -64,8 +64,11 @@ impl<I: Id> Election<I> {
         Ok(())
     }
 
-    /// Hands over, after the owner has finished its work.
-    fn start_transfer(&mut self, now: Timestamp, to: I) {
+    /// Hands over, after the successor has come close and the owner has finished its work.
+    pub(super) fn start_transfer(&mut self, now: Timestamp, to: I) {
+        if self.awaits_successor() {
+            return;
+        }
         if let Role::Leader(lead) = &self.role
             && let Some(then) = lead.drain
         {
@@ -77,7 +80,11 @@ impl<I: Id> Election<I> {
             return;
         }
         self.state.set_transferring_to(Some(to.clone()));
-        if !self.drain_first(now, Then::Transfer) {
+        if self.successor().is_some_and(Peer::is_far_behind) {
+            let due = now + self.settings.election_timeout + self.patience();
+            self.timers.set(Timer::Handover, due);
+            self.outbox.state_changed = true;
+        } else if !self.drain_first(now, Then::Transfer) {
             self.hand_over(now, to);
         }
     }
@@ -124,6 +131,9 @@ impl<I: Id> Election<I> {
             );
             return self.on_drained(now);
         }
+        if self.awaits_successor() {
+            return self.cancel_transfer();
+        }
         if let Role::Leader(lead) = &mut self.role
             && std::mem::take(&mut lead.is_handing_over)
         {
@@ -159,6 +169,7 @@ impl<I: Id> Election<I> {
                 let is_chosen = chosen.as_ref() == Some(&peer.id);
                 let behind = Reverse(peer.extra().position.min(position));
                 (
+                    peer.is_far_behind(),
                     !is_chosen,
                     self.is_overdue(peer),
                     behind,
@@ -192,7 +203,8 @@ impl<I: Id> Election<I> {
         // A node that was tried in vain comes last, so that one that cannot win does not keep this leader here.
         let best = successors.min_by_key(|peer| {
             let attempts = peer.extra().transfer_attempts;
-            (attempts, self.is_overdue(peer), peer.progress.rank)
+            let rank = peer.progress.rank;
+            (peer.is_far_behind(), attempts, self.is_overdue(peer), rank)
         });
         if let Some(to) = best.map(|peer| peer.id.clone()) {
             self.start_transfer(now, to);
@@ -211,7 +223,7 @@ impl<I: Id> Election<I> {
         for peer in &mut self.peers {
             let is_preferred = peer.extra().priority > own_priority
                 && peer.may_succeed()
-                && peer.has_caught_up(self.position)
+                && peer.keeps_up(self.position)
                 && target.binary_search(&peer.id).is_ok();
             has_preferred |= is_preferred;
             let since = peer.extra().preferred_since;

@@ -21,6 +21,7 @@ use super::message::RaftMessage;
 use super::pending::PendingRequests;
 use super::replication::Replication;
 use super::store::{LogStore, LogStoreError};
+use super::watchdog::Watchdog;
 use crate::clock::{Alarm, now, seeded};
 use crate::config::Config;
 use crate::error::Error;
@@ -30,6 +31,7 @@ use crate::leadership::Publisher;
 use crate::message::{Command, Inbound, MsgRouter};
 use crate::over::{Node, Over};
 use crate::state::NodeState;
+use crate::store::last_write::LastWrite;
 #[cfg(feature = "tcp")]
 use crate::transport::{Mesh, MeshBuildError, MeshBuilder};
 use crate::waiting::Waiting;
@@ -73,8 +75,9 @@ type RaftOutput<I> = Result<MsgRouter<I, RaftMessage<I>>, LogStoreError>;
 ///   writes them to its own disk. One flush covers the entries that have arrived in the meantime.
 /// - **Memory.** [`LogLimits`] bound everything that the node holds. The sink is always ready: a node that is not
 ///   polled discards messages for which it has no room.
-/// - **Slow parts.** A slow state machine slows down the node's clients. A slow follower slows down nobody. A slow disk
-///   gets smaller flushes. A leader whose disk stalls for a `leadership_timeout` steps down.
+/// - **Slow parts.** A slow state machine slows down the node's clients. A slow follower slows down nobody. A slow disk gets smaller flushes. A leader
+///   whose disk stalls for a `leadership_timeout` steps down. A node whose state machine applies nothing for 10 s logs a warning,
+///   and is [unfit](Command::SetFit) meanwhile. A stopped node waits at most 3 s for its disk.
 /// - **Store errors.** [`LogStoreError::Full`] comes out as an item, and the stream continues. A leader steps down, and
 ///   the node tries again every `leadership_timeout` until there is room. Any other error is the last item.
 /// - **Wakes, time, closing, cancel safety** are the same as for [`TinyRaft`](crate::TinyRaft). When the node has
@@ -94,6 +97,8 @@ pub struct Raft<S, I = NodeId> {
     state_machine: Option<oneshot::Receiver<String>>,
     publisher: Publisher<I>,
     waiting: Waiting<I>,
+    watchdog: Watchdog,
+    last_write: LastWrite,
     alarm: Alarm,
     flush: FlushState,
     /// How often the store has failed since its last flush.
@@ -133,6 +138,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             unproven: None,
             state_machine: None,
             waiting: Waiting::default(),
+            watchdog: Watchdog::new(now()),
+            last_write: LastWrite::default(),
             alarm: Alarm::default(),
             flush: FlushState::Idle,
             failures: 0,
@@ -261,6 +268,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
 
     /// Hands leadership over to this voter; see [`TinyRaft::transfer`](crate::TinyRaft::transfer).
     ///
+    /// While the voter is silent or far behind, this node leads on and accepts writes. If that lasts for an election timeout, the transfer
+    /// ends with a warning.
+    ///
     /// # Errors
     /// This node does not lead; an invalid receiver; a running transfer; a stopped node.
     pub fn transfer(&mut self, to: I) -> Result<(), Error> {
@@ -283,7 +293,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
 
     fn command(&mut self, command: Command<I>) -> Result<(), Error> {
         let now = now();
-        let result = self.core.command(now, command);
+        let result = self.core.command(now, self.watchdog.filter(command));
         self.end_drain_if_idle(now);
         self.on_input();
         result
@@ -438,6 +448,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         }
         self.end_drain_if_idle(now);
         self.check_state_machine();
+        self.watchdog.watch(now, &mut self.core, &self.applied);
         self.accept_requests(now, cx);
         let had_room = self.pending.has_room();
         let result = self.drive_store(now, cx).and_then(|()| self.feed(cx));
@@ -519,7 +530,11 @@ impl<S: LogStore<I> + Unpin, I: Id> Stream for Raft<S, I> {
             }
             // A full disk may never have room again.
             let is_full = matches!(this.flush, FlushState::RetryAt(_));
-            if this.core.election().is_stopped() && (this.core.is_flushed() || is_full) {
+            if this.core.election().is_stopped()
+                && (this.core.is_flushed()
+                    || is_full
+                    || this.last_write.poll_overdue(cx).is_ready())
+            {
                 this.has_ended = true;
                 continue;
             }

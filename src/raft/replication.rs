@@ -90,6 +90,8 @@ pub struct Replication<I = NodeId> {
     role: LogRole<I>,
     /// The last value that was passed to [`Election::allow_membership_change`].
     is_change_allowed: bool,
+    /// The state machine lags, so the leader must not prefer this node.
+    pub(super) hides_priority: bool,
     stats: LogStats,
 }
 
@@ -195,6 +197,7 @@ impl<I: Id> Replication<I> {
             snapshot,
             own_snapshot: None,
             is_change_allowed: false,
+            hides_priority: false,
             stats: LogStats::default(),
         })
     }
@@ -250,7 +253,9 @@ impl<I: Id> Replication<I> {
 
     /// Does everything that is due at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.report_lags();
         self.election.handle_timeout(now);
+        self.election.resume_transfer(now);
         self.follow_election();
         // A process that was suspended no longer leads here, and its store is not to blame.
         if self.flush_deadline().is_some_and(|at| at <= now) {
@@ -304,8 +309,13 @@ impl<I: Id> Replication<I> {
                     match &mut message.kind {
                         MessageKind::Heartbeat { round, .. } => self.on_heartbeat_sent(&to, *round),
                         // A node whose disk hangs could not save a new term, so the leader must not hand over to it.
-                        MessageKind::HeartbeatResponse { position, .. } => {
+                        MessageKind::HeartbeatResponse {
+                            position, priority, ..
+                        } => {
                             *position = self.durable_position().min(*position);
+                            if self.hides_priority {
+                                *priority = (*priority).min(Some(0));
+                            }
                         }
                         _ => {}
                     }

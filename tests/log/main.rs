@@ -11,6 +11,7 @@ mod encrypted;
 mod formats;
 mod input;
 mod known_bugs;
+mod lagging;
 mod linear;
 mod loopback;
 mod lost_disk;

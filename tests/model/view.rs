@@ -35,7 +35,7 @@ const NEVER: [(&str, &str); 10] = [
 /// The `Debug` text of a default `Extra`. A peer without an `Extra` is equivalent.
 const NO_EXTRA: &str = "Extra { withheld: None, deferred_to: None, position: LogPosition { term: 0, index: 0 }, \
     priority: Some(0), preferred_since: None, transfer_attempts: 0, short_leaderships: 0, leads_since: None, \
-    lost_disk: None, has_resigned: false, granted: 0, bound_until: None, is_untold: false }";
+    lost_disk: None, has_resigned: false, granted: 0, bound_until: None, is_untold: false, lag: None }";
 
 /// One value in a `Debug` text.
 #[derive(Debug)]
@@ -163,9 +163,8 @@ impl Writer<'_> {
             // may rely on during a membership change. Every election and every change resets it.
             ("Peer", "membership") => !(self.leads && self.knows),
             // Only leaders read these fields. Every election resets them.
-            ("Peer", "progress") | ("Extra", "position" | "priority" | "preferred_since") => {
-                !self.leads
-            }
+            ("Peer", "progress")
+            | ("Extra", "position" | "priority" | "preferred_since" | "lag") => !self.leads,
             _ => false,
         }
     }

@@ -14,6 +14,9 @@ use crate::raft::message::{
     AppendEntriesResponse, InstallSnapshotResponse, LogHeader, RaftMessage,
 };
 
+/// The lag of a follower is measured in periods. A `leadership_timeout` has this many.
+const LAG_PERIODS: u32 = 4;
+
 #[derive(Clone, Debug)]
 pub(super) struct LeaderState<I> {
     pub(super) term: u64,
@@ -104,7 +107,9 @@ impl<I: Id> Replication<I> {
         if self.election.is_stopped() {
             return Err(ClientError::Stopped);
         }
-        if let Some(to) = self.election.state().transferring_to() {
+        if let Some(to) = self.election.state().transferring_to()
+            && self.election.is_handing_over()
+        {
             return Err(ClientError::Transferring { to: to.clone() });
         }
         let (len, max) = (data.len(), self.limits.proposal);
@@ -229,9 +234,20 @@ impl<I: Id> Replication<I> {
     /// The election itself learns this only from heartbeats. After the report, a follower that has caught up can take over at
     /// once.
     pub(super) fn report_positions(&mut self) {
+        self.report_lags();
         if let LogRole::Leader(leader) = &self.role {
             for follower in &leader.followers {
                 follower.report_position(&self.terms, &mut self.election);
+            }
+        }
+    }
+
+    /// Reports to the election which followers are too far behind for a handover.
+    pub(super) fn report_lags(&mut self) {
+        if let LogRole::Leader(leader) = &self.role {
+            for follower in &leader.followers {
+                let lag = follower.lag(self.commit);
+                self.election.mark_lag(&follower.id, lag);
             }
         }
     }
@@ -329,7 +345,9 @@ impl<I: Id> Replication<I> {
         if let LogRole::Leader(leader) = &mut self.role
             && let Some(follower) = leader.follower(to)
         {
-            follower.on_heartbeat(last, round);
+            let period = (self.leadership_timeout / LAG_PERIODS).as_micros();
+            let period = u64::try_from(period).unwrap_or(u64::MAX);
+            follower.on_heartbeat(last, self.commit, round, period);
         }
         self.update_membership_permission();
     }

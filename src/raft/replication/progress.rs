@@ -14,6 +14,7 @@
 use bytes::Bytes;
 
 use crate::election::Election;
+use crate::election::lag::Lag;
 use crate::id::Id;
 use crate::message::LogPosition;
 use crate::raft::entry::Batch;
@@ -49,6 +50,8 @@ pub(super) struct FollowerProgress<I> {
     matched_at_heartbeat: (u64, u64),
     /// The last index of the log at the last two heartbeats, the older one first.
     heartbeat_ends: [u64; 2],
+    /// The commit index at the start of the last two periods, the older one first.
+    period_commits: [u64; 2],
     state: ProgressState,
     /// Entries from the store that are older than those in memory.
     loaded: Option<Batch>,
@@ -123,6 +126,7 @@ impl<I> FollowerProgress<I> {
             is_due: false,
             matched_at_heartbeat: (0, 0),
             heartbeat_ends: [last; 2],
+            period_commits: [0; 2],
             state: ProgressState::Probe { has_sent: false },
             loaded: None,
         }
@@ -155,8 +159,11 @@ impl<I> FollowerProgress<I> {
         has_changed
     }
 
-    /// A heartbeat goes out to the follower.
-    pub(super) fn on_heartbeat(&mut self, last: u64, round: u64) {
+    /// A heartbeat goes out to the follower. `round` and `period` are in microseconds.
+    pub(super) fn on_heartbeat(&mut self, last: u64, commit: u64, round: u64, period: u64) {
+        if round.checked_div(period) != self.matched_at_heartbeat.0.checked_div(period) {
+            self.period_commits = [self.period_commits[1], commit];
+        }
         self.is_due = true;
         self.matched_at_heartbeat = (round, self.matched);
         self.heartbeat_ends = [self.heartbeat_ends[1], last];
@@ -171,6 +178,18 @@ impl<I> FollowerProgress<I> {
     /// Whether the follower lacks only entries of the last two heartbeat intervals.
     pub(super) fn has_caught_up(&self) -> bool {
         self.matched >= self.heartbeat_ends[0]
+    }
+
+    /// A follower is far behind if it lacks committed entries that are not on their way, or were committed over a period ago.
+    pub(super) fn lag(&self, commit: u64) -> Lag {
+        let is_sent = matches!(self.state, ProgressState::Replicate) && self.next > commit;
+        if self.matched < commit && !is_sent || self.matched < self.period_commits[0] {
+            Lag::Far
+        } else if self.has_caught_up() {
+            Lag::Close
+        } else {
+            Lag::Moderate
+        }
     }
 
     pub(super) fn needs_snapshot(&self) -> bool {

@@ -55,6 +55,25 @@ async fn openraft_1795_a_failed_log_read_ends_the_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stopped_node_waits_for_a_slow_flush_but_not_for_one_that_hangs() {
+    let (traced, _guard) = support::traces::listen(tracing::Level::WARN);
+    let mut group = Group::new(3, LogLimits::default());
+    group.run(ms(100)).await;
+    group.nodes[&1].store().trouble.borrow_mut().stalls = true;
+    group.nodes[&2].store().trouble.borrow_mut().flush_time = ms(1_000);
+    let _ = group.client(1).propose("x").now_or_never();
+    group.run(ms(1)).await;
+    group.nodes.values_mut().for_each(Raft::stop);
+    while group.ended.len() < 2 {
+        group.run(ms(100)).await;
+    }
+    assert_eq!(group.ended, [3, 2]);
+    let hanging = group.nodes.remove(&1).unwrap();
+    group.until(hanging.count()).await;
+    assert_eq!(traced.count("ends without its last write"), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_stops_although_its_disk_is_full() {
     let mut group = Group::new(1, LogLimits::default());
     group.run(ms(100)).await;

@@ -1,0 +1,100 @@
+//! Notices a state machine that lags or hangs. Its node still stores entries and answers heartbeats, so no other node can tell. As the
+//! leader, that node would leave all clients waiting.
+
+use std::time::{Duration, Instant};
+
+use super::applied_index::AppliedIndex;
+use super::replication::Replication;
+use crate::id::Id;
+use crate::message::Command;
+
+/// A state machine hangs if it applies nothing for this long. Encoding a large snapshot can take seconds.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// So many checks must agree, because the whole process may have been suspended between two of them.
+const MIN_CHECKS: u32 = 4;
+
+/// The number of checks per `leadership_timeout`. A lag must show before the leader hands over to a preferred node.
+const CHECKS_PER_TIMEOUT: u32 = 4;
+
+/// Needs no timer: heartbeats and campaigns poll the node often enough.
+#[derive(Debug)]
+pub(super) struct Watchdog {
+    next_check: Instant,
+    /// The applied index and the commit index at the last check.
+    applied: u64,
+    commit: u64,
+    /// When the state machine last made progress or had nothing to do, and the number of checks since.
+    worked_at: Instant,
+    checks: u32,
+    hangs: bool,
+    /// The last value of [`Command::SetFit`].
+    is_fit: bool,
+}
+
+impl Watchdog {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            next_check: now,
+            applied: 0,
+            commit: 0,
+            worked_at: now,
+            checks: 0,
+            hangs: false,
+            is_fit: true,
+        }
+    }
+
+    /// Passes on a command. A node is fit only if its owner says so and its state machine works.
+    pub(super) fn filter<I>(&mut self, mut command: Command<I>) -> Command<I> {
+        if let Command::SetFit(is_fit) = &mut command {
+            self.is_fit = *is_fit;
+            *is_fit &= !self.hangs;
+        }
+        command
+    }
+
+    #[inline]
+    pub(super) fn watch<I: Id>(
+        &mut self,
+        now: Instant,
+        core: &mut Replication<I>,
+        applied: &AppliedIndex,
+    ) {
+        if now >= self.next_check {
+            self.check(now, core, applied.get());
+        }
+    }
+
+    #[cold]
+    fn check<I: Id>(&mut self, now: Instant, core: &mut Replication<I>, applied: u64) {
+        self.next_check = now + core.leadership_timeout() / CHECKS_PER_TIMEOUT;
+        // A preferred node that has restarted must replay its log before it takes over again.
+        let lags = applied < self.commit;
+        core.hides_priority = lags;
+        if lags && applied == self.applied {
+            self.checks = self.checks.saturating_add(1);
+        } else {
+            (self.worked_at, self.checks) = (now, 0);
+        }
+        (self.applied, self.commit) = (applied, core.commit());
+        let hangs = self.checks >= MIN_CHECKS && now >= self.worked_at + PATIENCE;
+        if std::mem::replace(&mut self.hangs, hangs) == hangs {
+            return;
+        }
+        let node = core.election().node_id();
+        if hangs {
+            tracing::warn!(
+                ?node,
+                entry = applied + 1,
+                commit = self.commit,
+                "the state machine has applied nothing for {PATIENCE:?}, so this node is unfit to lead: find what blocks it, or restart the node"
+            );
+        } else {
+            // A warning, so that it is in every log that has the problem.
+            tracing::warn!(?node, "the state machine works again");
+        }
+        // Only a stopped node returns an error, and it does not lead.
+        let _ = core.command(now, Command::SetFit(self.is_fit && !hangs));
+    }
+}

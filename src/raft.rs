@@ -17,6 +17,8 @@ mod applied_index;
 mod bulk;
 mod client;
 mod compaction;
+#[cfg(feature = "serde")]
+mod digest;
 mod entry;
 mod error;
 mod feed;
@@ -29,6 +31,7 @@ mod pending;
 #[cfg(feature = "codec")]
 mod remote;
 mod replication;
+mod rules;
 mod session;
 mod sizes;
 #[cfg(feature = "codec")]
@@ -49,7 +52,7 @@ pub use message::RaftMessage;
 #[doc(hidden)]
 pub use message::{
     AppendEntries, AppendEntriesResponse, Conflict, InstallSnapshot, InstallSnapshotResponse,
-    LogHeader,
+    LogHeader, Report,
 };
 pub use node::Raft;
 #[doc(hidden)]

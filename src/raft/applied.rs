@@ -24,12 +24,16 @@ pub enum Applied {
     ///
     /// The parts come in order. A part at offset 0 begins a new snapshot, even if the one before is incomplete.
     Snapshot(SnapshotPart),
+    /// The replicas compare their states after the entry with this index. Pass the index and the present state to `Client::report_state`
+    /// (feature `serde`). Only [`Raft::applied_with_rules`](super::Raft::applied_with_rules) gives this item.
+    Compare(u64),
 }
 
 /// One item that the node sends to the stream.
 #[derive(Debug)]
 pub(super) enum FeedItem {
     Batch(Batch),
+    Compare(u64),
     Snapshot(SnapshotPart),
 }
 
@@ -45,6 +49,8 @@ pub struct AppliedStream {
     entries: Option<Entries>,
     /// The index of the newest item that was returned or skipped.
     returned: u64,
+    /// The entry after which the state is compared.
+    compared: Option<u64>,
     reporter: AppliedReporter,
     has_ended: bool,
 }
@@ -60,17 +66,21 @@ impl AppliedStream {
             feed,
             entries: None,
             returned: after,
+            compared: None,
             reporter,
             has_ended: false,
         }
     }
 
-    /// The next proposal of the current batch.
+    /// The next proposal of the current batch, but none after the entry at which the state is compared.
     fn next_entry(&mut self) -> Option<Entry> {
         for entry in self.entries.as_mut()? {
             self.returned = entry.index;
             if entry.kind != EntryKind::Noop {
                 return Some(entry);
+            }
+            if self.compared == Some(entry.index) {
+                return None;
             }
         }
         self.entries = None;
@@ -86,12 +96,19 @@ impl Stream for AppliedStream {
         loop {
             // The caller has applied all earlier items.
             this.reporter.set(this.returned);
+            if let Some(index) = this.compared.take_if(|index| *index == this.returned) {
+                return Poll::Ready(Some(Applied::Compare(index)));
+            }
             if let Some(entry) = this.next_entry() {
                 return Poll::Ready(Some(Applied::Entry(entry)));
+            }
+            if this.compared == Some(this.returned) {
+                continue;
             }
             // No-ops at the end of the batch count as applied.
             this.reporter.set(this.returned);
             match ready!(this.feed.poll_recv(cx)) {
+                Some(FeedItem::Compare(index)) => this.compared = Some(index),
                 Some(FeedItem::Batch(batch)) => this.entries = Some(batch.into_entries()),
                 Some(FeedItem::Snapshot(part)) => {
                     if part.end() == part.snapshot.len {

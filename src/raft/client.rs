@@ -10,7 +10,9 @@ use tokio::sync::watch;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::yield_now;
 
+use super::entry::unique_id;
 use super::error::{ClientError, CompactError};
+use super::rules::SharedRules;
 use super::session::Session;
 #[cfg(feature = "codec")]
 use super::session::Sessions;
@@ -69,6 +71,7 @@ pub struct Client<I = NodeId> {
     bulk_permits: Arc<Semaphore>,
     pub(super) wants_snapshot: Arc<AtomicBool>,
     max_proposal: usize,
+    pub(super) rules: Arc<SharedRules>,
     /// The sessions of the newest [`Raft::state_machine`](super::Raft::state_machine).
     #[cfg(feature = "codec")]
     pub(super) sessions: watch::Sender<watch::Receiver<Sessions>>,
@@ -82,6 +85,7 @@ impl<I> Clone for Client<I> {
             bulk_permits: Arc::clone(&self.bulk_permits),
             wants_snapshot: Arc::clone(&self.wants_snapshot),
             max_proposal: self.max_proposal,
+            rules: Arc::clone(&self.rules),
             #[cfg(feature = "codec")]
             sessions: self.sessions.clone(),
         }
@@ -111,6 +115,7 @@ impl<I: Id> Client<I> {
             bulk_permits: Arc::new(Semaphore::new(permits)),
             wants_snapshot: Arc::default(),
             max_proposal,
+            rules: Arc::default(),
             #[cfg(feature = "codec")]
             sessions: watch::Sender::new(watch::channel(Sessions::default()).1),
         };
@@ -163,8 +168,16 @@ impl<I: Id> Client<I> {
     /// The errors of [`propose`](Self::propose). Trying again is always safe: an unused session is evicted when others
     /// need its place.
     pub async fn session(&self) -> Result<Session, ClientError<I>> {
-        let index = self.propose(Session::open()).await?;
-        Ok(Session::new(index))
+        loop {
+            let term = self.rules.term_of_ids();
+            let index = self.propose(Session::open()).await?;
+            // If the rules or the term have changed meanwhile, the id is unknown.
+            if term == self.rules.term_of_ids() {
+                return Ok(Session::dated(
+                    term.map_or(index, |term| unique_id(term, index)),
+                ));
+            }
+        }
     }
 
     /// Waits until the state machine of this node, the leader, has applied everything that was committed before the

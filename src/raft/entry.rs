@@ -34,6 +34,21 @@ impl EntryKind {
     }
 }
 
+/// The mixer of `SplitMix64`. Ids and digests depend on it, so it must never change.
+pub(super) fn mix(number: u64) -> u64 {
+    let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
+}
+
+/// An id from 2^52 to 2^53 for the entry at this position. The term tells the lives of a cluster apart: a new cluster takes its first term
+/// from the date, and `force_nodes` skips many terms.
+pub(super) fn unique_id(term: u64, index: u64) -> u64 {
+    const FIRST: u64 = 1 << 52;
+    FIRST + mix(term).wrapping_add(index) % FIRST
+}
+
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]

@@ -19,6 +19,8 @@ pub(super) struct Feeder {
     next: u64,
     /// The snapshot that is being sent, and the offset of its next part.
     snapshot: Option<(Snapshot, u64)>,
+    /// The entry after which the state is compared, until the stream knows it.
+    compared: Option<u64>,
 }
 
 impl Feeder {
@@ -29,8 +31,14 @@ impl Feeder {
             sender: PollSender::new(sender),
             next: after.saturating_add(1),
             snapshot: None,
+            compared: None,
         };
         (feeder, AppliedStream::new(feed, after, reporter))
+    }
+
+    /// Asks the state machine for its state after the entry at `index`. No effect if it gets past that entry first.
+    pub(super) fn compare_at(&mut self, index: u64) {
+        self.compared = Some(index);
     }
 
     /// Sends committed entries while the stream has room. Reads the store only if `may_read`. Returns `Ready` only with an
@@ -43,6 +51,15 @@ impl Feeder {
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), FeedError>> {
         loop {
+            // Between the parts of a snapshot, a state on disk is incomplete.
+            if let Some(index) = self.compared
+                && self.snapshot.is_none()
+            {
+                ready!(self.sender.poll_reserve(cx)).map_err(|_| FeedError::Dropped)?;
+                self.compared = None;
+                let sent = self.sender.send_item(FeedItem::Compare(index));
+                sent.map_err(|_| FeedError::Dropped)?;
+            }
             if self.next > core.commit() {
                 return Poll::Pending;
             }
@@ -53,6 +70,7 @@ impl Feeder {
                 _ => ready!(self.poll_read(core, store, cx))?,
             };
             match &feed {
+                FeedItem::Compare(_) => {}
                 FeedItem::Batch(batch) => self.next = batch.last() + 1,
                 FeedItem::Snapshot(part) => {
                     let is_last = part.end() == part.snapshot.len;

@@ -27,6 +27,8 @@ pub enum RaftMessage<I = NodeId> {
     InstallSnapshot(InstallSnapshot),
     #[doc(hidden)]
     InstallSnapshotResponse(InstallSnapshotResponse),
+    #[doc(hidden)]
+    Report(Report),
     /// A kind that this version does not know. A codec returns it for a message from a newer version. A node counts it in
     /// [`LogStats::unsupported`](super::LogStats::unsupported), and never sends it.
     #[cfg_attr(feature = "serde", serde(skip))]
@@ -197,6 +199,20 @@ impl InstallSnapshotResponse {
             is_incomplete: false,
         }
     }
+}
+
+/// A follower's response to the leader's question about its state machine.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Report {
+    /// The round is that of the question.
+    pub header: LogHeader,
+    /// The newest rules that the follower knows and allows.
+    pub rules: u32,
+    /// An index, and the digest of the state after that entry.
+    pub digest: Option<(u64, u64)>,
 }
 
 impl<I> RaftMessage<I> {

@@ -20,6 +20,7 @@ use super::limits::LogLimits;
 use super::message::RaftMessage;
 use super::pending::PendingRequests;
 use super::replication::Replication;
+use super::rules::Surveyor;
 use super::store::{LogStore, LogStoreError};
 use super::watchdog::Watchdog;
 use crate::clock::{Alarm, now, seeded};
@@ -91,6 +92,7 @@ pub struct Raft<S, I = NodeId> {
     pending: PendingRequests<I>,
     applied: AppliedIndex,
     feeder: Option<Feeder>,
+    surveyor: Option<Box<Surveyor<I>>>,
     /// The last entry that the state machine has applied, until this node knows whether its cluster has committed it.
     unproven: Option<u64>,
     /// Resolves if the future of [`state_machine`](Self::state_machine) ends before the node.
@@ -135,6 +137,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             pending: PendingRequests::new(),
             applied: AppliedIndex::new(),
             feeder: None,
+            surveyor: None,
             unproven: None,
             state_machine: None,
             waiting: Waiting::default(),
@@ -168,11 +171,31 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             self.set_fit(true);
         }
         self.state_machine = None;
+        self.surveyor = None;
         self.unproven = Some(after).filter(|after| *after > self.core.commit());
         let (feeder, stream) = Feeder::new(after, self.applied.reporter(after));
         self.feeder = Some(feeder);
         self.alarm.wake();
         stream
+    }
+
+    /// The [committed entries](Self::applied) for a state machine that knows the [rules](crate::guide::log#change-the-rules) up to `newest`,
+    /// and is compared with the other replicas. The example `kv` has such a loop:
+    ///
+    /// - Pass `newest` to [`SessionLimits::rules`](super::SessionLimits::rules), too.
+    /// - Run each command by [`Sessions::rules`](super::Sessions::rules), and make a snapshot when they change.
+    /// - Call [`Client::report_rules`] before you take each item.
+    /// - Answer [`Applied::Compare`](super::Applied::Compare).
+    pub fn applied_with_rules(&mut self, after: u64, newest: u32) -> AppliedStream {
+        let stream = self.applied(after);
+        self.surveyor = Some(Box::new(Surveyor::new(&self.client, newest)));
+        stream
+    }
+
+    /// The [replicas whose states differ](crate::guide::log#replicas-that-differ), each with the entry at which that was noticed. Only the
+    /// leader knows them.
+    pub fn differing(&self) -> impl Iterator<Item = (&I, u64)> {
+        self.surveyor.iter().flat_map(|it| it.survey.differing())
     }
 
     /// A view of this node's leadership for the rest of the program.
@@ -242,6 +265,11 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         reason = "the signature of `TinyRaft::on_receive`"
     )]
     pub fn on_receive(&mut self, from: I, message: RaftMessage<I>) {
+        if let Some(surveyor) = &mut self.surveyor
+            && surveyor.survey.receive(&self.core, &from, &message)
+        {
+            return self.alarm.wake();
+        }
         self.core.receive(now(), &from, message);
         self.on_input();
     }
@@ -357,6 +385,16 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     }
 
     fn accept_requests(&mut self, now: Instant, cx: &mut Context<'_>) {
+        if let Some(surveyor) = &mut self.surveyor
+            && surveyor.update(
+                now,
+                &mut self.core,
+                self.applied.get(),
+                self.feeder.as_mut(),
+            )
+        {
+            return;
+        }
         self.pending.retry(&mut self.core, now);
         while self.pending.has_room() {
             match self.requests.poll_recv(cx) {
@@ -495,7 +533,10 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         if self.has_ended {
             return None;
         }
-        let output = self.core.poll_output()?;
+        let Some(output) = self.core.poll_output() else {
+            let surveyor = self.surveyor.as_mut().filter(|_| self.core.is_saved())?;
+            return surveyor.survey.poll_output().map(Ok);
+        };
         if let MsgRouter::ToSelf(state) = &output {
             self.publisher.show(state.clone(), self.core.state());
         }

@@ -65,7 +65,7 @@ impl<I: Id> Client<I> {
         }
         match SessionProposal::parse(&request)? {
             SessionProposal::Open => {
-                let id = self.propose(request).await?;
+                let id = self.session().await?.id();
                 Ok(Bytes::copy_from_slice(&id.to_le_bytes()))
             }
             SessionProposal::Command {
@@ -76,6 +76,9 @@ impl<I: Id> Client<I> {
             } => {
                 let request = SessionRequest::new(session, serial, settled, data)?;
                 self.run(&request).await
+            }
+            SessionProposal::Rules(_) => {
+                Err(SessionError::Invalid("only the leader puts rules in force".to_owned()).into())
             }
             SessionProposal::Close { .. } => {
                 self.propose(request).await?;
@@ -121,7 +124,7 @@ impl<I: Id + DeserializeOwned> LeaderFinder<I> {
         let id = self.send(Session::open(), exchange).await?;
         let id = id[..].try_into().map(u64::from_le_bytes);
         let id = id.map_err(|_| SessionError::Invalid("the node has sent no session".to_owned()));
-        Ok(Session::new(id?))
+        Ok(Session::dated(id?))
     }
 
     /// Runs a command of a session, and returns its answer. Repeats the request until a leader answers. The command runs once.
@@ -137,7 +140,10 @@ impl<I: Id + DeserializeOwned> LeaderFinder<I> {
         F: Future<Output = io::Result<B>>,
         B: AsRef<[u8]>,
     {
-        self.send(request.into(), exchange).await
+        match self.send(request.into(), exchange).await {
+            Err(ClientError::Session(error)) => Err(request.explain(error).into()),
+            answer => answer,
+        }
     }
 
     /// Reads the current state (linearizable): returns what the leader's service answers to the query.

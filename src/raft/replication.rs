@@ -11,6 +11,7 @@ mod progress;
 mod read;
 mod snapshot;
 mod storage;
+mod survey;
 mod write_behind;
 
 use std::time::{Duration, Instant};
@@ -38,6 +39,7 @@ use write_behind::WriteBehind;
 pub use progress::Read;
 pub use read::ReadIndex;
 pub(super) use storage::PER_NEW_BYTE;
+pub(super) use survey::{MachineView, Survey};
 
 /// The replicated log of one node, driven by hand. [`Raft`](super::Raft) drives it on tokio.
 ///
@@ -230,6 +232,7 @@ impl<I: Id> Replication<I> {
             RaftMessage::InstallSnapshotResponse(response) => self
                 .admit(response.header)
                 .and_then(|()| self.on_install_snapshot_response(from, &response)),
+            RaftMessage::Report(report) => self.admit(report.header).and(Err(Discarded::Stale)),
             RaftMessage::Unknown => Err(Discarded::Unsupported),
         };
         if self.heard() > before {

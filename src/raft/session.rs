@@ -13,6 +13,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 
@@ -20,6 +21,7 @@ pub use limits::SessionLimits;
 #[cfg(feature = "codec")]
 pub(super) use request::SessionProposal;
 pub use request::SessionRequest;
+pub(super) use request::rules_proposal;
 pub use table::Sessions;
 
 use crate::error::debug_as_display;
@@ -59,14 +61,23 @@ pub struct Session {
 }
 
 impl Session {
-    /// The session that was opened by the entry at index `id`.
+    /// The session with this [id](Self::id). Its serial numbers begin with 1.
     #[must_use]
     pub fn new(id: u64) -> Self {
         Self::resume(id, 0)
     }
 
+    /// A new session whose serial numbers begin with the date in microseconds.
+    ///
+    /// A restored cluster gives the id of an old session to another client. If both counted from 1, the old client would get the other's
+    /// answers, and its commands would never run. With dates, its numbers are long settled there, so every release refuses them.
+    pub(super) fn dated(id: u64) -> Self {
+        let date = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+        Self::resume(id, u64::try_from(date).unwrap_or_default())
+    }
+
     /// A session that continues after the serial number `serial`, for a client that has restarted and stored both
-    /// numbers.
+    /// numbers. Take `serial` from [`SessionRequest::serial`]: the numbers need not begin with 1.
     ///
     /// All earlier commands are settled, as if their requests had been dropped.
     #[must_use]
@@ -78,7 +89,7 @@ impl Session {
         }
     }
 
-    /// The id of the session: the index of the entry that opened it.
+    /// The id of the session: the [id of the entry](Sessions::id_of) that opened it.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
@@ -121,7 +132,7 @@ impl Session {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum SessionError {
-    /// The session was closed, evicted or never opened. Whether the command ran before that is unknown.
+    /// The session was closed, evicted or never opened, or the cluster was restored. Whether the command ran before that is unknown.
     Expired,
     /// The client has settled the command, so its answer is gone. It will not run any more. Whether it ran earlier is
     /// unknown.

@@ -1,6 +1,8 @@
 //! A state that the log keeps equal on all nodes, with its sessions and snapshots.
 
+use std::any::Any;
 use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::task::Poll;
 
@@ -12,6 +14,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::applied::{Applied, AppliedStream};
 use super::client::Client;
+use super::entry::Entry;
 use super::error::CompactError;
 use super::node::Raft;
 use super::session::{SessionLimits, Sessions};
@@ -26,6 +29,9 @@ const MIN_BYTES: usize = 1 << 20;
 
 /// How many bytes an entry counts for in addition to its data.
 const OVERHEAD: usize = 64;
+
+const PANICKED: &str =
+    "the command has panicked: start all nodes with a release that answers it without a panic";
 
 impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Keeps `state` equal on all nodes: applies each committed command to it, exactly once and in the same order.
@@ -61,11 +67,13 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// - **To change the type of the state later,** begin with an enum that has one variant, and add one for each version. No other type
     ///   can become an enum.
     /// - **The node ends** if the future ends first: because an entry or a snapshot is unreadable, `run` has panicked, or the future was
-    ///   dropped.
+    ///   dropped. The error names the entry.
+    /// - **The replicas are [compared](crate::guide::log#replicas-that-differ).** To change the effect of a command, use
+    ///   [`state_machine_with_rules`](Self::state_machine_with_rules).
     pub fn state_machine<T, A, F>(
         &mut self,
         state: T,
-        run: F,
+        mut run: F,
     ) -> (
         watch::Receiver<T>,
         impl Future<Output = ()> + use<S, I, T, A, F>,
@@ -75,11 +83,34 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         A: Into<Bytes>,
         F: FnMut(&mut T, &[u8]) -> A,
     {
+        self.state_machine_with_rules(state, 0, move |state, _, command| run(state, command))
+    }
+
+    /// A [`state_machine`](Self::state_machine) whose commands can change their effect from one release to the next.
+    ///
+    /// `run` gets the number of the [rules](crate::guide::log#change-the-rules) in force, and must know all rules from 0 to `newest`. The number
+    /// rises when all members have called [`Client::allow_rules`], at the same entry on all of them. A node that lacks the rules in force
+    /// ends.
+    pub fn state_machine_with_rules<T, A, F>(
+        &mut self,
+        state: T,
+        newest: u32,
+        run: F,
+    ) -> (
+        watch::Receiver<T>,
+        impl Future<Output = ()> + use<S, I, T, A, F>,
+    )
+    where
+        T: Serialize + DeserializeOwned,
+        A: Into<Bytes>,
+        F: FnMut(&mut T, u32, &[u8]) -> A,
+    {
+        let limits = SessionLimits::default().rules(newest);
         let (state, view) = watch::channel(state);
-        let (sessions, answers) = watch::channel(Sessions::default());
+        let (sessions, answers) = watch::channel(Sessions::new(limits));
         let client = self.client();
         client.sessions.send_replace(answers);
-        let machine = StateMachine {
+        let mut machine = StateMachine {
             client,
             sessions,
             state,
@@ -87,14 +118,19 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             new_bytes: 0,
             snapshot_len: 0,
             compacting: None,
+            has_new_rules: false,
+            panic: None,
         };
-        let applied = self.applied(0);
+        let applied = self.applied_with_rules(0, newest);
         let (failure, failed) = oneshot::channel();
         self.watch_state_machine(failed);
         let applying = async move {
             if let Err(reason) = machine.apply_all(applied).await {
                 // The node may have ended.
                 let _ = failure.send(reason);
+            }
+            if let Some(panic) = machine.panic {
+                resume_unwind(panic);
             }
         };
         (view, applying)
@@ -112,6 +148,10 @@ struct StateMachine<I, T, F> {
     new_bytes: usize,
     snapshot_len: usize,
     compacting: Option<Compacting>,
+    /// A snapshot is due, because it tells releases without rules that they are too old.
+    has_new_rules: bool,
+    /// A panic of `run`. It continues when the node has the reason.
+    panic: Option<Box<dyn Any + Send>>,
 }
 
 impl<I, T, A, F> StateMachine<I, T, F>
@@ -119,27 +159,19 @@ where
     I: Id,
     T: Serialize + DeserializeOwned,
     A: Into<Bytes>,
-    F: FnMut(&mut T, &[u8]) -> A,
+    F: FnMut(&mut T, u32, &[u8]) -> A,
 {
-    async fn apply_all(mut self, mut applied: AppliedStream) -> Result<(), String> {
+    async fn apply_all(&mut self, mut applied: AppliedStream) -> Result<(), String> {
         self.snapshot()?;
         let mut snapshot = Vec::new();
         while let Some(item) = self.next(&mut applied).await {
             match item {
                 Applied::Entry(entry) => {
-                    let (state, run) = (&self.state, &mut self.run);
-                    let run = |command: Bytes| {
-                        let mut answer = Bytes::new();
-                        state.send_modify(|state| answer = run(state, &command).into());
-                        answer
-                    };
-                    let mut result = Ok(None);
-                    self.sessions
-                        .send_modify(|sessions| result = sessions.apply(&entry, run));
+                    let result = self.apply(&entry);
                     result.map_err(|error| format!("entry {}: {error}", entry.index))?;
-                    self.new_bytes += entry.data.len() + OVERHEAD;
                     self.compact_if_due(entry.index);
                 }
+                Applied::Compare(index) => self.client.report_state(index, &*self.state.borrow()),
                 Applied::Snapshot(part) => {
                     if part.offset == 0 {
                         snapshot.clear();
@@ -152,8 +184,32 @@ where
                     }
                 }
             }
+            self.client.report_rules(&self.sessions.borrow());
         }
         Ok(())
+    }
+
+    fn apply(&mut self, entry: &Entry) -> Result<(), String> {
+        let rules = self.sessions.borrow().rules();
+        let (state, run) = (&self.state, &mut self.run);
+        let run = |command: Bytes| {
+            let mut answer = Bytes::new();
+            state.send_modify(|state| answer = run(state, rules, &command).into());
+            answer
+        };
+        let mut result = Ok(None);
+        let apply = |sessions: &mut Sessions| {
+            result = sessions.apply(entry, run);
+            self.has_new_rules |= sessions.rules() != rules;
+        };
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.sessions.send_modify(apply))) {
+            // If the node shares the task, the panic ends it before it can name the entry.
+            tracing::error!("entry {}: {PANICKED}", entry.index);
+            self.panic = Some(panic);
+            return Err(PANICKED.to_owned());
+        }
+        self.new_bytes += entry.data.len() + OVERHEAD;
+        result.map(drop).map_err(|error| error.to_string())
     }
 
     /// The next item. Meanwhile, a snapshot can be written.
@@ -173,11 +229,11 @@ where
     }
 
     fn compact_if_due(&mut self, index: u64) {
-        let is_due = self.new_bytes >= self.snapshot_len.max(MIN_BYTES);
+        let is_due = self.has_new_rules || self.new_bytes >= self.snapshot_len.max(MIN_BYTES);
         if self.compacting.is_some() || !(is_due || self.client.wants_snapshot()) {
             return;
         }
-        self.new_bytes = 0;
+        (self.new_bytes, self.has_new_rules) = (0, false);
         let snapshot = match self.snapshot() {
             Ok(snapshot) => snapshot,
             // The log still has everything, for a release with another type.
@@ -197,13 +253,13 @@ where
         let parts = (&*self.state.borrow(), sessions);
         let snapshot = postcard::to_extend(&parts, vec![FORMAT]);
         let snapshot = snapshot.map_err(|error| format!("the state cannot be encoded: {error}"))?;
-        let restored = decode::<T>(&snapshot);
+        let restored = decode::<T>(&snapshot, self.sessions.borrow().limits());
         restored.map_err(|error| format!("postcard cannot restore the state's type: {error}"))?;
         Ok(snapshot)
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        let (state, sessions) = decode(snapshot)?;
+        let (state, sessions) = decode(snapshot, self.sessions.borrow().limits())?;
         self.sessions.send_replace(sessions);
         self.state.send_replace(state);
         (self.new_bytes, self.snapshot_len) = (0, snapshot.len());
@@ -211,12 +267,15 @@ where
     }
 }
 
-fn decode<T: DeserializeOwned>(snapshot: &[u8]) -> Result<(T, Sessions), String> {
+fn decode<T: DeserializeOwned>(
+    snapshot: &[u8],
+    limits: SessionLimits,
+) -> Result<(T, Sessions), String> {
     let Some((&FORMAT, content)) = snapshot.split_first() else {
         return Err("another program or a newer release wrote it".to_owned());
     };
-    let (state, sessions): (T, Bytes) =
-        postcard::from_bytes(content).map_err(|error| error.to_string())?;
-    let sessions = Sessions::decode(SessionLimits::default(), &sessions);
+    let (state, sessions): (T, Bytes) = postcard::from_bytes(content)
+        .map_err(|error| format!("this release cannot read the state: {error}"))?;
+    let sessions = Sessions::decode(limits, &sessions);
     Ok((state, sessions.map_err(|error| error.to_string())?))
 }

@@ -36,7 +36,7 @@ mod bytes {
 
     /// The tag of an election message, and the number of known tags. Serde writes each variant's number as its tag.
     const ELECTION: u32 = 0;
-    const TAGS: u32 = 5;
+    const TAGS: u32 = 6;
 
     impl<I: Id + Serialize + DeserializeOwned> Wire for RaftMessage<I> {
         const NAME: &'static str = "log";

@@ -214,7 +214,7 @@ fn messages_of_unknown_kinds_are_read_and_never_sent() {
     let newer = [before, &[0x55, 1, 2, 3]].concat();
     let unknown = election(MessageKind::Unknown);
     assert_eq!(read(&framed(&newer)).unwrap(), Some(unknown.clone().into()));
-    for tag in [5, 0x7f] {
+    for tag in [6, 0x7f] {
         let newer = framed(&[streamraft::codec::WIRE_VERSION + 1, tag, 1, 2, 3]);
         assert_eq!(read(&newer).unwrap(), Some(RaftMessage::Unknown));
     }

@@ -2,7 +2,8 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | the format version, 1 |
+//! | 1 | the format version: 1 under rules 0, otherwise 2 |
+//! | 8 | in version 2: the rules in force |
 //! | 8, 8, 8 | the limits: sessions, answers, bytes of answers |
 //! | 8 | the number of sessions |
 //! | | for each session, the least recently used first: |
@@ -19,6 +20,7 @@ use super::limits::SessionLimits;
 use super::table::{SessionState, Sessions};
 
 const VERSION: u8 = 1;
+const WITH_RULES: u8 = 2;
 
 impl Sessions {
     /// The sessions as bytes, for the snapshot. All nodes that have applied the same entries get the same bytes.
@@ -28,7 +30,12 @@ impl Sessions {
     pub fn encode(&self) -> Bytes {
         let limits = self.limits();
         let mut to = BytesMut::new();
-        to.put_u8(VERSION);
+        if self.rules() == 0 {
+            to.put_u8(VERSION);
+        } else {
+            to.put_u8(WITH_RULES);
+            to.put_u64_le(self.rules().into());
+        }
         to.put_u64_le(limits.sessions);
         to.put_u64_le(limits.answers);
         to.put_u64_le(limits.answer_bytes);
@@ -51,11 +58,14 @@ impl Sessions {
     /// of `bytes`.
     ///
     /// # Errors
-    /// [`SessionError::Invalid`] if the bytes are damaged, or were written with other limits.
+    /// [`SessionError::Invalid`] if the bytes are damaged, or were written with other limits or newer rules.
     pub fn decode(limits: SessionLimits, bytes: &[u8]) -> Result<Self, SessionError> {
         let mut from = bytes;
         let version = from.try_get_u8().map_err(|_| cut_off())?;
-        if version != VERSION {
+        let mut sessions = Self::new(limits);
+        if version == WITH_RULES {
+            sessions.raise_rules(number(&mut from)?)?;
+        } else if version != VERSION {
             return Err(SessionError::Invalid(format!(
                 "a newer release wrote the sessions, in format version {version}: run that release or a later one"
             )));
@@ -63,7 +73,6 @@ impl Sessions {
         check_limit("sessions", limits.sessions, number(&mut from)?)?;
         check_limit("answers", limits.answers, number(&mut from)?)?;
         check_limit("answer_bytes", limits.answer_bytes, number(&mut from)?)?;
-        let mut sessions = Self::new(limits);
         let (count, mut last_used) = (number(&mut from)?, 0);
         if count > limits.sessions {
             return Err(damaged("there are more sessions than allowed"));
@@ -71,7 +80,8 @@ impl Sessions {
         for _ in 0..count {
             let (id, state) = session(&limits, &mut from)?;
             let is_in_order = state.last_used > last_used;
-            if id == 0 || id > state.last_used || sessions.contains(id) || !is_in_order {
+            let is_ahead = sessions.rules() == 0 && id > state.last_used;
+            if id == 0 || is_ahead || sessions.contains(id) || !is_in_order {
                 return Err(damaged("the sessions are not in order"));
             }
             last_used = state.last_used;

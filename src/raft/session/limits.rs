@@ -17,6 +17,7 @@ pub struct SessionLimits {
     pub(super) sessions: u64,
     pub(super) answers: u64,
     pub(super) answer_bytes: u64,
+    pub(super) rules: u32,
 }
 
 impl Default for SessionLimits {
@@ -25,6 +26,7 @@ impl Default for SessionLimits {
             sessions: 4_096,
             answers: 64,
             answer_bytes: 16 << 10,
+            rules: 0,
         }
     }
 }
@@ -51,6 +53,19 @@ impl SessionLimits {
     pub fn answer_bytes(mut self, bytes: u64) -> Self {
         self.answer_bytes = bytes.max(1);
         self
+    }
+
+    /// The newest [rules](crate::guide::log#change-the-rules) that this release knows. An entry or a snapshot with newer ones is an error.
+    /// The default is 0. Only this limit may differ between nodes.
+    pub fn rules(mut self, newest: u32) -> Self {
+        self.rules = newest;
+        self
+    }
+
+    /// The value of [`rules`](Self::rules).
+    #[must_use]
+    pub fn get_rules(&self) -> u32 {
+        self.rules
     }
 
     /// The value of [`sessions`](Self::sessions).

@@ -2,9 +2,10 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | [`OPEN`], [`COMMAND`] or [`CLOSE`]; no UTF-8 text contains these bytes |
+//! | 1 | [`OPEN`], [`COMMAND`], [`CLOSE`] or [`RULES`]; no UTF-8 text contains these bytes |
 //! | 8, 8, 8 | of a command: session, serial number, settled |
 //! | 8 | of `CLOSE`: the session |
+//! | 8 | of `RULES`: the rules from this entry on |
 //! | the rest | of a command: its data |
 //!
 //! Numbers are little-endian `u64`s.
@@ -18,6 +19,10 @@ use super::SessionError;
 const OPEN: u8 = 0xf8;
 const COMMAND: u8 = 0xf9;
 const CLOSE: u8 = 0xfa;
+const RULES: u8 = 0xfc;
+
+/// Serial numbers that begin with the date in microseconds are above this one. No session counts that far.
+const DATED: u64 = 1 << 50;
 
 /// A command of a [`Session`](super::Session), to be proposed as often as necessary.
 ///
@@ -42,7 +47,7 @@ pub struct SessionRequest {
     settled: u64,
     proposal: Bytes,
     /// Tells the session that the request still exists.
-    _held: Option<Arc<()>>,
+    held: Option<Arc<()>>,
 }
 
 impl SessionRequest {
@@ -52,7 +57,10 @@ impl SessionRequest {
 
     /// A command with these numbers.
     ///
-    /// The client numbers the commands of a session from 1. With `settled`, the client says that it needs no more
+    /// The client numbers the commands of a session upwards. Begin with the date in microseconds: then a restored cluster never takes
+    /// them for the commands of another session with the same id.
+    ///
+    /// With `settled`, the client says that it needs no more
     /// answers to the commands up to that number. Such a command never runs after this one. A client with one command
     /// at a time passes `serial - 1`.
     ///
@@ -66,7 +74,7 @@ impl SessionRequest {
     ) -> Result<Self, SessionError> {
         check(session, serial, settled)?;
         let mut request = Self::held(session, serial, settled, data.as_ref(), Arc::default());
-        request._held = None;
+        request.held = None;
         Ok(request)
     }
 
@@ -88,7 +96,7 @@ impl SessionRequest {
             serial,
             settled,
             proposal: proposal.freeze(),
-            _held: Some(held),
+            held: Some(held),
         }
     }
 
@@ -109,6 +117,16 @@ impl SessionRequest {
     #[must_use]
     pub fn settled(&self) -> u64 {
         self.settled
+    }
+
+    /// A session never settles a request that still exists. So its id belongs to another client now, in another life of the cluster.
+    pub(in crate::raft) fn explain(&self, error: SessionError) -> SessionError {
+        match error {
+            SessionError::Settled if self.held.is_some() && self.serial > DATED => {
+                SessionError::Expired
+            }
+            error => error,
+        }
     }
 
     /// The bytes to propose.
@@ -144,10 +162,15 @@ pub(super) fn close(session: u64) -> Bytes {
     proposal.freeze()
 }
 
+pub(in crate::raft) fn rules_proposal(rules: u32) -> Vec<u8> {
+    [&[RULES][..], &u64::from(rules).to_le_bytes()].concat()
+}
+
 /// A committed proposal of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::raft) enum SessionProposal {
     Open,
+    Rules(u64),
     Command {
         session: u64,
         serial: u64,
@@ -184,10 +207,11 @@ impl SessionProposal {
                     data,
                 }
             }
+            RULES => Self::Rules(number()?),
             CLOSE => Self::Close { session: number()? },
             _ => {
                 return Err(SessionError::Invalid(format!(
-                    "proposal with the first byte {kind:#04x}: no session wrote it"
+                    "proposal with the first byte {kind:#04x}: no session wrote it, or a newer release did"
                 )));
             }
         };

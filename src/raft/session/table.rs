@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::SessionError;
 use super::limits::SessionLimits;
 use super::request::{SessionProposal, SessionRequest};
-use crate::raft::Entry;
+use crate::raft::entry::{Entry, unique_id};
 
 /// The state machine's side of sessions. It remembers the commands that have run, so that none runs twice (thesis 6.3).
 ///
@@ -42,6 +42,7 @@ pub struct Sessions {
     sessions: BTreeMap<u64, SessionState>,
     /// The ids by [`SessionState::last_used`], so that the first one is evicted.
     by_use: BTreeMap<u64, u64>,
+    rules: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -98,6 +99,7 @@ impl Sessions {
             limits,
             sessions: BTreeMap::new(),
             by_use: BTreeMap::new(),
+            rules: 0,
         }
     }
 
@@ -105,13 +107,14 @@ impl Sessions {
     /// stored.
     ///
     /// Returns the answer if the command has run, now or earlier. Returns `None` if it does not run, and for an entry
-    /// that opens or closes a session. [`answer`](Self::answer) tells the client why its command did not run.
+    /// that opens or closes a session, or changes the rules. [`answer`](Self::answer) tells the client why its command did not run.
     ///
     /// Apply all entries, in order. The result of `run` must depend on the data and the state alone. If `run` panics, the
     /// command counts as not run.
     ///
     /// # Errors
-    /// [`SessionError::Invalid`] if no session wrote the entry. All nodes get the same error.
+    /// [`SessionError::Invalid`] if no session wrote the entry. All nodes get the same error. Also if the entry has newer rules than
+    /// [`SessionLimits::rules`].
     pub fn apply(
         &mut self,
         entry: &Entry,
@@ -119,7 +122,7 @@ impl Sessions {
     ) -> Result<Option<Bytes>, SessionError> {
         Ok(match SessionProposal::parse(&entry.data)? {
             SessionProposal::Open => {
-                self.open(entry.index);
+                self.open(entry);
                 None
             }
             SessionProposal::Command {
@@ -128,6 +131,10 @@ impl Sessions {
                 settled,
                 data,
             } => self.command(entry.index, session, serial, settled, || run(data)),
+            SessionProposal::Rules(rules) => {
+                self.raise_rules(rules)?;
+                None
+            }
             SessionProposal::Close { session } => {
                 if let Some(closed) = self.sessions.remove(&session) {
                     self.by_use.remove(&closed.last_used);
@@ -137,14 +144,45 @@ impl Sessions {
         })
     }
 
-    fn open(&mut self, id: u64) {
+    /// The [rules](crate::guide::log#change-the-rules) in force: the next command must run by them.
+    #[must_use]
+    pub fn rules(&self) -> u32 {
+        self.rules
+    }
+
+    /// An id for something that this entry creates, such as a session or the version of a value. Call it when you apply the entry.
+    ///
+    /// Under rules 0, the id is the entry's index, which is given again after a restore or [`force_nodes`](crate::raft::Raft::force_nodes).
+    /// Under later rules, it is a number from 2^52 to 2^53, so it fits into JSON. Such ids have no order. Two of them are equal with a
+    /// chance of 2^-52, even in different lives of the cluster.
+    #[must_use]
+    pub fn id_of(&self, entry: &Entry) -> u64 {
+        match self.rules {
+            0 => entry.index,
+            _ => unique_id(entry.term, entry.index),
+        }
+    }
+
+    pub(super) fn raise_rules(&mut self, rules: u64) -> Result<(), SessionError> {
+        let newest = self.limits.rules;
+        let Some(known) = u32::try_from(rules).ok().filter(|rules| *rules <= newest) else {
+            return Err(SessionError::Invalid(format!(
+                "the cluster uses rules {rules}, but this release knows only rules up to {newest}: run a release with rules {rules}"
+            )));
+        };
+        self.rules = self.rules.max(known);
+        Ok(())
+    }
+
+    fn open(&mut self, entry: &Entry) {
+        let id = self.id_of(entry);
         if self.sessions.len() as u64 >= self.limits.sessions
             && let Some((_, evicted)) = self.by_use.pop_first()
         {
             self.sessions.remove(&evicted);
         }
         let state = SessionState {
-            last_used: id,
+            last_used: entry.index,
             ..SessionState::default()
         };
         self.insert(id, state);
@@ -185,7 +223,8 @@ impl Sessions {
     /// [`SessionError::Expired`], [`SessionError::Settled`] or [`SessionError::NotRun`].
     pub fn answer(&self, request: &SessionRequest) -> Result<Bytes, SessionError> {
         let state = self.sessions.get(&request.session());
-        state.ok_or(SessionError::Expired)?.answer(request.serial())
+        let answer = state.ok_or(SessionError::Expired)?.answer(request.serial());
+        answer.map_err(|error| request.explain(error))
     }
 
     /// Whether the session with this id exists. State that belongs to a session, such as a lock, can be removed when

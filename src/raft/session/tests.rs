@@ -413,10 +413,10 @@ fn decoding_with_other_limits_fails_and_names_the_limit() {
             "{text}"
         );
     }
-    let error = Sessions::decode(limits, &[2]).unwrap_err();
+    let error = Sessions::decode(limits, &[3]).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "a newer release wrote the sessions, in format version 2: run that release or a later one"
+        "a newer release wrote the sessions, in format version 3: run that release or a later one"
     );
 }
 

@@ -1,0 +1,285 @@
+//! The leader asks all members about their state machines: which rules they allow, and the digests of their states.
+//!
+//! A round of questions begins every `leadership_timeout`. If all members allow newer rules in one round, the leader appends the entry that
+//! puts them in force. Nothing else is stored. A survey stands beside its [`Replication`], so a log without one pays nothing.
+//!
+//! A question is an [`AppendEntries`] of term 0, which no leader has. Releases without surveys discard it as stale, in silence and with any
+//! codec. They never ask, so they never get a [`Report`].
+
+mod comparison;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::{LogRole, Replication};
+use crate::id::Id;
+use crate::message::{LogPosition, MsgRouter};
+use crate::raft::message::{AppendEntries, LogHeader, RaftMessage, Report};
+use crate::raft::session::rules_proposal;
+
+use comparison::Comparison;
+
+/// How often the leader names the members that hold new rules back.
+const REMINDER: Duration = Duration::from_secs(60);
+
+/// The state machine of this node, as a survey sees it.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::raft) struct MachineView {
+    pub(in crate::raft) applied: u64,
+    pub(in crate::raft) newest: u32,
+    /// Can be above `newest`, by the operator's mistake.
+    pub(in crate::raft) allowed: u32,
+    pub(in crate::raft) in_force: u32,
+    pub(in crate::raft) compares: bool,
+    /// An index, and the digest of the state after that entry.
+    pub(in crate::raft) digest: Option<(u64, u64)>,
+}
+
+impl MachineView {
+    fn rules(&self) -> u32 {
+        self.allowed.min(self.newest)
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::raft) struct Survey<I> {
+    leading: Option<Leading<I>>,
+    /// The leader that waits for a report, and the header for it.
+    question: Option<(I, LogHeader)>,
+    /// The entry after which the states are compared, or 0.
+    compared: u64,
+    /// At most one message per member.
+    outbox: Vec<(I, RaftMessage<I>)>,
+}
+
+#[derive(Debug)]
+struct Leading<I> {
+    term: u64,
+    round: u64,
+    began: Instant,
+    /// The rules that members have allowed in this round. Older reports do not count: the member may have gone back to another release.
+    allowed: BTreeMap<I, u32>,
+    /// The newest rules that were proposed in this term.
+    proposed: u32,
+    reminded: Option<Instant>,
+    comparison: Comparison<I>,
+}
+
+impl<I: Id> Survey<I> {
+    pub(in crate::raft) fn new() -> Self {
+        Self {
+            leading: None,
+            question: None,
+            compared: 0,
+            outbox: Vec::new(),
+        }
+    }
+
+    /// Handles a question or a report. Returns `false` for any other message, and for one that the log must discard.
+    pub(in crate::raft) fn receive(
+        &mut self,
+        log: &Replication<I>,
+        from: &I,
+        message: &RaftMessage<I>,
+    ) -> bool {
+        match message {
+            RaftMessage::AppendEntries(question) if question.header.term == 0 => {
+                let LogPosition { term, index } = question.previous;
+                let header = LogHeader {
+                    term,
+                    ..question.header
+                };
+                if log.admit(header).is_err() || log.state().leader() != Some(from) {
+                    return false;
+                }
+                self.question = Some((
+                    from.clone(),
+                    LogHeader {
+                        round: header.round,
+                        ..log.header()
+                    },
+                ));
+                self.compared = index;
+                true
+            }
+            RaftMessage::Report(report) => {
+                let is_admitted =
+                    log.admit(report.header).is_ok() && log.members().any(|id| id == from);
+                let Some(leading) = self.leading.as_mut().filter(|_| is_admitted) else {
+                    return false;
+                };
+                if (report.header.term, report.header.round) == (leading.term, leading.round) {
+                    leading.allowed.insert(from.clone(), report.rules);
+                }
+                leading.comparison.insert(from, report.digest);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Does everything that is due. Heartbeats are frequent enough, so a survey needs no timer.
+    ///
+    /// Returns whether clients must wait. A new cluster gives its members two rounds, so that even its first command gets the new rules.
+    pub(in crate::raft) fn update(
+        &mut self,
+        now: Instant,
+        log: &mut Replication<I>,
+        machine: &MachineView,
+    ) -> bool {
+        if machine.in_force > 0 {
+            log.start_from_snapshot();
+        }
+        if let Some((leader, header)) = self.question.take() {
+            let (rules, digest) = (machine.rules(), machine.digest);
+            self.outbox = vec![(
+                leader,
+                RaftMessage::Report(Report {
+                    header,
+                    rules,
+                    digest,
+                }),
+            )];
+        }
+        let LogRole::Leader(leader) = &log.role else {
+            self.leading = None;
+            return false;
+        };
+        let (term, first) = (leader.term, leader.first);
+        self.leading.take_if(|leading| leading.term != term);
+        let leading = self.leading.get_or_insert_with(|| Leading::new(term, now));
+        leading
+            .comparison
+            .watch(now, log.election.node_id(), machine);
+        if leading.round == 0
+            || now.saturating_duration_since(leading.began) >= log.leadership_timeout
+        {
+            // A state machine that still replays the log does not know the rules in force.
+            if leading.round > 1 && machine.applied >= first {
+                leading.remind(now, log, machine);
+            }
+            self.compared = leading.comparison.end_round(now, log, machine);
+            self.outbox = leading.begin_round(now, log, self.compared);
+        }
+        leading.switch(log, machine);
+        first == 1 && leading.round <= 2 && machine.rules() > leading.proposed
+    }
+
+    pub(in crate::raft) fn poll_output(&mut self) -> Option<MsgRouter<I, RaftMessage<I>>> {
+        let (to, message) = self.outbox.pop()?;
+        Some(MsgRouter::ToNode(to, message))
+    }
+
+    /// The entry after which the leader wants a digest of the state, or 0.
+    pub(in crate::raft) fn compared(&self) -> u64 {
+        self.compared
+    }
+
+    pub(in crate::raft) fn differing(&self) -> impl Iterator<Item = (&I, u64)> {
+        self.leading.iter().flat_map(|it| it.comparison.differing())
+    }
+}
+
+impl<I: Id> Leading<I> {
+    fn new(term: u64, now: Instant) -> Self {
+        Self {
+            term,
+            round: 0,
+            began: now,
+            allowed: BTreeMap::new(),
+            proposed: 0,
+            reminded: None,
+            comparison: Comparison::new(now),
+        }
+    }
+
+    /// Returns the questions.
+    fn begin_round(
+        &mut self,
+        now: Instant,
+        log: &Replication<I>,
+        compared: u64,
+    ) -> Vec<(I, RaftMessage<I>)> {
+        (self.round, self.began) = (self.round + 1, now);
+        self.allowed.clear();
+        let header = LogHeader {
+            term: 0,
+            round: self.round,
+            ..log.header()
+        };
+        let question = AppendEntries::new(header, LogPosition::new(self.term, compared), 0, None);
+        let others: BTreeSet<_> = log
+            .members()
+            .filter(|id| *id != log.election.node_id())
+            .collect();
+        let ask = |id: &I| (id.clone(), RaftMessage::AppendEntries(question.clone()));
+        others.into_iter().map(ask).collect()
+    }
+
+    /// A member that is down allows nothing: it may come back with any release.
+    fn allowed_by(&self, id: &I, log: &Replication<I>, machine: &MachineView) -> u32 {
+        if id == log.election.node_id() {
+            return machine.rules();
+        }
+        self.allowed.get(id).copied().unwrap_or_default()
+    }
+
+    /// Proposes the newest rules that all members allow. A second entry with the same rules does no harm.
+    fn switch(&mut self, log: &mut Replication<I>, machine: &MachineView) {
+        let present = machine.in_force.max(self.proposed);
+        if machine.rules() <= present {
+            return;
+        }
+        let allowed = log.members().map(|id| self.allowed_by(id, log, machine));
+        let rules = allowed.fold(machine.rules(), u32::min);
+        if rules > present
+            && let Ok(entry) = log.propose(&rules_proposal(rules))
+        {
+            self.proposed = rules;
+            tracing::info!(node = ?log.election.node_id(), entry, "all members allow rules {rules}: putting them in force");
+        }
+    }
+
+    fn remind(&mut self, now: Instant, log: &Replication<I>, machine: &MachineView) {
+        let rules = self
+            .allowed
+            .values()
+            .copied()
+            .fold(machine.allowed, u32::max);
+        let is_early = |at| now.saturating_duration_since(at) < REMINDER;
+        if rules <= machine.in_force.max(self.proposed) || self.reminded.is_some_and(is_early) {
+            return;
+        }
+        let blocks = |id: &&I| self.allowed_by(id, log, machine) < rules;
+        let members: BTreeSet<_> = log.members().filter(blocks).collect();
+        if !members.is_empty() {
+            self.reminded = Some(now);
+            tracing::warn!(
+                node = ?log.election.node_id(),
+                "rules {rules} wait for the members {members:?}: run a release there that knows and allows these rules, or remove the members"
+            );
+        }
+    }
+}
+
+impl<I: Id> Replication<I> {
+    /// Voters, learners and nodes that are about to join, some of them twice.
+    fn members(&self) -> impl Iterator<Item = &I> {
+        let state = self.state();
+        state
+            .voters()
+            .iter()
+            .chain(state.learners())
+            .chain(state.target())
+    }
+
+    /// Purges the first entry, so that a restart begins with the snapshot. There, a release without rules says that it is too old. At the
+    /// entry with the rules, it would blame another program.
+    fn start_from_snapshot(&mut self) {
+        if self.terms.purged().index == 0 && self.snapshot.is_some() && self.store.written > 0 {
+            self.terms.purge(1);
+            self.sizes.purge(1);
+            self.store.purge = Some(self.terms.purged());
+        }
+    }
+}

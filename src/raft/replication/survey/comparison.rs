@@ -1,0 +1,129 @@
+//! The leader compares the digests that all members have made of their states after the same entry.
+//!
+//! A replica that differs goes on. The majority can be the wrong side, and a fault in all replicas would end the whole cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::{MachineView, Replication};
+use crate::id::Id;
+
+/// The shortest pause between two comparisons.
+const PAUSE: Duration = Duration::from_secs(5);
+
+/// The pause after a digest, as a multiple of the time that the digest took.
+const PAUSES: u32 = 50;
+
+#[derive(Debug)]
+pub(super) struct Comparison<I> {
+    /// The entry after which the digests are made, or 0.
+    index: u64,
+    /// When the leader's state machine had not reached that entry yet.
+    began: Instant,
+    /// When to choose another entry. `None` while the leader's digest is being made.
+    next: Option<Instant>,
+    digests: BTreeMap<I, u64>,
+    /// Each with the entry at which it was noticed.
+    differing: BTreeMap<I, u64>,
+}
+
+impl<I: Id> Comparison<I> {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            index: 0,
+            began: now,
+            next: now.checked_add(PAUSE),
+            digests: BTreeMap::new(),
+            differing: BTreeMap::new(),
+        }
+    }
+
+    /// Keeps a digest if it belongs to the chosen entry. Returns whether it does.
+    pub(super) fn insert(&mut self, id: &I, digest: Option<(u64, u64)>) -> bool {
+        let Some((_, digest)) = digest.filter(|(index, _)| *index == self.index) else {
+            return false;
+        };
+        self.digests.insert(id.clone(), digest);
+        true
+    }
+
+    /// Waits for the leader's own digest, and measures its cost.
+    pub(super) fn watch(&mut self, now: Instant, me: &I, machine: &MachineView) {
+        if self.next.is_some() {
+            return;
+        }
+        if self.insert(me, machine.digest) || !machine.compares {
+            let took = now.saturating_duration_since(self.began);
+            self.next = now.checked_add(took.saturating_mul(PAUSES).max(PAUSE));
+        } else if machine.applied < self.index {
+            self.began = now;
+        }
+    }
+
+    /// Judges the digests. Returns the entry for the next round.
+    pub(super) fn end_round(
+        &mut self,
+        now: Instant,
+        log: &Replication<I>,
+        machine: &MachineView,
+    ) -> u64 {
+        let members: BTreeSet<_> = log.members().collect();
+        self.digests.retain(|id, _| members.contains(id));
+        self.differing.retain(|id, _| members.contains(id));
+        // With a long `leadership_timeout`, the pause can end before the followers were asked for their finished digests.
+        let has_asked =
+            now.saturating_duration_since(self.began) >= log.leadership_timeout.saturating_mul(3);
+        self.judge(log.election.node_id());
+        if machine.compares
+            && members.len() > 1
+            && has_asked
+            && self.next.is_some_and(|at| at <= now)
+        {
+            // No state machine has passed the last entry, and the question leaves before later entries are committed.
+            (self.index, self.began, self.next) = (log.last().index, now, None);
+            self.digests.clear();
+        }
+        self.index
+    }
+
+    /// Names the members outside the majority of the digests. Without a majority, it names them all.
+    fn judge(&mut self, me: &I) {
+        let (index, count) = (self.index, self.digests.len());
+        if count < 2 {
+            return;
+        }
+        let before = self.differing.clone();
+        let mut majority = Vec::new();
+        for (id, digest) in &self.digests {
+            if self
+                .digests
+                .values()
+                .filter(|other| *other == digest)
+                .count()
+                * 2
+                > count
+            {
+                self.differing.remove(id);
+                majority.push(id);
+            } else {
+                self.differing.entry(id.clone()).or_insert(index);
+            }
+        }
+        if self.differing == before {
+            return;
+        }
+        let named: Vec<_> = self.differing.keys().collect();
+        if named.is_empty() {
+            // A warning, so that it is in every log that has the error.
+            tracing::warn!(node = ?me, "the replicas are equal again at entry {index}");
+        } else if majority.is_empty() {
+            tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}, and no state has a majority: fix the state machine, then restore the cluster from a backup");
+        } else {
+            tracing::error!(node = ?me, "the replicas {named:?} differ from {majority:?} at entry {index}: fix the state machine, then restart {named:?} with empty folders, one by one");
+        }
+    }
+
+    pub(super) fn differing(&self) -> impl Iterator<Item = (&I, u64)> {
+        self.differing.iter().map(|(id, index)| (id, *index))
+    }
+}

@@ -1,0 +1,117 @@
+//! Connects a state machine with the [`Survey`] of its node, which switches to new rules and compares the replicas.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::time::Instant;
+
+use tokio::sync::watch;
+
+use super::client::Client;
+use super::feed::Feeder;
+use super::replication::{MachineView, Replication, Survey};
+use super::session::Sessions;
+use crate::id::Id;
+
+/// Shared by a node and its clients. A change wakes nobody: the node looks at each heartbeat, and before it takes requests.
+#[derive(Debug, Default)]
+pub(super) struct SharedRules {
+    allowed: AtomicU32,
+    in_force: AtomicU32,
+    /// The term in which the node takes requests.
+    term: AtomicU64,
+    skips_digests: AtomicBool,
+    digest: watch::Sender<Option<(u64, u64)>>,
+}
+
+impl SharedRules {
+    /// The term that goes into the id of a new session. `None` under rules 0.
+    pub(super) fn term_of_ids(&self) -> Option<u64> {
+        (self.in_force.load(SeqCst) > 0).then(|| self.term.load(SeqCst))
+    }
+}
+
+impl<I: Id> Client<I> {
+    /// Allows the [rules](crate::guide::log#change-the-rules) up to this number, as far as this node knows them. The default is 0, at each
+    /// start.
+    ///
+    /// When all members allow new rules, the leader puts them in force. **Then releases without these rules can no longer run.**
+    pub fn allow_rules(&self, rules: u32) {
+        self.rules.allowed.store(rules, SeqCst);
+    }
+
+    /// Tells the node which rules are in force. A loop over [`applied_with_rules`](super::Raft::applied_with_rules) calls this before it takes
+    /// each item.
+    pub fn report_rules(&self, sessions: &Sessions) {
+        self.rules.in_force.store(sessions.rules(), SeqCst);
+    }
+
+    /// Answers [`Applied::Compare`](super::Applied::Compare) with the state after the entry at `index`.
+    ///
+    /// The call reads the whole state. For a large one, pass a copy on another thread, or a checksum that you keep up to date. The order
+    /// within maps, sets and lists does not count.
+    #[cfg(feature = "serde")]
+    pub fn report_state(&self, index: u64, state: &impl serde::Serialize) {
+        let digest = super::digest::digest(state);
+        self.rules.digest.send_replace(Some((index, digest)));
+    }
+
+    /// Whether this node's state is [compared](crate::guide::log#replicas-that-differ) with that of the others. The default is `true`.
+    pub fn compare_states(&self, compares: bool) {
+        self.rules.skips_digests.store(!compares, SeqCst);
+    }
+}
+
+/// Drives the survey of a node.
+#[derive(Debug)]
+pub(super) struct Surveyor<I> {
+    pub(super) survey: Survey<I>,
+    shared: Arc<SharedRules>,
+    newest: u32,
+    /// The newest entry for which the state machine was asked for a digest.
+    requested: u64,
+}
+
+impl<I: Id> Surveyor<I> {
+    /// For a new state machine, which knows the rules up to `newest`.
+    pub(super) fn new(client: &Client<I>, newest: u32) -> Self {
+        let shared = Arc::clone(&client.rules);
+        shared.digest.send_replace(None);
+        Self {
+            survey: Survey::new(),
+            shared,
+            newest,
+            requested: 0,
+        }
+    }
+
+    /// Returns whether the requests of clients must wait.
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        log: &mut Replication<I>,
+        applied: u64,
+        feeder: Option<&mut Feeder>,
+    ) -> bool {
+        self.shared.term.store(log.state().term(), SeqCst);
+        let machine = MachineView {
+            applied,
+            newest: self.newest,
+            allowed: self.shared.allowed.load(SeqCst),
+            in_force: self.shared.in_force.load(SeqCst),
+            compares: !self.shared.skips_digests.load(SeqCst),
+            digest: *self.shared.digest.borrow(),
+        };
+        let must_wait = self.survey.update(now, log, &machine);
+        let index = self.survey.compared();
+        if let Some(feeder) = feeder
+            && machine.compares
+            && index != 0
+            && index != self.requested
+        {
+            self.requested = index;
+            feeder.compare_at(index);
+        }
+        must_wait
+    }
+}

@@ -1,0 +1,157 @@
+//! The repairs of the guide: after a lost cluster, for replicas that differ, and for a command that panics.
+
+use std::collections::{HashMap, HashSet};
+
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt};
+use streamraft::raft::{Applied, LeaderFinder, LogLimits, Raft, Session, SessionError};
+use support::traces::listen;
+use tracing::Level;
+
+use crate::ms;
+use crate::new_rules::{release, restart, write};
+use crate::node::{Group, Node, Troubled, config};
+
+#[tokio::test(start_paused = true)]
+async fn a_session_of_a_lost_cluster_gets_no_answer_of_another_client() {
+    for rules in [0, 1] {
+        let mut earlier: Option<Session> = None;
+        for first_term in [1_000, 2_000] {
+            let config = config(1, 1).first_term(first_term);
+            let node = Raft::new(config, LogLimits::default(), Troubled::default());
+            let mut group = Group::default();
+            release(group.nodes.entry(1).or_insert(node.unwrap()), rules, rules);
+            let client = group.client(1);
+            let exchange = async |_, request: Bytes| Ok(client.serve(request, |_| "").await);
+            let mut leader = LeaderFinder::new([1]).unwrap();
+            let mut session = group.until(leader.session(exchange)).await.unwrap();
+            if rules > 0 {
+                // New ids also protect a client that counts from 1.
+                session = Session::new(session.id());
+            }
+            if let Some(mut lost) = earlier {
+                group.until(client.run(&session.request(""))).await.unwrap();
+                let (request, expired) = (lost.request(""), Err(SessionError::Expired.into()));
+                assert_eq!(group.until(leader.run(&request, exchange)).await, expired);
+                assert_eq!(group.until(client.run(&request)).await, expired);
+                group.until(client.run(&session.request(""))).await.unwrap();
+            }
+            earlier = Some(session);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_that_only_the_lost_majority_knew_has_expired() {
+    for rules in [0, 1] {
+        let mut group = Group::new(3, LogLimits::default());
+        for node in group.nodes.values_mut() {
+            release(node, rules, rules);
+        }
+        group.run(ms(500)).await;
+        group.deaf = Some(3);
+        let (old, new) = (group.client(1), group.client(3));
+        group.until(old.session()).await.unwrap();
+        let mut lost = group.until(old.session()).await.unwrap();
+        group.nodes.retain(|id, _| *id == 3);
+        group.nodes.get_mut(&3).unwrap().force_nodes([3]).unwrap();
+        group.run(ms(1_000)).await;
+        let mut other = group.until(new.session()).await.unwrap();
+        assert_eq!(other.id() == lost.id(), rules == 0);
+        group.until(new.run(&other.request(""))).await.unwrap();
+        let answer = group.until(new.run(&lost.request(""))).await;
+        assert_eq!(answer, Err(SessionError::Expired.into()));
+    }
+}
+
+/// A state whose order differs on every node. With the fault, the command "odd" has another effect.
+fn hashed(node: &mut Node, has_fault: bool) {
+    let run = move |state: &mut HashMap<usize, HashSet<u8>>, command: &[u8]| {
+        let end = 20 + u8::from(has_fault && command == b"odd");
+        state.insert(state.len(), (0..end).collect());
+        ""
+    };
+    tokio::spawn(node.state_machine(HashMap::new(), run).1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_differs_is_named_and_an_empty_folder_repairs_it() {
+    for (faulty, is_busy) in [(1, false), (3, true)] {
+        let (log, _guard) = listen(Level::ERROR);
+        let mut group = Group::new(3, LogLimits::default());
+        for (id, node) in &mut group.nodes {
+            hashed(node, *id == faulty);
+        }
+        for step in 0..160 {
+            group.run(ms(100)).await;
+            if step == 70 {
+                assert_eq!(log.count("differ"), 0);
+                write(&mut group, "odd").await.unwrap();
+            } else if is_busy || step < 10 {
+                write(&mut group, "").await.unwrap();
+            }
+        }
+        let (named, entry) = group.nodes[&1].differing().next().unwrap();
+        assert_eq!(*named, faulty);
+        assert_eq!(log.count(&format!("replicas [{faulty}] differ from")), 1);
+        assert_eq!(log.count(&format!("at entry {entry}:")), 1);
+
+        group.nodes.remove(&faulty);
+        hashed(restart(&mut group, faulty, LogLimits::default()), false);
+        group.run(ms(7_000)).await;
+        assert!(
+            group
+                .nodes
+                .values()
+                .all(|node| node.differing().count() == 0)
+        );
+        write(&mut group, "").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_digest_is_made_less_often() {
+    let mut group = Group::new(2, LogLimits::default());
+    let mut applied = group.nodes.get_mut(&1).unwrap().applied_with_rules(0, 0);
+    assert_eq!(group.until(applied.next()).await, Some(Applied::Compare(1)));
+    group.run(ms(400)).await;
+    let (client, reported) = (group.client(1), tokio::time::Instant::now());
+    client.report_state(1, &());
+    assert!(client.propose("x").now_or_never().is_none());
+    group.until(applied.next()).await;
+    assert_eq!(group.until(applied.next()).await, Some(Applied::Compare(2)));
+    assert!(reported.elapsed() >= ms(20_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_panics_is_named_and_a_release_that_refuses_it_goes_on() {
+    let mut store = Troubled::default();
+    let mut session = Session::new(2);
+    let requests = [[5], [0], [2]].map(|divisor| session.request(divisor));
+    for is_fixed in [false, false, true] {
+        let mut node = Raft::new(config(1, 1), LogLimits::default(), store).unwrap();
+        let (_, applying) = node.state_machine(100, move |number: &mut u8, command| {
+            if is_fixed && command == [0] {
+                return "refused".to_owned();
+            }
+            *number /= command[0];
+            number.to_string()
+        });
+        let (applying, client) = (tokio::spawn(applying), node.client());
+        let commands = async {
+            tokio::time::sleep(ms(1_000)).await;
+            client.session().await.unwrap();
+            futures::future::join_all(requests.iter().map(|request| client.run(request))).await
+        };
+        let mut errors = (&mut node).filter_map(|item| std::future::ready(item.err()));
+        tokio::select! {
+            biased;
+            Some(error) = errors.next() => {
+                assert!(!is_fixed && error.to_string().contains("entry 4: the command has panicked"), "{error}");
+                assert!(applying.await.unwrap_err().is_panic());
+            }
+            answers = commands => assert_eq!(answers, ["20", "refused", "10"].map(|answer| Ok(answer.into()))),
+        }
+        store = node.into_store();
+    }
+}

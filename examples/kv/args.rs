@@ -9,6 +9,7 @@ use clap::{Args, Parser, Subcommand};
 use humantime::parse_duration;
 
 use super::client::Cluster;
+use super::machine::RULES;
 use super::values::Condition;
 
 /// A replicated, durable key-value store with an HTTP interface. Without arguments: a demonstration with three processes.
@@ -66,6 +67,9 @@ pub(crate) struct Serve {
     /// The cluster's name, the same on every node
     #[arg(long, value_name = "NAME", default_value = "kv")]
     pub(crate) cluster: String,
+    /// Allow the rules up to this number. They begin when all nodes allow them; then older releases can no longer run
+    #[arg(long, value_name = "NUMBER", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=i64::from(RULES)))]
+    pub(crate) rules: u32,
     /// How long a leader may be silent before the others replace it; the same on every node
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     pub(crate) election_timeout: Duration,

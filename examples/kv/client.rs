@@ -1,6 +1,6 @@
 //! A client. It tries the nodes in turn, follows redirects, repeats a request only if that is safe, and reports unknown outcomes.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, io};
 
 use axum::body::{Body, Bytes};
@@ -256,7 +256,9 @@ impl Cluster {
         let answer = self.ask(&ask).await?;
         let id = answer.json()["session"].as_u64();
         let id = id.ok_or_else(|| Unanswered::TooLate(told(&answer)))?;
-        Ok(Session { id, serial: 0 })
+        // A restored cluster can give this id again. With the date, the serial numbers of the two sessions differ.
+        let serial = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
+        Ok(Session { id, serial })
     }
 
     /// Closes a session, to make room for others.

@@ -156,6 +156,7 @@ async fn status(State(service): Shared) -> Result<Response, Refusal> {
         .peek(|machine| (machine.applied, machine.values.len()));
     status["applied"] = applied.into();
     status["keys"] = keys.into();
+    status["rules"] = service.replica.peek(|it| it.sessions.rules()).into();
     Ok(json_response(StatusCode::OK, &status))
 }
 
@@ -202,6 +203,13 @@ impl Service {
         };
         let mut response = json_response(StatusCode::OK, &body);
         response.headers_mut().insert(ETAG, etag(index));
+        // Under rules 1, `index` does not tell whether a stale read includes this change.
+        if let Some(applied) = self
+            .replica
+            .peek(|it| (it.sessions.rules() > 0).then_some(it.applied))
+        {
+            response.headers_mut().insert(INDEX, applied.into());
+        }
         Ok(response)
     }
 

@@ -21,13 +21,17 @@ const PLAIN: u8 = 0;
 /// The first byte of a snapshot: its format. A release with a new format needs a new number, and must still read this one.
 const FORM: u8 = 1;
 
+/// The newest rules of this release. Under rules 1, sessions and values get ids that no other life of the cluster gives again. A release
+/// that changes the effect of a command raises this number, and asks [`Sessions::rules`] for each command.
+pub(crate) const RULES: u32 = 1;
+
 /// The state, and the index of the last entry in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Machine {
     /// The newest entry that was applied.
     pub(crate) applied: u64,
     pub(crate) values: Values,
-    sessions: Sessions,
+    pub(crate) sessions: Sessions,
 }
 
 impl Default for Machine {
@@ -42,7 +46,7 @@ impl Default for Machine {
 
 /// The limits of sessions. They must be the same on every node, so they cannot be configured.
 fn limits() -> SessionLimits {
-    SessionLimits::default()
+    SessionLimits::default().rules(RULES)
 }
 
 /// The entry of a change without a session.
@@ -60,13 +64,14 @@ impl Machine {
     /// in a session.
     pub(crate) fn apply(&mut self, entry: &Entry) -> Result<Option<(Ticket, Outcome)>, Unreadable> {
         self.applied = entry.index;
+        let id = self.sessions.id_of(entry);
         if let Some((&PLAIN, rest)) = entry.data.split_first() {
             let (ticket, change) = read(rest)?;
-            return Ok(Some((ticket, self.values.apply(entry.index, change))));
+            return Ok(Some((ticket, self.values.apply(id, change))));
         }
         let mut result = Ok(None);
         let run = |data: Bytes| {
-            let outcome = run(&mut self.values, entry.index, &data);
+            let outcome = run(&mut self.values, id, &data);
             outcome.unwrap_or_else(|error| {
                 result = Err(error);
                 Bytes::new()

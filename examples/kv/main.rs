@@ -47,6 +47,14 @@
 //!   least recently used session, whose writes then get 410.
 //! - **Errors** have a body in JSON. Programs can use its field `error` (`answer.rs`).
 //!
+//! # Rules
+//!
+//! Start all nodes of a new cluster with `--rules 1`. After an update, add it when you no longer need the way back to a release without
+//! that option. `kv status` shows the `rules` in force, and at the leader the nodes whose values are `differing`.
+//!
+//! Under rules 1, `index`, `ETag` and `session` are large numbers without an order, which `restore` and `recover` never give again. So an old
+//! `If-Match` cannot overwrite another client's value. Writes then have a `Kv-Index`, too.
+//!
 //! # A node
 //!
 //! Each change is one line on standard output: the seconds since the start, then `serves id=.. http=.. mesh=..`, and later the role with

@@ -97,7 +97,20 @@ pub(crate) async fn recover(recover: Recover) -> Result<(), Failure> {
         .await?;
     done(&answer)?;
     println!("the members are now {:?}", recover.survivors);
+    warn_of_old_ids(&cluster).await;
     Ok(())
+}
+
+/// Under rules 0, a cluster that has lost entries gives their ids again.
+async fn warn_of_old_ids(cluster: &Cluster) {
+    if let Some(node) = cluster.nodes().first()
+        && let Ok(status) = cluster.ask_only(node, &Ask::status()).await
+        && status.json()["rules"] == 0
+    {
+        eprintln!(
+            "kv: without `serve --rules 1`, old ETags and sessions can match new ones: restart all clients"
+        );
+    }
 }
 
 /// Writes the whole state into a file, which appears only when it is complete.
@@ -140,6 +153,7 @@ pub(crate) async fn restore(from: args::File) -> Result<(), Failure> {
         .try_for_each(async |()| Ok::<_, Failure>(()))
         .await?;
     println!("{} keys written", machine.values.len());
+    warn_of_old_ids(&cluster).await;
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! The state machine of this node: fed by the log, read and changed by the HTTP interface.
 
 use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -45,6 +46,8 @@ impl Replica {
             machine: sender,
             waiting: Arc::clone(&waiting),
             incoming: Incoming::default(),
+            comparing: None,
+            has_new_rules: false,
             snapshots,
             newest_snapshot,
             bytes: 0,
@@ -217,6 +220,9 @@ struct Applying {
     waiting: Arc<Waiting>,
     /// The parts of a snapshot that have arrived so far.
     incoming: Incoming,
+    comparing: Option<JoinHandle<()>>,
+    /// A snapshot is due, because it tells releases without rules that they are too old.
+    has_new_rules: bool,
     snapshots: Snapshots,
     newest_snapshot: u64,
     /// How many bytes were applied since the newest snapshot.
@@ -238,8 +244,10 @@ impl Applying {
             match item {
                 Applied::Entry(entry) => self.apply(&entry)?,
                 Applied::Snapshot(part) => self.take(&part).await?,
+                Applied::Compare(index) => self.compare(index).await?,
                 other => return Err(format!("cannot apply {other:?}").into()),
             }
+            self.client.report_rules(&self.machine.borrow().sessions);
             self.snapshot_if_due();
         }
         Ok(())
@@ -247,13 +255,31 @@ impl Applying {
 
     fn apply(&mut self, entry: &Entry) -> Result<(), Failure> {
         let mut told = Ok(None);
-        self.machine
-            .send_modify(|machine| told = machine.apply(entry));
+        let apply = |machine: &mut Machine| {
+            let rules = machine.sessions.rules();
+            told = machine.apply(entry);
+            self.has_new_rules |= machine.sessions.rules() != rules;
+        };
+        if catch_unwind(AssertUnwindSafe(|| self.machine.send_modify(apply))).is_err() {
+            let cure = "start all nodes with a release that answers it without a panic";
+            return Err(format!("entry {} of the log has panicked: {cure}", entry.index).into());
+        }
         let told = told.map_err(|error| format!("entry {} of the log: {error}", entry.index))?;
         if let Some((ticket, outcome)) = told {
             self.waiting.tell(ticket, outcome);
         }
         self.bytes += entry.data.len() as u64;
+        Ok(())
+    }
+
+    /// Reports the values, so that the leader can compare them with those of the other nodes. The machine goes on meanwhile.
+    async fn compare(&mut self, index: u64) -> Result<(), Failure> {
+        // The leader pauses much longer than a report takes, so this rarely waits.
+        if let Some(earlier) = self.comparing.take() {
+            earlier.await?;
+        }
+        let (client, values) = (self.client.clone(), self.machine.borrow().values.clone());
+        self.comparing = Some(spawn_blocking(move || client.report_state(index, &values)));
         Ok(())
     }
 
@@ -287,10 +313,11 @@ impl Applying {
             .compacting
             .as_ref()
             .is_some_and(|task| !task.is_finished());
-        if is_busy || !(self.snapshots.is_due(growth) || self.client.wants_snapshot()) {
+        let is_due = self.has_new_rules || self.snapshots.is_due(growth);
+        if is_busy || !(is_due || self.client.wants_snapshot()) {
             return;
         }
-        self.state_before = growth.state;
+        (self.state_before, self.has_new_rules) = (growth.state, false);
         let machine = self.machine.borrow().clone();
         (self.newest_snapshot, self.bytes) = (index, 0);
         let client = self.client.clone();

@@ -20,6 +20,7 @@ use super::admin::{self, Order};
 use super::args::Serve;
 use super::http::{self, MOST_KEY, Service};
 use super::listen;
+use super::machine::RULES;
 use super::replica::Replica;
 use super::snapshots::Snapshots;
 
@@ -48,7 +49,8 @@ pub(crate) async fn run(args: Serve) -> Result<(), Failure> {
         bytes: args.snapshot_bytes,
     };
     let newest = raft.log().snapshot().map_or(0, |it| it.position.index);
-    let (client, applied) = (raft.client(), raft.applied(0));
+    let (client, applied) = (raft.client(), raft.applied_with_rules(0, RULES));
+    client.allow_rules(args.rules);
     let (replica, applying) = Replica::new(client, applied, snapshots, newest);
 
     let (node, orders) = mpsc::channel(16);
@@ -192,6 +194,10 @@ fn status(node: &Node) -> Value {
         "snapshot": log.snapshot().map_or(0, |snapshot| snapshot.position.index),
     });
     status["members"] = admin::members(state);
+    let differing = node
+        .differing()
+        .map(|(id, entry)| json!({ "id": id, "entry": entry }));
+    status["differing"] = differing.collect();
     status
 }
 

@@ -82,7 +82,7 @@ impl Values {
         self.1
     }
 
-    /// Applies the change at this index of the log.
+    /// Applies the change of an entry. `index` names the entry: under rules 1, it is not its place in the log.
     pub(crate) fn apply(&mut self, index: u64, change: Change) -> Outcome {
         let Change {
             key,

@@ -310,3 +310,21 @@ fn a_follower_redirects_to_the_leader_or_answers_no_leader() {
     assert_eq!(alone.ask(get).json()["error"], "no_leader");
     assert_eq!(alone.ask(stale).body, "v");
 }
+
+#[test]
+fn under_rules_1_a_restored_cluster_refuses_old_tags_and_sessions() {
+    let mut earlier: Option<[String; 2]> = None;
+    for _ in 0..2 {
+        let folder = Folder::new();
+        let node = Node::alone(&folder, &["--rules", "1"]);
+        let write = |headers: &str| node.ask(&put("/kv/k", headers, "v"));
+        let opened = node.ask("POST /session HTTP/1.1\r\nhost: x\r\n\r\n").json();
+        let session = format!("session: {}\r\nserial: 1\r\n", opened["session"]);
+        let tag = format!("if-match: {}\r\n", write(&session).header("etag"));
+        if let Some(old) = earlier {
+            assert_eq!(old.map(|headers| write(&headers).status), [410, 412]);
+        }
+        assert_eq!(write(&tag).status, 200);
+        earlier = Some([session, tag]);
+    }
+}

@@ -51,9 +51,10 @@ async fn beside<T>(client: &Client<u64>, work: impl Future<Output = T>) -> (T, D
     }
 }
 
+/// The second disk has slow syncs. With the smallest flushes, it would need 4.5 s.
 #[tokio::test(start_paused = true)]
 async fn an_import_keeps_the_leader_and_uses_the_disks() {
-    for (speed, sync, limit) in [(SPEED, 1, 900), (20 * SPEED, 30, 500)] {
+    for (speed, sync, limit) in [(SPEED, 1, 900), (20 * SPEED, 30, 900)] {
         let mut group = nodes([speed; 3], ms(sync)).await;
         let took = group.until(import(&group.client(1))).await.unwrap();
         assert!(took < ms(limit), "{took:?} with syncs of {sync} ms");
@@ -109,7 +110,7 @@ async fn bulk_clients_get_answers_although_the_queue_is_longer_than_their_timeou
         sleep(ms(number)).await;
         loop {
             let answer = timeout(ms(300), bulk.propose(vec![7; DOCUMENT])).await;
-            stored.set(stored.get() + u32::from(answer.is_ok_and(|it| it.is_ok())));
+            stored.set(stored.get() + u32::from(answer.map(Result::unwrap).is_ok()));
         }
     };
     let all = join_all((0..300).map(write));

@@ -4,14 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use futures::StreamExt;
-use streamraft::Config;
-use streamraft::raft::{Client, CompactError, DiskLog, LogLimits, LogStoreError, Raft};
+use streamraft::raft::{Client, CompactError, DiskLog, LogLimits, LogStore, LogStoreError, Raft};
+use streamraft::{Config, LogPosition};
 use support::program::name_of_test;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::disk::disks::{DISK, run_on_a_small_disk};
-use crate::disk::tools::{CLUSTER, when_free};
+use crate::disk::tools::{CLUSTER, Store, batch, when_free};
 use crate::ms;
 
 fn open(folder: &Path) -> Raft<DiskLog<u64>, u64> {
@@ -142,5 +142,30 @@ async fn child_process_fills_its_volume_and_deletes_the_data() {
 #[test]
 fn clients_can_empty_a_full_volume() {
     let child = "child_process_fills_its_volume_and_deletes_the_data";
+    run_on_a_small_disk(&name_of_test(module_path!(), child));
+}
+
+#[test]
+#[ignore = "run by `a_start_gives_back_the_room_of_purged_entries`"]
+fn child_process_purges_all_but_the_last_pages() {
+    let Some(folder) = std::env::var_os(DISK).map(PathBuf::from) else {
+        return;
+    };
+    let mut store = Store::open(&folder);
+    for index in 1..=90 {
+        store.log.append(&batch(index, 1, &[vec![7; 100_000]]));
+        store.flush();
+    }
+    store.log.purge(LogPosition::new(1, 87));
+    store.flush();
+    drop(store);
+    assert_eq!(Store::open(&folder).log.recovered().last, 90);
+    assert!(size(folder.join("log")) < 4 << 20);
+    eprintln!("done");
+}
+
+#[test]
+fn a_start_gives_back_the_room_of_purged_entries() {
+    let child = "child_process_purges_all_but_the_last_pages";
     run_on_a_small_disk(&name_of_test(module_path!(), child));
 }

@@ -26,6 +26,19 @@ async fn proposals_and_reads_do_not_wait_for_a_snapshot_write() {
     assert_eq!(group.until(compacting).await, Ok(()));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_is_given_up_if_its_only_part_finds_the_disk_full() {
+    let mut group = Group::new(1, LogLimits::default());
+    group.run(ms(100)).await;
+    let (client, trouble) = (group.client(1), Rc::clone(&group.nodes[&1].store().trouble));
+    trouble.borrow_mut().fails = Some(LogStoreError::Full);
+    let mut compacting = pin!(client.compact(1, vec![7; 100_000]));
+    assert!(futures::poll!(&mut compacting).is_pending());
+    group.run(ms(10)).await;
+    trouble.borrow_mut().fails = None;
+    assert_eq!(group.until(compacting).await, Err(CompactError::Full));
+}
+
 /// openraft#1795: a failed read was taken for the end of the log.
 #[tokio::test(start_paused = true)]
 async fn openraft_1795_a_failed_log_read_ends_the_node() {

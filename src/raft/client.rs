@@ -173,9 +173,8 @@ impl<I: Id> Client<I> {
             let index = self.propose(Session::open()).await?;
             // If the rules or the term have changed meanwhile, the id is unknown.
             if term == self.rules.term_of_ids() {
-                return Ok(Session::dated(
-                    term.map_or(index, |term| unique_id(term, index)),
-                ));
+                let id = term.map_or(index, |term| unique_id(term, index));
+                return Ok(Session::opened(id, self.rules.cluster_id()));
             }
         }
     }

@@ -1,12 +1,13 @@
 //! Clients in other processes: their requests and the answers as bytes, for any connection between them and the nodes.
 //!
 //! A request is a proposal of a session, or [`READ`] and a query. An answer is a `Result<Bytes, ClientError>`, written by postcard.
+//! [`IN_CLUSTER`] and 4 bytes can come before a proposal.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -25,12 +26,23 @@ const SILENCE: Duration = Duration::from_secs(2);
 /// The first byte of a read. No proposal of a session begins with it.
 const READ: u8 = 0xfb;
 
+/// Comes before the id of the session's cluster. The answer that opens a session then ends with that id, too.
+const IN_CLUSTER: u8 = 0xfd;
+
 impl<I: Id> Client<I> {
     /// Proposes a command of a session, and returns the answer of this node's [state machine](super::Raft::state_machine).
     ///
     /// # Errors
     /// The errors of [`propose`](Self::propose), and [`ClientError::Session`]. Trying again is always safe.
     pub async fn run(&self, request: &SessionRequest) -> Result<Bytes, ClientError<I>> {
+        let is_foreign = || ![0, self.rules.cluster_id()].contains(&request.cluster_id);
+        if is_foreign() {
+            // Only a leader is sure of its cluster.
+            self.read().await?;
+            if is_foreign() {
+                return Err(SessionError::Expired.into());
+            }
+        }
         self.propose(request).await?;
         let sessions = self.sessions.borrow().clone();
         Ok(sessions.borrow().answer(request)?)
@@ -56,17 +68,26 @@ impl<I: Id> Client<I> {
 
     async fn answer<A: Into<Bytes>>(
         &self,
-        request: Bytes,
+        mut request: Bytes,
         read: impl FnOnce(&[u8]) -> A,
     ) -> Result<Bytes, ClientError<I>> {
         if let Some((&READ, query)) = request.split_first() {
             self.read().await?;
             return Ok(read(query).into());
         }
+        let mut cluster_id = None;
+        if let [IN_CLUSTER, a, b, c, d, ..] = request[..] {
+            cluster_id = Some(u32::from_le_bytes([a, b, c, d]));
+            request.advance(5);
+        }
         match SessionProposal::parse(&request)? {
             SessionProposal::Open => {
-                let id = self.session().await?.id();
-                Ok(Bytes::copy_from_slice(&id.to_le_bytes()))
+                let session = self.session().await?;
+                let mut answer = session.id().to_le_bytes().to_vec();
+                if cluster_id.is_some() {
+                    answer.put_u32_le(session.cluster_id);
+                }
+                Ok(answer.into())
             }
             SessionProposal::Command {
                 session,
@@ -74,7 +95,8 @@ impl<I: Id> Client<I> {
                 settled,
                 data,
             } => {
-                let request = SessionRequest::new(session, serial, settled, data)?;
+                let mut request = SessionRequest::new(session, serial, settled, data)?;
+                request.cluster_id = cluster_id.unwrap_or_default();
                 self.run(&request).await
             }
             SessionProposal::Rules(_) => {
@@ -121,10 +143,10 @@ impl<I: Id + DeserializeOwned> LeaderFinder<I> {
         F: Future<Output = io::Result<B>>,
         B: AsRef<[u8]>,
     {
-        let id = self.send(Session::open(), exchange).await?;
-        let id = id[..].try_into().map(u64::from_le_bytes);
+        let mut answer = self.send_in(0, Session::open(), exchange).await?;
+        let id = answer.try_get_u64_le();
         let id = id.map_err(|_| SessionError::Invalid("the node has sent no session".to_owned()));
-        Ok(Session::dated(id?))
+        Ok(Session::opened(id?, answer.try_get_u32_le().unwrap_or(0)))
     }
 
     /// Runs a command of a session, and returns its answer. Repeats the request until a leader answers. The command runs once.
@@ -140,9 +162,9 @@ impl<I: Id + DeserializeOwned> LeaderFinder<I> {
         F: Future<Output = io::Result<B>>,
         B: AsRef<[u8]>,
     {
-        match self.send(request.into(), exchange).await {
-            Err(ClientError::Session(error)) => Err(request.explain(error).into()),
-            answer => answer,
+        match request.cluster_id {
+            0 => self.send(request.into(), exchange).await,
+            cluster_id => self.send_in(cluster_id, request.into(), exchange).await,
         }
     }
 
@@ -162,6 +184,26 @@ impl<I: Id + DeserializeOwned> LeaderFinder<I> {
         let mut request = BytesMut::from(&[READ][..]);
         request.put_slice(query.as_ref());
         self.send(request.freeze(), exchange).await
+    }
+
+    /// Sends a proposal with the id of its cluster. An older node refuses that, and gets the proposal alone.
+    async fn send_in<F, B>(
+        &mut self,
+        cluster_id: u32,
+        proposal: Bytes,
+        mut exchange: impl FnMut(I, Bytes) -> F,
+    ) -> Result<Bytes, ClientError<I>>
+    where
+        F: Future<Output = io::Result<B>>,
+        B: AsRef<[u8]>,
+    {
+        let request = [&[IN_CLUSTER][..], &cluster_id.to_le_bytes(), &proposal].concat();
+        match self.send(request.into(), &mut exchange).await {
+            Err(ClientError::Session(SessionError::Invalid(_))) => {
+                self.send(proposal, exchange).await
+            }
+            answer => answer,
+        }
     }
 
     async fn send<F, B>(

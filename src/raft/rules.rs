@@ -20,11 +20,17 @@ pub(super) struct SharedRules {
     in_force: AtomicU32,
     /// The term in which the node takes requests.
     term: AtomicU64,
+    cluster_id: AtomicU32,
     skips_digests: AtomicBool,
     digest: watch::Sender<Option<(u64, u64)>>,
 }
 
 impl SharedRules {
+    /// See [`Membership::cluster_id`](crate::Membership::cluster_id).
+    pub(super) fn cluster_id(&self) -> u32 {
+        self.cluster_id.load(SeqCst)
+    }
+
     /// The term that goes into the id of a new session. `None` under rules 0.
     pub(super) fn term_of_ids(&self) -> Option<u64> {
         (self.in_force.load(SeqCst) > 0).then(|| self.term.load(SeqCst))
@@ -94,6 +100,8 @@ impl<I: Id> Surveyor<I> {
         feeder: Option<&mut Feeder>,
     ) -> bool {
         self.shared.term.store(log.state().term(), SeqCst);
+        let cluster_id = log.state().hard_state().membership().cluster_id;
+        self.shared.cluster_id.store(cluster_id, SeqCst);
         let machine = MachineView {
             applied,
             newest: self.newest,

@@ -13,7 +13,6 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
-use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 
@@ -54,6 +53,8 @@ use crate::error::debug_as_display;
 #[derive(Debug)]
 pub struct Session {
     id: u64,
+    /// The cluster that has opened the session, or 0 if that is unknown.
+    pub(super) cluster_id: u32,
     /// The newest serial number in use.
     serial: u64,
     /// The requests that still exist, by serial number.
@@ -67,23 +68,23 @@ impl Session {
         Self::resume(id, 0)
     }
 
-    /// A new session whose serial numbers begin with the date in microseconds.
-    ///
-    /// A restored cluster gives the id of an old session to another client. If both counted from 1, the old client would get the other's
-    /// answers, and its commands would never run. With dates, its numbers are long settled there, so every release refuses them.
-    pub(super) fn dated(id: u64) -> Self {
-        let date = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
-        Self::resume(id, u64::try_from(date).unwrap_or_default())
+    /// A new session that remembers its cluster. Under rules 0, a restored cluster gives the same id to another client.
+    pub(super) fn opened(id: u64, cluster_id: u32) -> Self {
+        Self {
+            cluster_id,
+            ..Self::new(id)
+        }
     }
 
     /// A session that continues after the serial number `serial`, for a client that has restarted and stored both
-    /// numbers. Take `serial` from [`SessionRequest::serial`]: the numbers need not begin with 1.
+    /// numbers.
     ///
     /// All earlier commands are settled, as if their requests had been dropped.
     #[must_use]
     pub fn resume(id: u64, serial: u64) -> Self {
         Self {
             id,
+            cluster_id: 0,
             serial,
             held: BTreeMap::new(),
         }
@@ -123,7 +124,9 @@ impl Session {
         let settled = oldest.unwrap_or(self.serial).saturating_sub(1);
         let held = Arc::new(());
         self.held.insert(self.serial, Arc::downgrade(&held));
-        SessionRequest::held(self.id, self.serial, settled, data.as_ref(), held)
+        let mut request = SessionRequest::held(self.id, self.serial, settled, data.as_ref(), held);
+        request.cluster_id = self.cluster_id;
+        request
     }
 }
 

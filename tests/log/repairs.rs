@@ -26,7 +26,7 @@ async fn a_session_of_a_lost_cluster_gets_no_answer_of_another_client() {
             let mut leader = LeaderFinder::new([1]).unwrap();
             let mut session = group.until(leader.session(exchange)).await.unwrap();
             if rules > 0 {
-                // New ids also protect a client that counts from 1.
+                // New ids also protect a client that knows only the id.
                 session = Session::new(session.id());
             }
             if let Some(mut lost) = earlier {
@@ -42,25 +42,47 @@ async fn a_session_of_a_lost_cluster_gets_no_answer_of_another_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_only_the_lost_majority_knew_has_expired() {
-    for rules in [0, 1] {
-        let mut group = Group::new(3, LogLimits::default());
-        for node in group.nodes.values_mut() {
-            release(node, rules, rules);
-        }
-        group.run(ms(500)).await;
-        group.deaf = Some(3);
-        let (old, new) = (group.client(1), group.client(3));
-        group.until(old.session()).await.unwrap();
-        let mut lost = group.until(old.session()).await.unwrap();
-        group.nodes.retain(|id, _| *id == 3);
-        group.nodes.get_mut(&3).unwrap().force_nodes([3]).unwrap();
-        group.run(ms(1_000)).await;
-        let mut other = group.until(new.session()).await.unwrap();
-        assert_eq!(other.id() == lost.id(), rules == 0);
-        group.until(new.run(&other.request(""))).await.unwrap();
-        let answer = group.until(new.run(&lost.request(""))).await;
-        assert_eq!(answer, Err(SessionError::Expired.into()));
+async fn a_session_that_only_the_lost_majority_knew_has_expired_under_rules_1() {
+    let mut group = Group::new(3, LogLimits::default());
+    for node in group.nodes.values_mut() {
+        release(node, 1, 1);
+    }
+    group.run(ms(500)).await;
+    group.deaf = Some(3);
+    let (old, new) = (group.client(1), group.client(3));
+    group.until(old.session()).await.unwrap();
+    let mut lost = group.until(old.session()).await.unwrap();
+    group.nodes.retain(|id, _| *id == 3);
+    group.nodes.get_mut(&3).unwrap().force_nodes([3]).unwrap();
+    group.run(ms(1_000)).await;
+    let mut other = group.until(new.session()).await.unwrap();
+    assert_ne!(other.id(), lost.id());
+    group.until(new.run(&other.request(""))).await.unwrap();
+    let answer = group.until(new.run(&lost.request(""))).await;
+    assert_eq!(answer, Err(SessionError::Expired.into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_counts_from_1_and_works_with_nodes_that_know_no_cluster_ids() {
+    let mut group = Group::new(1, LogLimits::default());
+    release(group.nodes.get_mut(&1).unwrap(), 0, 0);
+    let client = group.client(1);
+    let new = async |_, request: Bytes| Ok(client.serve(request, |_| "").await);
+    // An older node refuses the first byte 0xfd, as every node refuses 0xff.
+    let old = async |id, request: Bytes| match request[0] {
+        0xfd => new(id, vec![0xff].into()).await,
+        _ => new(id, request).await,
+    };
+    let mut leader = LeaderFinder::new([1]).unwrap();
+    let sessions = [
+        group.until(leader.session(old)).await,
+        group.until(leader.session(new)).await,
+    ];
+    for mut session in sessions.map(Result::unwrap) {
+        let request = session.request("");
+        assert_eq!(request.serial(), 1);
+        let answer = group.until(leader.run(&request, old)).await.unwrap();
+        assert_eq!(group.until(leader.run(&request, new)).await, Ok(answer));
     }
 }
 

@@ -21,9 +21,6 @@ const COMMAND: u8 = 0xf9;
 const CLOSE: u8 = 0xfa;
 const RULES: u8 = 0xfc;
 
-/// Serial numbers that begin with the date in microseconds are above this one. No session counts that far.
-const DATED: u64 = 1 << 50;
-
 /// A command of a [`Session`](super::Session), to be proposed as often as necessary.
 ///
 /// [`Session::request`](super::Session::request) creates it. Pass it to
@@ -47,7 +44,9 @@ pub struct SessionRequest {
     settled: u64,
     proposal: Bytes,
     /// Tells the session that the request still exists.
-    held: Option<Arc<()>>,
+    _held: Option<Arc<()>>,
+    /// The cluster of the session, or 0 if that is unknown. Not part of the proposal.
+    pub(in crate::raft) cluster_id: u32,
 }
 
 impl SessionRequest {
@@ -57,10 +56,7 @@ impl SessionRequest {
 
     /// A command with these numbers.
     ///
-    /// The client numbers the commands of a session upwards. Begin with the date in microseconds: then a restored cluster never takes
-    /// them for the commands of another session with the same id.
-    ///
-    /// With `settled`, the client says that it needs no more
+    /// The client numbers the commands of a session from 1. With `settled`, the client says that it needs no more
     /// answers to the commands up to that number. Such a command never runs after this one. A client with one command
     /// at a time passes `serial - 1`.
     ///
@@ -74,7 +70,7 @@ impl SessionRequest {
     ) -> Result<Self, SessionError> {
         check(session, serial, settled)?;
         let mut request = Self::held(session, serial, settled, data.as_ref(), Arc::default());
-        request.held = None;
+        request._held = None;
         Ok(request)
     }
 
@@ -96,7 +92,8 @@ impl SessionRequest {
             serial,
             settled,
             proposal: proposal.freeze(),
-            held: Some(held),
+            _held: Some(held),
+            cluster_id: 0,
         }
     }
 
@@ -117,16 +114,6 @@ impl SessionRequest {
     #[must_use]
     pub fn settled(&self) -> u64 {
         self.settled
-    }
-
-    /// A session never settles a request that still exists. So its id belongs to another client now, in another life of the cluster.
-    pub(in crate::raft) fn explain(&self, error: SessionError) -> SessionError {
-        match error {
-            SessionError::Settled if self.held.is_some() && self.serial > DATED => {
-                SessionError::Expired
-            }
-            error => error,
-        }
     }
 
     /// The bytes to propose.

@@ -223,8 +223,7 @@ impl Sessions {
     /// [`SessionError::Expired`], [`SessionError::Settled`] or [`SessionError::NotRun`].
     pub fn answer(&self, request: &SessionRequest) -> Result<Bytes, SessionError> {
         let state = self.sessions.get(&request.session());
-        let answer = state.ok_or(SessionError::Expired)?.answer(request.serial());
-        answer.map_err(|error| request.explain(error))
+        state.ok_or(SessionError::Expired)?.answer(request.serial())
     }
 
     /// Whether the session with this id exists. State that belongs to a session, such as a lock, can be removed when

@@ -45,11 +45,15 @@ impl Pace {
         if !is_slow && doubled <= self.bytes {
             return;
         }
-        let fits = u128::from(bytes).saturating_mul(self.goal.as_nanos());
-        let fits = u64::try_from(fits / for_bytes.as_nanos().max(1)).unwrap_or(u64::MAX);
+        let scaled = |wanted: Duration, taken: Duration| {
+            let fits = u128::from(bytes).saturating_mul(wanted.as_nanos());
+            u64::try_from(fits / taken.as_nanos().max(1)).unwrap_or(u64::MAX)
+        };
         self.bytes = if is_slow {
-            fits.max(SMALL)
+            scaled(self.goal, for_bytes).max(SMALL)
         } else {
+            // The syncs may have become faster since the last small step. Then all of this time was for the bytes.
+            let fits = scaled(self.fixed.saturating_add(self.goal), time);
             fits.min(doubled).max(self.bytes)
         };
     }

@@ -14,7 +14,10 @@ mod follow;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod guests;
 mod lead;
+mod marks;
 mod members;
+#[cfg(all(feature = "tcp", feature = "file"))]
+mod memory;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod node;
 mod operations;
@@ -25,10 +28,14 @@ mod place;
 mod receive;
 mod record;
 #[cfg(all(feature = "tcp", feature = "file"))]
+mod schedule;
+#[cfg(all(feature = "tcp", feature = "file"))]
 mod seat;
 mod settings;
 mod shares;
 mod sharing;
+#[cfg(any(feature = "sim", all(feature = "tcp", feature = "file")))]
+pub(crate) mod timetable;
 mod trust;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod views;
@@ -38,8 +45,12 @@ use std::sync::Arc;
 
 pub use election::Election;
 #[cfg(all(feature = "tcp", feature = "file"))]
+pub(crate) use memory::Memory;
+#[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use node::{MOST_FOLLOWERS, Registered};
 pub use record::{Entry, Record};
+#[cfg(all(feature = "tcp", feature = "file"))]
+pub use schedule::Schedule;
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub use seat::Seat;
 pub use settings::Settings;
@@ -188,6 +199,10 @@ pub enum Input<I> {
     /// A message from a sender that knows none of the [words](Election::words): a replica of an earlier release, or a stranger.
     /// A running leader never counts on a guest. A guest leads only if the register says so.
     Guest(I, Message<I>),
+    /// The register is to remember at least this number under this name. This replica writes it as soon as it leads, and
+    /// [`Election::mark`] shows it. With 0, the mark is only watched. Ignored for a name that
+    /// [a schedule](crate::guide::schedules) cannot have, and beyond 100 names.
+    RaiseMark(String, u64),
 }
 
 /// An output of an [`Election`].

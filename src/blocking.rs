@@ -52,7 +52,7 @@ pub(crate) async fn drive<T: Send + 'static>(
 }
 
 /// Lets blocking work wait. Never call it in a future.
-#[cfg(feature = "file")]
+#[cfg(any(feature = "file", all(feature = "process", target_os = "linux")))]
 pub(crate) fn pause(time: std::time::Duration) {
     thread::sleep(time);
 }

@@ -8,6 +8,7 @@
 //! | run with a list of peers | [`production`], [`two_replicas`] |
 //! | set up health checks, deployments, fences and alerts | [`operate`] |
 //! | find out why nobody leads | [`nobody_leads`] |
+//! | run a job at given times, or a program on one machine | [`schedules`], [`programs`] |
 //! | divide queues, tenants or partitions over all replicas | [`shares`] |
 //! | deploy in Kubernetes, or write an operator with kube-rs | [`kubernetes`] |
 //! | survive errors, panics and hangs of a job, end a service cleanly, and test a job | [`jobs`] |
@@ -54,7 +55,9 @@ page!(nobody_leads);
 page!(operate, "tcp", "file");
 page!(performance);
 page!(production, "tcp", "file");
+page!(programs, "tcp", "file", "process");
 page!(recipes);
+page!(schedules, "tcp", "file");
 page!(security, "tcp", "file");
 page!(shares, "tcp", "file");
 page!(simulation, "sim");

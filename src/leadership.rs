@@ -34,6 +34,8 @@ pub use manual::ManualLeadership;
 use publisher::LeaseCell;
 #[cfg(any(feature = "raft", all(feature = "tcp", feature = "file")))]
 pub(crate) use publisher::Publisher;
+#[cfg(all(feature = "tcp", feature = "file"))]
+pub(crate) use runs::Outcome;
 pub use term::Term;
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use threads::Threads;

@@ -138,6 +138,8 @@ mod message;
 mod no_leader;
 mod node;
 mod over;
+#[cfg(all(feature = "process", target_os = "linux"))]
+mod program;
 #[cfg(feature = "raft")]
 pub mod raft;
 #[cfg(feature = "file")]
@@ -165,6 +167,8 @@ pub use membership::{Membership, MembershipVersion};
 pub use message::{ClusterTag, Command, Inbound, LogPosition, Message, MessageKind, MsgRouter};
 pub use node::TinyRaft;
 pub use over::{Node, Over, OverError};
+#[cfg(all(feature = "process", target_os = "linux"))]
+pub use program::Program;
 #[cfg(feature = "file")]
 pub use register::{Register, Versioned};
 #[cfg(all(feature = "tcp", feature = "file"))]

@@ -46,6 +46,7 @@ pub(crate) use metrics::Reporter;
 pub(crate) use run::run;
 pub use settings::MemberConfig;
 pub(crate) use settings::wrong;
+pub(crate) use typed::tidy;
 
 type Node = Over<Durable<TinyRaft, FileStore>, Witnessed<Mesh>>;
 
@@ -132,7 +133,7 @@ impl Member {
         config: MemberConfig,
         tune: impl FnOnce(Config) -> Config,
     ) -> Result<Self, MemberError> {
-        let _span = host::span(typed::tidy(&config.cluster)).entered();
+        let _span = host::span(tidy(&config.cluster)).entered();
         let (node, mesh) = config.open(tune)?;
         Ok(Self::from_parts(node, Witnessed::without(mesh)))
     }
@@ -150,7 +151,7 @@ impl Member {
         register: R,
         tune: impl FnOnce(Config) -> Config,
     ) -> Result<Self, MemberError> {
-        let _span = host::span(typed::tidy(&config.cluster)).entered();
+        let _span = host::span(tidy(&config.cluster)).entered();
         let witness = NodeId::new(WITNESS)?;
         let mut settings = None;
         let (node, mesh) = config.open(|election| {

@@ -2,19 +2,23 @@
 
 mod address;
 mod anchored;
+mod once;
 
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::SystemTime;
 
 use futures_core::Stream;
 use futures_sink::Sink;
 
-use crate::anywhere::Shares;
+use crate::anywhere::{Schedule, Shares};
 use crate::error::Error;
 use crate::leadership::Leadership;
-use crate::member::{Host, Member, MemberConfig, MemberError, MemberHandle, host, run, wrong};
+use crate::member::{
+    Host, Member, MemberConfig, MemberError, MemberHandle, host, run, tidy, wrong,
+};
 use crate::message::Command;
 use crate::register::Register;
 use crate::state::NodeState;
@@ -129,12 +133,37 @@ impl Replica {
     /// # Errors
     /// There is no register, the number is 0 or above 10,000, or the replica has begun.
     pub fn shares(&mut self, count: u32) -> Result<Shares, MemberError> {
+        self.anchored("shares", "divide their work")?.shares(count)
+    }
+
+    /// Creates a schedule: work that the leader runs at given times. The register remembers the last one under `name`.
+    ///
+    /// `calendar` returns the next time after the given one, or `None` at its end. [The guide](crate::guide::schedules) has an example,
+    /// and says what is promised.
+    ///
+    /// # Errors
+    /// There is no register, or this replica has 100 schedules or one of this name. A name has 1 to 40 ASCII characters, without
+    /// spaces, `=`, `"` and `\`.
+    pub fn schedule(
+        &mut self,
+        name: &str,
+        calendar: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
+    ) -> Result<Schedule, MemberError> {
+        let anchored = self.anchored("schedule", "remember its last run")?;
+        let memory = anchored.remember(tidy(name))?;
+        Ok(Schedule::new(self.leadership(), memory, calendar))
+    }
+
+    /// The replica, for a task that needs a register.
+    fn anchored(&mut self, name: &str, task: &str) -> Result<&mut Anchored, MemberError> {
         match &mut self.0 {
             Kind::Listed(_) => Err(wrong(
-                "shares".to_owned(),
-                "replicas with a list of peers cannot divide their work: set a register instead of the list".to_owned(),
+                name.to_owned(),
+                format!(
+                    "replicas with a list of peers cannot {task}: set a register instead of the list"
+                ),
             )),
-            Kind::Anchored(anchored) => anchored.shares(count),
+            Kind::Anchored(anchored) => Ok(anchored),
         }
     }
 

@@ -211,6 +211,7 @@ impl<I: Id> Election<I> {
         // The register has changed, so a swap has either taken effect or never will.
         let swap = self.swap.take().filter(|swap| swap.record == *record);
         let began = swap.map(|swap| swap.began);
+        self.marks.see(record, began.is_some());
         if began.is_some() {
             // This replica has written the record, which refutes every claim.
             self.end_claim(rank.0);

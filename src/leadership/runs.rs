@@ -48,6 +48,8 @@ macro_rules! warn {
 /// The facts that all [`Term`]s of one run share.
 #[derive(Debug, Default)]
 pub(super) struct Run {
+    #[cfg(all(feature = "process", target_os = "linux"))]
+    pub(super) began: Option<Instant>,
     pub(super) was_told_to_finish: AtomicBool,
     /// The threads on which it does blocking work.
     pub(super) threads: Threads,
@@ -97,7 +99,7 @@ impl Drop for Working<'_> {
 }
 
 /// The result of work that can fail. As a type without a lifetime, it lets the compiler see that a job is `Send`.
-pub(super) struct Outcome(pub(super) Result<(), Box<dyn Error + Send + Sync>>);
+pub(crate) struct Outcome(pub(crate) Result<(), Box<dyn Error + Send + Sync>>);
 
 /// The runs of one job. The next one begins when the last one has ended, with all its threads.
 pub(super) struct Runs<I> {
@@ -141,7 +143,11 @@ impl<I: Id> Runs<I> {
                 continue;
             }
             if self.last.threads.are_idle() {
-                self.last = Arc::default();
+                self.last = Arc::new(Run {
+                    #[cfg(all(feature = "process", target_os = "linux"))]
+                    began: Some(Instant::now()),
+                    ..Run::default()
+                });
                 self.token = Some(token);
                 return Some(Term::new(&self.leadership, token, &self.last));
             }
@@ -190,7 +196,7 @@ impl<I: Id> Runs<I> {
                 let mut overdue = pin!(unconstrained(self.last.overdue()));
                 let failed = poll_fn(|cx| match poll_caught(watched.as_mut(), cx) {
                     Poll::Pending => overdue.as_mut().poll(cx).map(Failure::Timeout),
-                    failed @ Poll::Ready(_) => failed,
+                    Poll::Ready(Ok(failure) | Err(failure)) => Poll::Ready(failure),
                 });
                 self.leadership.until_lost(token, failed).await
             };
@@ -263,10 +269,13 @@ impl<I: Id> Runs<I> {
     }
 }
 
-fn poll_caught(
-    work: Pin<&mut impl Future<Output = Failure>>,
+/// Polls work that may panic.
+pub(super) fn poll_caught<T>(
+    work: Pin<&mut impl Future<Output = T>>,
     cx: &mut Context<'_>,
-) -> Poll<Failure> {
-    let polled = catch_unwind(AssertUnwindSafe(|| work.poll(cx)));
-    polled.unwrap_or_else(|panic| Poll::Ready(Failure::Panic(panic)))
+) -> Poll<Result<T, Failure>> {
+    match catch_unwind(AssertUnwindSafe(|| work.poll(cx))) {
+        Ok(polled) => polled.map(Ok),
+        Err(panic) => Poll::Ready(Err(Failure::Panic(panic))),
+    }
 }

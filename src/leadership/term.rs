@@ -126,11 +126,24 @@ impl<I: Id> Term<I> {
             self.run.was_told_to_finish.store(true, Ordering::Relaxed);
             return true;
         }
+        self.lease().is_none()
+    }
+
+    /// The end of the lease. `None`: it is over, or nobody waits for this blocking work any more.
+    pub(crate) fn lease(&self) -> Option<std::time::Instant> {
         let is_abandoned = self
             .caller
             .as_ref()
             .is_some_and(|caller| caller.strong_count() == 0);
-        is_abandoned || self.lease.token_at(now()) != Some(self.token)
+        let (token, end) = self.lease.held_at(now())?;
+        (token == self.token && !is_abandoned).then_some(end)
+    }
+
+    /// When this run began, and how long the others now wait for a silent leader.
+    #[cfg(all(feature = "process", target_os = "linux"))]
+    pub(crate) fn began(&self) -> (Instant, Duration) {
+        let promise = Duration::from_millis(self.states.borrow().lease_ms.into());
+        (self.run.began.unwrap_or_else(Instant::now), promise)
     }
 
     /// Runs work that blocks, on a thread of its own, and returns its result. The work begins at once.
@@ -222,6 +235,33 @@ impl<I: Id> Term<I> {
         let begun = if is_late { now } else { due };
         self.next = begun.checked_add(period).or(now.checked_add(FOREVER));
         true
+    }
+}
+
+/// For a job that runs the user's work several times under one token.
+#[cfg(all(feature = "tcp", feature = "file"))]
+impl<I: Id> Term<I> {
+    pub(crate) fn duplicate(&self) -> Self {
+        Self::create(self.token, &self.lease, &self.states, &self.run)
+    }
+
+    /// Runs the work, and returns its error or panic. The metrics count both.
+    pub(crate) async fn catch(
+        &self,
+        work: impl Future<Output = super::Outcome>,
+    ) -> Option<Box<dyn std::error::Error + Send + Sync>> {
+        let mut work = std::pin::pin!(work);
+        let failure = match poll_fn(|cx| super::runs::poll_caught(work.as_mut(), cx)).await {
+            Ok(outcome) => super::jobs::Failure::Error(outcome.0.err()?),
+            Err(panic) => panic,
+        };
+        self.lease.owner().jobs.count(&failure);
+        Some(failure.into_error())
+    }
+
+    /// Waits until all blocking work of this job has ended.
+    pub(crate) async fn await_threads(&self) {
+        self.run.threads.idle().await;
     }
 }
 

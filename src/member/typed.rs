@@ -7,7 +7,7 @@ use humantime_serde::re::humantime::parse_duration;
 use serde::de::{Deserializer, Error, Visitor};
 
 /// The value without spaces, a byte-order mark and quotes around it.
-pub(super) fn tidy(value: &str) -> &str {
+pub(crate) fn tidy(value: &str) -> &str {
     let value = value.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
     let unquoted = ['"', '\''].into_iter().find_map(|quote| {
         let inside = value.strip_prefix(quote)?.strip_suffix(quote)?;

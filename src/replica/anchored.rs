@@ -14,7 +14,7 @@ use tracing::Span;
 
 use super::address;
 use crate::anywhere::{
-    Input, MOST_FOLLOWERS, MOST_SHARES, Message, Registered, Seat, Settings, Shares,
+    Input, MOST_FOLLOWERS, MOST_SHARES, Memory, Message, Registered, Seat, Settings, Shares,
 };
 use crate::clock::{date_token, seed};
 use crate::id::NodeId;
@@ -174,6 +174,11 @@ impl Anchored {
         let shares = (1..=MOST_SHARES).contains(&count);
         let shares = shares.then(|| node.get_mut().share(count)).flatten();
         shares.ok_or_else(|| wrong("shares".to_owned(), problem))
+    }
+
+    pub(super) fn remember(&mut self, name: &str) -> Result<Memory, MemberError> {
+        let memory = self.node.get_mut().remember(name);
+        memory.map_err(|problem| wrong("schedule".to_owned(), problem))
     }
 
     /// Tells the node what the handles and the jobs have said, the mesh whom to dial, and the handles where the leader is.

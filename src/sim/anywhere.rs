@@ -3,6 +3,7 @@
 
 mod client_go;
 mod replica;
+pub(super) mod schedules;
 mod strangers;
 
 use std::cell::RefCell;
@@ -15,7 +16,7 @@ use super::cluster::Cluster;
 use super::election::random_command;
 use super::faults::Faults;
 use super::invariant::{
-    Invariant, LeaderRegistered, LeaderSettles, OneOwner, OutputsBounded, SharesSettle,
+    Invariant, LeaderRegistered, LeaderSettles, OneOwner, OutputsBounded, RunsKept, SharesSettle,
 };
 use super::protocol::{Boot, Output, Protocol, first_word};
 use super::register;
@@ -82,6 +83,15 @@ pub(super) fn cut_off<I: Id>(world: &World<Node<I>>) -> Option<&I> {
         Node::Register(place) => place.register.cut_off(),
         Node::Replica(_) => None,
     })
+}
+
+/// The mark of a schedule in the register. `None`: the register is down, or somebody has edited it.
+pub(super) fn stored_mark<I: Id>(world: &World<Node<I>>, name: &str) -> Option<u64> {
+    let record = world.running().find_map(|(_, node)| match node {
+        Node::Register(place) => place.register.unedited(),
+        Node::Replica(_) => None,
+    });
+    Some(record?.marks().find(|it| it.0 == name)?.1)
 }
 
 /// Whether a client-go program holds the Lease. The time for the replicas to settle begins after that.
@@ -260,6 +270,7 @@ impl<I: Id> Protocol for Node<I> {
         vec![
             Box::new(LeaderRegistered),
             Box::new(OneOwner::default()),
+            Box::new(RunsKept::new()),
             // A few for each process that a machine has had lately.
             Box::new(OutputsBounded::per_peer(20)),
         ]
@@ -272,7 +283,7 @@ impl<I: Id> Cluster<Election<I>> {
     /// `settings` tells those of each machine. The simulator adds the date of the run to theirs. Random runs also cut the register off, for one
     /// machine even for good. They slow it down, lose its answers, let it fail before or after it has written, delete its value, and put
     /// a backup back. Strangers send forged and copied messages to every third process. Now and then, a program
-    /// with the rules of client-go competes for the register.
+    /// with the rules of client-go competes for the register. Most processes have three schedules.
     pub fn anywhere(
         machines: impl IntoIterator<Item = I>,
         register: I,
@@ -328,7 +339,7 @@ impl<I: Id> Cluster<Election<I>> {
             settings.date += date(boot.time + error);
             #[expect(clippy::cast_possible_truncation, reason = "any bits will do")]
             let me = (boot.id.clone(), boot.seed as u32 / 2);
-            let replica = Replica::new(me, settings, id.clone(), running, boot.now);
+            let replica = Replica::new(me, settings, lifetime, id.clone(), running, boot.now);
             Ok::<_, ConfigError>(Node::Replica(Box::new(replica)))
         };
         let faults = Faults::none().steps(20, 200).crashes().cuts().pauses();

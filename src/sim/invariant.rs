@@ -28,6 +28,7 @@ mod pre_voted;
 mod quorums_overlap;
 #[cfg(feature = "raft")]
 mod reads_see_all;
+mod runs_kept;
 mod settles;
 mod shares_settle;
 mod terms_grow;
@@ -44,6 +45,7 @@ pub(super) use leader_registered::LeaderRegistered;
 pub(super) use leader_settles::LeaderSettles;
 pub(super) use one_owner::OneOwner;
 pub(super) use outputs_bounded::OutputsBounded;
+pub(super) use runs_kept::RunsKept;
 pub(super) use settles::is_settled;
 pub(super) use shares_settle::SharesSettle;
 

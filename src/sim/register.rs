@@ -151,6 +151,11 @@ impl<I: PartialEq, C: Clone + Hash> Register<I, C> {
         self.stored.content.as_ref()
     }
 
+    /// The content, if it is on disk and only nodes have ever written it.
+    pub(super) fn unedited(&self) -> Option<&C> {
+        self.content().filter(|_| !self.stored.was_edited)
+    }
+
     pub(super) fn version(&self) -> Option<u64> {
         self.stored.version()
     }

@@ -55,7 +55,8 @@ fn the_election_core_uses_no_clock_os_randomness_io_or_async() {
     sources.extend(module("src/membership"));
     sources.extend(["message", "state", "error"].map(|name| root().join(format!("src/{name}.rs"))));
     // These modules drive the core. Any other file there belongs to it, including a new one.
-    let drivers = ["client", "node", "views"].map(|name| module(&format!("src/anywhere/{name}")));
+    let drivers = ["client", "memory", "node", "schedule", "views"];
+    let drivers = drivers.map(|name| module(&format!("src/anywhere/{name}")));
     let drivers = drivers.concat();
     sources.extend(module("src/anywhere"));
     sources.retain(|source| !drivers.contains(source));
@@ -132,6 +133,8 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     sources.retain(|source| !source.ends_with("src/store/memory.rs"));
     // Disks, host name lookups and a leader's work can block. Only this file gives them threads.
     sources.retain(|source| !source.ends_with("src/blocking.rs"));
+    // These start processes, not tasks.
+    sources.retain(|source| !module("src/program").contains(source));
     // A peer and its current dial share the addresses of that peer.
     sources.retain(|source| !source.ends_with("src/transport/mesh/route.rs"));
     // An idle database connection is kept there for the next operation.

@@ -32,6 +32,8 @@ struct Bounds {
     rates: &'static [u64],
     /// If there are any, the first fault is one of these. After a deletion, each run goes on until the lifetime has ended.
     begins: &'static [Fault],
+    /// All replicas raise a mark as time passes.
+    has_mark: bool,
 }
 
 impl Model for Bounds {
@@ -114,6 +116,7 @@ fn two() -> Bounds {
         lifetime: if is_large() { 2 } else { 30 },
         rates: &[95, 105],
         begins: &[],
+        has_mark: false,
     }
 }
 
@@ -144,6 +147,19 @@ fn leases_do_not_overlap_after_the_value_of_the_register_was_deleted() {
         ..two()
     };
     check(deleted);
+}
+
+#[test]
+fn one_replica_raises_a_mark_to_each_value_and_all_later_leaders_know_it() {
+    let marks = Bounds {
+        name: "anywhere-marks",
+        first: 350 * MS,
+        next: if is_large() { two().next } else { LONG / 4 },
+        rates: &[100],
+        has_mark: true,
+        ..two()
+    };
+    check(marks);
 }
 
 #[test]

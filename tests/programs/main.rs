@@ -13,6 +13,8 @@ mod job;
 mod kv;
 mod manifests;
 mod member;
+#[cfg(target_os = "linux")]
+mod once;
 mod processes;
 mod registers;
 #[path = "../released/3335a9c.rs"]

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use super::schedules::{self, Schedule};
 use super::strangers::Strangers;
 use super::{Letter, Mail, Process, Stored, date};
 use crate::anywhere::{self, Action, Entry, Input, Record, Settings};
@@ -23,6 +24,9 @@ pub(in crate::sim) struct Replica<I> {
     /// The shares whose work must finish, with their tokens, and when it does.
     finishes: BTreeMap<(u32, u64), Instant>,
     pub(super) is_fit: bool,
+    pub(in crate::sim) schedules: Vec<Schedule>,
+    /// The longest lifetime of all machines, so that their schedules agree.
+    period: Duration,
     strangers: Option<Strangers<I>>,
     started: Instant,
     /// The process has ended, and another one starts then.
@@ -35,6 +39,7 @@ impl<I: Id> Replica<I> {
     pub(super) fn new(
         me: Process<I>,
         settings: Settings,
+        period: Duration,
         register: I,
         running: Rc<()>,
         now: Instant,
@@ -45,6 +50,12 @@ impl<I: Id> Replica<I> {
                 .1
                 .is_multiple_of(3)
                 .then(|| Strangers::new(me.clone(), settings, now)),
+            // The others stand for a release without schedules.
+            schedules: match me.1 % 5 {
+                0 => Vec::new(),
+                _ => schedules::all(period),
+            },
+            period,
             me,
             settings,
             register,
@@ -75,7 +86,14 @@ impl<I: Id> Replica<I> {
             let mut settings = self.settings;
             settings.date += date(now.duration_since(self.started));
             let (register, running) = (self.register.clone(), Rc::clone(&self.running));
-            *self = Self::new((id, start + 1), settings, register, running, now);
+            *self = Self::new(
+                (id, start + 1),
+                settings,
+                self.period,
+                register,
+                running,
+                now,
+            );
         }
         if self.restarts_at.is_none() {
             let done = self.finishes.iter().filter(|(_, at)| **at <= now);
@@ -90,7 +108,8 @@ impl<I: Id> Replica<I> {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let finishes = self.finishes.values().copied();
+        let schedules = self.schedules.iter().filter_map(|it| it.wakes_at);
+        let finishes = self.finishes.values().copied().chain(schedules);
         self.restarts_at
             .or_else(|| finishes.chain(self.election.poll_timeout()).min())
     }
@@ -106,10 +125,15 @@ impl<I: Id> Replica<I> {
         }
     }
 
-    /// Lets the strangers act, and shows what has changed.
+    /// Lets the strangers and the schedules act, and shows what has changed.
     fn look(&mut self, now: Instant) {
         for input in self.strangers.iter_mut().flat_map(|it| it.act(now)) {
             self.election.handle(now, input);
+        }
+        let age = u64::try_from(now.duration_since(self.started).as_millis());
+        let date = schedules::millis(self.settings.date) + age.unwrap_or(0);
+        for schedule in &mut self.schedules {
+            schedule.act(now, date, &mut self.election);
         }
         let (election, state) = (&self.election, &mut self.state);
         state.node_type = if election.leads() {

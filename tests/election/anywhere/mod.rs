@@ -2,6 +2,7 @@
 //! replicas.
 
 mod losses;
+mod marks;
 mod others;
 mod outages;
 mod pace;

@@ -13,6 +13,7 @@ use super::{Bounds, LONG, MS};
 use crate::run::is_large;
 
 const STRANGER: u8 = 99;
+const MARK: &str = "hourly";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Fault {
@@ -60,6 +61,8 @@ pub(super) struct World {
     pub(super) faults_until: u64,
     /// The last lease: its token and its holder.
     leased: (u64, usize),
+    /// The replica that has brought each value of the mark. `None`: nobody raises a mark.
+    marks: Option<BTreeMap<u64, usize>>,
     pub(super) broken: Option<String>,
     /// The number of events so far.
     steps: u64,
@@ -114,6 +117,7 @@ impl World {
             faults: bounds.faults,
             faults_until: 1_500 * MS + bounds.first,
             leased: (0, 0),
+            marks: bounds.has_mark.then(BTreeMap::new),
             broken: None,
             steps: 0,
             history: Vec::new(),
@@ -208,6 +212,10 @@ impl World {
             Some(input) => replica.handle(clock, input),
             None => replica.handle_timeout(clock),
         }
+        if self.marks.is_some() {
+            // A time that all replicas want to claim, as in a schedule.
+            replica.handle(clock, Input::RaiseMark(MARK.into(), now / LONG));
+        }
         let outputs: Vec<_> = std::iter::from_fn(|| replica.poll_output()).collect();
         let from = u8::try_from(id).expect("few replicas");
         for output in outputs {
@@ -235,6 +243,23 @@ impl World {
             }
         }
         self.judge();
+        self.judge_mark(id);
+    }
+
+    /// Checks that one replica at most has brought each value, and that a leader knows all of them.
+    fn judge_mark(&mut self, id: usize) {
+        let clock = self.clock(id, self.now);
+        let (Some(marks), Some(replica)) = (&mut self.marks, &self.replicas[id]) else {
+            return;
+        };
+        let (value, is_own) = replica.mark(MARK).unwrap_or_default();
+        if is_own && *marks.entry(value).or_insert(id) != id {
+            self.broken = Some(format!("two replicas have raised the mark to {value}"));
+        }
+        let leads = replica.lease().is_some_and(|(_, end)| end > clock);
+        if leads && marks.keys().any(|raised| *raised > value) {
+            self.broken = Some(format!("{id} leads with the mark {value}, after {marks:?}"));
+        }
     }
 
     /// Checks that there is at most one lease at a time, and that each has a greater token than all before.

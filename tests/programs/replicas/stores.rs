@@ -1,5 +1,7 @@
 //! A replica on virtual time, with a register of the program's own that is slow, hangs, fails or breaks its rules.
 
+mod schedules;
+
 use std::sync::{Arc, Mutex};
 
 use streamraft::anywhere::{Record, Seat};

@@ -1,0 +1,117 @@
+//! A program and all processes that it has started, even those that have left its group or lost their parent.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::time::Duration;
+use std::{fs, io};
+
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper, wait,
+};
+
+use crate::blocking::pause;
+
+/// All descendants of this process. Dropping the value kills them, and waits for their end.
+pub(super) struct Family {
+    program: Pid,
+    status: Option<i32>,
+}
+
+impl Family {
+    pub(super) fn start(program: &mut Command) -> io::Result<Self> {
+        // Orphans become children of this process, and not of `init`.
+        set_child_subreaper(Some(getpid()))?;
+        Ok(Self {
+            program: Pid::from_child(&program.spawn()?),
+            status: None,
+        })
+    }
+
+    pub(super) fn id(&self) -> i32 {
+        self.program.as_raw_pid()
+    }
+
+    /// The raw status of the program, after [`reap`](Self::reap) has found its end.
+    pub(super) fn status(&self) -> Option<i32> {
+        self.status
+    }
+
+    /// Collects the processes that have ended. Returns whether any is left.
+    pub(super) fn reap(&mut self) -> bool {
+        loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((id, status))) if id == self.program => {
+                    self.status.get_or_insert(status.as_raw());
+                }
+                Ok(Some(_)) => {}
+                Ok(None) => return true,
+                Err(_) => return false,
+            }
+        }
+    }
+
+    /// Sends a signal to each process once, parents first.
+    pub(super) fn signal(&self, signal: Signal) {
+        let mut children = children();
+        let mut parents = vec![getpid().as_raw_pid()];
+        while let Some(parent) = parents.pop() {
+            for child in children.remove(&parent).unwrap_or_default() {
+                // It may have ended meanwhile.
+                let _ = Pid::from_raw(child).map(|id| kill_process(id, signal));
+                parents.push(child);
+            }
+        }
+    }
+}
+
+impl Drop for Family {
+    fn drop(&mut self) {
+        // One call reaches most processes, however fast they multiply. After the program's end, its id may be another's.
+        if self.status.is_none() {
+            kill_group(self.id());
+        }
+        let mut time = Duration::from_millis(1);
+        while self.reap() {
+            self.signal(Signal::KILL);
+            pause(time);
+            // A process can hang in the kernel, or belong to another user.
+            time = Duration::from_millis(100).min(time * 5 / 4);
+        }
+    }
+}
+
+pub(super) fn kill_group(id: i32) {
+    // For the system, 1 stands for all processes.
+    if let Some(group) = Some(id).filter(|id| *id > 1).and_then(Pid::from_raw) {
+        let _ = kill_process_group(group, Signal::KILL);
+    }
+}
+
+/// The children of each process.
+fn children() -> BTreeMap<i32, Vec<i32>> {
+    let mut children = BTreeMap::<i32, Vec<i32>>::new();
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        if let Some(id) = entry.file_name().to_str().and_then(|it| it.parse().ok())
+            && let Ok(stat) = fs::read(entry.path().join("stat"))
+            && let Some(parent) = parent(&stat)
+        {
+            children.entry(parent).or_default().push(id);
+        }
+    }
+    children
+}
+
+/// The line is `ID (NAME) STATE PARENT ..`, and the name can hold any bytes.
+fn parent(stat: &[u8]) -> Option<i32> {
+    let rest = stat.rsplit(|byte| *byte == b')').next()?;
+    let mut fields = str::from_utf8(rest).ok()?.split_whitespace();
+    fields.nth(1)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_name_cannot_hide_the_parent_of_a_process() {
+        assert_eq!(super::parent(b"9 (a) S 1 \xff\n) R 7 9 9 0"), Some(7));
+    }
+}

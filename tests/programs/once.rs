@@ -1,0 +1,263 @@
+//! Programs under a guard, by the example `once`. Every process of a program holds a lock on a file, so a survivor shows.
+//!
+//! ```text
+//! STREAMRAFT_ROUNDS=100 cargo test --test programs once:: -- --nocapture
+//! ```
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::process::{Command, Stdio};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use streamraft::{ManualLeadership, Program};
+use support::PATIENCE;
+use support::folder::Folder;
+use support::process::{Output, Process, signal};
+use support::program::of_example;
+use support::seeds::number;
+
+/// Leaves a daemon that ignores SIGTERM, has a session of its own and has no parent. Prints the token and the guard.
+const STUBBORN: &str = r#"
+    exec 9>> lock
+    flock -n 9 || echo overlap
+    (trap '' TERM; setsid sh -c 'echo "began $STREAMRAFT_TOKEN $0"; sleep 600' $PPID &)
+    sleep 600
+"#;
+
+struct Replicas {
+    running: BTreeMap<usize, Process>,
+    started: usize,
+    tell: Sender<(usize, String)>,
+    lines: Receiver<(usize, String)>,
+    folder: Folder,
+}
+
+impl Replicas {
+    fn new() -> Self {
+        let (tell, lines) = channel();
+        Self {
+            running: BTreeMap::new(),
+            started: 0,
+            tell,
+            lines,
+            folder: Folder::new(),
+        }
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(of_example("once"));
+        command.env("ORDERS_REGISTER", &*self.folder);
+        command.env_remove("RUST_LOG").current_dir(&*self.folder);
+        command
+    }
+
+    /// Starts a replica of a shell script. Its output and its log are the `lines`.
+    fn start(&mut self, options: &[&str], script: &str) -> usize {
+        self.started += 1;
+        let (number, tell) = (self.started, self.tell.clone());
+        let mut command = self.command();
+        command.args(options).args(["sh", "-c", script]);
+        let mut process = Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+        process.watch(move |output| {
+            if let Output::Out(line) | Output::Err(line) = output {
+                let _ = tell.send((number, line));
+            }
+        });
+        self.running.insert(number, process);
+        number
+    }
+
+    /// The replica that next prints this text, and the rest of that line.
+    fn next(&self, text: &str) -> (usize, String) {
+        loop {
+            let (number, line) = self.lines.recv_timeout(PATIENCE).expect(text);
+            assert_ne!(line, "overlap");
+            if let Some((_, rest)) = line.split_once(text) {
+                return (number, rest.to_owned());
+            }
+        }
+    }
+
+    /// The replica of the next stubborn program, its token and its guard.
+    fn next_program(&self) -> (usize, u64, u32) {
+        let (number, rest) = self.next("began ");
+        let (token, guard) = rest.split_once(' ').unwrap();
+        assert_eq!(token.len(), 20);
+        (number, token.parse().unwrap(), guard.parse().unwrap())
+    }
+
+    fn status(&mut self, number: usize) -> Option<i32> {
+        let mut process = self.running.remove(&number).unwrap();
+        until(|| process.try_wait().unwrap()).code()
+    }
+
+    fn is_locked(&self) -> bool {
+        let lock = File::open(self.folder.join("lock")).unwrap();
+        lock.try_lock().is_err()
+    }
+}
+
+fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(it) = found() {
+            return it;
+        }
+        assert!(began.elapsed() < PATIENCE);
+        sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn no_two_programs_run_while_replicas_are_killed_stopped_and_frozen() {
+    let (mut replicas, options) = (Replicas::new(), ["--grace", "100ms"]);
+    for _ in 0..3 {
+        replicas.start(&options, STUBBORN);
+    }
+    let rounds = number("STREAMRAFT_ROUNDS").unwrap_or(6);
+    let (mut leader, mut token, _) = replicas.next_program();
+    for (fault, _) in ["KILL", "TERM", "STOP"].into_iter().cycle().zip(0..rounds) {
+        // On a busy machine, leadership may have moved by itself.
+        let victim = leader;
+        replicas.running[&victim].signal(fault);
+        while leader == victim {
+            let before = token;
+            (leader, token, _) = replicas.next_program();
+            assert!(token > before);
+        }
+        if fault == "STOP" {
+            replicas.running[&victim].signal("CONT");
+        } else {
+            assert_eq!(replicas.status(victim), (fault == "TERM").then_some(143));
+            replicas.start(&options, STUBBORN);
+        }
+    }
+    replicas.running.clear();
+    until(|| (!replicas.is_locked()).then_some(()));
+    println!("evidence | programs | {rounds} faults, no overlap");
+}
+
+/// The next leader knows at once that a killed replica has ended, but not whether its guard has had its turn.
+#[test]
+fn a_program_waits_for_the_guard_of_the_last_leader() {
+    let mut replicas = Replicas::new();
+    replicas.start(&[], STUBBORN);
+    replicas.next_program();
+    let killed = Instant::now();
+    replicas.running.clear();
+    replicas.start(&[], STUBBORN);
+    replicas.next_program();
+    assert!(killed.elapsed() >= Duration::from_millis(500));
+}
+
+#[test]
+fn a_handover_lets_the_program_finish() {
+    let mut replicas = Replicas::new();
+    let script = "trap 'sleep 1; echo finished; exit' TERM; echo began; sleep 600 & wait";
+    let mut command = replicas.command();
+    // A lease that outlasts the pauses of a busy machine.
+    command
+        .env("ORDERS_PROMISE", "1s")
+        .args(["--keep", "sh", "-c", script]);
+    let mut replica = Process::start(command.stdout(Stdio::piped()));
+    let lines = replica.lines();
+    assert_eq!(lines.recv_timeout(PATIENCE).unwrap(), "began");
+    replica.signal("TERM");
+    replicas.running.insert(0, replica);
+    assert_eq!(replicas.status(0), Some(0));
+    assert!(lines.iter().any(|line| line == "finished"));
+}
+
+#[test]
+fn a_program_ends_with_its_guard_and_is_started_again() {
+    let mut replicas = Replicas::new();
+    let script = "exec 9>> lock; flock -n 9 || echo overlap; sleep 600 & echo began $STREAMRAFT_TOKEN $PPID; wait";
+    replicas.start(&[], script);
+    for how in ["KILL", "TERM"] {
+        signal(replicas.next_program().2, how).unwrap();
+    }
+    replicas.next_program();
+
+    // If both are killed, the kernel ends the program itself.
+    let mut replicas = Replicas::new();
+    let script = "exec 9>> lock; flock 9; echo began $STREAMRAFT_TOKEN $PPID; exec sleep 600";
+    replicas.start(&[], script);
+    let (number, _, guard) = replicas.next_program();
+    replicas.running[&number].signal("STOP");
+    // The guard may have noticed that already.
+    let _ = signal(guard, "KILL");
+    until(|| (!replicas.is_locked()).then_some(()));
+}
+
+#[test]
+fn all_replicas_end_with_the_status_of_the_program_and_later_ones_run_it_again() {
+    let mut replicas = Replicas::new();
+    let script = "exec 9>> lock; flock 9; sleep 600 & until [ -s end ]; do sleep 0.1; done; echo ran >> runs; . ./end";
+    for (round, end, status) in [(1, "exit 7", 7), (2, "exit 7", 7), (3, "kill -9 $$", 137)] {
+        fs::write(replicas.folder.join("end"), "").unwrap();
+        let mut unaware: Vec<usize> = (0..3).map(|_| replicas.start(&[], script)).collect();
+        let all = unaware.clone();
+        while !unaware.is_empty() {
+            let (number, _) = replicas.next(" leads");
+            unaware.retain(|it| *it != number);
+        }
+        fs::write(replicas.folder.join("end"), end).unwrap();
+        for number in all {
+            assert_eq!(replicas.status(number), Some(status));
+        }
+        let runs = fs::read_to_string(replicas.folder.join("runs")).unwrap();
+        assert_eq!((runs.lines().count(), replicas.is_locked()), (round, false));
+    }
+}
+
+#[test]
+fn keep_starts_a_program_again_after_every_end() {
+    let mut replicas = Replicas::new();
+    let script = "echo >> runs; echo run $(wc -l < runs); [ $(wc -l < runs) != 2 ]";
+    replicas.start(&["--keep"], script);
+    replicas.next("the program has ended with status 1");
+    replicas.next("run 4");
+}
+
+#[test]
+fn arguments_and_output_pass_unchanged_and_the_name_chooses_the_service() {
+    let replicas = Replicas::new();
+    let run = |args: &[&str]| {
+        let output = replicas.command().args(args).output().unwrap();
+        let [out, log] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        (output.status.code(), out, log)
+    };
+    let (status, out, _) = run(&["/bin/echo", "--keep", "a  $b", "--name"]);
+    assert_eq!((status, &*out), (Some(0), "--keep a  $b --name\n"));
+    let (status, _, log) = run(&["--name", "backup", "./missing.sh"]);
+    assert!(
+        status == Some(127) && log.contains("cannot start \"./missing.sh\""),
+        "{log}"
+    );
+    assert!(
+        ["echo", "backup"]
+            .iter()
+            .all(|it| replicas.folder.join(it).is_file())
+    );
+}
+
+#[test]
+fn the_example_has_at_most_150_lines() {
+    let source = fs::read_to_string(support::root().join("examples/once/main.rs")).unwrap();
+    assert!(source.lines().count() <= 150);
+}
+
+#[tokio::test]
+async fn an_executable_that_cannot_be_a_guard_is_refused_with_the_cure() {
+    let (manual, (tell, errors)) = (ManualLeadership::new(), channel());
+    manual.grant();
+    let job = manual.leadership().each(async move |mut term| {
+        tell.send(Program::new("true").run(&mut term).await)
+            .unwrap();
+    });
+    tokio::spawn(job);
+    let error = tokio::task::spawn_blocking(move || errors.recv().unwrap().unwrap_err());
+    assert!(error.await.unwrap().to_string().contains("Program::init()"));
+}

@@ -270,21 +270,20 @@ def build_example(name):
     return build(name, "--example", name)
 
 
-def find_etcd(folder):
-    if found := shutil.which("etcd"):
+def find_etcd(folder, program="etcd", package="etcd-server"):
+    if found := shutil.which(program):
         return found
-    print("downloading etcd ..", file=sys.stderr)
+    print(f"downloading {program} ..", file=sys.stderr)
     folder.mkdir()
-    get = ["apt-get", "-qq", "-o", "APT::Sandbox::User=root", "download", "etcd-server"]
+    get = ["apt-get", "-qq", "-o", "APT::Sandbox::User=root", "download", package]
     try:
         if subprocess.run(get, cwd=folder, stderr=subprocess.DEVNULL).returncode != 0:
             subprocess.run(["apt-get", "-qq", "update"], check=True)
             subprocess.run(get, cwd=folder, check=True)
-        package = next(folder.glob("*.deb"))
-        subprocess.run(["dpkg-deb", "-x", package, folder], check=True)
+        subprocess.run(["dpkg-deb", "-x", next(folder.glob("*.deb")), folder], check=True)
     except (OSError, StopIteration, subprocess.CalledProcessError) as error:
-        give_up(f"no etcd in PATH, and its package cannot be had ({error}): install etcd 3.4 or newer, or give --etcd")
-    return str(folder / "usr/bin/etcd")
+        give_up(f"no {program} in PATH, and its package cannot be had ({error}): install etcd 3.4 or newer, or give --etcd")
+    return str(folder / "usr/bin" / program)
 
 
 def millis(seconds):

@@ -3,8 +3,11 @@
 use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
+use futures::future::join_all;
 use futures::{FutureExt, StreamExt};
-use streamraft::raft::{Applied, LeaderFinder, LogLimits, Raft, Session, SessionError};
+use streamraft::raft::{
+    Applied, AppliedStream, LeaderFinder, LogLimits, Raft, Session, SessionError,
+};
 use support::traces::listen;
 use tracing::Level;
 
@@ -131,6 +134,57 @@ async fn a_replica_that_differs_is_named_and_an_empty_folder_repairs_it() {
     }
 }
 
+/// Nodes whose state machines wait at the first comparison. The test reports their states.
+async fn comparing(count: u64) -> (Group, Vec<AppliedStream>) {
+    let mut group = Group::new(count, LogLimits::default());
+    let nodes = group.nodes.values_mut();
+    let mut streams: Vec<_> = nodes.map(|node| node.applied_with_rules(0, 0)).collect();
+    for item in group
+        .until(join_all(streams.iter_mut().map(StreamExt::next)))
+        .await
+    {
+        assert_eq!(item, Some(Applied::Compare(1)));
+    }
+    (group, streams)
+}
+
+fn differing(group: &Group) -> Vec<u64> {
+    group.nodes[&1].differing().map(|(id, _)| *id).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_healthy_replica_is_not_named_because_other_digests_are_late() {
+    for (count, faulty) in [(3, vec![3]), (5, vec![4, 5])] {
+        let (log, _guard) = listen(Level::ERROR);
+        let (mut group, _streams) = comparing(count).await;
+        let early = |id: &u64| *id == 1 || faulty.contains(id);
+        let (early, late): (Vec<_>, Vec<_>) = (1..=count).partition(early);
+        for (ids, named) in [(early, &[][..]), (late, &faulty)] {
+            for id in ids {
+                group.client(id).report_state(1, &faulty.contains(&id));
+            }
+            group.run(ms(1_000)).await;
+            assert_eq!(differing(&group), named, "{:#?}", log.lines());
+        }
+        // Nor is it named while a healthy replica is away.
+        group.nodes.remove(&2);
+        group.run(ms(15_000)).await;
+        assert_eq!((differing(&group), log.lines().len()), (faulty, 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_that_differ_are_named_although_a_digest_never_comes() {
+    let (log, _guard) = listen(Level::ERROR);
+    let (mut group, _streams) = comparing(3).await;
+    for id in [1, 3] {
+        group.client(id).report_state(1, &id);
+    }
+    group.run(ms(15_000)).await;
+    assert_eq!(differing(&group), [1, 3]);
+    assert_eq!((log.count("the members {2}"), log.count("restore")), (1, 0));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_slow_digest_is_made_less_often() {
     let mut group = Group::new(2, LogLimits::default());
@@ -163,7 +217,7 @@ async fn a_command_that_panics_is_named_and_a_release_that_refuses_it_goes_on() 
         let commands = async {
             tokio::time::sleep(ms(1_000)).await;
             client.session().await.unwrap();
-            futures::future::join_all(requests.iter().map(|request| client.run(request))).await
+            join_all(requests.iter().map(|request| client.run(request))).await
         };
         let mut errors = (&mut node).filter_map(|item| std::future::ready(item.err()));
         tokio::select! {

@@ -73,12 +73,9 @@ impl<I: Id> Comparison<I> {
         // With a long `leadership_timeout`, the pause can end before the followers were asked for their finished digests.
         let has_asked =
             now.saturating_duration_since(self.began) >= log.leadership_timeout.saturating_mul(3);
-        self.judge(log.election.node_id());
-        if machine.compares
-            && members.len() > 1
-            && has_asked
-            && self.next.is_some_and(|at| at <= now)
-        {
+        let is_over = has_asked && self.next.is_some_and(|at| at <= now);
+        self.judge(log.election.node_id(), &members, is_over);
+        if machine.compares && members.len() > 1 && is_over {
             // No state machine has passed the last entry, and the question leaves before later entries are committed.
             (self.index, self.began, self.next) = (log.last().index, now, None);
             self.digests.clear();
@@ -86,25 +83,26 @@ impl<I: Id> Comparison<I> {
         self.index
     }
 
-    /// Names the members outside the majority of the digests. Without a majority, it names them all.
-    fn judge(&mut self, me: &I) {
-        let (index, count) = (self.index, self.digests.len());
-        if count < 2 {
-            return;
+    /// Names the members whose digests differ from that of a majority of all members. Without such a majority, it names them all.
+    fn judge(&mut self, me: &I, members: &BTreeSet<&I>, is_over: bool) {
+        let index = self.index;
+        let count = |digest: u64| self.digests.values().filter(|it| **it == digest).count();
+        let agrees = |(id, digest): (_, &u64)| (count(*digest) * 2 > members.len()).then_some(id);
+        let majority: Vec<&I> = self.digests.iter().filter_map(agrees).collect();
+        let mut silent = members.clone();
+        silent.retain(|id| !self.digests.contains_key(*id));
+        if majority.is_empty() && !silent.is_empty() {
+            // One digest against another does not tell which is wrong, and the third may only be late. So this verdict waits until the
+            // end, and does not replace an earlier one.
+            let states: BTreeSet<_> = self.digests.values().collect();
+            if states.len() < 2 || !is_over || !self.differing.is_empty() {
+                return;
+            }
         }
         let before = self.differing.clone();
-        let mut majority = Vec::new();
-        for (id, digest) in &self.digests {
-            if self
-                .digests
-                .values()
-                .filter(|other| *other == digest)
-                .count()
-                * 2
-                > count
-            {
+        for id in self.digests.keys() {
+            if majority.contains(&id) {
                 self.differing.remove(id);
-                majority.push(id);
             } else {
                 self.differing.entry(id.clone()).or_insert(index);
             }
@@ -116,6 +114,8 @@ impl<I: Id> Comparison<I> {
         if named.is_empty() {
             // A warning, so that it is in every log that has the error.
             tracing::warn!(node = ?me, "the replicas are equal again at entry {index}");
+        } else if majority.is_empty() && !silent.is_empty() {
+            tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}: the members {silent:?} must run and compare their states, too, to tell which are wrong");
         } else if majority.is_empty() {
             tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}, and no state has a majority: fix the state machine, then restore the cluster from a backup");
         } else {

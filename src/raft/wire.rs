@@ -56,7 +56,8 @@ mod bytes {
                 Self::AppendEntriesResponse(message) => &message.header,
                 Self::InstallSnapshot(message) => &message.header,
                 Self::InstallSnapshotResponse(message) => &message.header,
-                _ => return None,
+                Self::Report(message) => &message.header,
+                Self::Unknown => return None,
             };
             // Only a founded cluster has a log.
             Some(header.cluster_id).filter(|id| *id != 0)

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use streamraft::codec::Wire;
 use streamraft::raft::{
     Applied, Batch, ClientError, LogLimits, Raft, RaftMessage, Session, SessionError,
     SessionLimits, Sessions,
@@ -108,6 +109,21 @@ async fn the_first_session_of_a_new_cluster_gets_the_allowed_rules() {
     poll_fn(|cx| group.poll_while(cx, is_other)).await;
     let client = group.client(1);
     assert!(group.until(client.session()).await.unwrap().id() >= 1 << 52);
+}
+
+/// A mesh closes a peer's new connection if the first message names no cluster, and the old connection still delivers its backlog.
+#[tokio::test(start_paused = true)]
+async fn a_report_names_its_cluster_to_the_mesh() {
+    let mut group = Group::new(3, LogLimits::default());
+    for node in group.nodes.values_mut() {
+        release(node, 0, 0);
+    }
+    let is_other = |_, message: &RaftMessage<u64>| {
+        let is_report = matches!(message, RaftMessage::Report(_));
+        assert!(!is_report || message.cluster_id().is_some(), "{message:?}");
+        !is_report
+    };
+    poll_fn(|cx| group.poll_while(cx, is_other)).await;
 }
 
 #[tokio::test(start_paused = true)]

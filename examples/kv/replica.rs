@@ -4,14 +4,16 @@ use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures::StreamExt;
 use streamraft::raft::{
-    Applied, AppliedStream, Client, ClientError, Entry, Session, SessionError, SessionRequest,
-    SnapshotPart,
+    Applied, AppliedStream, Client, ClientError, CompactError, Entry, Session, SessionError,
+    SessionRequest, SnapshotPart,
 };
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::sleep;
 
 use super::Failure;
 use super::machine::{Machine, Ticket, once, plain};
@@ -20,6 +22,9 @@ use super::values::{Change, Outcome};
 
 /// Other changes may overtake a value of at least this many bytes.
 const LARGE: usize = 4 << 10;
+
+/// The pause before the snapshot with new rules is offered to the node again.
+const RETRY: Duration = Duration::from_secs(1);
 
 /// The replicated keys and values, as this node sees them. Cheap to clone.
 #[derive(Clone)]
@@ -317,7 +322,8 @@ impl Applying {
         if is_busy || !(is_due || self.client.wants_snapshot()) {
             return;
         }
-        (self.state_before, self.has_new_rules) = (growth.state, false);
+        self.state_before = growth.state;
+        let has_new_rules = std::mem::take(&mut self.has_new_rules);
         let machine = self.machine.borrow().clone();
         (self.newest_snapshot, self.bytes) = (index, 0);
         let client = self.client.clone();
@@ -330,7 +336,14 @@ impl Applying {
                 Err(_) => return,
             };
             let len = snapshot.len();
-            match client.compact(index, snapshot).await {
+            let stored = loop {
+                match client.compact(index, snapshot.clone()).await {
+                    // The member that was updated last has been away, so it may be receiving the older snapshot.
+                    Err(CompactError::Busy) if has_new_rules => sleep(RETRY).await,
+                    stored => break stored,
+                }
+            };
+            match stored {
                 Ok(()) => tracing::debug!("kept a snapshot at {index}: {len} bytes"),
                 Err(error) => tracing::debug!("no snapshot at {index}: {error}"),
             }
@@ -356,11 +369,9 @@ impl Incoming {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use streamraft::raft::{LogLimits, MemoryLog, Raft, Snapshot};
     use streamraft::{Config, LogPosition};
-    use tokio::time::sleep;
+    use tokio::time::timeout;
 
     use super::super::values::Condition;
     use super::*;
@@ -407,6 +418,25 @@ mod tests {
         let unknown = |error| matches!(error, ChangeError::Client(ClientError::Unknown { .. }));
         assert!(changed.is_err_and(unknown));
         assert_eq!(replica.read(|_| ()).await, Err(ClientError::NotApplied));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_snapshot_with_new_rules_is_stored_although_the_node_was_busy() {
+        let config = Config::with_id(1_u64, [1]).unwrap().bootstrap();
+        let mut raft = Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap();
+        let (client, applied) = (raft.client(), raft.applied_with_rules(0, 1));
+        client.allow_rules(1);
+        tokio::spawn(Replica::new(client.clone(), applied, NEVER, 0).1);
+        while raft.log().commit() < 2 {
+            raft.next().await;
+        }
+        // This snapshot reaches the node first, and has two parts.
+        let mut older = Box::pin(client.compact(1, vec![0; 100_000]));
+        assert!(futures::poll!(&mut older).is_pending());
+        sleep(Duration::from_millis(1)).await;
+        let _ = timeout(Duration::from_secs(60), (&mut raft).count()).await;
+        assert_eq!(older.await, Ok(()));
+        assert_eq!(raft.log().snapshot().unwrap().position.index, 2);
     }
 
     #[test]

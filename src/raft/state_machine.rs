@@ -5,12 +5,15 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
 
 use super::applied::{Applied, AppliedStream};
 use super::client::Client;
@@ -29,6 +32,9 @@ const MIN_BYTES: usize = 1 << 20;
 
 /// How many bytes an entry counts for in addition to its data.
 const OVERHEAD: usize = 64;
+
+/// The pause before the snapshot with new rules is offered to the node again.
+const RETRY: Duration = Duration::from_secs(1);
 
 const PANICKED: &str =
     "the command has panicked: start all nodes with a release that answers it without a panic";
@@ -233,17 +239,26 @@ where
         if self.compacting.is_some() || !(is_due || self.client.wants_snapshot()) {
             return;
         }
-        (self.new_bytes, self.has_new_rules) = (0, false);
+        self.new_bytes = 0;
+        let has_new_rules = std::mem::take(&mut self.has_new_rules);
         let snapshot = match self.snapshot() {
-            Ok(snapshot) => snapshot,
+            Ok(snapshot) => Bytes::from(snapshot),
             // The log still has everything, for a release with another type.
             Err(reason) => return tracing::error!("no snapshot, so the log grows: {reason}"),
         };
         self.snapshot_len = snapshot.len();
         let client = self.client.clone();
-        self.compacting = Some(Box::pin(
-            async move { client.compact(index, snapshot).await },
-        ));
+        self.compacting = Some(Box::pin(async move {
+            // Outside a runtime, a timer would panic.
+            let retries = has_new_rules && Handle::try_current().is_ok();
+            loop {
+                match client.compact(index, snapshot.clone()).await {
+                    // The member that was updated last has been away, so it may be receiving the older snapshot.
+                    Err(CompactError::Busy) if retries => sleep(RETRY).await,
+                    result => return result,
+                }
+            }
+        }));
     }
 
     /// The state and the sessions as bytes. They replace the log, so this checks that they can be restored. Serde can write some types

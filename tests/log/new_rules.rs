@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
+use std::rc::Rc;
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -109,6 +110,31 @@ async fn the_first_session_of_a_new_cluster_gets_the_allowed_rules() {
     poll_fn(|cx| group.poll_while(cx, is_other)).await;
     let client = group.client(1);
     assert!(group.until(client.session()).await.unwrap().id() >= 1 << 52);
+}
+
+/// The last node to be updated has been away, so it needs the leader's snapshot. The leader cannot replace that snapshot meanwhile.
+#[tokio::test(start_paused = true)]
+async fn the_snapshot_with_new_rules_is_stored_although_the_older_one_was_in_use() {
+    let limits = LogLimits::default().trailing(10_000).cache(0);
+    let mut group = Group::new(3, limits);
+    for (id, node) in &mut group.nodes {
+        release(node, 1, u32::from(*id != 3));
+    }
+    group.run(ms(1_000)).await;
+    group.deaf = Some(3);
+    for _ in 0..2 {
+        write(&mut group, &"x".repeat(600_000)).await.unwrap();
+    }
+    group.run(ms(1_000)).await;
+    let trouble = Rc::clone(&group.nodes[&3].store().trouble);
+    (group.deaf, trouble.borrow_mut().stalls) = (None, true);
+    group.client(3).allow_rules(1);
+    group.run(ms(3_000)).await;
+    let is_newest = |node: &Node| node.log().snapshot().unwrap().position == node.log().last();
+    assert!(is_newest(&group.nodes[&2]) && !is_newest(&group.nodes[&1]));
+    trouble.borrow_mut().stalls = false;
+    group.run(ms(3_000)).await;
+    assert!(group.nodes.values().all(is_newest));
 }
 
 /// A mesh closes a peer's new connection if the first message names no cluster, and the old connection still delivers its backlog.

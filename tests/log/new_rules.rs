@@ -100,6 +100,50 @@ async fn the_leader_names_the_member_that_holds_the_switch_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_is_about_to_join_holds_the_switch_back() {
+    let mut group = Group::new(3, LogLimits::default());
+    for node in group.nodes.values_mut() {
+        release(node, 1, 0);
+    }
+    group.run(ms(500)).await;
+    for (nodes, rules) in [(1..=4, "0"), (1..=3, "1")] {
+        group.nodes.get_mut(&1).unwrap().set_nodes(nodes).unwrap();
+        group.run(ms(500)).await;
+        (1..=3).for_each(|id| group.client(id).allow_rules(1));
+        group.run(ms(500)).await;
+        assert_eq!(write(&mut group, "").await.unwrap(), rules);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_of_another_round_term_or_cluster_allows_nothing() {
+    let mut group = Group::new(2, LogLimits::default());
+    for (id, node) in &mut group.nodes {
+        release(node, 1, u32::from(*id == 1));
+    }
+    group.run(ms(1_000)).await;
+    for [round, term, cluster] in [[1, 0, 0], [0, 1, 0], [0, 0, 1], [0, 0, 0]] {
+        let mut caught = None;
+        let mut is_other = |_, message: &RaftMessage<u64>| {
+            if let RaftMessage::Report(report) = message {
+                caught = Some(*report);
+            }
+            caught.is_none()
+        };
+        poll_fn(|cx| group.poll_while(cx, &mut is_other)).await;
+        let mut report = caught.unwrap();
+        report.rules = 1;
+        report.header.round -= u64::from(round);
+        report.header.term -= u64::from(term);
+        report.header.cluster_id ^= cluster;
+        let leader = group.nodes.get_mut(&1).unwrap();
+        leader.on_receive(2, RaftMessage::Report(report));
+        let rules = u32::from(round + term + cluster == 0).to_string();
+        assert_eq!(write(&mut group, "").await.unwrap(), rules);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_first_session_of_a_new_cluster_gets_the_allowed_rules() {
     let mut group = Group::new(3, LogLimits::default());
     for node in group.nodes.values_mut() {

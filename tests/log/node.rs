@@ -34,6 +34,8 @@ pub(crate) struct Trouble {
     pub(crate) longest_flush: Duration,
     /// Flushes and reads fail with this error.
     pub(crate) fails: Option<fn(Cause) -> LogStoreError>,
+    /// The free bytes of a disk that is nearly full.
+    room_left: Option<u64>,
     flushes: u64,
 }
 
@@ -130,6 +132,10 @@ impl LogStore<u64> for Troubled {
     ) -> Poll<Result<Bytes, LogStoreError>> {
         self.check()?;
         self.log.poll_read_snapshot(cx, offset, max_bytes)
+    }
+
+    fn room_left(&self) -> Option<u64> {
+        self.trouble.borrow().room_left
     }
 }
 

@@ -39,6 +39,40 @@ async fn a_snapshot_is_given_up_if_its_only_part_finds_the_disk_full() {
     assert_eq!(group.until(compacting).await, Err(CompactError::Full));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_nearly_full_disk_refuses_a_snapshot_that_does_not_fit() {
+    let mut group = Group::new(1, LogLimits::default());
+    group.nodes[&1].store().trouble.borrow_mut().room_left = Some(1_000);
+    group.run(ms(100)).await;
+    let client = group.client(1);
+    for (len, result) in [(1_001, Err(CompactError::Full)), (1_000, Ok(()))] {
+        assert_eq!(group.until(client.compact(1, vec![7; len])).await, result);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_keeps_the_parts_of_the_leaders_snapshot() {
+    let limits = LogLimits::default().trailing(0).cache(0).message(1_000);
+    let mut group = Group::new(3, limits);
+    group.run(ms(100)).await;
+    let (behind, client) = (group.nodes.remove(&3).unwrap(), group.client(1));
+    let index = group.until(client.propose("x")).await.unwrap();
+    group.run(ms(1_000)).await;
+    let compacted = group.until(client.compact(index, vec![7; 50_000])).await;
+    assert_eq!(compacted, Ok(()));
+    let trouble = Rc::clone(&behind.store().trouble);
+    group.nodes.insert(3, behind);
+    group.slow = Some(SlowLink::new(3, 50));
+    group.run(ms(500)).await;
+    trouble.borrow_mut().fails = Some(LogStoreError::Full);
+    group.run(ms(100)).await;
+    trouble.borrow_mut().fails = None;
+    assert!(!group.failures.is_empty() && group.nodes[&3].log().snapshot().is_none());
+    group.run(ms(3_000)).await;
+    let (_, data) = group.nodes[&3].store().log.snapshot().unwrap();
+    assert_eq!(*data, vec![7; 50_000]);
+}
+
 /// openraft#1795: a failed read was taken for the end of the log.
 #[tokio::test(start_paused = true)]
 async fn openraft_1795_a_failed_log_read_ends_the_node() {

@@ -23,7 +23,7 @@ use super::{DiskLog, Write};
 use crate::id::NodeId;
 use crate::membership::Membership;
 use crate::message::LogPosition;
-use crate::raft::{Batch, LogStore, LogStoreError, MemoryLog, Recovered};
+use crate::raft::{Batch, LogStore, LogStoreError, MemoryLog, Recovered, Snapshot, SnapshotPart};
 use crate::state::HardState;
 
 const CLUSTER: &str = "orders";
@@ -304,6 +304,30 @@ async fn a_full_disk_is_reported_at_each_flush_and_loses_nothing() {
     assert_eq!(read.unwrap(), batch(3101, 1));
     let read = std::future::poll_fn(|cx| store.poll_read(cx, 1, usize::MAX)).await;
     assert_eq!(read.unwrap(), batch(1, 3120));
+}
+
+#[tokio::test]
+async fn a_new_snapshot_on_a_full_disk_does_not_discard_a_complete_one() {
+    let (_folder, mut store, room, _) = on_disk();
+    let part = |index, offset: usize| {
+        let snapshot = Snapshot::new(LogPosition::new(1, index), 2, crc32fast::hash(b"ab"));
+        SnapshotPart::new(snapshot, offset as u64, b"ab"[offset..=offset].into())
+    };
+    room.store(0, Ordering::Relaxed);
+    store.write_snapshot(&part(1, 0));
+    store.append(&batch(1, 3000));
+    let failure = std::future::poll_fn(|cx| store.poll_flush(cx)).await;
+    assert!(matches!(failure, Err(LogStoreError::Full(_))));
+    store.write_snapshot(&part(1, 1));
+    store.install_snapshot(&part(1, 1).snapshot);
+    store.write_snapshot(&part(2, 0));
+
+    room.store(u64::MAX, Ordering::Relaxed);
+    std::future::poll_fn(|cx| store.poll_flush(cx))
+        .await
+        .unwrap();
+    let read = std::future::poll_fn(|cx| store.poll_read_snapshot(cx, 0, 2)).await;
+    assert_eq!(read.unwrap(), "ab");
 }
 
 #[tokio::test]

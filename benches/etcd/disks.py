@@ -190,6 +190,8 @@ def main() -> None:
     if not os.access(BLKIO, os.W_OK):
         give_up(f"cannot write to {BLKIO}: run this as root, on Linux with cgroup v1")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # by way of `finally`
+    # etcd keeps all old versions, and refuses writes from 2 GB on.
+    os.environ["ETCD_QUOTA_BACKEND_BYTES"] = str(8 << 30)
     (ROOT / "target").mkdir(exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix="disks-", dir=ROOT / "target"))
     try:

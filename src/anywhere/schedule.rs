@@ -111,8 +111,8 @@ impl Schedule {
         tracing::Instrument::instrument(job, span).await;
     }
 
-    /// Waits until a run may begin. `None`: the leadership ends. `told`: the next time, as the log has named it.
-    async fn next_run(&mut self, term: &mut Term, told: &mut Option<Option<u64>>) -> Option<u64> {
+    /// Waits until a run may begin. `None`: the leadership ends. `told`: what the log has said last.
+    async fn next_run(&mut self, term: &mut Term, told: &mut Option<Rest>) -> Option<u64> {
         loop {
             let now = Moment {
                 date: self.date(),
@@ -139,10 +139,10 @@ impl Schedule {
                 Step::Run(time) => return Some(time),
                 Step::Finish => return None,
                 Step::Wait(until) => {
-                    if told.is_none() || until.is_none() && *told != Some(None) {
-                        tell(now, until);
+                    let rest = Rest::of(now, until);
+                    if told.replace(rest) != Some(rest) {
+                        rest.tell(now.mark.0, until);
                     }
-                    *told = Some(until);
                     let left = until.map(|it| Duration::from_millis(it.saturating_sub(now.date)));
                     let _ = timeout(left.map_or(LOOK, |it| it.min(LOOK)), term.ending()).await;
                 }
@@ -164,19 +164,34 @@ impl Schedule {
     }
 }
 
-/// Tells the operator what a schedule waits for.
-fn tell(now: Moment, until: Option<u64>) {
-    let (last, _) = now.mark;
-    match until {
-        _ if last > now.date + SKEW => tracing::warn!(
-            "the schedule rests until after its last run, at {}: correct the clock here, or rename the schedule if an earlier leader's clock was ahead",
-            text(last)
-        ),
-        Some(time) => tracing::info!("the next run is at {}", text(time)),
-        None => tracing::warn!(
-            "the schedule has ended: its calendar gives no time after {}",
-            text(last)
-        ),
+/// Why a schedule waits.
+#[derive(Clone, Copy, PartialEq)]
+enum Rest {
+    NotDue,
+    ClockIsBehind,
+    Ended,
+}
+
+impl Rest {
+    fn of(now: Moment, until: Option<u64>) -> Self {
+        match until {
+            _ if now.mark.0 > now.date + SKEW => Self::ClockIsBehind,
+            Some(_) => Self::NotDue,
+            None => Self::Ended,
+        }
+    }
+
+    fn tell(self, last: u64, until: Option<u64>) {
+        let (last, next) = (text(last), text(until.unwrap_or(END)));
+        match self {
+            Self::NotDue => tracing::info!("the next run is at {next}"),
+            Self::ClockIsBehind => tracing::warn!(
+                "the schedule rests until after its last run, at {last}: correct the clock here, or rename the schedule if a clock was ahead then"
+            ),
+            Self::Ended => {
+                tracing::warn!("the schedule has ended: its calendar gives no time after {last}");
+            }
+        }
     }
 }
 

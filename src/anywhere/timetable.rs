@@ -63,6 +63,8 @@ pub(crate) struct Timetable {
     claim: Option<(u64, u64)>,
     /// The time whose run has failed, when that was, and the pause.
     failed: Option<(u64, u64, u64)>,
+    /// The mark after which the calendar has no time.
+    ended: u64,
     /// The first time that was passed over. The caller takes it for the log.
     pub(crate) missed: Option<u64>,
 }
@@ -99,15 +101,23 @@ impl Timetable {
             // A new schedule begins now. The next leader must know that, or it would not notice a missed first time.
             return self.raise(now.date.max(1));
         }
-        let Some(first) = passed(last) else {
-            return Step::Wait(next(calendar, last));
+        // A calendar may search for long before it gives up.
+        let first = (self.ended != last).then(|| next(calendar, last)).flatten();
+        let Some(first) = first.filter(|time| *time <= now.date) else {
+            self.ended = first.map_or(last, |_| 0);
+            return Step::Wait(first);
         };
+        // A calendar such as "a minute after the last time" would give another time for each attempt.
+        let is_current = |time: &u64| self.policy.runs_each || passed(*time).is_none();
+        let failed = self.failed.map(|(time, ..)| time);
+        let failed = failed.filter(|time| (first.max(oldest)..=now.date).contains(time));
         let each = match first < oldest {
             _ if !self.policy.runs_each => None,
             true => passed(oldest - 1),
             false => Some(first),
         };
-        let time = each.unwrap_or_else(|| latest(first, now.date, passed));
+        let time = failed.filter(is_current).or(each);
+        let time = time.unwrap_or_else(|| latest(first, now.date, passed));
         if let Some((_, at, pause)) = self.failed.filter(|it| it.0 == time)
             && (at..at + pause).contains(&now.date)
         {
@@ -261,6 +271,27 @@ mod tests {
         let step = Timetable::default().step(at(1_000_000_000_005, 10), &calendar);
         assert_eq!(step, Run(1_000_000_000_000));
         assert!(questions.get() < 50, "{questions:?}");
+    }
+
+    #[test]
+    fn a_failed_time_keeps_its_pause_even_if_the_calendar_counts_from_the_last_run() {
+        let (mut timetable, calendar) = (Timetable::default(), |after| Some(after + 5_000));
+        assert_eq!(timetable.step(at(60_000, 1), &calendar), Run(60_000));
+        timetable.on_failed(60_000, 60_002);
+        for (date, step) in [
+            (60_003, Wait(Some(61_002))),
+            (61_002, Run(60_000)),
+            (65_000, Run(65_000)),
+        ] {
+            assert_eq!(timetable.step(at(date, 1), &calendar), step);
+        }
+    }
+
+    #[test]
+    fn a_calendar_that_has_ended_is_not_asked_again() {
+        let mut timetable = Timetable::default();
+        assert_eq!(timetable.step(at(25, 20), &|_| None), Wait(None));
+        assert_eq!(timetable.step(at(35, 20), &tens), Wait(None));
     }
 
     #[test]

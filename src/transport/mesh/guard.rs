@@ -36,8 +36,8 @@ const KEYED: usize = 16;
 /// The length of the suffix in a build without rustls.
 const PLAIN: usize = 12;
 
-/// The longest frame of a guest. A report of 10,000 shares takes 2.6 KB. A record of 64 KB would take 9 ms to parse.
-const GUEST_FRAME_LEN: usize = 4_096;
+/// The longest frame of a guest. A record with 100 schedules takes up to 7 KB. One of 64 KB would take 9 ms to parse.
+const GUEST_FRAME_LEN: usize = 8_192;
 
 #[derive(Clone)]
 pub(crate) struct Guard<I> {

@@ -210,7 +210,7 @@ async fn hellos_and_passes_keep_their_format() {
 #[tokio::test(start_paused = true)]
 async fn a_guest_cannot_hold_up_the_task_or_the_end_of_a_mesh() {
     for is_long in [false, true] {
-        let (near, far) = duplex(1 << 16);
+        let (near, far) = duplex(1 << 17);
         let incoming = futures::stream::iter([Ok(std::future::ready(Ok(far)))]);
         let mesh = keyed(&[1]).build_over(incoming, |_| std::future::pending());
         let (mut mesh, guest) = (mesh.unwrap(), unguarded("01234567"));
@@ -219,7 +219,9 @@ async fn a_guest_cannot_hold_up_the_task_or_the_end_of_a_mesh() {
             _ = mesh.next() => unreachable!("nothing was sent"),
         };
         let mut heir = id(&guest);
-        heir.address = "a".repeat(if is_long { GUEST_FRAME_LEN } else { 1 }).into();
+        heir.address = "a"
+            .repeat(if is_long { GUEST_FRAME_LEN } else { 7_000 })
+            .into();
         for _ in 0..8 {
             connection
                 .send(Message::Heir(heir.clone().into()))

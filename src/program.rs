@@ -115,7 +115,7 @@ impl Program {
         (guard.stdout, guard.stderr) = (None, None);
         let report = relay(socket, term, grace);
         if let Some(Report::Started(program)) = report {
-            family::kill_group(program);
+            family::kill_session(program);
         }
         let status = guard.wait()?;
         let problem = match report {

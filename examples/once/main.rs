@@ -13,7 +13,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
+use clap::builder::NonEmptyStringValueParser;
 use streamraft::{MemberConfig, Replica, Term};
+use tracing_appender::non_blocking::NonBlockingBuilder;
 use tracing_subscriber::prelude::*;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -30,8 +32,8 @@ const INTERRUPTED: u8 = 143;
         The program finds its fencing token in STREAMRAFT_TOKEN."
 )]
 struct Args {
-    /// The name of the service. Default: the program's file name
-    #[arg(long)]
+    /// The name of the service. Default: the program's file name, so give `sh` or `python` a name for each job
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     name: Option<String>,
     /// Start the program again when it has ended
     #[arg(long)]
@@ -95,8 +97,10 @@ fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
     streamraft::Program::init();
     let args = Args::parse();
-    // Standard output belongs to the program.
-    let log = tracing_subscriber::fmt::layer().with_writer(io::stderr);
+    // The program can fill the pipe that it shares with the log. A replica that waited there would lose its lease.
+    let lossy = NonBlockingBuilder::default().buffered_lines_limit(1_000);
+    let (stderr, _flush) = lossy.finish(io::stderr());
+    let log = tracing_subscriber::fmt::layer().with_writer(stderr);
     let log = log.with_filter(example_support::log::filter("info"));
     tracing_subscriber::registry().with(log).init();
     ExitCode::from(serve(&args).unwrap_or_else(|error| {

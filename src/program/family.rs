@@ -11,6 +11,10 @@ use rustix::process::{
 
 use crate::blocking::pause;
 
+/// Fields in the line `ID (NAME) STATE PARENT GROUP SESSION ..`, counted after the name.
+const PARENT: usize = 1;
+const SESSION: usize = 3;
+
 /// All descendants of this process. Dropping the value kills them, and waits for their end.
 pub(super) struct Family {
     program: Pid,
@@ -52,7 +56,7 @@ impl Family {
 
     /// Sends a signal to each process once, parents first.
     pub(super) fn signal(&self, signal: Signal) {
-        let mut children = children();
+        let mut children = processes_by(PARENT);
         let mut parents = vec![getpid().as_raw_pid()];
         while let Some(parent) = parents.pop() {
             for child in children.remove(&parent).unwrap_or_default() {
@@ -80,38 +84,50 @@ impl Drop for Family {
     }
 }
 
-pub(super) fn kill_group(id: i32) {
+fn kill_group(id: i32) {
     // For the system, 1 stands for all processes.
     if let Some(group) = Some(id).filter(|id| *id > 1).and_then(Pid::from_raw) {
         let _ = kill_process_group(group, Signal::KILL);
     }
 }
 
-/// The children of each process.
-fn children() -> BTreeMap<i32, Vec<i32>> {
-    let mut children = BTreeMap::<i32, Vec<i32>>::new();
+/// Kills what a guard that was killed has left of its program. Only a daemon leaves the program's session.
+pub(super) fn kill_session(program: i32) {
+    kill_group(program);
+    for id in processes_by(SESSION).remove(&program).unwrap_or_default() {
+        // Programs such as `timeout` lead a group of their own.
+        kill_group(id);
+        let _ = Pid::from_raw(id).map(|id| kill_process(id, Signal::KILL));
+    }
+}
+
+/// The ids of all processes, by the value of this field.
+fn processes_by(field: usize) -> BTreeMap<i32, Vec<i32>> {
+    let mut processes = BTreeMap::<i32, Vec<i32>>::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         if let Some(id) = entry.file_name().to_str().and_then(|it| it.parse().ok())
             && let Ok(stat) = fs::read(entry.path().join("stat"))
-            && let Some(parent) = parent(&stat)
+            && let Some(value) = parse(&stat, field)
         {
-            children.entry(parent).or_default().push(id);
+            processes.entry(value).or_default().push(id);
         }
     }
-    children
+    processes
 }
 
-/// The line is `ID (NAME) STATE PARENT ..`, and the name can hold any bytes.
-fn parent(stat: &[u8]) -> Option<i32> {
+/// The name of a process can hold any bytes.
+fn parse(stat: &[u8], field: usize) -> Option<i32> {
     let rest = stat.rsplit(|byte| *byte == b')').next()?;
     let mut fields = str::from_utf8(rest).ok()?.split_whitespace();
-    fields.nth(1)?.parse().ok()
+    fields.nth(field)?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     #[test]
     fn a_name_cannot_hide_the_parent_of_a_process() {
-        assert_eq!(super::parent(b"9 (a) S 1 \xff\n) R 7 9 9 0"), Some(7));
+        assert_eq!(parse(b"9 (a) S 1 \xff\n) R 7 9 9 0", PARENT), Some(7));
     }
 }

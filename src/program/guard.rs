@@ -12,6 +12,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, parent_id};
+use std::path::Path;
 use std::process::{self, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +23,7 @@ use rustix::time::{ClockId, clock_gettime};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::family::Family;
+use crate::blocking::pause;
 
 /// The time between two looks at the lease, and at the program.
 pub(super) const STEP: Duration = Duration::from_millis(20);
@@ -149,8 +151,15 @@ fn guard(program: ArgsOs) -> io::Result<()> {
     launcher.arg0(LAUNCHER).arg(process::id().to_string());
     let mut family = Family::start(launcher.args(program).stdin(Stdio::null()))?;
     Report::Started(family.id()).send(&mut socket);
-    let report = watch(&mut socket, order, &mut family, &has_signal);
+    let mut report = watch(&mut socket, order, &mut family, &has_signal);
     drop(family);
+    if matches!(report, Report::Ended(_)) {
+        // A machine that shuts down may have sent its signal to the program first. That program is not complete.
+        pause(STEP * 5);
+        if has_signal.load(Ordering::Relaxed) {
+            report = Report::Stopped;
+        }
+    }
     report.send(&mut socket);
     Ok(())
 }
@@ -209,6 +218,12 @@ fn launch(mut args: ArgsOs) -> io::Result<Infallible> {
     }
     let program = args.next().unwrap_or_default();
     let error = Command::new(&program).args(args).exec();
-    let text = format!("cannot start {program:?}: {error}");
+    let is_here = error.kind() == ErrorKind::NotFound && Path::new(&program).is_file();
+    let cure = match program.as_encoded_bytes().contains(&b'/') {
+        _ if !is_here => "",
+        true => ": check the interpreter in its first line, which must not end with CRLF",
+        false => ": write ./ before the name of a file in this folder",
+    };
+    let text = format!("cannot start {program:?}: {error}{cure}");
     Err(io::Error::new(error.kind(), text))
 }

@@ -7,11 +7,16 @@ use std::sync::OnceLock;
 use std::task::Poll;
 
 use super::Replica;
+use crate::clock::date_token;
 use crate::leadership::Term;
 use crate::member::MemberError;
+use crate::state::TOKENS_PER_SECOND;
 
-/// The mark that counts the completed jobs. Its lowest byte is the status of the last one.
+/// The mark of the last job that was completed: its date as a token, and in the lowest byte its status.
 const MARK: &str = "(completed)";
+
+/// A minute, in which the clocks of the machines may differ.
+const SKEW: u64 = 60 * TOKENS_PER_SECOND;
 
 impl Replica {
     /// Runs the replica until its job is complete, here or on another replica, and returns the job's status. `None`: `shutdown` came first.
@@ -44,35 +49,44 @@ impl Replica {
     {
         let anchored = self.anchored("register", "tell each other that a job is complete")?;
         let memory = &anchored.remember(MARK)?;
-        // The mark when this replica has started.
-        let at_start = OnceLock::new();
-        let first = async || {
-            let found = memory.reached(0).await;
-            *at_start.get_or_init(|| found)
+        // Marks up to this one are from before this replica's start.
+        let (at_start, date) = (OnceLock::new(), date_token());
+        let past = async || {
+            let found = match memory.reached(0).await {
+                // Somebody may have deleted the value. Then its leader puts an old mark back.
+                0 => date.saturating_sub(SKEW) << 8,
+                found => found,
+            };
+            *at_start.get_or_init(|| found | 0xff)
         };
         // It outlasts a leadership, so this process does not repeat the job if the mark is late.
         let mut completed = None;
         let job = self.leadership().try_each(async |mut term| {
-            let first = first().await;
-            if completed.is_none() && memory.reached(0).await == first {
+            let past = past().await;
+            if completed.is_none() && memory.reached(0).await <= past {
                 let Some(status) = work(term.duplicate()).await? else {
                     return Ok(());
                 };
-                completed = Some((first | 0xff).saturating_add(1 + u64::from(status)));
+                let mark = past.saturating_add(1).max(date_token() << 8);
+                completed = Some(mark | u64::from(status));
             }
-            memory.raise(completed.unwrap_or(first)).await;
+            memory.raise(completed.unwrap_or(0)).await;
             term.ending().await;
             Ok(())
         });
         let mut shutdown = pin!(shutdown);
-        let mut complete = pin!(async { memory.reached(first().await.saturating_add(1)).await });
+        let mut complete = pin!(async { memory.reached(past().await.saturating_add(1)).await });
         let stop = poll_fn(|cx| match complete.as_mut().poll(cx) {
             Poll::Ready(_) => Poll::Ready(()),
             Poll::Pending => shutdown.as_mut().poll(cx).map(drop),
         });
         self.run(job, stop).await?;
         let mark = memory.get().map(|(mark, _)| mark);
-        let mark = mark.filter(|mark| at_start.get().is_some_and(|first| mark > first));
-        Ok(mark.map(|mark| mark.to_le_bytes()[0]))
+        let mark = mark.filter(|mark| at_start.get().is_some_and(|past| mark > past));
+        let status = mark.map(|mark| mark.to_le_bytes()[0]);
+        if status.is_some() && completed.is_none() {
+            tracing::info!(status, "another replica has completed the job");
+        }
+        Ok(status)
     }
 }

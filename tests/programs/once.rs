@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::sleep;
@@ -173,7 +174,7 @@ fn a_handover_lets_the_program_finish() {
 #[test]
 fn a_program_ends_with_its_guard_and_is_started_again() {
     let mut replicas = Replicas::new();
-    let script = "exec 9>> lock; flock -n 9 || echo overlap; sleep 600 & echo began $STREAMRAFT_TOKEN $PPID; wait";
+    let script = "exec 9>> lock; flock -n 9 || echo overlap; timeout 600 sh -c 'echo began $STREAMRAFT_TOKEN $0; sleep 600' $PPID; true";
     replicas.start(&[], script);
     for how in ["KILL", "TERM"] {
         signal(replicas.next_program().2, how).unwrap();
@@ -241,6 +242,47 @@ fn arguments_and_output_pass_unchanged_and_the_name_chooses_the_service() {
             .iter()
             .all(|it| replicas.folder.join(it).is_file())
     );
+}
+
+#[test]
+fn a_program_that_cannot_be_started_is_named_with_the_cure() {
+    let replicas = Replicas::new();
+    let script = replicas.folder.join("job.sh");
+    fs::write(&script, "#!/bin/sh\r\n").unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    for (program, cure) in [("job.sh", "write ./"), ("./job.sh", "CRLF")] {
+        let output = replicas.command().args(["--name", "job", program]).output();
+        let log = String::from_utf8(output.unwrap().stderr).unwrap();
+        assert!(log.contains(cure), "{log}");
+    }
+}
+
+#[test]
+fn a_program_that_gets_the_signal_of_a_shutdown_first_is_not_complete() {
+    let mut replicas = Replicas::new();
+    // The guard's signal comes from a process that the program has left, after the program has ended.
+    let script = r#"[ -e ended ] && exit 5; : > ended; trap '' TERM
+        sh -c 'while kill -0 $0; do sleep 0.01; done; kill $1' $$ $PPID & exit 143"#;
+    let replica = replicas.start(&[], script);
+    assert_eq!(replicas.status(replica), Some(5));
+}
+
+#[test]
+fn a_log_that_nobody_reads_does_not_block_the_replica() {
+    let mut replicas = Replicas::new();
+    let mut command = replicas.command();
+    command.args([
+        "--keep",
+        "sh",
+        "-c",
+        "head -c 9999999 /dev/zero >&2 & sleep 1; echo full; wait",
+    ]);
+    let mut replica = Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    let _unread = replica.stderr.take();
+    assert_eq!(replica.lines().recv_timeout(PATIENCE).unwrap(), "full");
+    replica.signal("TERM");
+    replicas.running.insert(0, replica);
+    assert_eq!(replicas.status(0), Some(0));
 }
 
 #[test]

@@ -202,11 +202,15 @@ async fn a_hundred_schedules_fit_into_6_kb_and_share_their_writes() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_clock_was_ahead_is_named_with_the_cure() {
     let (log, _listening) = listen(Level::WARN);
-    let mut service = Service::new(|it| it.clock(|| UNIX_EPOCH + Duration::from_secs(DATE * 2)));
-    service.run_until(10).await;
-    service.policy = |it| it;
+    let service = Service::new(|it| {
+        let start = Instant::now();
+        it.clock(move || {
+            let is_wrong = (20..30).contains(&start.elapsed().as_secs());
+            UNIX_EPOCH + Duration::from_secs(DATE + u64::from(is_wrong) * 6_000) + start.elapsed()
+        })
+    });
     service.run_until(130).await;
-    assert!(service.runs.borrow().is_empty());
+    assert_eq!(*service.runs.borrow(), [6_000]);
     assert_eq!(log.count("rename the schedule"), 1, "{:#?}", log.lines());
 }
 
@@ -267,4 +271,23 @@ async fn a_job_that_is_complete_is_not_repeated_while_its_status_waits_for_the_r
     };
     let stopped = service.store.replica().run_once(work, service.at(200));
     assert_eq!(stopped.await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_of_an_old_job_does_not_count_when_it_comes_back_after_a_deletion() {
+    let service = Service::new(|it| it);
+    service.store.with(|it| it.value = None);
+    let old = r#"{"form":1,"service":"orders","leader":null,"free":true,"token":9,"number":1,"members":[],"promise":500,"lifetime":30000,"marks":"(completed)=263"}"#;
+    let restore = async {
+        service.at(5).await;
+        let (version, value) = ("old".to_owned(), old.into());
+        service
+            .store
+            .with(|it| it.value = Some(Versioned { version, value }));
+    };
+    let ended = service
+        .store
+        .replica()
+        .run_once(async |_| Ok(Some(1)), pending::<()>());
+    assert_eq!(tokio::join!(ended, restore).0.unwrap(), Some(1));
 }

@@ -9,6 +9,7 @@ first line, and looks whether the old one still runs then. `once` has a register
 
 import argparse
 import contextlib
+import math
 import os
 import queue
 import random
@@ -20,7 +21,7 @@ import tempfile
 import threading
 from pathlib import Path
 
-from clusters import Cluster, Etcds, build_example, find_etcd, give_up, now
+from clusters import PATIENCE, Cluster, Etcds, build_example, find_etcd, give_up, now
 
 PROGRAM = ["sh", "-c", "echo $$; exec sleep 300"]
 # The signal, and whether it goes to all processes of the replica.
@@ -64,14 +65,16 @@ def trial(cluster: Cluster, command: list[str], register: Path, how: signal.Sign
 
     replicas = [cluster.network.inside(start) for _ in range(3)]
     try:
-        replica, program, _ = begun.get(timeout=60)
+        replica, program, _ = begun.get(timeout=PATIENCE)
         Cluster.rest(3 + 4 * random.random())
         victims = lineage(program, replica) if is_for_all else [replica]
         handles.extend(map(os.pidfd_open, victims))
         lost = now()
         for victim in victims:
             os.kill(victim, how)
-        _, _, at = begun.get(timeout=120)
+        at = math.inf
+        with contextlib.suppress(queue.Empty):
+            _, _, at = begun.get(timeout=PATIENCE)
         return at - lost, state_and_parent(program)[0] in "RSD"
     except queue.Empty:
         return give_up(f"{command[0]}: no program has begun")
@@ -103,7 +106,8 @@ def run(options: argparse.Namespace, folder: Path) -> None:
         cells = []
         for results in sides:
             times, overlaps = zip(*results)
-            cells += [f"{statistics.median(times):.2f} ({min(times):.2f} to {max(times):.2f})", f"{sum(overlaps)} of {len(overlaps)}"]
+            spread = f"{statistics.median(times):.2f} ({min(times):.2f} to {max(times):.2f})"
+            cells += [spread if min(times) < math.inf else f"none within {PATIENCE:.0f}", f"{sum(overlaps)} of {len(overlaps)}"]
         print(f"| {fault} | {' | '.join(cells)} |", flush=True)
 
 

@@ -103,7 +103,7 @@ impl Schedule {
                 let run = Box::pin(async { Outcome(work(to_date(time), own).await) });
                 match term.catch(run).await {
                     None => self.timetable.on_done(time),
-                    Some(error) => self.note_failure(time, &*error),
+                    Some(error) => self.note_failure(time, &*error, term.is_ending()),
                 }
                 term.await_threads().await;
             }
@@ -150,8 +150,9 @@ impl Schedule {
         }
     }
 
-    fn note_failure(&mut self, time: u64, error: &(dyn Error + 'static)) {
+    fn note_failure(&mut self, time: u64, error: &(dyn Error + 'static), is_ending: bool) {
         let next = match self.timetable.on_failed(time, self.date()) {
+            Some(_) if is_ending => "the next leader tries it again".to_owned(),
             Some(pause) => format!("it is tried again in {} s", pause / 1_000),
             None => "it is not tried again".to_owned(),
         };

@@ -34,8 +34,9 @@ from clusters import ROOT, Cluster, Etcds, build_example, enter, find_etcd, give
 from kv import Kvs
 
 BLKIO = Path("/sys/fs/cgroup/blkio")
+AROUND = 3  # seconds in which a snapshot is encoded, and the old one removed
 GAP, TIMEOUT, LONGEST_IMPORT = 0.02, 10, 180
-COLUMNS = ["stored", "MB/s", "changes of the leader", "longest pause", "slowest small write", "slowest sync of the disk", "bytes written per byte", "largest folder"]
+COLUMNS = ["stored", "MB/s", "changes of the leader", "longest pause", "around a snapshot of kv", "slowest small write", "slowest sync of the disk", "bytes written per byte", "largest folder"]
 
 
 @contextlib.contextmanager
@@ -119,6 +120,7 @@ def probe(path: Path, parent: Connection) -> None:
 def measure(cluster: Cluster, groups: list[Path], options: argparse.Namespace) -> list[str]:
     stored: list[float] = []
     small: list[float] = []
+    snapshots: list[float] = []
     stop = threading.Event()
 
     def write_documents(number: int) -> None:
@@ -146,6 +148,8 @@ def measure(cluster: Cluster, groups: list[Path], options: argparse.Namespace) -
         thread.start()
     while any(it.is_alive() for it in clients) and now() < began + (options.seconds or LONGEST_IMPORT):
         Cluster.rest(0.05)
+        if any(cluster.folder.glob("*/snapshot.part")):
+            snapshots.append(now())
         largest = max(largest, *map(size_of, filter(Path.is_dir, cluster.folder.iterdir())))
     times = [began, *sorted(stored), now()]
     size, took, on_disk = len(stored) * options.bytes, now() - began, max(map(written, groups))
@@ -153,7 +157,9 @@ def measure(cluster: Cluster, groups: list[Path], options: argparse.Namespace) -
     for thread in threads:
         thread.join()
     disk.send(None)
-    longest = [max(b - a for a, b in itertools.pairwise(times)), max(small), disk.recv()]
+    pauses = sorted(((b - a, a) for a, b in itertools.pairwise(times)), reverse=True)
+    around = next((pause for pause, at in pauses if any(abs(at - it) < AROUND for it in snapshots)), 0)
+    longest = [pauses[0][0], around, max(small), disk.recv()]
     return [
         f"{size / 1e6:,.0f} MB in {took:.1f} s", f"{size / 1e6 / took:.1f}", str(len(cluster.won) - terms),
         *(f"{it:.2f} s" for it in longest), f"{on_disk / max(size, 1):.1f}", f"{largest / 1e6:,.0f} MB",

@@ -86,6 +86,7 @@
 //! | connect nodes | [`transport`]: `Mesh` over TCP, TLS and Unix sockets, or a transport of your own with [`Over`] |
 //! | keep votes on disk | [`store`]: `FileStore`, or a [`VoteStore`](store::VoteStore) of your own |
 //! | do work on the leader only | [`Leadership`] |
+//! | run work at given times, or a child process | `anywhere::Schedule`, and `Program` (feature `process`) |
 //! | share a small value in a database | [`register`] |
 //! | send messages as bytes | `codec` (feature `codec`, on by default) |
 //! | run thousands of elections | `groups` (feature `groups`) |

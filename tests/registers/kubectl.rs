@@ -82,9 +82,8 @@ fn an_operator_changes_the_leader_at_most_once() {
         });
         settle(&api, &mut deployment)
     };
-    let manifest = support::root().join("examples/service/deployment.yaml");
-    let apply = format!("apply --validate=false -f {}", manifest.display());
-    let (mut leader, mut before) = run(&apply);
+    let (mut leader, mut before) =
+        run("apply --validate=false -f examples/service/deployment.yaml");
     // On a busy machine, a delay can also cost a replica its leadership. So each command has several tries.
     let mut unproven = COMMANDS.to_vec();
     for _ in 0..5 {

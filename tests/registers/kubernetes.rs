@@ -34,6 +34,7 @@ pub(crate) fn kubectl(api: &Api, folder: &Folder, arguments: &[&str]) -> String 
     std::fs::write(&settings, config.to_string()).unwrap();
     let mut command = installed("kubectl");
     command.env("HOME", folder.join("home"));
+    command.current_dir(support::root());
     command.arg("--kubeconfig").arg(settings).args(arguments);
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();

@@ -83,7 +83,9 @@ fn is_new(program: &Path) -> bool {
         return false;
     };
     let settings = crate::root().join("Cargo.toml");
-    let mut sources = sources.split_whitespace().map(PathBuf::from);
+    // A space within a path has a backslash before it. No path contains a zero.
+    let sources = sources.replace("\\ ", "\0");
+    let mut sources = sources.split_whitespace().map(|it| it.replace('\0', " "));
     let is_older = |file: &Path| written(file).is_ok_and(|written| written <= built);
-    is_older(&settings) && sources.all(|source| is_older(&source))
+    is_older(&settings) && sources.all(|source| is_older(source.as_ref()))
 }

@@ -90,6 +90,8 @@ async fn the_leader_names_the_member_that_holds_the_switch_back() {
     group.run(ms(500)).await;
     assert_eq!(write(&mut group, "").await.unwrap(), "1");
 
+    // An older release must meet the snapshot before the entry with the rules, at which it would blame another program.
+    assert!(group.nodes.values().all(|it| it.log().purged().index > 0));
     release(restart(&mut group, 3, limits), 0, 0);
     group.run(ms(500)).await;
     let error = group.failures[0].1.to_string();

@@ -1,12 +1,13 @@
 //! The repairs of the guide: after a lost cluster, for replicas that differ, and for a command that panics.
 
 use std::collections::{HashMap, HashSet};
+use std::future::poll_fn;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt};
 use streamraft::raft::{
-    Applied, AppliedStream, LeaderFinder, LogLimits, Raft, Session, SessionError,
+    Applied, AppliedStream, LeaderFinder, LogLimits, Raft, RaftMessage, Session, SessionError,
 };
 use support::traces::listen;
 use tracing::Level;
@@ -146,6 +147,66 @@ async fn comparing(count: u64) -> (Group, Vec<AppliedStream>) {
         assert_eq!(item, Some(Applied::Compare(1)));
     }
     (group, streams)
+}
+
+/// Two nodes that have committed the no-op and a proposal, and the leader's question for the state after the no-op. Node 2 has no state machine yet.
+async fn asking(limits: LogLimits) -> (Group, AppliedStream, RaftMessage<u64>) {
+    let mut group = Group::new(2, limits);
+    let applied = group.nodes.get_mut(&1).unwrap().applied_with_rules(0, 0);
+    group.run(ms(500)).await;
+    assert!(group.client(1).propose("x").now_or_never().is_none());
+    group.run(ms(500)).await;
+    let mut question = None;
+    let mut is_other = |_, message: &RaftMessage<u64>| {
+        if let RaftMessage::AppendEntries(asked) = message
+            && asked.header.term == 0
+        {
+            question = Some(asked.clone());
+        }
+        question.is_none()
+    };
+    poll_fn(|cx| group.poll_while(cx, &mut is_other)).await;
+    let mut question = question.unwrap();
+    question.previous.index = 1;
+    group.client(1).compare_states(false);
+    (group, applied, RaftMessage::AppendEntries(question))
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_leader_can_ask_for_a_state_and_also_after_a_no_op() {
+    for asker in [1, 3] {
+        // From the store, both entries come in one batch.
+        let (mut group, _leader, question) = asking(LogLimits::default().cache(0)).await;
+        let node = group.nodes.get_mut(&2).unwrap();
+        let mut applied = node.applied_with_rules(0, 0);
+        node.on_receive(asker, question);
+        let first = group.until(applied.next()).await;
+        assert_eq!(first == Some(Applied::Compare(1)), asker == 1, "{first:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_state_is_compared_between_the_parts_of_a_snapshot() {
+    let limits = LogLimits::default().trailing(0).cache(0).message(4_096);
+    let (mut group, _leader, question) = asking(limits).await;
+    let client = group.client(2);
+    group
+        .until(client.compact(2, vec![0; 400_000]))
+        .await
+        .unwrap();
+    group.run(ms(500)).await;
+    let mut applied = group.nodes.get_mut(&2).unwrap().applied_with_rules(1, 0);
+    let mut question = Some(question);
+    loop {
+        match group.until(applied.next()).await {
+            Some(Applied::Snapshot(part)) if part.end() == part.snapshot.len => break,
+            Some(Applied::Snapshot(_)) => {}
+            other => panic!("{other:?}"),
+        }
+        if let Some(question) = question.take() {
+            group.nodes.get_mut(&2).unwrap().on_receive(1, question);
+        }
+    }
 }
 
 fn differing(group: &Group) -> Vec<u64> {

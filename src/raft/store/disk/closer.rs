@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Closer<T: Send + 'static> {
     value: Option<T>,
-    patience: Duration,
+    pub(super) patience: Duration,
 }
 
 impl<T: Send + 'static> Closer<T> {
@@ -38,29 +38,5 @@ impl<T: Send + 'static> Drop for Closer<T> {
                 "the log was not closed within {patience:?}: its folder stays locked until the disk answers"
             );
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::mpsc::Receiver;
-
-    use super::*;
-
-    struct Hanging(Receiver<()>);
-
-    impl Drop for Hanging {
-        fn drop(&mut self) {
-            let _ = self.0.recv_timeout(Duration::from_secs(120));
-        }
-    }
-
-    #[test]
-    fn a_disk_that_hangs_is_closed_in_the_background() {
-        let (disk, hangs) = sync_channel(1);
-        let mut closer = Closer::new(Hanging(hangs));
-        closer.patience = Duration::from_millis(1);
-        drop(closer);
-        disk.send(()).unwrap();
     }
 }

@@ -1,10 +1,11 @@
 //! Disks that fail: a loss of power at any instant, with incomplete writes, and a disk that is full for a while.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use example_support::folder::Folder;
 use rand::rngs::SmallRng;
@@ -45,7 +46,8 @@ struct FaultyDisk {
     content: InMemoryBackend,
     ops: Sender<Op>,
     room: Arc<AtomicU64>,
-    failed_sync: Arc<AtomicBool>,
+    /// A sync hangs while a test holds this lock.
+    failed_sync: Arc<Mutex<bool>>,
 }
 
 impl FaultyDisk {
@@ -84,7 +86,7 @@ impl StorageBackend for FaultyDisk {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if self.failed_sync.load(Ordering::Relaxed) {
+        if *self.failed_sync.lock().unwrap() {
             return Err(io::Error::other("the device is gone"));
         }
         let _ = self.ops.send(Op::Sync);
@@ -245,7 +247,7 @@ fn flushed_data_survives_a_power_loss_at_any_instant() {
 }
 
 /// A store whose database is on a disk in memory. Its folder is real.
-fn on_disk() -> (Folder, DiskLog, Arc<AtomicU64>, Arc<AtomicBool>) {
+fn on_disk() -> (Folder, DiskLog, Arc<AtomicU64>, Arc<Mutex<bool>>) {
     let folder = Folder::new();
     let (disk, _) = FaultyDisk::new();
     let (room, failed_sync) = (Arc::clone(&disk.room), Arc::clone(&disk.failed_sync));
@@ -340,7 +342,24 @@ async fn dropping_a_store_on_a_full_disk_ends_its_thread() {
     drop(store);
     // The thread has given up when it releases the folder.
     while LogFolder::open(&folder).is_err() {
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+#[test]
+fn dropping_a_store_does_not_wait_forever_for_a_disk_that_hangs() {
+    let (folder, mut store, _, sync) = on_disk();
+    store._closer.patience = Duration::from_millis(1);
+    let (hanging, (done, dropped)) = (sync.lock(), mpsc::channel());
+    std::thread::spawn(move || {
+        drop(store);
+        done.send(())
+    });
+    dropped.recv_timeout(Duration::from_secs(120)).unwrap();
+    assert!(LogFolder::open(&folder).is_err(), "it is still locked");
+    drop(hanging);
+    while LogFolder::open(&folder).is_err() {
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 
@@ -401,12 +420,12 @@ async fn a_reset_ends_a_purge_that_is_under_way() {
 #[tokio::test]
 async fn a_failed_sync_is_final() {
     let (_folder, mut store, _, failed_sync) = on_disk();
-    failed_sync.store(true, Ordering::Relaxed);
+    *failed_sync.lock().unwrap() = true;
     // A smaller flush does not need the database.
     store.append(&batch(1, 20));
     let failure = std::future::poll_fn(|cx| store.poll_flush(cx)).await;
     assert!(matches!(failure, Err(LogStoreError::Broken(_))));
-    failed_sync.store(false, Ordering::Relaxed);
+    *failed_sync.lock().unwrap() = false;
     // The failed sync may have lost data, and a second one would report success.
     let failure = std::future::poll_fn(|cx| store.poll_flush(cx)).await;
     assert!(matches!(failure, Err(LogStoreError::Broken(_))));

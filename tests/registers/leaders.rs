@@ -1,6 +1,7 @@
 //! Whole replicas as processes on real servers: never do two work at once.
 
 use std::fs::{self, File};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -49,7 +50,15 @@ impl Running {
     }
 
     pub(crate) fn with_variables(address: &str, variables: &[(&str, String)]) -> Self {
-        let (folder, mut command) = (Folder::new(), own_test(module_path!(), "replica"));
+        Self::program(own_test(module_path!(), "replica"), address, variables)
+    }
+
+    pub(crate) fn program(
+        mut command: Command,
+        address: &str,
+        variables: &[(&str, String)],
+    ) -> Self {
+        let folder = Folder::new();
         command.env_clear();
         command.envs([("ORDERS_REGISTER", address), ("POD_NAME", "orders-0")]);
         command.envs(variables.iter().cloned());
@@ -80,7 +89,7 @@ impl Running {
 }
 
 /// Writes the empty value, so that the first replica leads at once.
-async fn prepare(address: &str) {
+pub(crate) async fn prepare(address: &str) {
     let register = open(address, "orders").unwrap();
     let before = register.read().await.unwrap().map(|it| it.version);
     register.swap(before, Vec::new()).await.unwrap().unwrap();

@@ -12,6 +12,7 @@ mod objects;
 mod postgres;
 mod replicas;
 mod rules;
+mod schedules;
 mod servers;
 mod template;
 

@@ -7,7 +7,7 @@ use streamraft::register::{check, open};
 use support::objects::{Cloud, Store};
 
 use crate::servers::{Kind, Server};
-use crate::{connect, leaders, rules};
+use crate::{connect, leaders, rules, schedules};
 
 // The addresses contain all credentials. Otherwise the clients would ask the machine's metadata server for its
 // identity.
@@ -27,6 +27,7 @@ async fn an_object_in_minio_is_a_register() {
     rules::a_late_answer_is_no_conflict(&server).await;
     leaders::the_log_names_a_server_that_hangs(&server).await;
     leaders::only_the_end_of_its_process_frees_the_place_of_a_leader(&server.address("led")).await;
+    schedules::a_crash_skips_no_time_and_repeats_at_most_the_last(&server.address("timed")).await;
     settings::the_variables_of_aws_work(&server);
     rules::a_confirmed_write_survives_a_crash(&mut server).await;
     an_error_has_a_cure_and_one_text(&mut server).await;
@@ -41,6 +42,7 @@ async fn a_blob_in_azurite_is_a_register() {
     rules::a_late_answer_is_no_conflict(&server).await;
     leaders::the_log_names_a_server_that_hangs(&server).await;
     leaders::only_the_end_of_its_process_frees_the_place_of_a_leader(&server.address("led")).await;
+    schedules::a_crash_skips_no_time_and_repeats_at_most_the_last(&server.address("timed")).await;
     a_lease_on_the_blob_is_no_conflict(&server).await;
     settings::the_variables_of_azure_work(&server);
     rules::a_confirmed_write_survives_a_crash(&mut server).await;

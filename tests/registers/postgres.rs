@@ -12,7 +12,7 @@ use streamraft::register::{check, open};
 use support::postgres::Server;
 use tokio_postgres::{Client, NoTls};
 
-use crate::{connect, leaders, refusal};
+use crate::{connect, leaders, refusal, schedules};
 
 fn address(server: &Server, user: &str) -> String {
     // A folder as the host means a Unix socket.
@@ -101,6 +101,7 @@ async fn a_row_is_a_register() {
 
     let address = address(&server, "test");
     leaders::only_the_end_of_its_process_frees_the_place_of_a_leader(&address).await;
+    schedules::a_crash_skips_no_time_and_repeats_at_most_the_last(&address).await;
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
+#[cfg(unix)]
 use std::task::Poll;
 use std::time::Duration;
 

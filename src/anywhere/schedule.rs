@@ -18,7 +18,7 @@ const LOOK: Duration = Duration::from_secs(1);
 /// A timer is never exact, so a shorter limit would skip runs on a healthy leader.
 const LEAST_DELAY: Duration = Duration::from_secs(1);
 
-/// A mark that is so many milliseconds ahead of the clock gets a warning.
+/// The log warns if a mark is this far ahead of the clock, in milliseconds.
 const SKEW: u64 = 60_000;
 
 /// The end of the year 9999, in milliseconds since 1970.

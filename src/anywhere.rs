@@ -11,8 +11,6 @@ mod client;
 mod codec;
 mod election;
 mod follow;
-#[cfg(all(feature = "tcp", feature = "file"))]
-mod guests;
 mod lead;
 mod marks;
 mod members;
@@ -196,8 +194,8 @@ pub enum Input<I> {
     SetUnfitShares(Vec<u32>),
     /// Another thread has read the clock and has seen the lease end.
     LeaseSeenToEnd,
-    /// A message from a sender that knows none of the [words](Election::words): a replica of an earlier release, or a stranger.
-    /// A running leader never counts on a guest. A guest leads only if the register says so.
+    /// A message from an unauthenticated sender. It is ignored.
+    #[doc(hidden)]
     Guest(I, Message<I>),
     /// The register is to remember at least this number under this name. This replica writes it as soon as it leads, and
     /// [`Election::mark`] shows it. With 0, the mark is only watched. Ignored for a name that

@@ -22,10 +22,10 @@ mod turns;
 pub use crate::message::{Payload, Queueing};
 pub use both::Both;
 pub use lossy::Lossy;
+#[cfg(all(feature = "tcp", feature = "file"))]
+pub(crate) use mesh::Guard;
 #[cfg(feature = "tls")]
 pub use mesh::MeshTls;
-#[cfg(all(feature = "tcp", feature = "file"))]
-pub(crate) use mesh::{Guard, is_guest};
 #[cfg(feature = "tcp")]
 pub use mesh::{Mesh, MeshBuildError, MeshBuilder, MeshError, MeshStats, PeerAddr};
 pub use router::Router;

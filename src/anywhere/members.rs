@@ -30,8 +30,6 @@ pub(super) struct Peer {
     pub(super) standing: Standing,
     /// Its process ended while its promise ran, so it never takes over.
     pub(super) is_dead: bool,
-    /// It knows no word, so it may be a stranger.
-    pub(super) is_guest: bool,
     answers: u64,
     /// The usual time for an answer, and the least one among the latest answers.
     pub(super) trip: Nanos,
@@ -49,7 +47,6 @@ impl Peer {
             since,
             standing,
             is_dead: false,
-            is_guest: false,
             answers: 0,
             trip: 0,
             next_trip: Nanos::MAX,
@@ -66,10 +63,10 @@ impl Peer {
 }
 
 impl<I: Id> Election<I> {
-    /// For the leader: the replicas that answer, without guests.
+    /// For the leader: the replicas that answer.
     pub fn followers(&self) -> impl Iterator<Item = &I> {
         let round = self.beat().round;
-        let peers = self.peers.iter().filter(|(_, peer)| !peer.is_guest);
+        let peers = self.peers.iter();
         let live = peers.filter(move |(_, it)| it.since.is_some() && !self.is_silent(it, round));
         live.map(|(id, _)| id)
     }
@@ -97,7 +94,7 @@ impl<I: Id> Election<I> {
             let members = self.record().map_or(&[][..], |record| &record.members);
             let is_needed = members.contains(from) || members.len() < self.settings.members;
             // The first answer may have waited for a connection.
-            if is_needed && peer.answers > 0 && !peer.is_guest && !standing.is_leaving {
+            if is_needed && peer.answers > 0 && !standing.is_leaving {
                 self.on_answer(now, time, peer.trip);
             }
             // Within one region, the round trip counts as 0.
@@ -143,10 +140,10 @@ impl<I: Id> Election<I> {
         self.beat().at + self.settings.heartbeat() / 4
     }
 
-    /// Whether this peer is no guest, and has answered for a while without a gap. Others would come and go, which costs writes.
+    /// Whether this peer has answered for a while without a gap. Others would come and go, which costs writes.
     pub(super) fn is_steady(&self, now: Timestamp, peer: &Peer) -> bool {
         let trial = self.settings.promise() * 2;
-        !peer.is_guest && peer.since.is_some_and(|since| since + trial <= now)
+        peer.since.is_some_and(|since| since + trial <= now)
     }
 
     /// Whether the answers of this peer come in time for a lease, with a heartbeat to spare.

@@ -12,11 +12,8 @@ use crate::id::Id;
 /// How many ended processes a replica remembers.
 const ENDED: usize = 32;
 
-/// A leader sends heartbeats to at most this many guests.
-const GUESTS: usize = 512;
-
 impl<I: Id> Election<I> {
-    pub(super) fn receive(&mut self, now: Timestamp, from: I, message: Message<I>, is_guest: bool) {
+    pub(super) fn receive(&mut self, now: Timestamp, from: I, message: Message<I>) {
         match message {
             _ if from == self.me => {}
             Message::Heartbeat { entry, .. }
@@ -26,63 +23,49 @@ impl<I: Id> Election<I> {
                 entry,
                 is_over,
             } => {
-                if !is_guest {
-                    self.on_heartbeat(now, &from);
-                }
-                if self.believes(now, &from, &entry, is_guest) {
+                self.on_heartbeat(now, &from);
+                if self.believes(now, &from, &entry) {
                     self.hear(now, from, round, &entry.record, is_over);
                 } else if entry.record.token > self.token() && !self.leads() {
-                    self.hear_other(now, from, round, &entry.record, is_guest);
+                    self.hear_other(now, from, round, &entry.record);
                 }
             }
             Message::Answer { round, standing } => self.receive_answer(now, &from, round, standing),
             Message::Hello => {
-                let guests = self.peers.values().filter(|peer| peer.is_guest);
-                if self.leads() && !(is_guest && guests.count() >= GUESTS) {
-                    let mut peer = Peer::new(self.beat(), None);
-                    peer.is_guest = is_guest;
+                if self.leads() {
+                    let peer = Peer::new(self.beat(), None);
                     self.peers.entry(from).or_insert(peer);
                 }
             }
-            Message::Ended => self.receive_end(now, from, is_guest),
-            Message::Heir(heir) if self.follows(&from) && !is_guest => {
+            Message::Ended => self.receive_end(now, from),
+            Message::Heir(heir) if self.follows(&from) => {
                 if *heir == self.me && self.trust.claim.is_some() {
                     self.trust.verify_by(now);
                 }
                 self.trust.add_heir(I::clone(&heir));
             }
             Message::Order(order) => self.receive_order(now, &from, &order),
-            Message::Report(report) if !is_guest || self.shares_with_guests(now) => {
+            Message::Report(report) => {
                 self.receive_report(now, &from, &report);
             }
-            Message::Heir(_) | Message::Report(_) | Message::Unknown => {}
+            Message::Heir(_) | Message::Unknown => {}
         }
     }
 
     /// Adopts the record of a heartbeat, if [its sender counts](super::trust). Returns whether this replica follows the sender.
-    fn believes(
-        &mut self,
-        now: Timestamp,
-        from: &I,
-        entry: &Arc<Entry<I>>,
-        is_guest: bool,
-    ) -> bool {
+    fn believes(&mut self, now: Timestamp, from: &I, entry: &Arc<Entry<I>>) -> bool {
         let token = entry.record.token;
         if self.trust.claimed().is_some_and(|it| token < it.token) {
             return false;
         }
         if self.is_named(from) {
-            if is_guest {
-                self.catch_up(now, &entry.record);
-            } else {
-                self.learn(now, Arc::clone(entry));
-            }
+            self.learn(now, Arc::clone(entry));
             if token < self.newest.0 {
                 self.refused = Some(token);
             }
             return token == self.newest.0;
         }
-        let is_next = token > self.token() && !is_guest && self.may_claim(now, from);
+        let is_next = token > self.token() && self.may_claim(now, from);
         let is_expected = is_next || self.trust.is_claimant(from);
         let is_claim = is_expected && !self.leads() && self.is_modest(&entry.record);
         if is_claim {
@@ -136,24 +119,12 @@ impl<I: Id> Election<I> {
     }
 
     /// Handles a heartbeat with a newer token, from a sender that this replica does not follow.
-    fn hear_other(
-        &mut self,
-        now: Timestamp,
-        from: I,
-        round: u64,
-        record: &Record<I>,
-        is_guest: bool,
-    ) {
-        let is_stranger = is_guest && !self.words().is_empty();
-        if !is_stranger || self.silent_at.is_none() {
-            self.doubt(now);
-        }
+    fn hear_other(&mut self, now: Timestamp, from: I, round: u64, record: &Record<I>) {
+        self.doubt(now);
         // A real leader cannot wait for a slow register. This replica can replace that record only after it
         // has learned it, and keeps still from then on.
-        if !is_stranger && self.is_modest(record) && record.members.contains(&self.me) {
-            // Only this release asks for more than its record says.
-            let until = (!is_guest).then(|| now + nanos(record.promise));
-            self.promised_until = self.promised_until.max(until);
+        if self.is_modest(record) && record.members.contains(&self.me) {
+            self.promised_until = self.promised_until.max(Some(now + nanos(record.promise)));
             self.answer(now, from, round);
         }
     }
@@ -167,7 +138,7 @@ impl<I: Id> Election<I> {
         self.send(to, Message::Answer { round, standing });
     }
 
-    fn receive_end(&mut self, now: Timestamp, from: I, is_guest: bool) {
+    fn receive_end(&mut self, now: Timestamp, from: I) {
         let answered = self.peers.get(&from).map(|peer| peer.answered);
         let until = answered.map(|beat| self.counts_until(beat));
         if let Some(peer) = self.peers.get_mut(&from) {
@@ -180,9 +151,6 @@ impl<I: Id> Election<I> {
         }
         if self.follows(&from) {
             (self.silent_at, self.hello_at) = (None, None);
-        } else if is_guest {
-            // Strangers must not push the leader out of the list.
-            return;
         }
         self.ended.retain(|id| *id != from);
         self.ended.insert(0, from);

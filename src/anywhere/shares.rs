@@ -221,11 +221,6 @@ impl<I: Id> Part<I> {
         }
     }
 
-    /// For the leader: whether all owners from before its time have reported, or have lost their shares.
-    pub(super) fn knows_owners(&self) -> bool {
-        self.office.as_ref().is_some_and(|it| it.known_at.is_none())
-    }
-
     /// Whether this order gives a share that this replica does not own yet.
     pub(super) fn would_gain(&self, order: &Order) -> bool {
         let mut listed = order.shares.iter().flat_map(Numbers::iter);

@@ -80,15 +80,6 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Whether guests get shares: this leader stops, and nobody else is left. That is the last step on the way back to an earlier release.
-    ///
-    /// Never while owners are unknown. A stranger could report the share of another replica, and then release it.
-    pub(super) fn shares_with_guests(&self, now: Timestamp) -> bool {
-        self.stop_until.is_some()
-            && self.live_peers(now).all(|(_, peer)| peer.is_guest)
-            && self.part.as_ref().is_some_and(Part::knows_owners)
-    }
-
     /// Whether this replica cannot take the shares that it was offered, because the register has failed or has lost its value.
     fn is_stuck(&self) -> bool {
         self.trust.has_offer && (self.failed.is_some() || self.trust.verifies_at.is_none())
@@ -96,7 +87,6 @@ impl<I: Id> Election<I> {
 
     /// Gives orders about the shares, or answers them.
     pub(super) fn divide(&mut self, now: Timestamp) {
-        let with_guests = self.shares_with_guests(now);
         let Some(mut part) = self.part.take() else {
             return;
         };
@@ -105,11 +95,9 @@ impl<I: Id> Election<I> {
         }
         let is_able =
             self.is_fit && self.settings.can_lead && self.stop_until.is_none() && !self.is_stuck();
-        let followers = self.peers.iter();
-        let followers = followers.filter(|(_, peer)| with_guests || !peer.is_guest);
         let lead = self.lease.filter(|end| *end > now).map(|_| Lead {
             token: self.token(),
-            followers: followers.map(|(id, _)| id.clone()).collect(),
+            followers: self.peers.keys().cloned().collect(),
         });
         for (to, message) in part.step(now, &self.settings, &self.me, is_able, lead) {
             self.send(to, message);
@@ -119,10 +107,7 @@ impl<I: Id> Election<I> {
     }
 
     /// Whether a leader may leave, as far as the shares go.
-    pub(super) fn has_settled_shares(&self, now: Timestamp) -> bool {
-        // A stranger may never report the shares that it was given.
-        let has_waited = self.leaves_at.map(|at| at + self.settings.notice()) <= Some(now);
-        let gives_up = self.shares_with_guests(now) && has_waited && self.shares().next().is_none();
-        gives_up || self.part.as_ref().is_none_or(Part::is_settled)
+    pub(super) fn has_settled_shares(&self) -> bool {
+        self.part.as_ref().is_none_or(Part::is_settled)
     }
 }

@@ -3,7 +3,6 @@
 //! | sender | effect |
 //! |---|---|
 //! | the leader that the register has named | Its record counts as if it had been read. |
-//! | that leader, if it is a guest | Anybody can use its id, so the replica reads each new record itself. |
 //! | a member or an heir of that leader | A **claim**: the replica follows it, but gets no right from it before a read. |
 //! | anybody else | A **doubt**: the replica reads the register, but seldom. |
 
@@ -132,17 +131,6 @@ impl<I: Id> Election<I> {
     /// Whether this replica may answer an unconfirmed leader with this record. A promise of a day would delay each takeover for a day.
     pub(super) fn is_modest(&self, record: &Record<I>) -> bool {
         !record.is_free && record.promise <= self.settings.lifetime
-    }
-
-    /// A guest that leads has sent this record. Reads the register soon if it is news.
-    pub(super) fn catch_up(&mut self, now: Timestamp, record: &Record<I>) {
-        if record.rank() > self.newest {
-            let is_member = self.is_in_line() || record.members.contains(&self.me);
-            let wait = hash(&self.me) % (self.settings.lifetime() / 6).max(1);
-            let at = if is_member { now } else { now + wait };
-            let rested_at = self.read_at.map_or(now, |at| at + self.settings.promise());
-            self.trust.verify_by(at.max(rested_at));
-        }
     }
 
     /// Follows the leader of this record until the next read.

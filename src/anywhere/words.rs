@@ -38,7 +38,7 @@ impl Words {
         self.known = words;
     }
 
-    /// Whether the members of the known record may be guests, on whom this replica must not count.
+    /// Whether the members of the known record cannot connect with this replica.
     pub(super) fn are_missing(&self) -> bool {
         self.known.is_empty() && self.next.is_some()
     }
@@ -91,7 +91,7 @@ impl<I: Id> Election<I> {
         self.words.next = Some(random);
     }
 
-    /// The secrets from the register. A sender that has proven none of them to the transport is a [guest](super::Input::Guest).
+    /// The secrets from the register. The transport must refuse a sender that has proven none of them.
     /// If all of them are replaced at once, earlier proofs are void.
     #[must_use]
     pub fn words(&self) -> &[u128] {

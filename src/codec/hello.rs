@@ -266,28 +266,27 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
         hello.agree(peer, framed)
     }
 
-    /// Reads the peer's hello, and then sends this one. `reply` gets the peer's id and passes, and returns the passes to send.
+    /// Reads the peer's hello, and sends this one only if the peer is admitted. `admit` gets the peer's id and passes, and returns the
+    /// passes to send.
     #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) async fn answer<M, T>(
+    pub(crate) async fn answer<M, T, E>(
         &self,
         socket: T,
-        reply: impl FnOnce(&I, &[u64]) -> Vec<u64>,
-    ) -> Result<Greeted<I, T, M>, CodecError>
+        admit: impl FnOnce(&I, &[u64]) -> Result<Vec<u64>, E>,
+    ) -> Result<Greeted<I, T, M>, E>
     where
         M: Wire,
         T: AsyncRead + AsyncWrite + Unpin,
+        E: From<CodecError>,
     {
         let mut framed = Framed::new(socket, HelloCodec::new());
-        let peer = poll_fn(|cx| poll_hello(&mut framed, cx)).await;
+        let peer = poll_fn(|cx| poll_hello(&mut framed, cx)).await?;
         let mut hello = self.clone().carrying::<M>();
-        if let Ok(peer) = &peer {
-            hello.passes = reply(&peer.node_id, &peer.passes);
-        }
-        // Even a peer that is refused gets the hello, so that its own log can name the cause.
+        hello.passes = admit(&hello.check(peer.clone())?, &peer.passes)?;
         poll_fn(|cx| Pin::new(&mut framed).poll_ready(cx)).await?;
         Pin::new(&mut framed).start_send(hello.clone())?;
         poll_fn(|cx| Pin::new(&mut framed).poll_flush(cx)).await?;
-        hello.agree(peer?, framed)
+        Ok(hello.agree(peer, framed)?)
     }
 
     fn agree<M: Wire, T>(

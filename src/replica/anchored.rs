@@ -193,7 +193,7 @@ impl Anchored {
         let words = self.node.get_ref().words().to_vec();
         self.node.transport_mut().set_words(&words);
         let (node, mesh) = (self.node.get_ref(), self.node.transport());
-        let wanted = || node.peers().filter(|seat| !mesh.lacks_word_for(seat));
+        let wanted = || node.peers().filter(|_| !mesh.lacks_word());
         let new: Vec<Seat> = wanted()
             .filter(|seat| mesh.peers().all(|(id, _)| id != *seat))
             .cloned()

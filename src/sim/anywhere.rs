@@ -4,7 +4,6 @@
 mod client_go;
 mod replica;
 pub(super) mod schedules;
-mod strangers;
 
 use std::cell::RefCell;
 use std::iter;
@@ -211,9 +210,9 @@ impl<I: Id> Protocol for Node<I> {
         }
     }
 
-    fn poll_output(&mut self, now: Instant) -> Option<Output<I, Letter<I>, Stored<I>>> {
+    fn poll_output(&mut self, _: Instant) -> Option<Output<I, Letter<I>, Stored<I>>> {
         match self {
-            Self::Replica(replica) => replica.poll_output(now),
+            Self::Replica(replica) => replica.poll_output(),
             Self::Register(place) => place.register.poll_output(),
         }
     }
@@ -282,7 +281,7 @@ impl<I: Id> Cluster<Election<I>> {
     ///
     /// `settings` tells those of each machine. The simulator adds the date of the run to theirs. Random runs also cut the register off, for one
     /// machine even for good. They slow it down, lose its answers, let it fail before or after it has written, delete its value, and put
-    /// a backup back. Strangers send forged and copied messages to every third process. Now and then, a program
+    /// a backup back. Now and then, a program
     /// with the rules of client-go competes for the register. Most processes have three schedules.
     pub fn anywhere(
         machines: impl IntoIterator<Item = I>,

@@ -60,7 +60,7 @@ pub use addr::PeerAddr;
 pub use builder::MeshBuilder;
 pub use error::{MeshBuildError, MeshError};
 #[cfg(feature = "file")]
-pub(crate) use guard::{Guard, is_guest};
+pub(crate) use guard::Guard;
 pub use stats::MeshStats;
 #[cfg(feature = "tls")]
 pub use tls::MeshTls;
@@ -499,7 +499,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
                 until
             }
         };
-        while this.peers.poll_close(&this.settings, cx).is_pending() && now() < until {
+        while this.peers.poll_close(cx).is_pending() && now() < until {
             ready!(this.alarm.poll(until, cx));
         }
         this.peers.clear();

@@ -171,10 +171,7 @@ fn forged_messages_make_no_second_leader() {
         first: 100 * MS,
         next: if is_large() { LONG } else { LONG / 4 },
         rates: &[100],
-        begins: &[
-            Fault::Forge { is_guest: true },
-            Fault::Forge { is_guest: false },
-        ],
+        begins: &[Fault::Forge],
         ..two()
     };
     check(forged);

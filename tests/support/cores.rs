@@ -21,7 +21,10 @@ pub fn run_random<P: Protocol>(what: &str, few: u64, cluster: impl Fn(u64) -> Bu
     let start = Instant::now();
     let summary = on_all_cores(few, |seed| run(seed).unwrap(), Summary::add);
     let seconds = start.elapsed().as_secs_f64();
-    println!("evidence | {what} | {summary} seconds={seconds:.1}");
+    println!(
+        "evidence | {what} | {summary} digest={:016x} seconds={seconds:.1}",
+        summary.digest
+    );
 }
 
 /// Runs `few` seeds, or those that the environment names, and adds up the results. If runs panic, prints how to repeat the lowest

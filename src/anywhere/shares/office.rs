@@ -124,7 +124,7 @@ pub(super) struct Office<I> {
     pub(super) number: u64,
     pub(super) beat_at: Timestamp,
     /// After this time, shares that no replica has reported are free.
-    pub(super) known_at: Option<Timestamp>,
+    known_at: Option<Timestamp>,
     /// The last order of an earlier leader: until then, those shares had owners.
     led_until: Option<Timestamp>,
     /// Since the last loss, newcomers get nothing before.

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::schedules::{self, Schedule};
-use super::strangers::Strangers;
 use super::{Letter, Mail, Process, Stored, date};
 use crate::anywhere::{self, Action, Entry, Input, Record, Settings};
 use crate::id::Id;
@@ -27,7 +26,6 @@ pub(in crate::sim) struct Replica<I> {
     pub(in crate::sim) schedules: Vec<Schedule>,
     /// The longest lifetime of all machines, so that their schedules agree.
     period: Duration,
-    strangers: Option<Strangers<I>>,
     started: Instant,
     /// The process has ended, and another one starts then.
     restarts_at: Option<Instant>,
@@ -46,10 +44,6 @@ impl<I: Id> Replica<I> {
     ) -> Self {
         Self {
             election: anywhere::Election::new(me.clone(), settings, now),
-            strangers: me
-                .1
-                .is_multiple_of(3)
-                .then(|| Strangers::new(me.clone(), settings, now)),
             // The others stand for a release without schedules.
             schedules: match me.1 % 5 {
                 0 => Vec::new(),
@@ -118,18 +112,12 @@ impl<I: Id> Replica<I> {
         let words = self.election.words();
         let is_admitted = mail.words.iter().any(|word| words.contains(word));
         if mail.to.is_none_or(|to| to == self.me.1 && is_admitted) {
-            if let Some(strangers) = &mut self.strangers {
-                strangers.overhear(&mail.message);
-            }
             self.handle(now, Input::Message((from.clone(), mail.from), mail.message));
         }
     }
 
-    /// Lets the strangers and the schedules act, and shows what has changed.
+    /// Lets the schedules act, and shows what has changed.
     fn look(&mut self, now: Instant) {
-        for input in self.strangers.iter_mut().flat_map(|it| it.act(now)) {
-            self.election.handle(now, input);
-        }
         let age = u64::try_from(now.duration_since(self.started).as_millis());
         let date = schedules::millis(self.settings.date) + age.unwrap_or(0);
         for schedule in &mut self.schedules {
@@ -157,17 +145,10 @@ impl<I: Id> Replica<I> {
         }
     }
 
-    pub(super) fn poll_output(&mut self, now: Instant) -> Option<Output<I, Letter<I>, Stored<I>>> {
+    pub(super) fn poll_output(&mut self) -> Option<Output<I, Letter<I>, Stored<I>>> {
         let start = self.me.1;
         Some(match self.election.poll_output()? {
             anywhere::Output::Send((id, to), message) => {
-                if self
-                    .strangers
-                    .as_mut()
-                    .is_some_and(|it| it.take(now, to, &message))
-                {
-                    return self.poll_output(now);
-                }
                 let (from, to, words) = (start, Some(to), self.election.words().to_vec());
                 Output::Send(
                     id,

@@ -78,16 +78,6 @@ enum Listen {
 }
 
 impl<I> MeshSettings<I> {
-    /// Whether the guard admits this id without any proof.
-    pub(super) fn is_guest(&self, id: &I) -> bool {
-        #[cfg(feature = "file")]
-        if let Some(guard) = &self.guard {
-            return guard.is_guest(id);
-        }
-        let _ = id;
-        false
-    }
-
     fn new(hello: Hello<I>) -> Self {
         Self {
             hello,

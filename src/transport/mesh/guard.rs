@@ -1,16 +1,18 @@
-//! Admits the replicas of one register. The **suffix** of an id says what its process must prove:
+//! Authenticates the replicas of one register. The **suffix** of an id says what its process must prove:
 //!
 //! | suffix | process | proof |
 //! |---|---|---|
-//! | 16 characters | a build with rustls | a word, and to another such process the key with this fingerprint |
-//! | 12 characters | a build without rustls | a word |
-//! | any other | a **guest**: an earlier release, or a stranger | none |
+//! | 16 characters | a build with rustls | a secret, and to another such process the key with this fingerprint |
+//! | any other | a build without rustls | a secret |
 //!
-//! A **word** is a secret in the register. It is never sent. A hello carries **passes** instead: a MAC of both ids under each word.
-//! The dialling side shows its passes first, and dials only addresses of replicas. So a stranger can get only the pass for an
-//! address that it has taken over, and nobody else accepts that one.
+//! The secrets are stored in the register, and are never sent. A hello carries a MAC of both ids under each secret instead.
+//! The dialling side shows its MACs first, and dials only addresses of replicas. So an attacker can obtain only the MAC for an
+//! address that it has taken over, and no other replica accepts that one.
 //!
-//! Absent here: who may lead, and what a guest may do.
+//! A peer without a valid MAC gets no hello in return. It learns no id or address, and its handshake fails. Refusing it later would be
+//! unsafe: under `no_proxies`, a peer takes an unannounced close of an established connection as proof that this process has exited.
+//!
+//! Absent here: who may lead.
 
 use std::hash::Hasher;
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use super::sockets::Io;
 #[cfg(feature = "__rustls")]
 use super::{key::Key, peek::begins_tls};
 use crate::clock::seed;
-use crate::codec::Wire;
+use crate::codec::{CodecError, Wire};
 use crate::id::Id;
 
 /// The length of a suffix that is a fingerprint. These are 95 bits, which leave 46 bytes of an id for the name of a pod.
@@ -35,9 +37,6 @@ const KEYED: usize = 16;
 
 /// The length of the suffix in a build without rustls.
 const PLAIN: usize = 12;
-
-/// The longest frame of a guest. A record with 100 schedules takes up to 7 KB. One of 64 KB would take 9 ms to parse.
-const GUEST_FRAME_LEN: usize = 8_192;
 
 #[derive(Clone)]
 pub(crate) struct Guard<I> {
@@ -77,10 +76,6 @@ impl<I> Guard<I> {
     /// The suffix that the id of this process must have.
     pub(crate) fn own_suffix(&self) -> &str {
         &self.own_suffix
-    }
-
-    pub(super) fn is_guest(&self, id: &I) -> bool {
-        is_guest((self.suffix_of)(id))
     }
 
     /// The fingerprint of the key that this peer must sign with. `None`: the connection with it is plain text.
@@ -127,28 +122,8 @@ impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
     /// The passes for a connection between these two. `is_reply`: those of the side that was dialled.
     fn passes(&self, dialling: &I, dialled: &I, is_reply: bool) -> Vec<u64> {
         let text = postcard::to_extend(&(dialling, dialled, is_reply), Vec::new());
-        let text = text.ok();
-        let text = text.filter(|_| !self.is_guest(dialling) && !self.is_guest(dialled));
         let passes = text.map(|text| self.words.iter().map(|word| mac(*word, &text)).collect());
         passes.unwrap_or_default()
-    }
-
-    fn check_passes(&self, peer: &I, shown: &[u64], valid: &[u64]) -> Result<(), HandshakeError> {
-        let is_admitted = self.is_guest(peer) || shown.iter().any(|pass| valid.contains(pass));
-        // Otherwise one of the two may have yet to read its first word.
-        let needs_owner = !shown.is_empty() && !valid.is_empty();
-        let problem = match needs_owner {
-            true => {
-                "it has not read the same register as this replica: if it belongs to this service, give both the same register"
-            }
-            false => {
-                "it has not read the same register as this replica yet, which is normal for a moment after a start or an update"
-            }
-        };
-        is_admitted.then_some(()).ok_or(HandshakeError::Unproven {
-            problem,
-            needs_owner,
-        })
     }
 
     /// Encrypts a connection if both sides have a key, and exchanges hellos and passes.
@@ -164,35 +139,54 @@ impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
             self.check_key(dialled, fingerprint)?;
             let mut hello = settings.hello.clone();
             hello.passes = self.passes(me, dialled, false);
-            let (peer, agreement, connection) = hello.exchange(io).await?;
+            let (peer, agreement, connection) = hello.exchange(io).await.map_err(explain_close)?;
             // The caller refuses any other id, and says who has answered.
             if peer == *dialled {
-                self.check_passes(&peer, &agreement.passes, &self.passes(me, &peer, true))?;
+                check_passes(&agreement.passes, &self.passes(me, &peer, true))?;
             }
             (peer, agreement, connection)
         } else {
-            let check = |peer: &I, shown: &[u64]| {
+            let admit = |peer: &I, shown: &[u64]| {
                 self.check_key(peer, fingerprint)?;
-                self.check_passes(peer, shown, &self.passes(peer, me, false))
+                check_passes(shown, &self.passes(peer, me, false))?;
+                Ok::<_, HandshakeError>(self.passes(peer, me, true))
             };
-            let reply = |peer: &I, shown: &[u64]| {
-                check(peer, shown).map_or(Vec::new(), |()| self.passes(peer, me, true))
-            };
-            let (peer, agreement, connection) = settings.hello.answer(io, reply).await?;
-            check(&peer, &agreement.passes)?;
-            (peer, agreement, connection)
+            settings.hello.answer(io, admit).await?
         };
-        let limit = if self.is_guest(&peer) {
-            GUEST_FRAME_LEN
-        } else {
-            settings.max_frame_len
-        };
-        Ok((peer, framed(connection, agreement, limit)))
+        Ok((peer, framed(connection, agreement, settings.max_frame_len)))
+    }
+}
+
+/// The peer has no secret in common with this replica, and one of the two may not have read any yet.
+const NO_COMMON_SECRET: HandshakeError = HandshakeError::Unproven {
+    problem: "it has not read the same register as this replica yet, which is normal for a moment after a start or an update",
+    needs_owner: false,
+};
+
+fn check_passes(shown: &[u64], valid: &[u64]) -> Result<(), HandshakeError> {
+    if shown.iter().any(|pass| valid.contains(pass)) {
+        Ok(())
+    } else if shown.is_empty() || valid.is_empty() {
+        Err(NO_COMMON_SECRET)
+    } else {
+        Err(HandshakeError::Unproven {
+            problem: "it has not read the same register as this replica: if it belongs to this service, give both the same register",
+            needs_owner: true,
+        })
+    }
+}
+
+/// A replica refuses a peer by closing the connection instead of sending its hello.
+fn explain_close(error: CodecError) -> HandshakeError {
+    match error {
+        CodecError::Truncated { have: 0, .. } => NO_COMMON_SECRET,
+        CodecError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => NO_COMMON_SECRET,
+        error => error.into(),
     }
 }
 
 impl<I, M> MeshBuilder<I, M> {
-    /// Admits only peers that know one of the mesh's [words](Mesh::set_words), and guests.
+    /// Admits only peers that know one of the mesh's [words](Mesh::set_words).
     pub(crate) fn guard(mut self, guard: Option<Guard<I>>) -> Self {
         self.settings.guard = guard;
         self
@@ -207,7 +201,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
             return;
         };
         if !guard.words.iter().any(|word| words.contains(word)) {
-            self.peers.retain(|id| guard.is_guest(id));
+            self.peers.clear();
             self.acceptor = Acceptor::new(&self.settings);
         }
         if let Some(guard) = &mut Arc::make_mut(&mut self.settings).guard {
@@ -216,10 +210,10 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
         self.wake();
     }
 
-    /// Whether a connection with this peer needs a word, and the mesh has none yet.
-    pub(crate) fn lacks_word_for(&self, peer: &I) -> bool {
+    /// Whether connections need a word, and the mesh has none yet.
+    pub(crate) fn lacks_word(&self) -> bool {
         let guard = self.settings.guard.as_ref();
-        guard.is_some_and(|guard| guard.words.is_empty() && !guard.is_guest(peer))
+        guard.is_some_and(|guard| guard.words.is_empty())
     }
 }
 
@@ -227,11 +221,6 @@ impl<I> fmt::Debug for Guard<I> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Guard").field(&self.own_suffix).finish()
     }
-}
-
-/// Whether anybody can connect with an id that has this suffix.
-pub(crate) fn is_guest(suffix: &str) -> bool {
-    ![KEYED, PLAIN].contains(&suffix.len())
 }
 
 /// SipHash-2-4, which is a MAC for short texts. Builds without rustls have no other one.

@@ -155,9 +155,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
                 let is_closed = matches!(error, MeshError::Closed { .. });
                 self.lose_connection(mesh, is_closed);
                 // A peer that closes each connection at once would fill the log.
-                if self.is_guest(mesh.settings) {
-                    tracing::debug!(%error, "lost a connection");
-                } else if self.brief < 2 {
+                if self.brief < 2 {
                     tracing::info!(%error, "lost a connection");
                 } else if self.brief.is_power_of_two() {
                     let times = self.brief;
@@ -404,15 +402,6 @@ impl<I, M: Payload> MeshPeer<I, M> {
 
     pub(super) fn is_connected(&self) -> bool {
         self.sink.get_ref().connection.is_some()
-    }
-
-    /// Whether this is a stranger that has proven nothing to the guard.
-    pub(super) fn is_guest(&self, settings: &MeshSettings<I>) -> bool {
-        self.addr.is_none() && settings.is_guest(&self.id)
-    }
-
-    pub(super) fn connected_since(&self) -> Option<Instant> {
-        Some(self.sink.get_ref().connection.as_ref()?.since)
     }
 
     /// Whether this is a stranger without a connection. Nobody could dial it.

@@ -20,12 +20,6 @@ use crate::id::Id;
 use crate::message::Payload;
 use crate::transport::turns::poll_in_turn;
 
-/// The limit for connections with guests. With the pending handshakes, they leave most of the usual 1,024 file descriptors free.
-const MOST_GUESTS: usize = 256;
-
-/// After this many items from guests, the mesh yields. The job of a replica runs in the same task.
-const GUEST_ITEMS: usize = 4;
-
 /// An output of a mesh: a message and its sender, or an error.
 pub(super) type MeshItem<I, M> = Result<(I, M), MeshError<I>>;
 
@@ -35,8 +29,6 @@ pub(super) struct MeshPeers<I, M: Payload> {
     /// for both, sending could move a turn of receiving back to the peer that has just had it.
     last_polled: Option<I>,
     last_sent: Option<I>,
-    last_guest: Option<I>,
-    guest_items: usize,
 }
 
 impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
@@ -45,8 +37,6 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
             by_id: BTreeMap::new(),
             last_polled: None,
             last_sent: None,
-            last_guest: None,
-            guest_items: 0,
         }
     }
 
@@ -84,11 +74,6 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
         self.by_id.remove(id).is_some()
     }
 
-    #[cfg(feature = "file")]
-    pub(super) fn retain(&mut self, stays: impl Fn(&I) -> bool) {
-        self.by_id.retain(|id, _| stays(id));
-    }
-
     pub(super) fn get_mut(&mut self, id: &I) -> Option<&mut MeshPeer<I, M>> {
         self.by_id.get_mut(id)
     }
@@ -100,19 +85,8 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
         socket: FramedSocket<M>,
         mesh: &mut MeshContext<'_, I>,
     ) {
-        // Guests have places of their own, so that they never take that of a replica.
-        let (is_guest, is_new) = (mesh.settings.is_guest(&id), !self.by_id.contains_key(&id));
-        let alike = self.by_id.values().filter(|peer| peer.addr().is_none());
-        let alike = alike.filter(|peer| mesh.settings.is_guest(peer.id()) == is_guest);
-        let strangers = alike.clone().count();
-        if is_new && is_guest && strangers >= MOST_GUESTS {
-            // The oldest one goes. Otherwise strangers could lock out the replicas of an earlier release.
-            let oldest = alike.min_by_key(|peer| peer.connected_since());
-            if let Some(oldest) = oldest.map(|peer| peer.id().clone()) {
-                self.by_id.remove(&oldest);
-            }
-            mesh.stats.strangers += 1;
-        } else if is_new && !is_guest && strangers >= mesh.settings.max_strangers {
+        let strangers = self.iter().filter(|peer| peer.addr().is_none()).count();
+        if !self.by_id.contains_key(&id) && strangers >= mesh.settings.max_strangers {
             mesh.stats.strangers += 1;
             if mesh.stats.strangers.is_power_of_two() {
                 tracing::warn!(
@@ -128,37 +102,15 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
         peer.connect(socket, dialler, mesh);
     }
 
-    /// Polls the peers in turn until one has an item. Guests come last, so that a crowd of them delays no replica.
+    /// Polls the peers in turn until one has an item.
     pub(super) fn poll(
         &mut self,
         mesh: &mut MeshContext<'_, I>,
         cx: &mut Context<'_>,
     ) -> Poll<MeshItem<I, M>> {
-        let settings = mesh.settings;
-        let is_guest = |it: &MeshPeer<I, M>| it.is_guest(settings);
-        let mut has_guests = false;
-        let mut polled = poll_in_turn(&mut self.by_id, &mut self.last_polled, |_, peer| {
-            if is_guest(peer) {
-                has_guests = true;
-                return Poll::Pending;
-            }
+        let polled = poll_in_turn(&mut self.by_id, &mut self.last_polled, |_, peer| {
             peer.poll(mesh, cx)
         });
-        if polled.is_pending() && has_guests {
-            if self.guest_items == GUEST_ITEMS {
-                self.guest_items = 0;
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            polled = poll_in_turn(&mut self.by_id, &mut self.last_guest, |_, peer| {
-                if is_guest(peer) {
-                    peer.poll(mesh, cx)
-                } else {
-                    Poll::Pending
-                }
-            });
-            self.guest_items += usize::from(polled.is_ready());
-        }
         let (id, received) = ready!(polled);
         if self.by_id.get(&id).is_some_and(MeshPeer::is_forgotten) {
             self.by_id.remove(&id);
@@ -174,15 +126,10 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
         });
     }
 
-    /// Closes all connections, and drops each peer whose connection is closed. Ready when no peer is left. Guests get no
-    /// time for their part, because a stranger would use all of it.
-    pub(super) fn poll_close(
-        &mut self,
-        settings: &MeshSettings<I>,
-        cx: &mut Context<'_>,
-    ) -> Poll<()> {
+    /// Closes all connections, and drops each peer whose connection is closed. Ready when no peer is left.
+    pub(super) fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.by_id
-            .retain(|_, peer| peer.poll_close(cx).is_pending() && !peer.is_guest(settings));
+            .retain(|_, peer| peer.poll_close(cx).is_pending());
         if self.by_id.is_empty() {
             Poll::Ready(())
         } else {

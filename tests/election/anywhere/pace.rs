@@ -114,11 +114,10 @@ fn a_replaced_leader_that_only_stood_still_lengthens_the_promise() {
 }
 
 #[test]
-fn late_answers_lengthen_the_promise_but_not_those_of_guests() {
-    for (is_guest, late, promise) in [(false, 200, 500), (false, 400, 1_200), (true, 400, 500)] {
+fn late_answers_lengthen_the_promise() {
+    for (late, promise) in [(200, 500), (400, 1_200)] {
         let mut world = World::new(1, 0);
-        let other = world.start(0);
-        world.guests.extend(is_guest.then_some(other));
+        world.start(0);
         world.run(3_000);
         world.delay = ms(late / 2);
         world.run(600);

@@ -29,22 +29,6 @@ impl Replica {
         replica.value = None;
         replica
     }
-
-    /// Guest 7 follows with the highest priority.
-    fn is_courted(&mut self, from: u64, until: u64) {
-        for time in (from..=until).step_by(50) {
-            self.at(time);
-            self.handle(Input::Guest(7, Message::Hello));
-            let standing = Standing {
-                is_fit: true,
-                priority: u64::MAX,
-                ..Standing::default()
-            };
-            if let Some((round, _)) = self.last_heartbeat(7) {
-                self.handle(Input::Guest(7, Message::Answer { round, standing }));
-            }
-        }
-    }
 }
 
 /// Even a member has only shown that it can read the register.
@@ -82,57 +66,43 @@ fn a_member_answers_a_new_leader_before_a_slow_register_has_confirmed_it() {
 }
 
 #[test]
-fn strangers_cost_three_reads_and_then_one_in_ten_seconds() {
-    // An earlier release names no heir, so any heartbeat may be that of the next leader.
-    for (real, most) in [(record(1_000, 9, &[1]), 5), (guarded(1_000, 9, &[1]), 0)] {
-        let mut member = Replica::guarding(&real);
-        let (value, mut reads) = (member.value.take(), 0);
-        for round in 0..250 {
-            member.at(round * 100);
-            assert!(member.hears(&real).is_some());
-            let (entry, is_over) = (member.entry(&record(5_000 + round, 7, &[1])), true);
-            member.handle(Input::Guest(
-                7,
-                Message::Heartbeat {
-                    round,
-                    entry,
-                    is_over,
-                },
-            ));
-            if member.reads() {
-                reads += 1;
-                member.done(Outcome::Read(value.clone()));
-            }
+fn an_unexpected_leader_costs_three_reads_and_then_one_in_ten_seconds() {
+    let real = guarded(1_000, 9, &[1]);
+    let mut member = Replica::guarding(&real);
+    let (value, mut reads) = (member.value.take(), 0);
+    for round in 0..250 {
+        member.at(round * 100);
+        assert!(member.hears(&real).is_some());
+        member.hears_that(&record(5_000 + round, 7, &[]), true);
+        if member.reads() {
+            reads += 1;
+            member.done(Outcome::Read(value.clone()));
         }
-        assert_eq!(reads, most);
     }
+    assert_eq!(reads, 5);
 }
 
 #[test]
-fn a_guest_may_take_over_only_when_the_leader_stops() {
-    let mut leader = Replica::succeeding(&guarded(1_000, 9, &[1]));
-    leader.is_courted(0, 5_000);
-    assert!(leader.writes().is_none() && !leader.election.is_draining());
-    assert_eq!(leader.election.followers().count(), 0);
-    leader.handle(Input::Resign);
-    leader.handle(Input::WorkDone);
-    leader.is_courted(5_000, 5_600);
-    assert!(!leader.last_heartbeat(7).expect("a heartbeat").1);
-    leader.swapped();
-    leader.is_courted(5_600, 6_000);
+fn an_unauthenticated_sender_gets_nothing() {
+    let mut leader = Replica::leading(&[]);
+    leader.handle(Input::Guest(7, Message::Hello));
+    leader.at(1_000);
+    assert!(leader.sent.iter().all(|(to, _)| *to != 7));
 
-    let own = leader.election.record().expect("it leads again").clone();
-    let version = Some(leader.versions.to_string().into());
-    leader.value = Some(Arc::new(Entry {
-        version,
-        record: own,
-    }));
-    leader.handle(Input::Stop);
-    leader.is_courted(6_000, 6_250);
-    leader.handle(Input::WorkDone);
-    assert!(leader.last_heartbeat(7).expect("a heartbeat").1 && leader.writes().is_none());
-    leader.is_courted(6_250, 6_350);
-    assert!(leader.writes().expect("it waits for one heartbeat").is_free);
+    let old = record(1_000, 9, &[1]);
+    let mut member = Replica::guarding(&old);
+    let (round, entry, is_over) = (1, member.entry(&old), true);
+    member.handle(Input::Guest(
+        9,
+        Message::Heartbeat {
+            round,
+            entry,
+            is_over,
+        },
+    ));
+    member.handle(Input::Guest(9, Message::Ended));
+    assert_eq!(member.writes(), None);
+    assert!(member.sent.iter().all(|(_, it)| *it == Message::Hello));
 }
 
 #[test]
@@ -227,24 +197,25 @@ fn orders_of_a_false_leader_block_no_later_ones() {
     );
 }
 
+/// The world checks that leases and shares never overlap.
 #[test]
-fn guests_get_shares_only_from_the_last_leader_that_stops() {
-    for is_real in [true, false] {
-        let mut world = World::new(1, 4);
-        let guest = world.start(4);
-        world.guests.insert(guest);
-        world.run(5_000);
-        assert_eq!(world.loads()[&guest], 0);
-        world.stop(1);
-        if !is_real {
-            // It reports once, and never takes what it is given.
-            world.lost = (ms(60_000), |it| {
-                format!("{it:?}").contains("shares: Some(Numbers([15")
-            });
+fn replicas_that_cannot_connect_take_over_within_seconds_after_clean_stops() {
+    let mut world = World::new(3, 6);
+    for is_legacy in [true, false] {
+        world.forget();
+        let mut stopped_at = world.now;
+        for old in Vec::from_iter(world.replicas.keys().copied()) {
+            let new = world.start(6);
+            world.legacy.extend(is_legacy.then_some(new));
+            world.run(7_000);
+            world.stop(old);
+            stopped_at = world.now;
         }
-        world.run(900);
-        assert!(!world.replicas.contains_key(&1), "it has ended");
-        assert_eq!(world.loads()[&guest], if is_real { 4 } else { 0 });
+        world.run(40_000);
+        let (_, began) = world.leases.last_key_value().expect("a lease");
+        assert!(*began - stopped_at <= ms(6_000), "{:?}", world.leases);
+        assert!(world.longest_gap <= ms(8_000), "{:?}", world.longest_gap);
+        assert!(world.is_even(6), "{:?}", world.loads());
     }
 }
 
@@ -256,33 +227,6 @@ fn followers_keep_their_shares_while_leaders_change_faster_than_they_read() {
         world.run(2_200);
     }
     assert_eq!((world.leases.len(), world.longest_gap), (5, ms(0)));
-}
-
-/// The stranger has learned the version from the next leader, whose heartbeats go to guests, too.
-#[test]
-fn the_id_of_an_earlier_releases_leader_is_worthless_once_it_is_replaced() {
-    let old = record(1_000, 9, &[]);
-    let mut replica = Replica::guarding(&old);
-    replica.is_changed_to(&guarded(2_000, 2, &[]));
-    let version = replica.value.as_ref().and_then(|it| it.version.clone());
-    for round in 1..60 {
-        replica.at(round * 100);
-        let record = Record {
-            number: round,
-            ..old.clone()
-        };
-        let (version, is_over) = (version.clone(), round == 59);
-        let entry = Arc::new(Entry { version, record });
-        replica.handle(Input::Guest(
-            9,
-            Message::Heartbeat {
-                round,
-                entry,
-                is_over,
-            },
-        ));
-    }
-    assert_eq!((replica.writes(), replica.election.token()), (None, 2_000));
 }
 
 #[test]
@@ -307,17 +251,4 @@ fn an_unconfirmed_leader_gets_no_promise_beyond_the_lifetime() {
         }),
         None
     );
-}
-
-#[test]
-fn unsent_messages_to_guests_do_not_pile_up() {
-    let mut leader = Replica::leading(&[]);
-    for guest in 2..92 {
-        leader.now += ms(100);
-        leader
-            .election
-            .handle(leader.now, Input::Guest(guest, Message::Hello));
-    }
-    leader.take_outputs();
-    assert!(leader.sent.len() < 40, "{}", leader.sent.len());
 }

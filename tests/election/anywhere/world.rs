@@ -23,8 +23,8 @@ pub(crate) struct World {
     pub(crate) started: u8,
     pub(crate) value: Option<Arc<Entry<u8>>>,
     versions: u64,
-    /// The replicas of an earlier release, which know no words.
-    pub(crate) guests: BTreeSet<u8>,
+    /// The replicas of 0.1.1, which know no words and connect only with each other.
+    pub(crate) legacy: BTreeSet<u8>,
     pub(crate) reads: usize,
     /// The time for a message between two replicas.
     pub(crate) delay: Duration,
@@ -72,7 +72,7 @@ impl World {
             started: 0,
             value: Some(Arc::new(Entry { version, record })),
             versions: 0,
-            guests: BTreeSet::new(),
+            legacy: BTreeSet::new(),
             reads: 0,
             delay: ms(1),
             leases: BTreeMap::new(),
@@ -185,7 +185,7 @@ impl World {
         match event {
             Event::Input(id, input) => {
                 if let Some(replica) = self.replicas.get_mut(&id) {
-                    if !self.guests.contains(&id) {
+                    if !self.legacy.contains(&id) {
                         replica.set_next_word(self.versions.into());
                     }
                     replica.handle(self.start + self.now, input);
@@ -220,8 +220,10 @@ impl World {
 
     fn can_connect(&self, from: u8, to: u8) -> bool {
         let words = |id| self.replicas.get(&id).map_or(&[][..], Election::words);
-        let has_guest = self.guests.contains(&from) || self.guests.contains(&to);
-        has_guest || words(from).iter().any(|word| words(to).contains(word))
+        match [from, to].map(|id| self.legacy.contains(&id)) {
+            [false, false] => words(from).iter().any(|word| words(to).contains(word)),
+            [one, other] => one && other,
+        }
     }
 
     fn take_outputs(&mut self, id: u8) {
@@ -241,13 +243,7 @@ impl World {
                     if self.now < self.lost.0 && (self.lost.1)(&message) => {}
                 Some(Output::Send(to, _)) if !self.can_connect(id, to) => {}
                 Some(Output::Send(to, message)) => {
-                    let is_guest = self.guests.contains(&id) && !self.guests.contains(&to);
-                    let input = if is_guest {
-                        Input::Guest
-                    } else {
-                        Input::Message
-                    };
-                    self.put(self.delay, Event::Input(to, input(id, message)));
+                    self.put(self.delay, Event::Input(to, Input::Message(id, message)));
                 }
                 Some(Output::Operate(number, action)) => {
                     self.put(ms(1), Event::Operation(id, number, action));
@@ -260,6 +256,11 @@ impl World {
             self.counted.1 = self.counted.1.max(gap);
         }
         if let Some((token, _)) = self.replicas[&id].lease() {
+            let ends = self.replicas.values().filter_map(Election::lease);
+            assert!(
+                ends.filter(|(_, end)| now < *end).count() <= 1,
+                "two leases"
+            );
             self.leases.entry(token).or_insert(self.now);
         }
         let free = self.replicas[&id].free_shares();

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use streamraft::anywhere::{
-    Action, Election, Entry, Input, Message, Outcome, Output, Record, Settings, Standing,
+    Action, Election, Entry, Input, Message, Outcome, Output, Record, Settings,
 };
 
 use super::{Bounds, LONG, MS};
 use crate::run::is_large;
 
-const STRANGER: u8 = 99;
 const MARK: &str = "hourly";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -32,10 +31,8 @@ pub(super) enum Fault {
     Stop,
     /// Somebody deletes the value.
     Delete,
-    /// A stranger, or else the last replica, says that it has led and hands over. A stranger then follows with the highest priority.
-    Forge {
-        is_guest: bool,
-    },
+    /// The last replica, which can only read the register, says that it has led and hands over.
+    Forge,
 }
 
 #[derive(Clone, Debug)]
@@ -221,17 +218,6 @@ impl World {
         for output in outputs {
             match output {
                 _ if self.cut == Some(id) => {}
-                Output::Send(STRANGER, Message::Heartbeat { round, .. }) => {
-                    let (is_fit, priority) = (true, u64::MAX);
-                    let standing = Standing {
-                        is_fit,
-                        priority,
-                        ..Standing::default()
-                    };
-                    let input = Input::Guest(STRANGER, Message::Answer { round, standing });
-                    self.post(now + MS, Event::Input(id, input));
-                }
-                Output::Send(STRANGER, _) => self.broken = Some("a stranger is heeded".into()),
                 Output::Send(to, message) => {
                     let input = Input::Message(from, message);
                     self.post(now + MS, Event::Input(to.into(), input));
@@ -269,13 +255,6 @@ impl World {
             (end > self.clock(id, self.now)).then_some((token, id))
         };
         let leases: Vec<_> = (0..self.replicas.len()).filter_map(lease).collect();
-        if self
-            .value
-            .iter()
-            .any(|it| it.record.members.contains(&STRANGER))
-        {
-            self.broken = Some("a stranger is a member".into());
-        }
         if leases.len() > 1 {
             self.broken = Some(format!("two leases at {}: {leases:?}", self.now));
         }
@@ -306,12 +285,11 @@ impl World {
         faults
     }
 
-    fn forge(&mut self, to: usize, is_guest: bool) {
+    fn forge(&mut self, to: usize) {
         let Some(mut entry) = self.value.clone() else {
             return;
         };
-        let last = u8::try_from(self.replicas.len() - 1).expect("few replicas");
-        let from = if is_guest { STRANGER } else { last };
+        let from = u8::try_from(self.replicas.len() - 1).expect("few replicas");
         let record = &mut Arc::make_mut(&mut entry).record;
         if record.leader.replace(from) == Some(from) {
             // A leader can write the register, so it has no need to lie.
@@ -320,11 +298,6 @@ impl World {
         (record.token, record.is_free) = (record.token + 1_000, true);
         record.members.retain(|id| *id != from);
         let (round, is_over) = (1, true);
-        let input = if is_guest {
-            Input::Guest
-        } else {
-            Input::Message
-        };
         for message in [
             Message::Heir(from.into()),
             Message::Heartbeat {
@@ -334,7 +307,7 @@ impl World {
             },
             Message::Hello,
         ] {
-            self.post(self.now, Event::Input(to, input(from, message)));
+            self.post(self.now, Event::Input(to, Input::Message(from, message)));
         }
     }
 
@@ -359,7 +332,7 @@ impl World {
             Fault::Pause(time) => self.paused_until[id] = at + time,
             Fault::Cut => self.cut = Some(id),
             Fault::Delete => self.value = None,
-            Fault::Forge { is_guest } => self.forge(id, is_guest),
+            Fault::Forge => self.forge(id),
             Fault::Crash => self.replicas[id] = None,
             Fault::Stop => self.call(id, Some(Input::Stop)),
             Fault::ProvenCrash => {

@@ -2,7 +2,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures::{FutureExt, SinkExt, StreamExt};
+use futures::StreamExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::time::timeout;
 
@@ -98,13 +98,21 @@ async fn replicas_need_one_common_word_and_encrypt_if_both_have_keys() {
     }
 }
 
+/// The first suffix has the form of 0.1.1, whose replicas know no secret.
 #[tokio::test(start_paused = true)]
-async fn a_guest_speaks_plain_text_and_sees_no_pass() {
-    let guest = unguarded("01234567");
-    for node in [keyed(&[1]), keyed(&[]), plain(&[1]), plain(&[])] {
-        for (near, far) in [meet(&guest, &node).await, meet(&node, &guest).await] {
-            assert_eq!(near.unwrap(), (false, Vec::new()));
-            assert_eq!(far.unwrap(), (false, Vec::new()));
+async fn a_peer_without_a_secret_gets_no_byte_and_completes_no_handshake() {
+    for suffix in ["01234567", "0123456789ab", "0123456789abcdef"] {
+        let peer = unguarded(suffix).no_proxies();
+        for node in [keyed(&[1]), keyed(&[]), plain(&[1]), plain(&[])] {
+            let node = node.no_proxies();
+            let (near, far) = meet(&peer, &node).await;
+            assert!(far.is_err());
+            let is_empty = matches!(
+                near,
+                Err(HandshakeError::Hello(CodecError::Truncated { have: 0, .. }))
+            );
+            assert!(is_empty, "{near:?}");
+            assert!(meet(&node, &peer).await.0.is_err());
         }
     }
 }
@@ -147,41 +155,40 @@ async fn a_stranger_at_the_address_of_a_dead_replica_gets_a_useless_pass() {
             refused(meet(to, stranger).await.0, NO_WORD);
             let (near, far) = meet(stranger, to).await;
             refused(far, NO_WORD);
-            assert!(near.unwrap().1.is_empty(), "a refusal has no pass");
+            assert!(near.is_err(), "a refused peer gets no hello");
         }
     }
 }
 
 #[tokio::test]
-async fn peers_stay_until_all_words_are_replaced_and_guests_stay_even_then() {
+async fn peers_stay_until_all_words_are_replaced() {
     let mut mesh = keyed(&[1]).listen("127.0.0.1:0").build().unwrap();
     let (me, address) = (mesh.hello().node_id.clone(), mesh.local_addr().unwrap());
-    let nodes = [keyed(&[1]), plain(&[1]), unguarded("01234567")];
-    let (replica, guest) = (id(&nodes[0]), id(&nodes[2]));
+    let nodes = [keyed(&[1]), plain(&[1])];
     let mut peers = nodes.map(|it| it.peer(me.clone(), address).build().unwrap());
     let connected = poll_fn(|cx| {
         for mesh in peers.iter_mut().chain([&mut mesh]) {
             while mesh.poll_next_unpin(cx).is_ready() {}
         }
         match mesh.connected().count() {
-            3 => Poll::Ready(()),
+            2 => Poll::Ready(()),
             _ => Poll::Pending,
         }
     });
     timeout(Duration::from_secs(120), connected).await.unwrap();
     mesh.set_words(&[2, 1]);
     mesh.set_words(&[3, 2]);
-    assert_eq!(mesh.connected().count(), 3);
+    assert_eq!(mesh.connected().count(), 2);
     mesh.set_words(&[4]);
-    assert_eq!(Vec::from_iter(mesh.connected()), [&guest]);
+    assert_eq!(mesh.connected().count(), 0);
     let mut node = plain(&[]);
     node.settings.clone_from(&mesh.settings);
     refused(meet(&keyed(&[3, 2, 1]), &node).await.1, NO_WORD);
     meet(&keyed(&[4]), &node).await.1.unwrap();
 
-    assert!(!mesh.lacks_word_for(&replica));
+    assert!(!mesh.lacks_word());
     mesh.set_words(&[]);
-    assert!(mesh.lacks_word_for(&replica) && !mesh.lacks_word_for(&guest));
+    assert!(mesh.lacks_word());
 }
 
 /// Replicas of all releases must agree on these bytes.
@@ -204,32 +211,5 @@ async fn hellos_and_passes_keep_their_format() {
         open(node, near, side).await.unwrap();
         far.read_to_end(&mut sent).await.unwrap();
         assert_eq!(sent, sends);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_guest_cannot_hold_up_the_task_or_the_end_of_a_mesh() {
-    for is_long in [false, true] {
-        let (near, far) = duplex(1 << 17);
-        let incoming = futures::stream::iter([Ok(std::future::ready(Ok(far)))]);
-        let mesh = keyed(&[1]).build_over(incoming, |_| std::future::pending());
-        let (mut mesh, guest) = (mesh.unwrap(), unguarded("01234567"));
-        let (_, mut connection) = tokio::select! {
-            opened = guest.settings.hello.handshake_carrying::<Message, _>(near) => opened.unwrap(),
-            _ = mesh.next() => unreachable!("nothing was sent"),
-        };
-        let mut heir = id(&guest);
-        heir.address = "a"
-            .repeat(if is_long { GUEST_FRAME_LEN } else { 7_000 })
-            .into();
-        for _ in 0..8 {
-            connection
-                .send(Message::Heir(heir.clone().into()))
-                .await
-                .unwrap();
-        }
-        let at_once = std::iter::from_fn(|| mesh.next().now_or_never()).count();
-        assert_eq!(at_once, if is_long { 0 } else { 4 });
-        assert!(mesh.close().now_or_never().is_some());
     }
 }

@@ -21,7 +21,7 @@ use crate::replicas::PATIENCE;
 mod program;
 
 /// The shares of that program.
-pub(super) const SHARES: usize = 8;
+const SHARES: usize = 8;
 
 #[test]
 #[ignore = "the other tests start it as a process"]
@@ -61,7 +61,7 @@ impl Service {
         service
     }
 
-    pub(super) fn add(&mut self) {
+    fn add(&mut self) {
         let own = env::current_exe().unwrap().into();
         let (test, log) = (
             name_of_test(module_path!(), "replica"),

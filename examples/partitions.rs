@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use streamraft::{MemberError, Replica};
+use streamraft::{Replica, ReplicaError};
 use tokio::time::sleep;
 
 const QUEUES: u32 = 20;
 
 #[tokio::main]
-async fn main() -> Result<(), MemberError> {
+async fn main() -> Result<(), ReplicaError> {
     tracing_subscriber::fmt().init();
     let mut replica = Replica::from_env("ORDERS")?;
     let queues = replica.shares(QUEUES)?;

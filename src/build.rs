@@ -13,7 +13,7 @@ use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
     let out = env::var_os("OUT_DIR").ok_or(io::ErrorKind::NotFound)?;
-    for place in ["src/guide", "src/member/settings.md"] {
+    for place in ["src/guide", "src/replica/config.md"] {
         println!("cargo::rerun-if-changed={place}");
         copy(place, Path::new(&out))?;
     }

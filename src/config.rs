@@ -89,7 +89,7 @@ pub struct Config<I = NodeId> {
     first_term: u64,
     #[cfg_attr(feature = "serde", serde(skip))]
     has_store: bool,
-    /// Nobody has chosen `drain_timeout`: it is the default of a `MemberConfig`.
+    /// Nobody has chosen `drain_timeout`: it is the default of a `ReplicaConfig`.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub(crate) has_default_drain: bool,
     #[cfg_attr(feature = "serde", serde(skip))]
@@ -264,7 +264,7 @@ impl<I: Id> Config<I> {
     ///
     /// The leader keeps its lease for up to this time, and [`Leadership::each`](crate::Leadership::each) tells your work to
     /// finish. Leadership ends as soon as that work has finished, or at once if there is none. To end the wait, call `stop` or
-    /// `resign` a second time. `Groups` accepts only zero, and ignores the default of a `MemberConfig`.
+    /// `resign` a second time. `Groups` accepts only zero, and ignores the default of a `ReplicaConfig`.
     pub fn drain_timeout(mut self, value: Duration) -> Self {
         self.drain_timeout = value;
         self.has_default_drain = false;

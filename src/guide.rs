@@ -4,7 +4,7 @@
 //!
 //! | I want to | page |
 //! |---|---|
-//! | run with Kubernetes, Postgres or S3 | [`anywhere`] |
+//! | run with Kubernetes, Postgres or S3 | [`registers`] |
 //! | run with a list of peers | [`production`], [`two_replicas`] |
 //! | set up health checks, deployments, fences and alerts | [`operate`] |
 //! | find out why nobody leads | [`nobody_leads`] |
@@ -42,7 +42,6 @@ macro_rules! page {
     };
 }
 
-page!(anywhere, "tcp", "file");
 page!(compose, "tcp", "file");
 page!(groups, "groups");
 page!(jobs, "tcp", "file");
@@ -57,6 +56,7 @@ page!(performance);
 page!(production, "tcp", "file");
 page!(programs, "tcp", "file", "process");
 page!(recipes);
+page!(registers, "tcp", "file");
 page!(schedules, "tcp", "file");
 page!(security, "tcp", "file");
 page!(shares, "tcp", "file");
@@ -66,13 +66,19 @@ page!(timing);
 page!(two_replicas, "tcp", "file");
 page!(updates);
 
+#[doc(hidden)]
+pub use registers as anywhere;
+
 #[doc = text!(contributing)]
 pub mod contributing {
     #[doc = text!(contributing / architecture)]
     pub mod architecture {}
 
-    #[doc = text!(contributing / anywhere)]
-    pub mod anywhere {}
+    #[doc = text!(contributing / register_election)]
+    pub mod register_election {}
+
+    #[doc(hidden)]
+    pub use register_election as anywhere;
 
     #[doc = text!(contributing / safety)]
     pub mod safety {}

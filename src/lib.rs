@@ -11,10 +11,10 @@
 //! ```no_run
 //! # #[cfg(all(feature = "tcp", feature = "file"))] mod example {
 //! use std::time::Duration;
-//! use streamraft::{MemberError, Replica};
+//! use streamraft::{Replica, ReplicaError};
 //!
 //! #[tokio::main]
-//! async fn main() -> Result<(), MemberError> {
+//! async fn main() -> Result<(), ReplicaError> {
 //!     tracing_subscriber::fmt().init();
 //!     let replica = Replica::from_env("ORDERS")?; // ORDERS_REGISTER=file:/tmp/orders
 //!     let job = replica.leadership().each(async |mut term| {
@@ -27,7 +27,7 @@
 //! # }
 //! ```
 //!
-//! The settings come from the environment. The replicas share a [register](guide::anywhere), or have a
+//! The settings come from the environment. The replicas share a [register](guide::registers), or have a
 //! [list of each other](guide::production) and a disk. [Compose](guide::compose) puts a replica together from its parts.
 //!
 //! # In a test
@@ -81,12 +81,12 @@
 //!
 //! | you want to | look at |
 //! |---|---|
-//! | run a service | [`Replica`], with its settings in [`MemberConfig`] |
+//! | run a service | [`Replica`], with its settings in [`ReplicaConfig`] |
 //! | run a node | [`TinyRaft`], its settings in [`Config`], what it shows in [`NodeState`] |
 //! | connect nodes | [`transport`]: `Mesh` over TCP, TLS and Unix sockets, or a transport of your own with [`Over`] |
 //! | keep votes on disk | [`store`]: `FileStore`, or a [`VoteStore`](store::VoteStore) of your own |
 //! | do work on the leader only | [`Leadership`] |
-//! | run work at given times, or a child process | `anywhere::Schedule`, and `Program` (feature `process`) |
+//! | run work at given times, or a child process | `Schedule`, and `Program` (feature `process`) |
 //! | share a small value in a database | [`register`] |
 //! | send messages as bytes | `codec` (feature `codec`, on by default) |
 //! | run thousands of elections | `groups` (feature `groups`) |
@@ -117,6 +117,7 @@
     )
 )]
 
+#[doc(hidden)]
 pub mod anywhere;
 mod blocking;
 mod clock;
@@ -132,8 +133,6 @@ pub mod groups;
 pub mod guide;
 mod id;
 mod leadership;
-#[cfg(all(feature = "tcp", feature = "file"))]
-mod member;
 mod membership;
 mod message;
 mod no_leader;
@@ -145,15 +144,16 @@ mod program;
 pub mod raft;
 #[cfg(feature = "file")]
 pub mod register;
+pub mod register_election;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod replica;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod state;
+#[cfg(any(all(feature = "tcp", feature = "file"), feature = "raft"))]
+mod status_log;
 pub mod store;
 pub mod transport;
-#[cfg(any(all(feature = "tcp", feature = "file"), feature = "raft"))]
-mod waiting;
 #[cfg(all(feature = "codec", feature = "file"))]
 mod witness;
 
@@ -162,8 +162,6 @@ pub use election::Election;
 pub use error::Error;
 pub use id::{Id, NodeId};
 pub use leadership::{Leadership, ManualLeadership, Term, Token, WhileLeader};
-#[cfg(all(feature = "tcp", feature = "file"))]
-pub use member::{Member, MemberConfig, MemberError, MemberHandle};
 pub use membership::{Membership, MembershipVersion};
 pub use message::{ClusterTag, Command, Inbound, LogPosition, Message, MessageKind, MsgRouter};
 pub use node::TinyRaft;
@@ -173,7 +171,14 @@ pub use program::Program;
 #[cfg(feature = "file")]
 pub use register::{Register, Versioned};
 #[cfg(all(feature = "tcp", feature = "file"))]
-pub use replica::Replica;
+pub use replica::{Replica, ReplicaConfig, ReplicaError, ReplicaHandle, Schedule, Shares};
+// The names of earlier releases. A type alias would break `use MemberError::Setting`.
+#[cfg(all(feature = "tcp", feature = "file"))]
+#[doc(hidden)]
+pub use replica::{
+    Member, ReplicaConfig as MemberConfig, ReplicaError as MemberError,
+    ReplicaHandle as MemberHandle,
+};
 pub use state::{HardState, NodeState, NodeType, Stats};
 #[cfg(all(feature = "codec", feature = "file"))]
 pub use witness::Witnessed;

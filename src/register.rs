@@ -1,6 +1,6 @@
 //! Small values that several processes share: ready ones, and the trait for your own.
 //!
-//! A register holds one value, which changes only by compare-and-swap. Replicas [find each other](crate::guide::anywhere) through one,
+//! A register holds one value, which changes only by compare-and-swap. Replicas [find each other](crate::guide::registers) through one,
 //! and the third vote of [two replicas](crate::guide::two_replicas) is stored in one. [`open`] chooses a ready one by its address:
 //!
 //! | address | where the value is | feature |
@@ -21,7 +21,7 @@
 //! - **One step compares the version and writes.** Two statements let another write in between.
 //! - **An error is never a conflict.** After a time-out, nobody knows whether the write was carried out.
 //!
-//! [The guide](crate::guide::anywhere#what-the-register-must-do) tells operators what that means for backups and deletions.
+//! [The guide](crate::guide::registers#what-the-register-must-do) tells operators what that means for backups and deletions.
 //!
 //! **Each replica tests the conditions** before it first leads, with two writes that the register must refuse. One creates a value
 //! although there is one, and one names an old version. If the register accepts them, the log names the rule at `ERROR`, and that

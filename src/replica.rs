@@ -1,8 +1,20 @@
 //! One replica of a service, with whatever it has: a list of peers and a disk, or a register that all replicas share.
 
 mod address;
-mod anchored;
+mod config;
+mod error;
+mod handle;
+mod member;
+#[cfg(feature = "metrics")]
+mod metrics;
 mod once;
+mod register;
+mod run;
+mod schedule;
+mod service;
+mod shares;
+mod signals;
+mod watermark;
 
 use std::fmt;
 use std::future::Future;
@@ -13,25 +25,31 @@ use std::time::SystemTime;
 use futures_core::Stream;
 use futures_sink::Sink;
 
-use crate::anywhere::{Schedule, Shares};
 use crate::error::Error;
 use crate::leadership::Leadership;
-use crate::member::{
-    Host, Member, MemberConfig, MemberError, MemberHandle, host, run, tidy, wrong,
-};
 use crate::message::Command;
 use crate::register::Register;
 use crate::state::NodeState;
-use anchored::Anchored;
+use config::{invalid_setting, tidy};
+use register::RegisterBackend;
+use run::run;
+use service::Backend;
+
+pub use config::ReplicaConfig;
+pub use error::ReplicaError;
+pub use handle::ReplicaHandle;
+pub use member::Member;
+pub use schedule::Schedule;
+pub use shares::Shares;
 
 /// One replica of a service in which exactly one replica does the job.
 ///
 /// ```no_run
 /// use std::time::Duration;
-/// use streamraft::{MemberError, Replica, Token};
+/// use streamraft::{Replica, ReplicaError, Token};
 ///
 /// #[tokio::main]
-/// async fn main() -> Result<(), MemberError> {
+/// async fn main() -> Result<(), ReplicaError> {
 ///     let replica = Replica::from_env("ORDERS")?; // ORDERS_REGISTER=kubernetes:orders
 ///     let job = replica.leadership().each(async |mut term| {
 ///         while term.tick(Duration::from_secs(1)).await {
@@ -43,7 +61,7 @@ use anchored::Anchored;
 /// # async fn send_invoices(_: Token) {}
 /// ```
 ///
-/// - **Settings** come from the environment, or from a [`MemberConfig`]. They choose how the replicas elect their leader:
+/// - **Settings** come from the environment, or from a [`ReplicaConfig`]. They choose how the replicas elect their leader:
 ///   - **With a register**, such as a Kubernetes Lease or a row in Postgres, there may be up to 1,000 replicas, with any names and
 ///     without a disk. They find each other through the register.
 ///   - **With a list of peers**, the replica is a [`Member`]. It keeps its vote in a folder, and needs nothing else.
@@ -60,37 +78,37 @@ pub struct Replica(Kind);
 
 enum Kind {
     Listed(Box<Member>),
-    Anchored(Box<Anchored>),
+    RegisterBackend(Box<RegisterBackend>),
 }
 
 impl Replica {
-    /// Creates a replica from environment variables. Their names begin with `prefix`; see [`MemberConfig::from_env`].
+    /// Creates a replica from environment variables. Their names begin with `prefix`; see [`ReplicaConfig::from_env`].
     ///
     /// # Errors
     /// A variable is missing or wrong, the folder or its vote file cannot be used, or the replica cannot listen.
-    pub fn from_env(prefix: &str) -> Result<Self, MemberError> {
-        Self::new(MemberConfig::from_env(prefix)?)
+    pub fn from_env(prefix: &str) -> Result<Self, ReplicaError> {
+        Self::new(ReplicaConfig::from_env(prefix)?)
     }
 
     /// Creates a replica with these settings. Blocks while it reads the vote file and binds the listener. Needs no runtime.
     ///
     /// # Errors
     /// A setting is wrong, the folder or its vote file cannot be used, or the replica cannot listen.
-    pub fn new(config: MemberConfig) -> Result<Self, MemberError> {
+    pub fn new(config: ReplicaConfig) -> Result<Self, ReplicaError> {
         let config = config.tidied();
-        let register = host::span(config.cluster.trim()).in_scope(|| config.open_register());
+        let register = service::span(config.cluster.trim()).in_scope(|| config.open_register());
         Ok(Self(match register? {
             None => Kind::Listed(Box::new(Member::new(config)?)),
             Some(register) => {
                 let is_trial = register.is_trial();
-                Kind::Anchored(Box::new(Anchored::new(&config, register, is_trial)?))
+                Kind::RegisterBackend(Box::new(RegisterBackend::new(&config, register, is_trial)?))
             }
         }))
     }
 
     /// Creates a replica with a register of your own. Every replica of the service needs the same one.
     ///
-    /// The settings name no register: `MemberConfig::new("orders", [""; 0], "")`. Set [`address`](MemberConfig::address) unless the
+    /// The settings name no register: `ReplicaConfig::new("orders", [""; 0], "")`. Set [`address`](ReplicaConfig::address) unless the
     /// others reach this replica at the address of its default route.
     ///
     /// A register that accepts a write which it must refuse is named in the log, and the replica never leads.
@@ -98,12 +116,12 @@ impl Replica {
     /// # Errors
     /// A setting is wrong, or the replica cannot listen.
     pub fn with_register<R: Register>(
-        config: &MemberConfig,
+        config: &ReplicaConfig,
         register: R,
-    ) -> Result<Self, MemberError> {
+    ) -> Result<Self, ReplicaError> {
         let config = config.clone().tidied();
-        let anchored = Anchored::new(&config, register, false)?;
-        Ok(Self(Kind::Anchored(Box::new(anchored))))
+        let anchored = RegisterBackend::new(&config, register, false)?;
+        Ok(Self(Kind::RegisterBackend(Box::new(anchored))))
     }
 
     /// A view of this replica's leadership. [`each`](Leadership::each) runs your job in every leadership.
@@ -115,8 +133,8 @@ impl Replica {
     ///
     /// ```no_run
     /// # use std::time::Duration;
-    /// # use streamraft::{MemberError, Replica, Token};
-    /// # async fn run() -> Result<(), MemberError> {
+    /// # use streamraft::{Replica, ReplicaError, Token};
+    /// # async fn run() -> Result<(), ReplicaError> {
     /// let mut replica = Replica::from_env("ORDERS")?;
     /// let job = replica.shares(20)?.each(async |queue, mut term| {
     ///     while term.tick(Duration::from_secs(1)).await {
@@ -132,7 +150,7 @@ impl Replica {
     ///
     /// # Errors
     /// There is no register, the number is 0 or above 10,000, or the replica has begun.
-    pub fn shares(&mut self, count: u32) -> Result<Shares, MemberError> {
+    pub fn shares(&mut self, count: u32) -> Result<Shares, ReplicaError> {
         self.anchored("shares", "divide their work")?.shares(count)
     }
 
@@ -148,31 +166,31 @@ impl Replica {
         &mut self,
         name: &str,
         calendar: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
-    ) -> Result<Schedule, MemberError> {
+    ) -> Result<Schedule, ReplicaError> {
         let anchored = self.anchored("schedule", "remember its last run")?;
         let memory = anchored.remember(tidy(name))?;
         Ok(Schedule::new(self.leadership(), memory, calendar))
     }
 
     /// The replica, for a task that needs a register.
-    fn anchored(&mut self, name: &str, task: &str) -> Result<&mut Anchored, MemberError> {
+    fn anchored(&mut self, name: &str, task: &str) -> Result<&mut RegisterBackend, ReplicaError> {
         match &mut self.0 {
-            Kind::Listed(_) => Err(wrong(
+            Kind::Listed(_) => Err(invalid_setting(
                 name.to_owned(),
                 format!(
                     "replicas with a list of peers cannot {task}: set a register instead of the list"
                 ),
             )),
-            Kind::Anchored(anchored) => Ok(anchored),
+            Kind::RegisterBackend(anchored) => Ok(anchored),
         }
     }
 
     /// Returns a handle for the routes of your service, such as a health check.
     #[must_use]
-    pub fn handle(&self) -> MemberHandle {
+    pub fn handle(&self) -> ReplicaHandle {
         match &self.0 {
             Kind::Listed(member) => member.handle(),
-            Kind::Anchored(anchored) => anchored.handle(),
+            Kind::RegisterBackend(anchored) => anchored.handle(),
         }
     }
 
@@ -191,17 +209,17 @@ impl Replica {
     ///
     /// # Errors
     /// The vote cannot be saved. End the process, and let the platform restart it.
-    pub async fn run(self, job: impl Future, shutdown: impl Future) -> Result<(), MemberError> {
+    pub async fn run(self, job: impl Future, shutdown: impl Future) -> Result<(), ReplicaError> {
         match self.0 {
             Kind::Listed(member) => run(*member, job, shutdown).await,
-            Kind::Anchored(anchored) => run(*anchored, job, shutdown).await,
+            Kind::RegisterBackend(anchored) => run(*anchored, job, shutdown).await,
         }
     }
 
-    fn host(&self) -> &dyn Host {
+    fn host(&self) -> &dyn Backend {
         match &self.0 {
             Kind::Listed(member) => &**member,
-            Kind::Anchored(anchored) => &**anchored,
+            Kind::RegisterBackend(anchored) => &**anchored,
         }
     }
 }
@@ -213,12 +231,12 @@ impl From<Member> for Replica {
 }
 
 impl Stream for Replica {
-    type Item = Result<NodeState, MemberError>;
+    type Item = Result<NodeState, ReplicaError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         match &mut self.0 {
             Kind::Listed(member) => Pin::new(member).poll_next(cx),
-            Kind::Anchored(anchored) => Pin::new(anchored).poll_next(cx),
+            Kind::RegisterBackend(anchored) => Pin::new(anchored).poll_next(cx),
         }
     }
 }
@@ -233,7 +251,7 @@ impl Sink<Command> for Replica {
     fn poll_ready(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         match &mut self.0 {
             Kind::Listed(member) => Pin::new(member).poll_ready(cx),
-            Kind::Anchored(anchored) => Pin::new(&mut anchored.node).poll_ready(cx),
+            Kind::RegisterBackend(anchored) => Pin::new(&mut anchored.node).poll_ready(cx),
         }
     }
 
@@ -245,7 +263,7 @@ impl Sink<Command> for Replica {
     fn start_send(mut self: Pin<&mut Self>, command: Command) -> Result<(), Error> {
         match &mut self.0 {
             Kind::Listed(member) => Pin::new(member).start_send(command),
-            Kind::Anchored(anchored) => Pin::new(&mut anchored.node).start_send(command),
+            Kind::RegisterBackend(anchored) => Pin::new(&mut anchored.node).start_send(command),
         }
     }
 
@@ -258,7 +276,7 @@ impl Sink<Command> for Replica {
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         match &mut self.0 {
             Kind::Listed(member) => Pin::new(member).poll_close(cx),
-            Kind::Anchored(anchored) => Pin::new(&mut anchored.node).poll_close(cx),
+            Kind::RegisterBackend(anchored) => Pin::new(&mut anchored.node).poll_close(cx),
         }
     }
 }
@@ -267,7 +285,7 @@ impl fmt::Debug for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Listed(member) => member.fmt(f),
-            Self::Anchored(anchored) => anchored.fmt(f),
+            Self::RegisterBackend(anchored) => anchored.fmt(f),
         }
     }
 }

@@ -24,7 +24,6 @@
 //!
 //! [The guide](crate::guide::simulation) says how to replay a failure, and lists the rules that are checked.
 
-mod anywhere;
 mod builder;
 mod chart;
 mod clock;
@@ -42,6 +41,7 @@ mod node;
 mod protocol;
 mod random;
 mod register;
+mod register_election;
 mod rng;
 mod summary;
 mod timing;

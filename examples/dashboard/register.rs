@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 use streamraft::Register;
-use streamraft::anywhere::{Record, Seat};
 use streamraft::register::{self, Opened};
+use streamraft::register_election::{Record, ReplicaId};
 use tokio::time::sleep;
 
 use super::replica::number;
@@ -46,9 +46,9 @@ pub(crate) async fn watch(register: Opened, report: impl Fn(&Value)) {
             && version.as_ref() != Some(&found.version)
         {
             (version, written) = (Some(found.version.clone()), Instant::now());
-            record = Record::<Seat>::decode(&found.value);
+            record = Record::<ReplicaId>::decode(&found.value);
         }
-        let seat = |seat: &Seat| number(&seat.id);
+        let seat = |seat: &ReplicaId| number(&seat.id);
         let record = record.as_ref();
         report(&json!({ "register": {
             "leader": record.and_then(|it| it.leader.as_ref()).and_then(seat),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use streamraft::register::Opened;
-use streamraft::{MemberConfig, NodeId, Replica, Token};
+use streamraft::{NodeId, Replica, ReplicaConfig, Token};
 use tokio::time::timeout;
 
 use super::{Failure, REPORT, print};
@@ -14,7 +14,7 @@ const QUEUES: u32 = 20;
 
 /// Runs a replica until it is stopped, or until nobody reads its reports.
 pub(crate) async fn run(id: u64, register: Opened) -> Result<(), Failure> {
-    let config = MemberConfig::new("dashboard", [""; 0], "").id(id.to_string());
+    let config = ReplicaConfig::new("dashboard", [""; 0], "").id(id.to_string());
     let mut replica = Replica::with_register(&config, register)?;
     let (leadership, queues) = (replica.leadership(), replica.shares(QUEUES)?);
     let work = queues.each(async |_queue, mut term| {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use clap::builder::NonEmptyStringValueParser;
-use streamraft::{MemberConfig, Replica, Term};
+use streamraft::{Replica, ReplicaConfig, Term};
 use tracing_appender::non_blocking::NonBlockingBuilder;
 use tracing_subscriber::prelude::*;
 
@@ -47,11 +47,11 @@ struct Args {
 }
 
 impl Args {
-    fn settings(&self) -> Result<MemberConfig, Failure> {
+    fn settings(&self) -> Result<ReplicaConfig, Failure> {
         let text = |text: &std::ffi::OsStr| text.to_string_lossy().into_owned();
         let file = Path::new(&self.program[0]).file_name().map(text);
         let get = |variable: &str| std::env::var_os(variable).as_deref().map(text);
-        Ok(MemberConfig::from_variables("ORDERS", |it| match it {
+        Ok(ReplicaConfig::from_variables("ORDERS", |it| match it {
             "ORDERS_CLUSTER" => self.name.clone().or(get(it)).or(file.clone()),
             _ => get(it),
         })?)

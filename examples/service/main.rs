@@ -31,7 +31,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, put};
 use metrics_exporter_prometheus::PrometheusBuilder;
-use streamraft::{MemberConfig, MemberHandle, Replica, Token};
+use streamraft::{Replica, ReplicaConfig, ReplicaHandle, Token};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
@@ -47,7 +47,7 @@ async fn work(token: Token, round: u64) {
 }
 
 /// For a liveness probe.
-async fn healthz(State(replica): State<MemberHandle>) -> StatusCode {
+async fn healthz(State(replica): State<ReplicaHandle>) -> StatusCode {
     if replica.is_alive() {
         StatusCode::OK
     } else {
@@ -56,7 +56,7 @@ async fn healthz(State(replica): State<MemberHandle>) -> StatusCode {
 }
 
 /// Sends clients to the replica that does the job.
-async fn leader(State(replica): State<MemberHandle>) -> Response {
+async fn leader(State(replica): State<ReplicaHandle>) -> Response {
     if replica.leadership().is_leader() {
         return "this replica does the job\n".into_response();
     }
@@ -67,7 +67,7 @@ async fn leader(State(replica): State<MemberHandle>) -> Response {
 }
 
 /// Takes `true` or `false`: whether this replica can do the job. Call `set_fit` from a health check of your own in the same way.
-async fn fit(State(replica): State<MemberHandle>, is_fit: String) -> StatusCode {
+async fn fit(State(replica): State<ReplicaHandle>, is_fit: String) -> StatusCode {
     let Ok(is_fit) = is_fit.trim().parse() else {
         return StatusCode::BAD_REQUEST;
     };
@@ -94,7 +94,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .with_writer(std::io::stderr)
         .init();
     let (web, address) = listen().await?;
-    let replica = Replica::new(MemberConfig::from_env("ORDERS")?.service(address))?;
+    let replica = Replica::new(ReplicaConfig::from_env("ORDERS")?.service(address))?;
 
     // Without buckets, the exporter makes summaries of the histograms.
     let metrics = PrometheusBuilder::new().set_buckets(&BUCKETS)?;

@@ -6,7 +6,7 @@ use std::error::Error;
 use std::time::{Duration, UNIX_EPOCH};
 
 use axum::{Router, routing::get};
-use streamraft::{Leadership, Replica, Term, Token, anywhere::Shares};
+use streamraft::{Leadership, Replica, Shares, Term, Token};
 use tokio::{join, net::TcpListener, time::sleep};
 
 type Fallible = Result<(), Box<dyn Error + Send + Sync>>;

@@ -4,7 +4,7 @@ use std::{env, error::Error, io, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
-use streamraft::{MemberConfig, raft::LeaderFinder};
+use streamraft::{ReplicaConfig, raft::LeaderFinder};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
@@ -24,7 +24,7 @@ async fn exchange(address: &str, request: Bytes) -> io::Result<BytesMut> {
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
     let list = env::var("SETTINGS_SERVICES").unwrap_or_else(|_| LOCAL.to_owned());
-    let replicas = MemberConfig::new("settings", [list], "").peers()?;
+    let replicas = ReplicaConfig::new("settings", [list], "").peers()?;
     let exchange = async |id, request| {
         // A replica that hangs is left for another one. The session prevents that a repeated command runs twice.
         timeout(Duration::from_secs(2), exchange(&replicas[&id], request)).await?

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, env, error::Error, io, time::Duration};
 
 use futures::{FutureExt, SinkExt, StreamExt};
 use streamraft::raft::{Client, DiskLog, LogLimits, Raft};
-use streamraft::{MemberConfig, Replica};
+use streamraft::{Replica, ReplicaConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::{sync::watch, time::timeout};
 use tokio_stream::wrappers::TcpListenerStream;
@@ -42,7 +42,7 @@ async fn serve(
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init();
-    let (election, mesh, folder) = MemberConfig::from_env("SETTINGS")?.parts()?;
+    let (election, mesh, folder) = ReplicaConfig::from_env("SETTINGS")?.parts()?;
     let log = DiskLog::open(folder, election.node_id(), "settings")?;
     let mut raft = Raft::new(election, LogLimits::default(), log)?;
     let (settings, applying) = raft.state_machine(Settings::new(), change);

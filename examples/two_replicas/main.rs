@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use streamraft::{Member, MemberConfig, register};
+use streamraft::{Member, ReplicaConfig, register};
 
 use example_support::folder::Folder;
 use example_support::process::{Output, Process};
@@ -32,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// One of the two replicas, with its settings in the environment.
 #[tokio::main(flavor = "current_thread")]
 async fn replica(register: &str) -> Result<(), Failure> {
-    let config = MemberConfig::from_env("DEMO")?;
+    let config = ReplicaConfig::from_env("DEMO")?;
     let register = register::open(register, "demo")?;
     let member = Member::with_witness(config, register, |election| election)?;
     let leadership = member.leadership();

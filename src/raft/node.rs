@@ -32,10 +32,10 @@ use crate::leadership::Publisher;
 use crate::message::{Command, Inbound, MsgRouter};
 use crate::over::{Node, Over};
 use crate::state::NodeState;
+use crate::status_log::StatusLog;
 use crate::store::last_write::LastWrite;
 #[cfg(feature = "tcp")]
 use crate::transport::{Mesh, MeshBuildError, MeshBuilder};
-use crate::waiting::Waiting;
 
 type RaftInbound<I> = Inbound<I, RaftMessage<I>>;
 
@@ -98,7 +98,7 @@ pub struct Raft<S, I = NodeId> {
     /// Resolves if the future of [`state_machine`](Self::state_machine) ends before the node.
     state_machine: Option<oneshot::Receiver<String>>,
     publisher: Publisher<I>,
-    waiting: Waiting<I>,
+    waiting: StatusLog<I>,
     watchdog: Watchdog,
     last_write: LastWrite,
     alarm: Alarm,
@@ -140,7 +140,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             surveyor: None,
             unproven: None,
             state_machine: None,
-            waiting: Waiting::default(),
+            waiting: StatusLog::default(),
             watchdog: Watchdog::new(now()),
             last_write: LastWrite::default(),
             alarm: Alarm::default(),

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 
-use crate::member::MemberConfig;
+use super::ReplicaConfig;
 use crate::register::Opened;
 
 /// The address of this host on the way to `server`. Nothing is sent.
@@ -40,7 +40,7 @@ fn outwards() -> Option<IpAddr> {
 }
 
 /// The host that the others dial. `register`: `None` for one of the program's own, which may be anywhere.
-pub(super) fn host(config: &MemberConfig, register: Option<&Opened>) -> io::Result<String> {
+pub(super) fn host(config: &ReplicaConfig, register: Option<&Opened>) -> io::Result<String> {
     if let Some(setting) = &config.address {
         return Ok(setting.clone());
     }

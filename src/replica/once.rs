@@ -6,10 +6,9 @@ use std::pin::pin;
 use std::sync::OnceLock;
 use std::task::Poll;
 
-use super::Replica;
+use super::{Replica, ReplicaError};
 use crate::clock::date_token;
 use crate::leadership::Term;
-use crate::member::MemberError;
 use crate::state::TOKENS_PER_SECOND;
 
 /// The mark of the last job that was completed: its date as a token, and in the lowest byte its status.
@@ -26,9 +25,9 @@ impl Replica {
     /// does the job again. So does the next leader, if this one dies before the register has the status.
     ///
     /// ```no_run
-    /// # use streamraft::{MemberError, Replica, Token};
+    /// # use streamraft::{Replica, ReplicaError, Token};
     /// # async fn migrate(_: Token) -> std::io::Result<()> { Ok(()) }
-    /// # async fn run(replica: Replica) -> Result<(), MemberError> {
+    /// # async fn run(replica: Replica) -> Result<(), ReplicaError> {
     /// let work = async |term: streamraft::Term| {
     ///     migrate(term.token()).await?;
     ///     Ok(Some(0))
@@ -43,7 +42,7 @@ impl Replica {
         mut self,
         mut work: W,
         shutdown: impl Future,
-    ) -> Result<Option<u8>, MemberError>
+    ) -> Result<Option<u8>, ReplicaError>
     where
         W: AsyncFnMut(Term) -> Result<Option<u8>, Box<dyn Error + Send + Sync>>,
     {

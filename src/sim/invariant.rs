@@ -210,7 +210,7 @@ mod tests {
 
     use super::*;
     use crate::Election;
-    use crate::sim::anywhere::Node;
+    use crate::sim::register_election::Node;
 
     #[test]
     fn the_guide_lists_every_invariant() {

@@ -1,4 +1,4 @@
-//! Checks the page of `MemberConfig`: its table, its files, and the messages about misspelled names.
+//! Checks the page of `ReplicaConfig`: its table, its files, and the messages about misspelled names.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -6,14 +6,14 @@ use std::env;
 use std::process::Command;
 use std::time::Duration;
 
-use streamraft::{MemberConfig, Replica};
+use streamraft::{Replica, ReplicaConfig};
 use support::folder::Folder;
 use support::program::name_of_test;
 
 use crate::snippets::snippets;
 use crate::{quoted, read};
 
-const PAGE: &str = "src/member/settings.md";
+const PAGE: &str = "src/replica/config.md";
 
 fn column(index: usize) -> BTreeSet<String> {
     let page = read(PAGE);
@@ -22,19 +22,19 @@ fn column(index: usize) -> BTreeSet<String> {
         .collect()
 }
 
-fn parse(text: &str) -> MemberConfig {
+fn parse(text: &str) -> ReplicaConfig {
     toml::from_str(text).expect(text)
 }
 
 #[test]
 fn the_table_has_every_key_and_every_variable() {
-    let error = toml::from_str::<MemberConfig>("drain_timout = '5s'").unwrap_err();
+    let error = toml::from_str::<ReplicaConfig>("drain_timout = '5s'").unwrap_err();
     let mut named = quoted(error.message()).map(str::to_owned);
     assert_eq!(named.next().as_deref(), Some("drain_timout"));
     assert_eq!(column(0), named.collect());
 
     let asked = RefCell::new(BTreeSet::new());
-    let config = MemberConfig::from_variables("ORDERS", |name| {
+    let config = ReplicaConfig::from_variables("ORDERS", |name| {
         asked.borrow_mut().insert(name.to_owned());
         matches!(name, "ORDERS_PEERS" | "ORDERS_DATA_DIR").then(|| "a:1".to_owned())
     });
@@ -46,13 +46,13 @@ fn the_table_has_every_key_and_every_variable() {
 #[test]
 fn the_toml_files_equal_settings_from_the_builder() {
     let files = snippets(PAGE, "toml");
-    let config = MemberConfig::with_register("orders", "postgres://orders@db/orders");
+    let config = ReplicaConfig::with_register("orders", "postgres://orders@db/orders");
     assert_eq!(
         parse(&files[0]),
         config.drain_timeout(Duration::from_secs(10))
     );
     let peers = (0..3).map(|n| format!("orders-{n}.orders:7000"));
-    let config = MemberConfig::new("orders", peers, "/data");
+    let config = ReplicaConfig::new("orders", peers, "/data");
     assert_eq!(
         parse(&files[1]),
         config.peers_secret_file("/run/secrets/orders")
@@ -98,7 +98,7 @@ fn warnings<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<String> {
 fn only_misspelled_variables_get_a_warning() {
     if env::var_os("IS_CHILD").is_some() {
         tracing_subscriber::fmt().init();
-        return drop(MemberConfig::from_env("ORDERS"));
+        return drop(ReplicaConfig::from_env("ORDERS"));
     }
     let check = |typed: &str, right: &str| {
         let lines = warnings([typed]);

@@ -6,10 +6,10 @@ use crate::read;
 #[cfg(unix)]
 mod replica {
     use std::time::Duration;
-    use streamraft::{MemberError, Replica};
+    use streamraft::{Replica, ReplicaError};
 
     #[tokio::main]
-    async fn main() -> Result<(), MemberError> {
+    async fn main() -> Result<(), ReplicaError> {
         tracing_subscriber::fmt().init();
         let replica = Replica::from_env("ORDERS")?;
         let job = replica.leadership().each(async |mut term| {

@@ -31,9 +31,37 @@ fn code(path: &Path) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
+/// Spells out grouped imports: `std::{fs, io::{self, Read}}` becomes `std::fs std::io::self std::io::Read`.
+fn ungrouped(code: &str) -> String {
+    let mut code = code.to_owned();
+    // The last group contains no other group.
+    while let Some(open) = code.rfind("::{") {
+        let Some(close) = code[open..].find('}').map(|at| open + at) else {
+            break;
+        };
+        let path = code[..open].trim_end_matches(|c: char| c.is_alphanumeric() || "_:".contains(c));
+        let (start, prefix) = (path.len(), &code[path.len()..open]);
+        let items = code[open + 3..close].split([',', ' ', '\n']);
+        let items = items.filter(|item| !item.is_empty());
+        let items: Vec<String> = items.map(|item| format!("{prefix}::{item}")).collect();
+        code.replace_range(start..=close, &items.join(" "));
+    }
+    code
+}
+
+#[test]
+fn grouped_imports_do_not_hide_a_module() {
+    let code = ungrouped("use std::{fs, io::{self, Read}};");
+    assert_eq!(code, "use std::fs std::io::self std::io::Read;");
+    let driver = ungrouped(&self::code(
+        &root().join("src/replica/register/exit_proof.rs"),
+    ));
+    assert!(has_word(&driver, "std::fs") && has_word(&driver, "std::os"));
+}
+
 fn assert_absent(sources: &[PathBuf], words: &[&str]) {
     for source in sources {
-        let code = code(source);
+        let code = ungrouped(&code(source));
         for word in words {
             assert!(!has_word(&code, word), "{}: {word}", source.display());
         }
@@ -54,12 +82,7 @@ fn the_election_core_uses_no_clock_os_randomness_io_or_async() {
     let mut sources = module("src/election");
     sources.extend(module("src/membership"));
     sources.extend(["message", "state", "error"].map(|name| root().join(format!("src/{name}.rs"))));
-    // These modules drive the core. Any other file there belongs to it, including a new one.
-    let drivers = ["client", "memory", "node", "schedule", "views"];
-    let drivers = drivers.map(|name| module(&format!("src/anywhere/{name}")));
-    let drivers = drivers.concat();
-    sources.extend(module("src/anywhere"));
-    sources.retain(|source| !drivers.contains(source));
+    sources.extend(module("src/register_election"));
     assert!(sources.len() > 15, "{sources:?}");
     let words = [
         "Instant::now",
@@ -78,6 +101,8 @@ fn the_election_core_uses_no_clock_os_randomness_io_or_async() {
         "RandomState",
         "random_seed",
         "std::net",
+        "std::os",
+        "std::process",
         "std::fs",
         "std::io",
         "std::thread",
@@ -121,7 +146,7 @@ fn only_the_disk_stores_use_blocking_io() {
     let mut on_disk = module("src/raft/store/disk");
     on_disk.extend(module("src/register"));
     // The file with the secret is read before the node runs.
-    on_disk.push(root().join("src/member/secret.rs"));
+    on_disk.push(root().join("src/replica/config/secret.rs"));
     sources.retain(|source| !source.ends_with("src/store/file.rs") && !on_disk.contains(source));
     assert_absent(&sources, &["sync_all", "File"]);
 }

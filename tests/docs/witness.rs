@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use streamraft::{Member, MemberConfig, register};
+use streamraft::{Member, ReplicaConfig, register};
 use support::folder::Folder;
 use support::reserved_port::ReservedPort;
 use tokio::time::timeout;
@@ -14,7 +14,7 @@ async fn a_witness_is_no_missing_connection() {
     support::sample::unpack("591148c", &folder);
     let [a, b] = [(); 2].map(|()| ReservedPort::new().unwrap());
     let peers = format!("a={},b={}", a.address(), b.address());
-    let config = MemberConfig::new("demo", [peers], folder.join("witness")).id("a");
+    let config = ReplicaConfig::new("demo", [peers], folder.join("witness")).id("a");
     let address = format!("file:{}/witness/register", folder.display());
     let register = register::open(&address, "demo").unwrap();
     let (log, _guard) = support::traces::listen(tracing::Level::WARN);
@@ -30,7 +30,7 @@ fn a_register_in_the_settings_of_a_witness_is_refused_with_the_cure() {
     let folder = Folder::new();
     let address = format!("file:{}/register", folder.display());
     let register = register::open(&address, "demo").unwrap();
-    let config = MemberConfig::with_register("demo", address);
+    let config = ReplicaConfig::with_register("demo", address);
     let error = Member::with_witness(config, register, |it| it).unwrap_err();
     assert!(error.to_string().contains("remove this"), "{error}");
 }

@@ -2,7 +2,6 @@
 
 use simulator as _;
 
-mod anywhere;
 mod campaign;
 mod cluster;
 mod config;
@@ -16,6 +15,7 @@ mod membership;
 mod node;
 mod one;
 mod receive;
+mod register;
 mod sim;
 mod votes;
 mod witness;

@@ -12,7 +12,7 @@
 //! leader a command.
 //!
 //! `groups.rs` does the same with [`streamraft::groups::Elections`], many elections in one value, and `log.rs` with
-//! [`streamraft::raft::Replication`], the replicated log above one. `anywhere.rs` checks elections through a register.
+//! [`streamraft::raft::Replication`], the replicated log above one. `register.rs` checks elections through a register.
 //!
 //! All four worlds share the search (`run.rs`). The first three also share the table of node states (`tables.rs`) and the
 //! messages in flight (`post.rs`). A new rule is a variant of the world's `Fault`, and a check in its `judge.rs`.
@@ -45,7 +45,6 @@
 
 #![cfg(unix)] // `view.rs` reads instants as they are shown there
 
-mod anywhere;
 mod bounds;
 mod clocks;
 mod cluster;
@@ -59,6 +58,7 @@ mod log;
 mod membership;
 mod node;
 mod post;
+mod register;
 mod run;
 mod tables;
 mod transfer;

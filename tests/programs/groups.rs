@@ -19,11 +19,11 @@ const NODE: &str = "STREAMRAFT_TEST_NODE";
 mod shown {
     use futures::TryStreamExt;
     use streamraft::groups::Groups;
-    use streamraft::{MemberConfig, Message};
+    use streamraft::{Message, ReplicaConfig};
 
     #[tokio::main]
     pub(super) async fn main() -> Result<(), Box<dyn std::error::Error>> {
-        let (config, mesh, _folder) = MemberConfig::from_env("ORDERS")?.parts()?;
+        let (config, mesh, _folder) = ReplicaConfig::from_env("ORDERS")?.parts()?;
         let mut groups = Groups::new(&config)?;
         for shard in 0..100 {
             groups.insert(shard, config.clone())?;

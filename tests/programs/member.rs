@@ -10,7 +10,7 @@ use futures::future::{join_all, pending};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use streamraft::raft::{DiskLog, LogLimits, Raft, RaftMessage};
-use streamraft::{Member, MemberConfig, MemberError, MemberHandle, Token};
+use streamraft::{Member, ReplicaConfig, ReplicaError, ReplicaHandle, Token};
 use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
@@ -22,7 +22,7 @@ use support::reserved_port::ReservedPort;
 
 const ROUND: Duration = Duration::from_millis(20);
 
-fn variables(changes: &[(&str, &str)]) -> Result<Member, MemberError> {
+fn variables(changes: &[(&str, &str)]) -> Result<Member, ReplicaError> {
     let mut all = BTreeMap::from([
         ("ORDERS_PEERS", "orders-0.orders:7000, orders-1.orders:7000"),
         ("ORDERS_DATA_DIR", "/"),
@@ -30,7 +30,7 @@ fn variables(changes: &[(&str, &str)]) -> Result<Member, MemberError> {
     ]);
     all.extend(changes.iter().copied());
     let get = |name: &str| all.get(name).map(ToString::to_string);
-    Member::new(MemberConfig::from_variables("ORDERS", get)?)
+    Member::new(ReplicaConfig::from_variables("ORDERS", get)?)
 }
 
 /// Changed variables, and what the error must contain.
@@ -137,11 +137,11 @@ impl Replicas {
         }
     }
 
-    fn config(&self, index: usize) -> MemberConfig {
+    fn config(&self, index: usize) -> ReplicaConfig {
         let peers = IDS.iter().zip(&self.ports);
         let peers = peers.map(|(id, port)| format!("{id}={}", port.address()));
         let own = IDS[index];
-        MemberConfig::new("orders", peers, &*self.folder)
+        ReplicaConfig::new("orders", peers, &*self.folder)
             .id(own)
             .listen(self.ports[index].address().to_string())
             .service(format!("http://{own}"))
@@ -252,7 +252,7 @@ async fn replicas_know_the_leaders_address_and_an_unfit_leader_steps_down() {
         .collect();
     let handles: Vec<_> = members.iter().map(Member::handle).collect();
     let agreed = || {
-        let addresses: Vec<_> = handles.iter().map(MemberHandle::leader_address).collect();
+        let addresses: Vec<_> = handles.iter().map(ReplicaHandle::leader_address).collect();
         let leader = handles
             .iter()
             .position(|handle| handle.leadership().is_leader())?;
@@ -274,7 +274,7 @@ async fn replicas_know_the_leaders_address_and_an_unfit_leader_steps_down() {
         let first = until(None).await;
         handles[first].set_fit(false);
         until(Some(first)).await;
-        assert!(handles.iter().all(MemberHandle::is_alive));
+        assert!(handles.iter().all(ReplicaHandle::is_alive));
     };
     let runs = join_all(
         members
@@ -285,13 +285,13 @@ async fn replicas_know_the_leaders_address_and_an_unfit_leader_steps_down() {
         story = timeout(PATIENCE, story) => story.expect("in time"),
         ended = runs => panic!("{ended:?}"),
     }
-    assert!(!handles.iter().any(MemberHandle::is_alive));
+    assert!(!handles.iter().any(ReplicaHandle::is_alive));
 }
 
 #[tokio::test]
 async fn a_job_that_never_ends_is_dropped_after_the_drain_timeout() {
     let folder = Folder::new();
-    let config = MemberConfig::new("orders", ["a=127.0.0.1:7000"], &*folder);
+    let config = ReplicaConfig::new("orders", ["a=127.0.0.1:7000"], &*folder);
     let config = config.id("a").listen("127.0.0.1:0").drain_timeout(ROUND);
     let member = Member::new(config).expect("good settings");
     let leadership = member.leadership();
@@ -315,7 +315,7 @@ async fn a_job_that_never_ends_is_dropped_after_the_drain_timeout() {
 #[test]
 fn a_hanging_thread_delays_the_end_only_until_the_drain_timeout() {
     let folder = Folder::new();
-    let config = MemberConfig::new("orders", ["a=127.0.0.1:7000"], &*folder);
+    let config = ReplicaConfig::new("orders", ["a=127.0.0.1:7000"], &*folder);
     let config = config.id("a").listen("127.0.0.1:0").drain_timeout(ROUND);
     let (go, gone) = std::sync::mpsc::channel::<()>();
     let (end, ended) = std::sync::mpsc::channel();
@@ -350,7 +350,7 @@ fn a_hanging_thread_delays_the_end_only_until_the_drain_timeout() {
 #[tokio::test]
 async fn a_job_that_blocks_its_thread_is_named() {
     let folder = Folder::new();
-    let config = MemberConfig::new("orders", ["a=127.0.0.1:7000"], &*folder);
+    let config = ReplicaConfig::new("orders", ["a=127.0.0.1:7000"], &*folder);
     let member = Member::new(config.id("a").listen("127.0.0.1:0")).expect("good settings");
     let (log, _guard) = support::traces::listen(Level::WARN);
     let (done, is_done) = oneshot::channel();
@@ -442,7 +442,7 @@ async fn a_leader_without_a_lease_does_not_send_clients_to_itself() {
     let member = |index| Member::new(replicas.config(index)).expect("good settings");
     let mut members: Vec<_> = (0..3).map(member).collect();
     let handles: Vec<_> = members.iter().map(Member::handle).collect();
-    let leads = |handle: &MemberHandle| handle.leadership().is_leader();
+    let leads = |handle: &ReplicaHandle| handle.leadership().is_leader();
     drive(&mut members, until(|| handles.iter().any(leads))).await;
     let leader = handles.iter().position(leads).expect("it leads");
     let own = format!("http://{}", IDS[leader]);
@@ -473,7 +473,7 @@ async fn a_replica_with_a_loopback_address_listens_only_there() {
     let folder = Folder::new();
     let config = |own: &str| {
         let peers = [format!("a={own}:{port}"), "b=127.0.0.1:1".to_owned()];
-        MemberConfig::new("orders", peers, &*folder).id("a")
+        ReplicaConfig::new("orders", peers, &*folder).id("a")
     };
     let everywhere = Member::new(config("10.0.0.1")).expect_err("the port is taken");
     assert!(everywhere.to_string().contains("in use"), "{everywhere}");
@@ -495,7 +495,7 @@ async fn a_job_that_is_always_busy_does_not_starve_the_replica() {
         };
         tasks.spawn_local(member.run(job, pending::<()>()));
     }
-    let leads = |handle: &MemberHandle| handle.leadership().is_leader();
+    let leads = |handle: &ReplicaHandle| handle.leadership().is_leader();
     let elected = tasks.run_until(async {
         while !handles.iter().any(leads) {
             sleep(ROUND).await;
@@ -511,7 +511,7 @@ async fn a_replica_listens_on_ipv6_and_ipv4() {
     let port = port.address().port();
     let folder = Folder::new();
     let peers = [format!("a=10.0.0.1:{port}"), "b=127.0.0.1:1".to_owned()];
-    let config = MemberConfig::new("orders", peers, &*folder).id("a");
+    let config = ReplicaConfig::new("orders", peers, &*folder).id("a");
     let _member = Member::new(config).expect("good settings");
     TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("over IPv4");
     if std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
@@ -520,7 +520,7 @@ async fn a_replica_listens_on_ipv6_and_ipv4() {
 }
 
 /// Starts a log from a member's settings and proposes an entry. Returns the entry's index.
-async fn propose(config: MemberConfig) -> u64 {
+async fn propose(config: ReplicaConfig) -> u64 {
     let (election, mesh, folder) = config.parts().expect("good settings");
     let log = when_free(|| DiskLog::open(&folder, election.node_id(), "orders"));
     let mesh = mesh.carrying::<RaftMessage>().build().expect("a port");
@@ -543,7 +543,7 @@ async fn propose(config: MemberConfig) -> u64 {
 #[tokio::test]
 async fn the_settings_of_a_member_start_a_log_that_survives_restarts() {
     let folder = Folder::new();
-    let config = MemberConfig::new("orders", ["a=127.0.0.1:0"], &*folder).id("A");
+    let config = ReplicaConfig::new("orders", ["a=127.0.0.1:0"], &*folder).id("A");
     let first = propose(config.clone()).await;
     assert!(
         propose(config).await > first + 1,

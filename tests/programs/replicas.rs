@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use serde_json::Value;
-use streamraft::anywhere::{Record, Seat};
-use streamraft::{Member, MemberConfig, MemberError, Replica};
+use streamraft::register_election::{Record, ReplicaId};
+use streamraft::{Member, Replica, ReplicaConfig, ReplicaError};
 use support::PATIENCE;
 use support::folder::Folder;
 use support::process::{Output, Process};
@@ -159,7 +159,7 @@ async fn lead_after(value: &[u8]) -> (Option<Vec<u8>>, Duration, Vec<String>) {
     let (log, _listening) = support::traces::listen(Level::WARN);
     let row = Row::new(value.to_vec());
     let none: [&str; 0] = [];
-    let settings = MemberConfig::new("orders", none, "").address("127.0.0.1");
+    let settings = ReplicaConfig::new("orders", none, "").address("127.0.0.1");
     let mut replica = Replica::with_register(&settings, row.clone()).expect("good settings");
     let leads = async {
         while let Some(state) = replica.try_next().await.expect("no store that fails") {
@@ -214,11 +214,11 @@ async fn an_id_keeps_the_name_of_a_pod_or_its_end() {
     let pod = "orders-7c9f8d6b54-x2x9z";
     let longest = format!("{pod:a>63}");
     for (name, kept) in [(pod, pod), (&longest, &longest[17..])] {
-        let settings = MemberConfig::new("orders", [""; 0], "").address("127.0.0.1");
+        let settings = ReplicaConfig::new("orders", [""; 0], "").address("127.0.0.1");
         let row = Row::new(Vec::new());
         let mut replica = Replica::with_register(&settings.id(name), row.clone()).unwrap();
         while replica.try_next().await.unwrap().unwrap().lease().is_none() {}
-        let record = Record::<Seat>::decode(row.0.lock().unwrap().last().unwrap());
+        let record = Record::<ReplicaId>::decode(row.0.lock().unwrap().last().unwrap());
         let id = record.unwrap().leader.unwrap().id;
         let (found, fingerprint) = id.as_str().split_once('.').unwrap();
         assert_eq!((found, fingerprint.len()), (kept, 16));
@@ -286,7 +286,7 @@ async fn a_value_that_no_replica_has_written_is_left_alone_and_the_log_says_what
 #[tokio::test(start_paused = true)]
 async fn other_jobs_finish_before_failed_work_is_tried_again() {
     let none: [&str; 0] = [];
-    let settings = MemberConfig::new("orders", none, "").address("127.0.0.1");
+    let settings = ReplicaConfig::new("orders", none, "").address("127.0.0.1");
     let nobody_leads = Row::new(Vec::new());
     let replica = Replica::with_register(&settings, nobody_leads).expect("good settings");
     let (failed, finished) = (RefCell::new(Vec::new()), RefCell::new(Vec::new()));
@@ -310,12 +310,12 @@ async fn other_jobs_finish_before_failed_work_is_tried_again() {
 }
 
 /// A register in its own folder. Removing that folder simulates a server that is down.
-fn removable_register() -> (Folder, PathBuf, MemberConfig) {
+fn removable_register() -> (Folder, PathBuf, ReplicaConfig) {
     let folder = Folder::new();
     let place = folder.join("register");
     fs::create_dir(&place).unwrap();
     let register = format!("file:{}", place.join("orders").display());
-    let config = MemberConfig::with_register("orders", register);
+    let config = ReplicaConfig::with_register("orders", register);
     (folder, place, config)
 }
 
@@ -378,7 +378,7 @@ async fn all_replicas_share_the_certificate_of_their_service() {
     assert!(made.status.success(), "{made:?}");
     let register = format!("file:{}", folder.join("orders").display());
     let replica = || {
-        let config = MemberConfig::with_register("orders", &register);
+        let config = ReplicaConfig::with_register("orders", &register);
         Replica::new(config.tls_dir(folder.join("tls"))).expect("good settings")
     };
     let mut replicas = futures::stream::select(replica(), replica());
@@ -392,8 +392,8 @@ async fn all_replicas_share_the_certificate_of_their_service() {
     timeout(PATIENCE, connected).await.expect("they connect");
 }
 
-fn settings(variables: &[(&str, &str)]) -> Result<MemberConfig, MemberError> {
-    MemberConfig::from_variables("ORDERS", |name| {
+fn settings(variables: &[(&str, &str)]) -> Result<ReplicaConfig, ReplicaError> {
+    ReplicaConfig::from_variables("ORDERS", |name| {
         let found = variables.iter().find(|(variable, _)| *variable == name);
         found.map(|(_, value)| (*value).to_owned())
     })

@@ -18,7 +18,7 @@ use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 use metrics_exporter_prometheus::PrometheusBuilder;
-use streamraft::{MemberConfig, Replica, Term};
+use streamraft::{Replica, ReplicaConfig, Term};
 use support::PATIENCE;
 use support::folder::Folder;
 use support::process::Process;
@@ -305,7 +305,7 @@ fn metrics_show_that_shares_have_moved_and_how_long_they_had_no_owner() {
 async fn a_single_job_that_fails_costs_no_shares() {
     let folder = Folder::new();
     let register = format!("file:{}", folder.join("orders").display());
-    let config = MemberConfig::with_register("orders", register);
+    let config = ReplicaConfig::with_register("orders", register);
     let mut replica = Replica::new(config).unwrap();
     let shares = replica.shares(20).unwrap();
     let failures = Cell::new(0);
@@ -330,7 +330,7 @@ async fn a_single_job_that_fails_costs_no_shares() {
 fn a_number_of_shares_that_cannot_be_is_refused_with_the_cure() {
     let folder = Folder::new();
     let register = format!("file:{}", folder.join("orders").display());
-    let config = MemberConfig::with_register("orders", register);
+    let config = ReplicaConfig::with_register("orders", register);
     let refusal = |replica: &mut Replica, shares| {
         let refused = replica.shares(shares);
         refused.map(drop).map_err(|error| error.to_string())
@@ -345,7 +345,7 @@ fn a_number_of_shares_that_cannot_be_is_refused_with_the_cure() {
     let refused = refusal(&mut replica, 30).unwrap_err();
     assert!(refused.contains("once"), "{refused}");
 
-    let config = MemberConfig::new("orders", ["a=127.0.0.1:0"], &*folder).id("a");
+    let config = ReplicaConfig::new("orders", ["a=127.0.0.1:0"], &*folder).id("a");
     let mut replica = Replica::new(config).unwrap();
     let refused = refusal(&mut replica, 20).unwrap_err();
     assert!(refused.contains("register"), "{refused}");

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use streamraft::anywhere::{Record, Seat};
+use streamraft::register_election::{Record, ReplicaId};
 use streamraft::store::FileStore;
-use streamraft::{Member, MemberConfig, NodeId, Register, Replica, register};
+use streamraft::{Member, NodeId, Register, Replica, ReplicaConfig, register};
 use support::PATIENCE;
 use support::folder::Folder;
 use support::reserved_port::ReservedPort;
@@ -59,7 +59,7 @@ async fn a_replica_leads_with_the_vote_of_a_stored_witness() {
         let [a, b] = [(); 2].map(|()| ReservedPort::new().unwrap());
         unpack(commit, &folder);
         let peers = format!("a={},b={}", a.address(), b.address());
-        let config = MemberConfig::new("demo", [peers], folder.join("witness")).id("a");
+        let config = ReplicaConfig::new("demo", [peers], folder.join("witness")).id("a");
         let address = format!("file:{}/witness/register", folder.display());
         let register = register::open(&address, "demo").unwrap();
         let member = Member::with_witness(config, register, |election| election);
@@ -71,7 +71,7 @@ async fn a_replica_leads_with_the_vote_of_a_stored_witness() {
 
 #[tokio::test]
 async fn the_records_of_591148c_open_whole_and_the_next_token_is_greater() {
-    let seat = |name, address: &str| Seat {
+    let seat = |name, address: &str| ReplicaId {
         id: id(name),
         address: address.into(),
     };
@@ -105,6 +105,6 @@ async fn the_records_of_591148c_open_whole_and_the_next_token_is_greater() {
         assert_eq!(Record::decode(&found.value).as_ref(), Some(record));
     }
     // With the other record, a replica would dial ports that may belong to another program.
-    let config = MemberConfig::with_register("orders", address("stopped"));
+    let config = ReplicaConfig::with_register("orders", address("stopped"));
     assert!(lead(Replica::new(config).unwrap()).await > stopped.token);
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use streamraft::store::{FileStore, VoteStore};
-use streamraft::{HardState, Member, MemberConfig, MemberError, Membership, NodeId};
+use streamraft::{HardState, Member, Membership, NodeId, ReplicaConfig, ReplicaError};
 use support::folder::Folder;
 
 /// How a replica has understood its settings.
@@ -16,7 +16,7 @@ struct Seen {
     listening_on: u16,
 }
 
-fn see(config: MemberConfig) -> Result<Seen, MemberError> {
+fn see(config: ReplicaConfig) -> Result<Seen, ReplicaError> {
     let member = Member::new(config)?;
     let mesh = member.get_ref().transport().get_ref();
     let peers = mesh.peers();
@@ -37,12 +37,12 @@ const CLEAN: [(&str, &str); 3] = [
 ];
 
 /// Starts a replica with the clean variables, except for these changes.
-fn with(folder: &Folder, changes: &[(&str, &str)]) -> Result<Seen, MemberError> {
+fn with(folder: &Folder, changes: &[(&str, &str)]) -> Result<Seen, ReplicaError> {
     let mut all = BTreeMap::from(CLEAN);
     all.insert("ORDERS_DATA_DIR", folder.to_str().expect("a plain path"));
     all.extend(changes.iter().copied());
     let get = |name: &str| all.get(name).map(ToString::to_string);
-    let mut seen = see(MemberConfig::from_variables("ORDERS", get)?)?;
+    let mut seen = see(ReplicaConfig::from_variables("ORDERS", get)?)?;
     seen.listening_on = 0;
     Ok(seen)
 }
@@ -109,7 +109,7 @@ fn values_without_one_meaning_are_refused_with_an_example() {
     }
     for (number, part) in [("20", "\"20s\""), ("\"20\"", "20s")] {
         let text = format!(r#"{{ "cluster": "orders", "drain_timeout": {number} }}"#);
-        let error = serde_json::from_str::<MemberConfig>(&text).unwrap_err();
+        let error = serde_json::from_str::<ReplicaConfig>(&text).unwrap_err();
         assert!(error.to_string().contains(part), "{error}");
     }
 }
@@ -160,7 +160,7 @@ async fn a_promise_sets_the_lease_or_is_refused_by_name() {
             ("ORDERS_REGISTER", register),
             ("ORDERS_PROMISE", promise),
         ]);
-        MemberConfig::from_variables("ORDERS", |name| all.get(name).map(ToString::to_string))
+        ReplicaConfig::from_variables("ORDERS", |name| all.get(name).map(ToString::to_string))
     };
     let with_own = |promise| {
         Replica::with_register(
@@ -212,6 +212,6 @@ async fn a_promise_sets_the_lease_or_is_refused_by_name() {
         );
     }
     let text = r#"{ "cluster": "orders", "promise": "5s" }"#;
-    let read: MemberConfig = serde_json::from_str(text).unwrap();
+    let read: ReplicaConfig = serde_json::from_str(text).unwrap();
     assert_eq!(serde_json::to_value(read).unwrap()["promise"], "5s");
 }

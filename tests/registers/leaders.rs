@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use streamraft::anywhere::{Record, Seat};
 use streamraft::register::open;
+use streamraft::register_election::{Record, ReplicaId};
 use streamraft::{Register, Replica};
 use support::folder::Folder;
 use support::program::own_test;
@@ -191,7 +191,7 @@ async fn a_renewal_is_one_request(server: &Server) {
     let number = async || {
         sleep(Duration::from_millis(500)).await;
         let found = register.read().await.unwrap().unwrap();
-        Record::<Seat>::decode(&found.value).unwrap().number
+        Record::<ReplicaId>::decode(&found.value).unwrap().number
     };
     // On a busy machine, a write can time out, and then needs a read.
     let renews_without_read = async || {

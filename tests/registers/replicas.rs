@@ -5,7 +5,7 @@ use std::env;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use streamraft::{MemberConfig, Replica};
+use streamraft::{Replica, ReplicaConfig};
 use support::PATIENCE;
 use support::postgres::Server;
 use support::process::Process;
@@ -29,7 +29,7 @@ async fn connect(folder: &str) -> Client {
 async fn replica(folder: &str) {
     let database = connect(folder).await;
     let register = format!("postgres://test@/postgres?host={folder}");
-    let replica = Replica::new(MemberConfig::with_register("counter", register));
+    let replica = Replica::new(ReplicaConfig::with_register("counter", register));
     let replica = replica.expect("good settings");
     let add = "with fence as (update fence set token = $1 where token <= $1 returning token)
         insert into counts select (select max(number) from counts) + 1, $1, $2 from fence";

@@ -10,10 +10,10 @@ use bytes::BytesMut;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
-use streamraft::anywhere::{self, Entry, Record, Seat, Standing};
 use streamraft::codec::{
     CodecError, Hello, HelloCodec, MessageCodec, Reader, WIRE_VERSION, Wire, Writer,
 };
+use streamraft::register_election::{self, Record, ReplicaId, Standing, VersionedRecord};
 use streamraft::transport::{Payload, Queueing};
 use streamraft::{ClusterTag, MembershipVersion, Message, MessageKind};
 use support::sample::{assert_sample, sample};
@@ -151,7 +151,7 @@ fn the_encoding_of_a_group_hello_never_changes() {
 /// The heartbeat contains the leader's record, with the same field names as in the register.
 #[test]
 fn the_encoding_of_messages_between_replicas_never_changes() {
-    let seat = |id: &str, address: &str| Seat {
+    let seat = |id: &str, address: &str| ReplicaId {
         id: id.parse().unwrap(),
         address: address.into(),
     };
@@ -165,7 +165,7 @@ fn the_encoding_of_messages_between_replicas_never_changes() {
         lifetime: Duration::from_secs(30),
         more: BTreeMap::from([("added_later".to_owned(), r#"{"a":[1,null]}"#.to_owned())]),
     };
-    let entry = Arc::new(Entry {
+    let entry = Arc::new(VersionedRecord {
         version: Some("7".into()),
         record,
     });
@@ -178,7 +178,7 @@ fn the_encoding_of_messages_between_replicas_never_changes() {
     for (name, message) in [
         (
             "anywhere_heartbeat",
-            anywhere::Message::Heartbeat {
+            register_election::Message::Heartbeat {
                 round: 300,
                 entry,
                 is_over: true,
@@ -186,12 +186,12 @@ fn the_encoding_of_messages_between_replicas_never_changes() {
         ),
         (
             "anywhere_answer",
-            anywhere::Message::Answer {
+            register_election::Message::Answer {
                 round: 300,
                 standing,
             },
         ),
-        ("anywhere_hello", anywhere::Message::Hello),
+        ("anywhere_hello", register_election::Message::Hello),
     ] {
         assert_sample(&format!("payloads/{name}.hex"), &encoded(message.clone()));
         assert_eq!(
@@ -203,8 +203,8 @@ fn the_encoding_of_messages_between_replicas_never_changes() {
     // A message kind that a newer release added.
     let mut newer = golden_bytes("anywhere_hello");
     *newer.last_mut().unwrap() = 100;
-    let newer = decoded::<anywhere::Message<Seat>>(&newer).unwrap();
-    assert_eq!(newer, Some(anywhere::Message::Unknown));
+    let newer = decoded::<register_election::Message<ReplicaId>>(&newer).unwrap();
+    assert_eq!(newer, Some(register_election::Message::Unknown));
 }
 
 #[test]
@@ -404,7 +404,7 @@ fn decoding_any_bytes_never_panics_or_wastes_memory() {
             bytes[0] = WIRE_VERSION;
         }
         survives::<OfGroup>(&bytes);
-        survives::<anywhere::Message<Seat>>(&bytes);
+        survives::<register_election::Message<ReplicaId>>(&bytes);
         survives::<(String, Message<u64>)>(&bytes);
         survives::<Said>(&bytes);
         survives::<Raw>(&bytes);
@@ -429,7 +429,7 @@ fn decoding_a_corrupted_heartbeat_of_a_replica_never_panics() {
     for_any(256, inputs, |(place, to)| {
         let mut bytes = golden_bytes("anywhere_heartbeat");
         bytes[place] = to;
-        survives::<anywhere::Message<Seat>>(&bytes[4..]);
+        survives::<register_election::Message<ReplicaId>>(&bytes[4..]);
     });
 }
 
@@ -450,10 +450,10 @@ fn a_group_message_is_encoded_as_its_key_then_the_message() {
 
 #[test]
 fn groups_accept_the_default_drain_timeout_of_a_member_and_no_chosen_one() {
-    use streamraft::{ConfigError, MemberConfig, groups::Groups};
+    use streamraft::{ConfigError, ReplicaConfig, groups::Groups};
 
     let folder = support::folder::Folder::new();
-    let member = MemberConfig::new("orders", ["a=127.0.0.1:1"], &*folder).id("a");
+    let member = ReplicaConfig::new("orders", ["a=127.0.0.1:1"], &*folder).id("a");
     let config = member.clone().parts().unwrap().0;
     let mut groups = Groups::new(&config).unwrap();
     groups.insert(7, config.clone()).unwrap();

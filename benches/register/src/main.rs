@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{env, io, thread};
 
 use metrics_exporter_prometheus::PrometheusBuilder;
-use streamraft::{MemberConfig, Replica};
+use streamraft::{ReplicaConfig, Replica};
 
 /// Runs one replica. Prints `leads` when its job begins, and `ends` when the job must finish because another replica
 /// takes over. Answers each line of input with `calm`, as soon as the next leader would wait for only half a second.
@@ -22,7 +22,7 @@ async fn replica(service: &str, address: &str) {
             println!("calm");
         }
     });
-    let config = MemberConfig::with_register(service, address);
+    let config = ReplicaConfig::with_register(service, address);
     let replica = Replica::new(config).expect("a replica");
     let job = replica.leadership().each(async |mut term| {
         println!("leads");

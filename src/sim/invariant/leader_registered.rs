@@ -2,7 +2,7 @@
 
 use super::{Event, Invariant};
 use crate::id::Id;
-use crate::sim::anywhere::Node;
+use crate::sim::register_election::Node;
 use crate::sim::world::World;
 
 /// Among replicas that share a register, it names the holder of the lease, and no later token than that of the lease.

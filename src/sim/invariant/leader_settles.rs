@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Event, Invariant};
 use crate::id::Id;
-use crate::sim::anywhere::{Node, connected, is_held};
+use crate::sim::register_election::{Node, connected, is_held};
 use crate::sim::world::World;
 
 /// A while after the last fault, a replica has the lease and keeps it, and as many others as possible may take over from it.

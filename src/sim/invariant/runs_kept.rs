@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Event, Invariant};
 use crate::id::Id;
-use crate::sim::anywhere::schedules::{Run, Schedule};
-use crate::sim::anywhere::{Node, stored_mark};
+use crate::sim::register_election::schedules::{Run, Schedule};
+use crate::sim::register_election::{Node, stored_mark};
 use crate::sim::world::World;
 
 /// No time runs again after the register has it, or twice in a schedule that is "at most once". A schedule that runs each time at least

@@ -287,7 +287,7 @@ impl<I, M> MeshBuilder<I, M> {
     }
 
     /// Sets how long a new connection may take until both nodes have exchanged their hellos. This includes the lookup
-    /// of a name and, with TLS, its handshake: up to four round trips. Default 2 s, from 1 ms to 1 day. A mesh from a `MemberConfig`
+    /// of a name and, with TLS, its handshake: up to four round trips. Default 2 s, from 1 ms to 1 day. A mesh from a `ReplicaConfig`
     /// allows 10 s, unless you set this.
     ///
     /// Two other things depend on it:

@@ -42,7 +42,7 @@ const PLAIN: usize = 12;
 pub(crate) struct Guard<I> {
     suffix_of: fn(&I) -> &str,
     own_suffix: String,
-    words: Vec<u128>,
+    secrets: Vec<u128>,
     #[cfg(feature = "__rustls")]
     key: Option<Key>,
 }
@@ -67,7 +67,7 @@ impl<I> Guard<I> {
         Self {
             suffix_of,
             own_suffix: base62(seed().into(), PLAIN),
-            words: Vec::new(),
+            secrets: Vec::new(),
             #[cfg(feature = "__rustls")]
             key: None,
         }
@@ -122,7 +122,12 @@ impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
     /// The passes for a connection between these two. `is_reply`: those of the side that was dialled.
     fn passes(&self, dialling: &I, dialled: &I, is_reply: bool) -> Vec<u64> {
         let text = postcard::to_extend(&(dialling, dialled, is_reply), Vec::new());
-        let passes = text.map(|text| self.words.iter().map(|word| mac(*word, &text)).collect());
+        let passes = text.map(|text| {
+            self.secrets
+                .iter()
+                .map(|secret| mac(*secret, &text))
+                .collect()
+        });
         passes.unwrap_or_default()
     }
 
@@ -186,7 +191,7 @@ fn explain_close(error: CodecError) -> HandshakeError {
 }
 
 impl<I, M> MeshBuilder<I, M> {
-    /// Admits only peers that know one of the mesh's [words](Mesh::set_words).
+    /// Admits only peers that know one of the mesh's [secrets](Mesh::set_secrets).
     pub(crate) fn guard(mut self, guard: Option<Guard<I>>) -> Self {
         self.settings.guard = guard;
         self
@@ -194,26 +199,26 @@ impl<I, M> MeshBuilder<I, M> {
 }
 
 impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
-    /// Replaces the words. If none of them stays, they may have leaked, so all peers that they have admitted are removed.
-    pub(crate) fn set_words(&mut self, words: &[u128]) {
+    /// Replaces the secrets. If none of them stays, they may have leaked, so all peers that they have admitted are removed.
+    pub(crate) fn set_secrets(&mut self, secrets: &[u128]) {
         let guard = self.settings.guard.as_ref();
-        let Some(guard) = guard.filter(|guard| guard.words != words) else {
+        let Some(guard) = guard.filter(|guard| guard.secrets != secrets) else {
             return;
         };
-        if !guard.words.iter().any(|word| words.contains(word)) {
+        if !guard.secrets.iter().any(|secret| secrets.contains(secret)) {
             self.peers.clear();
             self.acceptor = Acceptor::new(&self.settings);
         }
         if let Some(guard) = &mut Arc::make_mut(&mut self.settings).guard {
-            words.clone_into(&mut guard.words);
+            secrets.clone_into(&mut guard.secrets);
         }
         self.wake();
     }
 
-    /// Whether connections need a word, and the mesh has none yet.
-    pub(crate) fn lacks_word(&self) -> bool {
+    /// Whether connections need a secret, and the mesh has none yet.
+    pub(crate) fn lacks_secret(&self) -> bool {
         let guard = self.settings.guard.as_ref();
-        guard.is_some_and(|guard| guard.words.is_empty())
+        guard.is_some_and(|guard| guard.secrets.is_empty())
     }
 }
 
@@ -228,8 +233,8 @@ impl<I> fmt::Debug for Guard<I> {
     deprecated,
     reason = "its replacement takes no key, and may change its algorithm"
 )]
-fn mac(word: u128, text: &[u8]) -> u64 {
-    let mut hasher = std::hash::SipHasher::new_with_keys(word as u64, (word >> 64) as u64);
+fn mac(secret: u128, text: &[u8]) -> u64 {
+    let mut hasher = std::hash::SipHasher::new_with_keys(secret as u64, (secret >> 64) as u64);
     hasher.write(text);
     hasher.finish()
 }

@@ -17,14 +17,14 @@ type Letter = (u64, Message<u64>);
 type State = (u64, NodeState<u64>);
 
 /// One node and its channels.
-struct Seat {
+struct ReplicaId {
     node: Node,
     inbox: UnboundedReceiver<Letter>,
     others: BTreeMap<u64, UnboundedSender<Letter>>,
     shown: UnboundedSender<State>,
 }
 
-impl Seat {
+impl ReplicaId {
     fn pass_on(
         id: u64,
         others: &BTreeMap<u64, UnboundedSender<Letter>>,
@@ -61,7 +61,7 @@ impl Seat {
 }
 
 /// Three nodes that never ran, so that they elect at once, and the channel on which they show their states.
-fn seats() -> (Vec<Seat>, UnboundedReceiver<State>) {
+fn seats() -> (Vec<ReplicaId>, UnboundedReceiver<State>) {
     let (shown, states) = unbounded_channel();
     let (senders, inboxes): (BTreeMap<_, _>, Vec<_>) = (1..=3)
         .map(|id| {
@@ -69,7 +69,7 @@ fn seats() -> (Vec<Seat>, UnboundedReceiver<State>) {
             ((id, sender), (id, inbox))
         })
         .unzip();
-    let seats = inboxes.into_iter().map(|(id, inbox)| Seat {
+    let seats = inboxes.into_iter().map(|(id, inbox)| ReplicaId {
         node: start(config(id, 3).bootstrap()),
         inbox,
         others: senders.clone(),
@@ -118,7 +118,7 @@ async fn nodes_elect_a_leader_on_several_threads() {
 
 async fn elect_in_halves() {
     let (seats, mut states) = seats();
-    for Seat {
+    for ReplicaId {
         node,
         inbox,
         others,
@@ -134,7 +134,7 @@ async fn elect_in_halves() {
                 .forward(sink),
         );
         tokio::spawn(stream.for_each(move |item| {
-            Seat::pass_on(id, &others, &shown, item);
+            ReplicaId::pass_on(id, &others, &shown, item);
             std::future::ready(())
         }));
     }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use streamraft::anywhere::Settings;
+use streamraft::register_election::Settings;
 use streamraft::sim::{Builder, Cluster, Event, Invariant, LogInput, Protocol, World};
 
 use crate::cluster::ms;
@@ -84,5 +84,8 @@ fn old_heartbeats_keep_no_dead_leader_of_replicas_with_a_register_in_office() {
         lifetime: ms(9_000),
         ..Settings::default()
     };
-    check(Cluster::anywhere([1, 2, 3], 9, move |_| settings), None);
+    check(
+        Cluster::register_elections([1, 2, 3], 9, move |_| settings),
+        None,
+    );
 }

@@ -13,7 +13,7 @@ const REPLICA: &str = "STREAMRAFT_TEST_FOLDER";
 #[tokio::main]
 async fn replica(folder: String) {
     tracing_subscriber::fmt().init();
-    let config = MemberConfig::new("orders", ["a=127.0.0.1:7000"], folder);
+    let config = ReplicaConfig::new("orders", ["a=127.0.0.1:7000"], folder);
     let config = config.id("a").listen("127.0.0.1:0");
     let member = Member::new(config.drain_timeout(PATIENCE)).expect("good settings");
     let job = member.leadership().each(async |_term| {

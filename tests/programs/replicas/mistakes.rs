@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::{FutureExt, future::join_all};
 use metrics_exporter_prometheus::PrometheusBuilder;
-use streamraft::anywhere::{Record, Seat};
-use streamraft::{MemberConfig, Replica};
+use streamraft::register_election::{Record, ReplicaId};
+use streamraft::{Replica, ReplicaConfig};
 use support::row::Row;
 use support::traces::listen;
 use tokio::join;
@@ -18,7 +18,7 @@ use tracing::Level;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn replica(service: &str, row: &Row) -> Replica {
-    let settings = MemberConfig::new(service, [""; 0], "").address("127.0.0.1");
+    let settings = ReplicaConfig::new(service, [""; 0], "").address("127.0.0.1");
     Replica::with_register(&settings, row.clone()).expect("good settings")
 }
 
@@ -30,7 +30,7 @@ async fn a_replica_frees_the_register_before_it_passes_a_panic_on() {
     let ran = AssertUnwindSafe(timeout(10 * SECOND, replica.run(job, pending::<()>())));
     let panic = ran.catch_unwind().await.unwrap_err();
     assert_eq!(panic.downcast_ref(), Some(&"a bad release"));
-    let record = Record::<Seat>::decode(row.0.lock().unwrap().last().unwrap());
+    let record = Record::<ReplicaId>::decode(row.0.lock().unwrap().last().unwrap());
     assert_eq!(record.unwrap().leader, None);
 }
 

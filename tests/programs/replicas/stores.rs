@@ -4,7 +4,7 @@ mod schedules;
 
 use std::sync::{Arc, Mutex};
 
-use streamraft::anywhere::{Record, Seat};
+use streamraft::register_election::{Record, ReplicaId};
 use streamraft::{Register, Versioned};
 use support::traces::listen;
 
@@ -55,7 +55,7 @@ impl Store {
         look(&mut self.0.lock().unwrap())
     }
 
-    fn record(&self) -> Option<Record<Seat>> {
+    fn record(&self) -> Option<Record<ReplicaId>> {
         self.with(|it| Record::decode(&it.value.as_ref()?.value))
     }
 
@@ -111,8 +111,8 @@ impl Register for Store {
     }
 }
 
-fn config() -> MemberConfig {
-    MemberConfig::new::<&str>("orders", [], "")
+fn config() -> ReplicaConfig {
+    ReplicaConfig::new::<&str>("orders", [], "")
 }
 
 /// Polls the replica until it has a lease or none, as `leads` says. Returns how long that took, if it was less than these seconds.
@@ -253,7 +253,7 @@ async fn a_register_that_calls_every_write_a_conflict_is_named_and_not_flooded()
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_publishes_an_address_that_other_machines_reach() {
-    let published = async |config: MemberConfig| {
+    let published = async |config: ReplicaConfig| {
         let store = Store::new(Fault::None);
         let mut replica = Replica::with_register(&config, store.clone()).unwrap();
         until(&mut replica, true, 1).await.unwrap();

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures::SinkExt;
 use serde_json::json;
-use streamraft::anywhere::{Message, Seat};
 use streamraft::codec::HelloCodec;
+use streamraft::register_election::{Message, ReplicaId};
 use streamraft::transport::Mesh;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -32,10 +32,10 @@ const LEASE: Duration = Duration::from_millis(600);
 const TRIES: usize = 20;
 
 /// Sends a well-formed hello without a secret, and asserts that the replica closes the connection without sending a byte.
-async fn is_refused(me: &Seat, to: &Seat) {
+async fn is_refused(me: &ReplicaId, to: &ReplicaId) {
     let mesh = Mesh::builder("orders", me.clone()).no_proxies();
     let hello = mesh
-        .carrying::<Message<Seat>>()
+        .carrying::<Message<ReplicaId>>()
         .build()
         .unwrap()
         .hello()
@@ -43,7 +43,7 @@ async fn is_refused(me: &Seat, to: &Seat) {
     let socket = TcpStream::connect(&*to.address).await.unwrap();
     let mut framed = Framed::new(socket, HelloCodec::new());
     framed
-        .send(hello.carrying::<Message<Seat>>())
+        .send(hello.carrying::<Message<ReplicaId>>())
         .await
         .unwrap();
     let mut received = Vec::new();
@@ -53,7 +53,7 @@ async fn is_refused(me: &Seat, to: &Seat) {
 }
 
 /// Runs a replica of another register, whose record names these replicas as its members.
-async fn lead_elsewhere(service: &Service, seats: &[Seat]) -> Option<()> {
+async fn lead_elsewhere(service: &Service, seats: &[ReplicaId]) -> Option<()> {
     let token = service.record().await?.token + 1_000_000;
     let record = json!({
         "form": 1, "service": "orders", "free": true, "token": token, "number": 1, "members": seats,
@@ -69,7 +69,7 @@ async fn lead_elsewhere(service: &Service, seats: &[Seat]) -> Option<()> {
 /// Asserts that a stranger changes no token, no owner and no member. `acts` gets the replicas, with the leader first.
 ///
 /// On a busy machine, a lease can lapse or a connection can time out without any stranger. So this has several tries.
-async fn withstands(service: &Service, acts: impl AsyncFn(&[Seat]) -> Option<()>) {
+async fn withstands(service: &Service, acts: impl AsyncFn(&[ReplicaId]) -> Option<()>) {
     for _ in 0..TRIES {
         let before = service.settle().await;
         let acted = timeout(PATIENCE / 4, acts(&before.0)).await;
@@ -86,7 +86,7 @@ async fn withstands(service: &Service, acts: impl AsyncFn(&[Seat]) -> Option<()>
 async fn a_client_without_the_secret_gets_nothing_and_disturbs_nothing() {
     let service = Service::start(3, "").await;
     withstands(&service, async |seats| {
-        let made_up = IDS.map(|id| Seat {
+        let made_up = IDS.map(|id| ReplicaId {
             id: id.parse().unwrap(),
             ..seats[0].clone()
         });

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use serde_json::Value;
 use streamraft::Register;
-use streamraft::anywhere::{Record, Seat};
 use streamraft::register::open;
+use streamraft::register_election::{Record, ReplicaId};
 use support::folder::Folder;
 use support::postgres::Server;
 use support::reserved_port::ReservedPort;
@@ -86,7 +86,7 @@ async fn run(address: &str, tls: Option<&Folder>) -> (Vec<Vec<u8>>, String, BTre
             let Ok(Some(found)) = register.read().await else {
                 return false;
             };
-            let record = Record::<Seat>::decode(&found.value).unwrap();
+            let record = Record::<ReplicaId>::decode(&found.value).unwrap();
             let Some(seat) = record.leader else {
                 return false;
             };
@@ -118,7 +118,7 @@ async fn the_traffic_shows_no_id_token_or_word_with_or_without_certificates() {
         let traffic = String::from_utf8_lossy(&streams.concat()).into_owned();
         assert!(traffic.len() > 5_000, "the heartbeats pass the proxies");
         for value in values {
-            let record = Record::<Seat>::decode(&value).unwrap();
+            let record = Record::<ReplicaId>::decode(&value).unwrap();
             // With certificates, an id has no fingerprint.
             let id = record.leader.as_ref().unwrap().id.as_str();
             assert_eq!(id.len() == "orders-0.01234567".len(), tls.is_some(), "{id}");

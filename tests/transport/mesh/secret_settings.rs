@@ -1,7 +1,7 @@
 //! The secret as people type it: in variables, in files and in configuration files.
 
 use serde_json::{Value, json};
-use streamraft::{MemberConfig, NodeId, Replica};
+use streamraft::{NodeId, Replica, ReplicaConfig};
 use support::folder::Folder;
 
 use crate::mesh::certs::{Ca, name};
@@ -11,17 +11,17 @@ use crate::mesh::secret::filled;
 const TEXT: &str = "ORDERS_PEERS_SECRET";
 const FILE: &str = "ORDERS_PEERS_SECRET_FILE";
 
-fn from_variables(folder: &Folder, more: &[(&str, &str)]) -> MemberConfig {
+fn from_variables(folder: &Folder, more: &[(&str, &str)]) -> ReplicaConfig {
     let usual = [
         ("ORDERS_ID", "a"),
         ("ORDERS_PEERS", "a=127.0.0.1:0"),
         ("ORDERS_DATA_DIR", folder.to_str().unwrap()),
     ];
     let get = |name: &str| more.iter().chain(&usual).find(|it| it.0 == name);
-    MemberConfig::from_variables("ORDERS", |name| Some(get(name)?.1.to_owned())).unwrap()
+    ReplicaConfig::from_variables("ORDERS", |name| Some(get(name)?.1.to_owned())).unwrap()
 }
 
-fn from_json(folder: &Folder, secret: Value) -> serde_json::Result<MemberConfig> {
+fn from_json(folder: &Folder, secret: Value) -> serde_json::Result<ReplicaConfig> {
     let mut json = serde_json::to_value(from_variables(folder, &[]))?;
     assert!(!json.to_string().contains("peers_secret"));
     json["peers_secret"] = secret;

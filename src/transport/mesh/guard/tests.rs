@@ -8,35 +8,35 @@ use tokio::time::timeout;
 
 use super::super::handshake::handshake;
 use super::*;
-use crate::anywhere::Seat;
+use crate::register_election::ReplicaId;
 
-type Message = crate::anywhere::Message<Seat>;
-type Node = MeshBuilder<Seat, Message>;
+type Message = crate::register_election::Message<ReplicaId>;
+type Node = MeshBuilder<ReplicaId, Message>;
 
 const NO_KEY: &str = "another process than its id says";
-const NO_WORD: &str = "has not read the same register";
+const NO_SECRET: &str = "has not read the same register";
 
 /// A node without a guard: an earlier release, or a stranger.
 fn unguarded(suffix: &str) -> Node {
     let id = format!("a.{suffix}").parse().unwrap();
     let address = "a:1".into();
-    Mesh::builder("orders", Seat { id, address }).carrying()
+    Mesh::builder("orders", ReplicaId { id, address }).carrying()
 }
 
-fn guarded(mut guard: Guard<Seat>, words: &[u128]) -> Node {
-    guard.words = words.to_vec();
+fn guarded(mut guard: Guard<ReplicaId>, secrets: &[u128]) -> Node {
+    guard.secrets = secrets.to_vec();
     unguarded(guard.own_suffix()).guard(Some(guard))
 }
 
-fn keyed(words: &[u128]) -> Node {
-    guarded(Guard::new(Seat::suffix).unwrap(), words)
+fn keyed(secrets: &[u128]) -> Node {
+    guarded(Guard::new(ReplicaId::suffix).unwrap(), secrets)
 }
 
-fn plain(words: &[u128]) -> Node {
-    guarded(Guard::without_key(Seat::suffix), words)
+fn plain(secrets: &[u128]) -> Node {
+    guarded(Guard::without_key(ReplicaId::suffix), secrets)
 }
 
-fn id(node: &Node) -> Seat {
+fn id(node: &Node) -> ReplicaId {
     node.settings.hello.node_id.clone()
 }
 
@@ -50,7 +50,7 @@ fn posing_as(node: &Node, passes: &[u64]) -> Node {
 /// Whether the connection is encrypted, and the passes of the peer.
 type Opened = Result<(bool, Vec<u64>), HandshakeError>;
 
-async fn open(node: &Node, io: impl Io, side: Side<Seat>) -> Opened {
+async fn open(node: &Node, io: impl Io, side: Side<ReplicaId>) -> Opened {
     let opening = Box::pin(async { Ok(Box::new(io) as Box<dyn Io>) });
     let settings = Arc::new(node.settings.clone());
     let (_, socket) = handshake::<_, Message>(opening, side, &settings).await?;
@@ -75,7 +75,7 @@ fn refused(opened: Opened, cause: &str) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replicas_need_one_common_word_and_encrypt_if_both_have_keys() {
+async fn replicas_need_one_common_secret_and_encrypt_if_both_have_keys() {
     let builds = [(keyed as fn(&[u128]) -> Node, true), (plain, false)];
     for (one, has_key) in builds {
         for (other, other_has_key) in builds {
@@ -91,8 +91,8 @@ async fn replicas_need_one_common_word_and_encrypt_if_both_have_keys() {
                 (&[], &[], false),
             ] {
                 let (near, far) = meet(&one(own), &other(theirs)).await;
-                refused(near, NO_WORD);
-                assert_eq!(refused(far, NO_WORD), warns);
+                refused(near, NO_SECRET);
+                assert_eq!(refused(far, NO_SECRET), warns);
             }
         }
     }
@@ -118,12 +118,12 @@ async fn a_peer_without_a_secret_gets_no_byte_and_completes_no_handshake() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_word_is_no_substitute_for_the_key_of_an_id() {
+async fn a_secret_is_no_substitute_for_the_key_of_an_id() {
     let (node, leader) = (keyed(&[1]), keyed(&[1]));
     for mut reader in [keyed(&[1]), plain(&[1])] {
         reader.settings.hello.node_id = id(&leader);
         let (near, far) = meet(&reader, &node).await;
-        refused(near, NO_WORD);
+        refused(near, NO_SECRET);
         refused(far, NO_KEY);
         // At the leader's address, it does not even get a hello.
         let (near, far) = meet(&node, &reader).await;
@@ -140,7 +140,7 @@ async fn a_stranger_at_the_address_of_a_dead_replica_gets_a_useless_pass() {
         (keyed(&[1]), plain(&[1])),
     ] {
         let (near, far) = meet(&node, &posing_as(&dead, &[])).await;
-        refused(near, NO_WORD);
+        refused(near, NO_SECRET);
         let (_, pass) = far.unwrap();
         let (as_node, as_dead) = (posing_as(&node, &pass), posing_as(&dead, &pass));
         meet(&as_node, &dead).await.1.unwrap();
@@ -152,16 +152,16 @@ async fn a_stranger_at_the_address_of_a_dead_replica_gets_a_useless_pass() {
             (&as_dead, &third),
             (&as_third, &dead),
         ] {
-            refused(meet(to, stranger).await.0, NO_WORD);
+            refused(meet(to, stranger).await.0, NO_SECRET);
             let (near, far) = meet(stranger, to).await;
-            refused(far, NO_WORD);
+            refused(far, NO_SECRET);
             assert!(near.is_err(), "a refused peer gets no hello");
         }
     }
 }
 
 #[tokio::test]
-async fn peers_stay_until_all_words_are_replaced() {
+async fn peers_stay_until_all_secrets_are_replaced() {
     let mut mesh = keyed(&[1]).listen("127.0.0.1:0").build().unwrap();
     let (me, address) = (mesh.hello().node_id.clone(), mesh.local_addr().unwrap());
     let nodes = [keyed(&[1]), plain(&[1])];
@@ -176,32 +176,32 @@ async fn peers_stay_until_all_words_are_replaced() {
         }
     });
     timeout(Duration::from_secs(120), connected).await.unwrap();
-    mesh.set_words(&[2, 1]);
-    mesh.set_words(&[3, 2]);
+    mesh.set_secrets(&[2, 1]);
+    mesh.set_secrets(&[3, 2]);
     assert_eq!(mesh.connected().count(), 2);
-    mesh.set_words(&[4]);
+    mesh.set_secrets(&[4]);
     assert_eq!(mesh.connected().count(), 0);
     let mut node = plain(&[]);
     node.settings.clone_from(&mesh.settings);
-    refused(meet(&keyed(&[3, 2, 1]), &node).await.1, NO_WORD);
+    refused(meet(&keyed(&[3, 2, 1]), &node).await.1, NO_SECRET);
     meet(&keyed(&[4]), &node).await.1.unwrap();
 
-    assert!(!mesh.lacks_word());
-    mesh.set_words(&[]);
-    assert!(mesh.lacks_word());
+    assert!(!mesh.lacks_secret());
+    mesh.set_secrets(&[]);
+    assert!(mesh.lacks_secret());
 }
 
 /// Replicas of all releases must agree on these bytes.
 #[tokio::test(start_paused = true)]
 async fn hellos_and_passes_keep_their_format() {
-    const WORD: u128 = 0x0f0e_0d0c_0b0a_0908_0706_0504_0302_0100;
+    const SECRET: u128 = 0x0f0e_0d0c_0b0a_0908_0706_0504_0302_0100;
     const HELLO: &[u8] = b"\0\0\0\x33\xf5srn\x10\x06orders\x0ea.111111111111\x03a:1\x08anywhere\x04\x01\xca\xda\x8f\x85\xc1\xbd\xbe\xb4\x31";
     const REPLY: &[u8] = b"\0\0\0\x34\xf5srn\x10\x06orders\x0ea.222222222222\x03a:1\x08anywhere\x04\x01\xdf\xa3\xb7\xfc\xdd\x83\xdb\xa2\xf2\x01";
     // The first test vector of SipHash-2-4.
-    assert_eq!(mac(WORD, b""), 0x726f_db47_dd0e_0e31);
-    assert_eq!(base62(WORD, KEYED), "q5mtI4q5BELXiFnj");
+    assert_eq!(mac(SECRET, b""), 0x726f_db47_dd0e_0e31);
+    assert_eq!(base62(SECRET, KEYED), "q5mtI4q5BELXiFnj");
     let [one, other] = ["111111111111", "222222222222"]
-        .map(|suffix| unguarded(suffix).guard(plain(&[WORD]).settings.guard));
+        .map(|suffix| unguarded(suffix).guard(plain(&[SECRET]).settings.guard));
     for (node, side, gets, sends) in [
         (&one, Side::Dialling(id(&other)), REPLY, HELLO),
         (&other, Side::Accepting(Arc::default()), HELLO, REPLY),

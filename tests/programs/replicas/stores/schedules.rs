@@ -2,8 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use streamraft::Schedule;
 use streamraft::Term;
-use streamraft::anywhere::Schedule;
 use tokio::time::sleep_until;
 
 use super::*;
@@ -219,7 +219,7 @@ async fn a_wrong_name_or_a_list_of_peers_is_refused_with_the_cure() {
     let mut replica = Store::new(Fault::None).replica();
     drop(replica.schedule("\u{feff} mail\r\n", minutes).unwrap());
     let folder = Folder::new();
-    let config = MemberConfig::new("orders", ["a=127.0.0.1:1"], &*folder).id("a");
+    let config = ReplicaConfig::new("orders", ["a=127.0.0.1:1"], &*folder).id("a");
     let mut listed = Replica::new(config.listen("127.0.0.1:0")).unwrap();
     let errors = [
         (

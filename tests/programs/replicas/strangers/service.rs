@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use streamraft::Register;
-use streamraft::anywhere::{Record, Seat};
 use streamraft::register::{Opened, open};
+use streamraft::register_election::{Record, ReplicaId};
 use support::folder::Folder;
 use support::process::{Output, Process};
 use support::program::name_of_test;
@@ -91,12 +91,12 @@ impl Service {
         fs::read_to_string(self.folder.join("log")).unwrap()
     }
 
-    pub(super) async fn record(&self) -> Option<Record<Seat>> {
+    pub(super) async fn record(&self) -> Option<Record<ReplicaId>> {
         Record::decode(&self.register.read().await.ok()??.value)
     }
 
     /// Waits until all work goes on, evenly divided, and all followers are members. Returns the replicas, and all terms so far.
-    pub(super) async fn settle(&self) -> (Vec<Seat>, Vec<Term>) {
+    pub(super) async fn settle(&self) -> (Vec<ReplicaId>, Vec<Term>) {
         let (began, since) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap().as_nanos());
         loop {
             sleep(Duration::from_millis(50)).await;
@@ -115,7 +115,7 @@ impl Service {
             let owned: BTreeSet<usize> = self.running.iter().map(owned).collect();
             let is_even = owned.last().unwrap() - owned.first().unwrap() <= 1;
             let record = self.record().await.into_iter();
-            let seats: Vec<Seat> = record
+            let seats: Vec<ReplicaId> = record
                 .flat_map(|it| it.leader.into_iter().chain(it.members))
                 .collect();
             if all_work && is_even && seats.len() == self.running.len() {

@@ -1,0 +1,282 @@
+//! Records as JSON, in the register and on the wire, and the messages in a frame.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::record::{Record, VersionedRecord};
+use super::{Kind, Message, Standing};
+use crate::codec::{CodecError, Reader, Wire, Writer};
+use crate::id::Id;
+use crate::message::{Payload, Queueing};
+use crate::over::NodeMessage;
+
+/// The version of the form below. A newer release that only adds fields keeps it.
+const FORM: u32 = 1;
+
+/// A record in the register. Durations are in milliseconds.
+#[derive(Serialize, Deserialize)]
+#[serde(bound(deserialize = "I: DeserializeOwned"))]
+struct Stored<I> {
+    form: u32,
+    service: String,
+    leader: Option<I>,
+    free: bool,
+    token: u64,
+    number: u64,
+    members: Vec<I>,
+    promise: u64,
+    lifetime: u64,
+    /// Fields that a newer release has added, and the one from [`seal`].
+    #[serde(flatten)]
+    more: BTreeMap<String, Value>,
+}
+
+/// The least that all forms have in common.
+#[derive(Deserialize)]
+struct Head {
+    form: u32,
+    service: String,
+}
+
+pub(crate) fn encode<I: Clone + Serialize>(service: &str, record: &Record<I>) -> Vec<u8> {
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let more = record.more.iter();
+    let more =
+        more.filter_map(|(name, json)| Some((name.clone(), serde_json::from_str(json).ok()?)));
+    let stored = Stored {
+        form: FORM,
+        service: service.to_owned(),
+        leader: record.leader.clone(),
+        free: record.is_free,
+        token: record.token,
+        number: record.number,
+        members: record.members.clone(),
+        promise: millis(record.promise),
+        lifetime: millis(record.lifetime),
+        more: more.collect(),
+    };
+    // Only maps with keys that are no text and failing implementations are errors. There are none here.
+    serde_json::to_vec(&stored).unwrap_or_default()
+}
+
+/// Adds a last field to a record in the register: a checksum of all that is in front of it. So nobody can edit the value by hand, and
+/// make a second leader.
+pub(crate) fn seal(mut record: Vec<u8>) -> Vec<u8> {
+    record.pop(); // the closing brace
+    let end = end_of(&record);
+    record.extend(end);
+    record
+}
+
+const CHECK: &[u8] = b",\"check\":";
+
+fn end_of(record: &[u8]) -> Vec<u8> {
+    let check = crc32fast::hash(record).to_string();
+    [CHECK, check.as_bytes(), b"}"].concat()
+}
+
+/// Whether this value is as it was sealed. The first records had no seal.
+fn is_whole(value: &[u8]) -> bool {
+    let at = value.windows(CHECK.len()).rposition(|part| part == CHECK);
+    let parts = at.and_then(|at| value.split_at_checked(at));
+    parts.is_none_or(|(record, end)| end == end_of(record))
+}
+
+impl<I: Id + DeserializeOwned> Record<I> {
+    /// Decodes the value of a register, for a status page or another tool. The replicas write a `Record<ReplicaId>`. The result lacks
+    /// the secrets by which the replicas know each other, so it is safe to show.
+    ///
+    /// `None`: no replica has written this value, somebody has changed it by hand, or only a newer release can read it.
+    #[must_use]
+    pub fn decode(value: &[u8]) -> Option<Self> {
+        let head = serde_json::from_slice::<Head>(value);
+        let service = head.map_or_else(|_| String::new(), |head| head.service);
+        Some(
+            decode(&service, Duration::ZERO, value)
+                .ok()??
+                .without_words(),
+        )
+    }
+}
+
+/// An empty value says that nobody leads yet, written by somebody who knows it. `None`: somebody has changed the record.
+///
+/// The error says what is wrong with the value and how to mend it.
+pub(crate) fn decode<I: Id + DeserializeOwned>(
+    service: &str,
+    lifetime: Duration,
+    value: &[u8],
+) -> Result<Option<Record<I>>, String> {
+    let value = value.trim_ascii();
+    if value.is_empty() {
+        return Ok(Some(Record::first(true, lifetime)));
+    }
+    let Ok(head) = serde_json::from_slice::<Head>(value) else {
+        let start = String::from_utf8_lossy(value.get(..40).unwrap_or(value));
+        return Err(format!(
+            "it holds {start:?}, which no replica has written: choose another place, or stop all replicas, delete the value, and start them again"
+        ));
+    };
+    if head.service != service {
+        let (found, own) = (head.service, service);
+        return Err(format!(
+            "it belongs to the service {found:?}, and this one is {own:?}: give each service its own place"
+        ));
+    }
+    if head.form > FORM {
+        return Err("a newer release has written it: update this replica, too".to_owned());
+    }
+    let stored = serde_json::from_slice::<Stored<I>>(value).ok();
+    let Some(stored) = stored.filter(|_| is_whole(value)) else {
+        return Ok(None);
+    };
+    let record = Record {
+        number: stored.number,
+        token: stored.token,
+        leader: stored.leader,
+        is_free: stored.free,
+        members: stored.members,
+        promise: Duration::from_millis(stored.promise),
+        lifetime: Duration::from_millis(stored.lifetime),
+        more: stored
+            .more
+            .into_iter()
+            .filter(|(name, _)| name != "check")
+            .map(|(name, value)| (name, value.to_string()))
+            .collect(),
+    };
+    Ok(Some(record).filter(Record::is_possible))
+}
+
+impl<I: Clone> Payload for Message<I> {
+    type Key = Kind;
+
+    fn queueing(&self) -> Queueing<Kind> {
+        Queueing::Latest(self.kind())
+    }
+}
+
+impl<I: Clone> NodeMessage for Message<I> {
+    fn is_timeout_now(&self) -> bool {
+        matches!(self, Self::Heartbeat { is_over: true, .. } | Self::Heir(_))
+    }
+}
+
+const HEARTBEAT: u8 = 0;
+const ANSWER: u8 = 1;
+const HELLO: u8 = 2;
+const ORDER: u8 = 3;
+const REPORT: u8 = 4;
+const HEIR: u8 = 5;
+
+impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
+    const NAME: &'static str = "anywhere";
+
+    fn disconnected(&self, exited: bool) -> Option<Self> {
+        exited.then_some(Self::Ended)
+    }
+
+    fn expects_answer(&self) -> bool {
+        matches!(self, Self::Heartbeat { is_over: false, .. })
+    }
+
+    /// All replicas use 0. Each start has a new id, so two processes never have the same one.
+    fn cluster_id(&self) -> Option<u32> {
+        Some(0)
+    }
+
+    fn encode(&self, to: &mut Writer<'_>) -> Result<(), CodecError> {
+        match self {
+            Self::Heartbeat {
+                round,
+                entry,
+                is_over,
+            } => {
+                to.bytes(&[HEARTBEAT]);
+                to.value(&(round, is_over, &entry.version))?;
+                to.value(&encode("", &entry.record))
+            }
+            Self::Answer { round, standing } => {
+                to.bytes(&[ANSWER]);
+                to.value(&(round, standing))
+            }
+            Self::Hello => {
+                to.bytes(&[HELLO]);
+                Ok(())
+            }
+            Self::Order(order) => {
+                to.bytes(&[ORDER]);
+                to.value(order)
+            }
+            Self::Report(report) => {
+                to.bytes(&[REPORT]);
+                to.value(report)
+            }
+            Self::Heir(heir) => {
+                to.bytes(&[HEIR]);
+                to.value(heir)
+            }
+            Self::Ended | Self::Unknown => Err(CodecError::NotSendable {
+                reason: "it is a report of the receiver's own transport",
+            }),
+        }
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, CodecError> {
+        Ok(match from.value::<u8>()? {
+            HEARTBEAT => {
+                let (round, is_over, version): (u64, bool, Option<Arc<str>>) = from.value()?;
+                let record: Vec<u8> = from.value()?;
+                let record = decode("", Duration::ZERO, &record).ok().flatten();
+                let record =
+                    record.ok_or_else(|| from.malformed("a record that no replica writes"))?;
+                Self::Heartbeat {
+                    round,
+                    entry: Arc::new(VersionedRecord { version, record }),
+                    is_over,
+                }
+            }
+            ANSWER => {
+                let (round, standing): (u64, Standing) = from.value()?;
+                Self::Answer { round, standing }
+            }
+            HELLO => Self::Hello,
+            ORDER => Self::Order(from.value()?),
+            REPORT => Self::Report(from.value()?),
+            HEIR => Self::Heir(from.value()?),
+            // Only a newer release knows it.
+            _ => {
+                from.rest();
+                Self::Unknown
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tool_reads_what_replicas_write_and_nothing_else() {
+        let mut record = Record::first(false, Duration::from_secs(30));
+        (record.leader, record.token, record.members) = (Some(1), 7, vec![2, 3]);
+        let value = seal(encode("orders", &record));
+        let read = Record::<u8>::decode(&value).unwrap();
+        assert_eq!(
+            (read.leader, read.token, read.members),
+            (Some(1), 7, vec![2, 3])
+        );
+        assert!(Record::<u8>::decode(b"").unwrap().is_free);
+        let text = String::from_utf8(value).unwrap();
+        let forged = text.replace("\"token\":7", "\"token\":8");
+        for wrong in [&*forged, "somebody", "{}"] {
+            assert_eq!(Record::<u8>::decode(wrong.as_bytes()), None, "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+use std::time::Instant;
+
+use super::*;
+use crate::register_election::{Election, Input, Record, VersionedRecord};
+
+/// Gives the replica an order, and returns its shares, each with whether its work must finish. The order confirms the report of
+/// the time `reported`, in milliseconds.
+fn obey(
+    replica: &mut Election<u8>,
+    now: Instant,
+    token: OrderToken,
+    reported: u64,
+    shares: &[u32],
+) -> Vec<(u32, bool)> {
+    let order = Assignment {
+        token,
+        count: 4,
+        hold: 2_000_000,
+        reported_at: Some(reported * 1_000),
+        shares: Some(shares.iter().copied().collect()),
+    };
+    replica.handle(now, Input::Message(1, Message::Order(Box::new(order))));
+    replica.shares().map(|it| (it.0, it.3)).collect()
+}
+
+#[test]
+fn late_and_repeated_orders_give_nothing_back() {
+    let start = Instant::now();
+    let at = |millis| start + Duration::from_millis(millis);
+    let settings = Settings {
+        shares: 4,
+        ..Settings::default()
+    };
+    let mut replica = Election::new(2, settings, start);
+    let mut record = Record::first(false, settings.lifetime);
+    record.leader = Some(1);
+    let version = Some("1".into());
+    replica.learn(
+        Timestamp::new(start, start),
+        VersionedRecord { version, record }.into(),
+    );
+    let shares = obey(&mut replica, at(0), (2, 1), 0, &[0, 1]);
+    assert_eq!(shares, [(0, false), (1, false)]);
+    let shares = obey(&mut replica, at(100), (2, 2), 0, &[0]);
+    assert_eq!(shares, [(0, false), (1, true)]);
+    // 90 % of the time for which the leader waits, from the sending of the report.
+    assert!(replica.shares().all(|it| it.2 == at(1_800)));
+    // The work may have finished already, so it cannot go on with this token.
+    let shares = obey(&mut replica, at(200), (2, 3), 100, &[0, 1]);
+    assert_eq!(shares, [(0, false), (1, true)]);
+
+    // The leader may have heard of it, and others may own these shares by now.
+    let done = replica.shares().map(|it| (it.0, it.1)).collect();
+    replica.handle(at(300), Input::SharesDone(done));
+    for late in [(2, 3), (2, 2), (2, 3), (1, 9), (2, 3)] {
+        assert_eq!(obey(&mut replica, at(300), late, 200, &[0, 1]), []);
+    }
+
+    // The lease ends after 2.1 s. An order that extends it comes too late.
+    let shares = obey(&mut replica, at(400), (2, 4), 300, &[2]);
+    assert_eq!(shares, [(2, false)]);
+    assert_eq!(obey(&mut replica, at(2_150), (2, 4), 400, &[2]), []);
+    // This order was under way for longer than the lease that it gives.
+    assert_eq!(obey(&mut replica, at(5_000), (2, 5), 2_150, &[3]), []);
+}
+
+#[test]
+fn tokens_grow_even_if_a_leader_has_used_up_its_orders() {
+    let (origin, settings) = (Instant::now(), Settings::default());
+    let mut now = Timestamp::new(origin, origin);
+    let mut part = ShareState::<u8>::new(1, now);
+    let (mut token, mut last, mut owners) = (1, 0, 0);
+    for _ in 0..100 {
+        now = now + nanos(settings.promise) / 5;
+        let followers = Vec::new();
+        part.expire(now);
+        part.step(now, &settings, &1, true, Some(Lead { token, followers }));
+        token += u64::from(part.needs_token());
+        let owned: Vec<(u32, u64)> = part.owned().map(|it| (it.0, it.1)).collect();
+        for (_, owned) in &owned {
+            assert!(*owned > last, "{owned} after {last}");
+            (last, owners) = (*owned, owners + 1);
+        }
+        part.let_go(&owned);
+        if let Some(office) = part
+            .office
+            .as_mut()
+            .filter(|it| token == 1 && it.number > 1)
+        {
+            office.number = office.number.max((1 << ORDER_BITS) - 2);
+        }
+    }
+    assert!(token > 1 && owners > 10, "{token}, {owners}");
+}

@@ -1,0 +1,319 @@
+//! From settings to a running node, or to its parts.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Component, Path, PathBuf};
+
+use super::default_drain_timeout;
+use super::{ReplicaConfig, ReplicaError, invalid_setting, parse};
+use crate::config::{Config, ConfigError};
+use crate::id::NodeId;
+use crate::node::TinyRaft;
+use crate::register::{Opened, RegisterError, open};
+use crate::store::{Durable, FileStore, FileStoreError};
+#[cfg(feature = "tls")]
+use crate::transport::MeshTls;
+use crate::transport::{Mesh, MeshBuildError, MeshBuilder};
+
+impl ReplicaConfig {
+    /// Opens the file with the vote and the listener.
+    pub(crate) fn open(
+        self,
+        tune: impl FnOnce(Config) -> Config,
+    ) -> Result<(Durable<TinyRaft, FileStore>, Mesh), ReplicaError> {
+        self.listed()?.tidied().open_tidied(tune)
+    }
+
+    /// Turns these settings into the parts of a node of your own, such as a `Raft`: the settings of its election, the builder of its
+    /// connections, and a folder of its own in the data folder.
+    ///
+    /// ```no_run
+    /// # #[cfg(feature = "raft-redb")]
+    /// # mod shown {
+    /// use streamraft::ReplicaConfig;
+    /// use streamraft::raft::{DiskLog, LogLimits, Raft};
+    ///
+    /// # fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let (election, mesh, folder) = ReplicaConfig::from_env("ORDERS")?.parts()?;
+    /// let log = DiskLog::open(folder, election.node_id(), "orders")?;
+    /// let node = Raft::new(election, LogLimits::default(), log)?.connect(mesh)?;
+    /// # Ok(()) }
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// A setting is wrong, or the folder cannot be used.
+    pub fn parts(self) -> Result<(Config, MeshBuilder, PathBuf), ReplicaError> {
+        let mut this = self.listed()?.tidied();
+        this.cluster = parse::tidy(&this.cluster).to_owned();
+        let peers = this.parse_peers()?;
+        let me = this.listed_id(&peers)?;
+        let folder = this.vote_file(&me)?.with_extension("node");
+        std::fs::create_dir_all(&folder).map_err(|error| {
+            let problem = format!("{}: {error}", folder.display());
+            invalid_setting(this.name("data_dir"), problem)
+        })?;
+        let mut election = this.election(&me, &peers)?;
+        election.has_default_drain = this.drain_timeout == default_drain_timeout();
+        Ok((election, this.mesh(&me, peers)?, folder))
+    }
+
+    /// The ids and the addresses of the replicas in the list. A client can write the addresses at which they serve it in the same form:
+    ///
+    /// ```
+    /// use streamraft::{ReplicaConfig, NodeId};
+    ///
+    /// let list = "a=10.0.0.1:8000, b=10.0.0.2:8000, orders-2.orders:8000";
+    /// let replicas = ReplicaConfig::new("orders", [list], "").peers()?;
+    /// assert_eq!(replicas[&NodeId::new("b")?], "10.0.0.2:8000");
+    /// assert_eq!(replicas[&NodeId::new("orders-2")?], "orders-2.orders:8000");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// An entry is malformed, or two replicas have the same id.
+    pub fn peers(&self) -> Result<BTreeMap<NodeId, String>, ReplicaError> {
+        let this = self.clone().tidied();
+        let mut peers = BTreeMap::new();
+        for peer in this.parse_peers()? {
+            let node = peer.id.to_string();
+            if peers.insert(peer.id, peer.address).is_some() {
+                return Err(this.explain(ConfigError::DuplicateNode { node }));
+            }
+        }
+        Ok(peers)
+    }
+
+    /// Refuses settings with a register: then there is no list.
+    fn listed(self) -> Result<Self, ReplicaError> {
+        if self.register.is_none() {
+            return Ok(self);
+        }
+        let problem = "a `Member` has a list of peers: create a `Replica` from these settings, or remove this one, because a witness gets its register as an argument";
+        Err(invalid_setting(self.name("register"), problem.to_owned()))
+    }
+
+    /// The id of this replica as the list has it. Backend names have no case.
+    fn listed_id(&self, peers: &[Peer]) -> Result<NodeId, ReplicaError> {
+        if peers.is_empty() {
+            let problem = format!(
+                "the list is empty: list all replicas as HOST:PORT, or set {} for a `Replica` without a list",
+                self.name("register")
+            );
+            return Err(invalid_setting(self.name("peers"), problem));
+        }
+        let me = self.own_id()?;
+        let is_me = |peer: &&Peer| peer.id.as_str().eq_ignore_ascii_case(me.as_str());
+        let same = peers.iter().find(|peer| peer.id == me);
+        let listed = same.or_else(|| peers.iter().find(is_me));
+        Ok(listed.map_or_else(|| me.clone(), |peer| peer.id.clone()))
+    }
+
+    fn election(&self, me: &NodeId, peers: &[Peer]) -> Result<Config, ReplicaError> {
+        let ids = peers.iter().map(|peer| peer.id.clone());
+        let config = Config::with_id(me.clone(), ids).map_err(|error| self.explain(error))?;
+        let config = self.add_promise(config.cluster(&self.cluster))?;
+        Ok(config
+            .drain_timeout(self.drain_timeout)
+            .can_lead(self.can_lead))
+    }
+
+    fn mesh(&self, me: &NodeId, peers: Vec<Peer>) -> Result<MeshBuilder, ReplicaError> {
+        let listen = match &self.listen {
+            Some(listen) => listen.clone(),
+            None => {
+                let own = peers.iter().find(|peer| peer.id == *me).or(peers.first());
+                match own {
+                    Some(own) if own.is_loopback => own.address.clone(),
+                    _ => format!("[::]:{}", own.map_or(0, |own| own.port)),
+                }
+            }
+        };
+        let mut mesh = Mesh::builder(&self.cluster, me.clone())
+            .listen(listen)
+            .for_any_distance()
+            .service(self.service.clone().unwrap_or_default())
+            .peers(peers.into_iter().map(|peer| (peer.id, peer.address)));
+        if self.no_proxies {
+            mesh = mesh.no_proxies();
+        }
+        #[cfg(feature = "tls")]
+        if let Some(tls) = self.load_tls(me.as_str())? {
+            mesh = mesh.tls(tls);
+        }
+        #[cfg(not(feature = "tls"))]
+        self.refuse_tls()?;
+        self.add_secret(mesh)
+    }
+
+    fn open_tidied(
+        mut self,
+        tune: impl FnOnce(Config) -> Config,
+    ) -> Result<(Durable<TinyRaft, FileStore>, Mesh), ReplicaError> {
+        let peers = self.parse_peers()?;
+        let me = self.listed_id(&peers)?;
+        let config = self.election(&me, &peers)?;
+        let file = self.vote_file(&me)?;
+        let typed = std::mem::take(&mut self.cluster);
+        parse::tidy(&typed).clone_into(&mut self.cluster);
+        let opened = FileStore::open(&file, me.clone(), &*self.cluster);
+        let (store, saved) = match opened {
+            // An earlier release took the name as it was typed, and so do the other replicas.
+            Err(FileStoreError::ForeignCluster { .. }) if typed != self.cluster => {
+                self.cluster = typed;
+                FileStore::open(&file, me.clone(), &*self.cluster)?
+            }
+            opened => opened?,
+        };
+        let config = config.cluster(&self.cluster).restore(saved);
+        let node = TinyRaft::new(tune(config)).map_err(|error| self.explain(error))?;
+        let mesh = self.mesh(&me, peers)?;
+        let mesh = mesh.build().map_err(|error| match error {
+            MeshBuildError::Bind { .. } if self.listen.is_some() => {
+                invalid_setting(self.name("listen"), error.to_string())
+            }
+            error => error.into(),
+        })?;
+        Ok((node.durable(store), mesh))
+    }
+
+    /// The certificate of this replica, whose file can have this name.
+    #[cfg(feature = "tls")]
+    pub(crate) fn load_tls(&self, name: &str) -> Result<Option<MeshTls>, ReplicaError> {
+        let Some(folder) = &self.tls_dir else {
+            return Ok(None);
+        };
+        certificates(folder, name).map(Some).map_err(|error| {
+            let files =
+                format!("ca.crt, tls.crt and tls.key, or ca.pem, {name}.pem and {name}.key");
+            let problem = format!("{}: {error}: the folder needs {files}", folder.display());
+            invalid_setting(self.name("tls_dir"), problem)
+        })
+    }
+
+    #[cfg(not(feature = "tls"))]
+    pub(crate) fn refuse_tls(&self) -> Result<(), ReplicaError> {
+        if self.tls_dir.is_none() {
+            return Ok(());
+        }
+        let problem = "this program was built without the feature `tls` of streamraft";
+        Err(invalid_setting(self.name("tls_dir"), problem.to_owned()))
+    }
+
+    /// The register that the settings name.
+    pub(crate) fn open_register(&self) -> Result<Option<Opened>, ReplicaError> {
+        let opened = self.register.as_deref().map(|it| open(it, &self.cluster));
+        let explain =
+            |error: RegisterError| invalid_setting(self.name("register"), error.to_string());
+        opened.transpose().map_err(explain)
+    }
+
+    pub(crate) fn own_id(&self) -> Result<NodeId, ReplicaError> {
+        let host = || hostname::get().ok()?.into_string().ok();
+        let host = || host().map(|host| first_label(&host).to_owned());
+        let Some(id) = self.id.clone().or_else(host) else {
+            let problem = "it is not set, and this host has no name: set the id as in the list";
+            return Err(invalid_setting(self.name("id"), problem.to_owned()));
+        };
+        NodeId::new(id).map_err(|error| invalid_setting(self.name("id"), error.to_string()))
+    }
+
+    fn parse_peers(&self) -> Result<Vec<Peer>, ReplicaError> {
+        let problem =
+            |text, problem| invalid_setting(self.name("peers"), format!("{text:?}: {problem}"));
+        let texts: Vec<_> = self.peers.iter().filter(|peer| !peer.is_empty()).collect();
+        let parsed = texts.iter().map(|text| {
+            let peer = parse::Peer::parse(text).map_err(|error| problem(text, error))?;
+            // Nobody dials a single replica.
+            if texts.len() > 1
+                && let Some(error) = peer.dialling_problem()
+            {
+                return Err(problem(text, error));
+            }
+            Peer::new(&peer).map_err(|error| problem(text, error))
+        });
+        parsed.collect()
+    }
+
+    fn vote_file(&self, me: &NodeId) -> Result<PathBuf, ReplicaError> {
+        let name = format!("{me}.vote");
+        let mut parts = Path::new(&name).components();
+        let is_plain = matches!(parts.next(), Some(Component::Normal(_))) && parts.next().is_none();
+        if !is_plain {
+            let problem = format!("{:?}: it must be usable as a file name", me.as_str());
+            return Err(invalid_setting(self.name("id"), problem));
+        }
+        if self.data_dir.as_os_str().is_empty() {
+            let problem = "it is not set: name a folder that survives restarts";
+            return Err(invalid_setting(self.name("data_dir"), problem.to_owned()));
+        }
+        if !self.data_dir.is_dir() {
+            let problem = format!(
+                "{} is not a folder: create it, or mount the volume; the folder must survive restarts",
+                self.data_dir.display()
+            );
+            return Err(invalid_setting(self.name("data_dir"), problem));
+        }
+        Ok(self.data_dir.join(name))
+    }
+
+    /// Names the member's setting that caused this error.
+    fn explain(&self, error: ConfigError) -> ReplicaError {
+        let text = error.to_string();
+        match &error {
+            ConfigError::SelfMissing { node_id } => invalid_setting(
+                self.name("peers"),
+                format!(
+                    "{node_id} is missing, the id of this replica: add it to the list, or set {} to an id from the list",
+                    self.name("id")
+                ),
+            ),
+            ConfigError::DuplicateNode { node } => invalid_setting(
+                self.name("peers"),
+                format!("two replicas have the id {node}: write ID=HOST:PORT to tell them apart"),
+            ),
+            _ => match text.strip_prefix("nodes: ") {
+                Some(problem) => invalid_setting(self.name("peers"), problem.to_owned()),
+                None => error.into(),
+            },
+        }
+    }
+}
+
+/// The part of a host name before the first dot. An IP address has no parts.
+pub(super) fn first_label(host: &str) -> &str {
+    if host.parse::<IpAddr>().is_ok() {
+        return host;
+    }
+    host.split('.').next().unwrap_or(host)
+}
+
+/// An entry of the list of replicas.
+struct Peer {
+    id: NodeId,
+    address: String,
+    port: u16,
+    is_loopback: bool,
+}
+
+impl Peer {
+    fn new(peer: &parse::Peer<'_>) -> Result<Self, String> {
+        let id = NodeId::new(peer.id.unwrap_or_else(|| first_label(peer.host)));
+        Ok(Self {
+            id: id.map_err(|error| error.to_string())?,
+            address: peer.address.to_owned(),
+            port: peer.port,
+            is_loopback: peer.is_loopback(),
+        })
+    }
+}
+
+#[cfg(feature = "tls")]
+fn certificates(folder: &Path, me: &str) -> Result<MeshTls, MeshBuildError> {
+    let of_secret = folder.join("tls.crt");
+    if of_secret.exists() {
+        return MeshTls::from_pem_files(folder.join("ca.crt"), of_secret, folder.join("tls.key"));
+    }
+    let own = |kind| folder.join(format!("{me}.{kind}"));
+    MeshTls::from_pem_files(folder.join("ca.pem"), own("pem"), own("key"))
+}

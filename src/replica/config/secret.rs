@@ -1,0 +1,126 @@
+//! The secret of a list of peers, from a setting or from a file.
+//!
+//! Absent here: the form of a secret, which the mesh checks.
+
+use std::fmt;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::{ReplicaConfig, ReplicaError, invalid_setting, parse};
+use crate::transport::MeshBuilder;
+
+const TEXT: &str = "peers_secret";
+const FILE: &str = "peers_secret_file";
+
+/// Stands for the secret in all output. If the field were left out, settings that are written and read again would admit anybody.
+const HIDDEN: &str = "<hidden>";
+
+const MAX_FILE_LEN: u64 = 4096;
+
+#[derive(Clone, PartialEq)]
+pub(super) struct Secret(pub(super) String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(HIDDEN)
+    }
+}
+
+impl Serialize for Secret {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(HIDDEN)
+    }
+}
+
+impl Secret {
+    /// Reads a text or a list from a configuration file. Unlike serde's own errors, this one does not quote a wrong value.
+    pub(super) fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
+        #[derive(Deserialize)]
+        #[serde(untagged, expecting = "peers_secret must be a text in quotes")]
+        enum Typed {
+            Text(String),
+            List(Vec<String>),
+        }
+
+        Ok(Some(Self(match Typed::deserialize(from)? {
+            Typed::Text(text) => text,
+            Typed::List(list) => list.join(","),
+        })))
+    }
+}
+
+impl ReplicaConfig {
+    /// A secret that all replicas in the list share. They then encrypt their connections and refuse everybody without it. Default: none.
+    /// Needs the feature `tls`. It cannot be combined with [`tls_dir`](Self::tls_dir) or with a register.
+    ///
+    /// Create one with `openssl rand -hex 32`. [`MeshBuilder::secret`] shows the rolling updates that turn it on, change it and turn it
+    /// off. `Debug` and serde write `<hidden>` in its place.
+    pub fn peers_secret(mut self, secret: impl Into<String>) -> Self {
+        self.peers_secret = Some(Secret(secret.into()));
+        self
+    }
+
+    /// A file that contains the [`peers_secret`](Self::peers_secret). Set only one of the two. The file is read once, at the start.
+    pub fn peers_secret_file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.peers_secret_file = Some(file.into());
+        self
+    }
+
+    /// Refuses a secret in the settings of a replica with a register.
+    pub(crate) fn refuse_secret(&self) -> Result<(), ReplicaError> {
+        let problem = "replicas with a register need no secret, because the register admits them: remove this setting";
+        let refused = |field| Err(invalid_setting(self.name(field), problem.to_owned()));
+        self.secret_field().map_or(Ok(()), refused)
+    }
+
+    /// Gives the secret to the mesh, if there is one.
+    pub(super) fn add_secret(&self, mesh: MeshBuilder) -> Result<MeshBuilder, ReplicaError> {
+        let wrong =
+            |problem| invalid_setting(self.name(self.secret_field().unwrap_or(TEXT)), problem);
+        let text = match (&self.peers_secret, &self.peers_secret_file) {
+            (None, None) => return Ok(mesh),
+            (None, Some(file)) => read_file(file),
+            (Some(_), Some(_)) => Err(format!(
+                "{} is set, too: remove one of the two",
+                self.name(FILE)
+            )),
+            (Some(Secret(text)), None) if text == HIDDEN => Err(format!(
+                "these settings were saved without their secret: set it again, or use {FILE}"
+            )),
+            // All replicas would agree on the path as their secret, and anybody could guess it.
+            (Some(Secret(text)), None) if Path::new(parse::tidy(text)).is_file() => Err(format!(
+                "it is the path of a file: set {} instead",
+                self.name(FILE)
+            )),
+            (Some(Secret(text)), None) => Ok(text.clone()),
+        };
+        let mesh = mesh.secret(text.map_err(wrong)?);
+        mesh.check_secret()
+            .map_err(|bad| format!("the secret is {}: it must be {}", bad.found, bad.rule))
+            .map_err(wrong)?;
+        Ok(mesh)
+    }
+
+    fn secret_field(&self) -> Option<&'static str> {
+        let file = self.peers_secret_file.as_ref().map(|_| FILE);
+        self.peers_secret.as_ref().map(|_| TEXT).or(file)
+    }
+}
+
+fn read_file(path: &Path) -> Result<String, String> {
+    // The secret itself may stand in place of the path. So the path is shown only if it leads into a folder that exists.
+    let exists = |part: &Path| part.file_name().is_some() && part.exists();
+    let shown = path.to_str().filter(|_| path.ancestors().any(exists));
+    let shown = shown.unwrap_or("the file");
+    let cure = "give the path of a file that contains only the secret";
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|it| it.take(MAX_FILE_LEN).read_to_end(&mut bytes));
+    match read {
+        Err(error) => Err(format!("cannot read {shown}: {error}: {cure}")),
+        Ok(len) if len as u64 == MAX_FILE_LEN => Err(format!("{shown} is too long: {cure}")),
+        Ok(_) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+    }
+}

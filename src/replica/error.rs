@@ -1,0 +1,59 @@
+//! [`ReplicaError`].
+
+use std::{error, fmt};
+
+use crate::config::ConfigError;
+use crate::error::debug_as_display;
+use crate::store::FileStoreError;
+use crate::transport::MeshBuildError;
+
+/// An error that keeps a replica from starting or from going on.
+#[non_exhaustive]
+pub enum ReplicaError {
+    /// A setting is missing or wrong.
+    Setting {
+        /// The name of the environment variable, or of the field.
+        name: String,
+        /// The problem, and how to fix it.
+        problem: String,
+    },
+    /// A setting of the election is wrong.
+    Config(ConfigError),
+    /// The file with the vote cannot be used.
+    Store(FileStoreError),
+    /// The node cannot listen on the address, or the certificates are wrong.
+    Transport(MeshBuildError),
+}
+
+impl fmt::Display for ReplicaError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Setting { name, problem } => write!(f, "{name}: {problem}"),
+            Self::Config(error) => error.fmt(f),
+            Self::Store(error) => error.fmt(f),
+            Self::Transport(error) => error.fmt(f),
+        }
+    }
+}
+
+debug_as_display!(ReplicaError);
+
+impl error::Error for ReplicaError {}
+
+impl From<ConfigError> for ReplicaError {
+    fn from(error: ConfigError) -> Self {
+        Self::Config(error)
+    }
+}
+
+impl From<FileStoreError> for ReplicaError {
+    fn from(error: FileStoreError) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl From<MeshBuildError> for ReplicaError {
+    fn from(error: MeshBuildError) -> Self {
+        Self::Transport(error)
+    }
+}

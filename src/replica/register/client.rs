@@ -1,0 +1,419 @@
+//! [`Client`]: carries out the operations of an election on its register, and tells the operator what goes wrong there.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use crate::clock::{Alarm, now, seed};
+use crate::register::probe::{BoxError, Operation, Probe};
+use crate::register::{Others, Register, read_shared, swap_or_restore};
+use crate::register_election::record::Rank;
+use crate::register_election::{
+    Action, Election, Outcome, Record, ReplicaId, Settings, VersionedRecord, codec,
+};
+
+/// A register that usually answers within this time gets another try beside one that hangs for so long.
+const QUICK: Duration = Duration::from_secs(1);
+
+/// A register that has not answered for so long is down, and not only slow.
+const SLOWEST: Duration = Duration::from_secs(8);
+
+/// A write that begins within this time after a read follows from it.
+const JUST: Duration = Duration::from_millis(10);
+
+const REFUSES: &str = "it refuses writes from the very version that it shows: look for a lock on the value, or for a cache in between";
+
+/// The circumstances of a write.
+#[derive(Clone, Copy, Default)]
+struct Hints {
+    /// The register has refused this version before. So a conflict counts only if it has another one.
+    was_refused: bool,
+    /// Nobody else can have led since this version: the replica has a lease, or has just read it.
+    is_current: bool,
+}
+
+type Operate = Box<dyn Fn(Action<ReplicaId>, Hints) -> Operation<Outcome<ReplicaId>> + Send>;
+
+struct Running {
+    number: u64,
+    action: Action<ReplicaId>,
+    began: Instant,
+    first: Operation<Outcome<ReplicaId>>,
+    /// The newest try beside the first one, and when the next begins.
+    second: Option<Operation<Outcome<ReplicaId>>>,
+    repeats_at: Option<Instant>,
+}
+
+/// One replica's way to its register.
+pub(super) struct Client {
+    me: ReplicaId,
+    /// The register's server, as `HOST:PORT`.
+    server: Option<String>,
+    operate: Operate,
+    running: Option<Running>,
+    /// An outcome that makes this replica the leader. It waits until the register has passed the probe.
+    held: Option<(u64, Outcome<ReplicaId>)>,
+    /// The write that has this outcome, until the election repeats it.
+    written: Option<Action<ReplicaId>>,
+    /// `None`: this replica never leads, so it may have no right to write.
+    probe: Option<Probe>,
+    /// The last record that the probe was told of.
+    seen: Option<(Rank, Arc<str>)>,
+    /// The version from which the last write was refused.
+    refused: Option<Option<Arc<str>>>,
+    /// The version that the last operation has read, and when it ended.
+    read: Option<(Arc<str>, Instant)>,
+    /// How long the last read took.
+    read_time: Duration,
+    /// How long the last answer took that did not end an outage.
+    latency: Duration,
+    failures: Failures,
+    probe_failures: Failures,
+    alarm: Alarm,
+}
+
+impl Client {
+    pub(super) fn new<R: Register>(
+        service: &str,
+        me: ReplicaId,
+        settings: &Settings,
+        register: R,
+        server: Option<String>,
+    ) -> Self {
+        let (service, register) = (Arc::<str>::from(service), Arc::new(register));
+        let (name, lifetime) = (Arc::clone(&service), settings.lifetime);
+        let blank = move || {
+            let record = Record::<ReplicaId>::first(false, lifetime).salted(seed());
+            codec::seal(codec::encode(&name, &record))
+        };
+        let probe = Probe::new(Arc::clone(&register), blank);
+        Self {
+            me: me.clone(),
+            server,
+            operate: Box::new(move |action, hints| {
+                let (register, service) = (Arc::clone(&register), Arc::clone(&service));
+                Box::pin(operate(
+                    register,
+                    service,
+                    me.clone(),
+                    lifetime,
+                    action,
+                    hints,
+                ))
+            }),
+            running: None,
+            held: None,
+            written: None,
+            probe: settings.can_lead.then_some(probe),
+            seen: None,
+            refused: None,
+            read: None,
+            read_time: Duration::ZERO,
+            latency: Duration::ZERO,
+            failures: Failures::default(),
+            probe_failures: Failures::default(),
+            alarm: Alarm::default(),
+        }
+    }
+
+    /// The rule that the register breaks, with the cure.
+    pub(super) fn broken_rule(&self) -> Option<&'static str> {
+        self.probe.as_ref()?.broken_rule()
+    }
+
+    /// The register's current problem, for the log.
+    pub(super) fn problem(&self) -> Option<String> {
+        let hangs = self.running.as_ref().filter(|it| it.began + QUICK <= now());
+        let reason = self.broken_rule().or(self.failures.reason());
+        let reason = reason.or(self.probe_failures.reason());
+        reason.map(Into::into).or(hangs.map(|_| self.silence()))
+    }
+
+    fn silence(&self) -> String {
+        let server = self.server.as_deref().unwrap_or("it");
+        format!(
+            "{server} does not answer in time: check its address, its load, and the network on the way to it"
+        )
+    }
+
+    /// Begins an operation in place of the last one.
+    pub(super) fn begin(
+        &mut self,
+        number: u64,
+        action: Action<ReplicaId>,
+        election: &Election<ReplicaId>,
+    ) {
+        // A write to MinIO can be two requests. If it began anew at each repeat, it would never end on a slow server.
+        if let Some(running) = &mut self.running
+            && matches!(action, Action::Swap(..))
+            && running.action == action
+            && now() < running.began + self.read_time * 5 / 2
+        {
+            running.number = number;
+            return;
+        }
+        let lost = self.running.take();
+        if let Some(lost) = &lost {
+            self.failures.add(lost.began, &self.silence());
+        }
+        // On a slow register, a write and the probe take longer than the election waits. Its next try would only find a conflict.
+        if let Some((_, outcome)) = self.held.take()
+            && self.written.take().as_ref() == Some(&action)
+        {
+            self.held = Some((number, outcome));
+            return;
+        }
+        let was_refused = match &action {
+            Action::Swap(before, _) => self.refused.take().as_ref() == Some(before),
+            Action::Read => false,
+        };
+        let has_lease = election.lease().is_some_and(|(_, end)| now() < end);
+        let has_read = self.read.take().is_some_and(|(version, at)| {
+            now() < at + JUST
+                && matches!(&action, Action::Swap(Some(before), _) if *before == version)
+        });
+        let hints = Hints {
+            was_refused,
+            is_current: has_lease || has_read,
+        };
+        let first = match (&action, self.broken_rule()) {
+            (Action::Swap(..), Some(rule)) => Box::pin(async move { Err(rule.into()) }),
+            _ => (self.operate)(action.clone(), hints),
+        };
+        // A request that was sent during an outage may hang on after its end. But it cannot be given up early, because the register may
+        // be slow by then.
+        let began = now();
+        let down_at = self.failures.since.map(|since| since + SLOWEST);
+        let repeats_at = down_at
+            .filter(|_| lost.is_some() && election.is_leader_or_standby() && self.latency < QUICK);
+        self.running = Some(Running {
+            number,
+            action,
+            began,
+            first,
+            second: None,
+            repeats_at: repeats_at.map(|at| at.max(began + QUICK)),
+        });
+    }
+
+    /// The leader says that the register holds this. So a follower finishes its probe long before it takes over.
+    pub(super) fn on_heard(&mut self, entry: &VersionedRecord<ReplicaId>) {
+        let rank = entry.record.rank();
+        let is_news = self.seen.as_ref().is_some_and(|(seen, _)| *seen < rank);
+        if let Some(version) = entry.version.as_ref().filter(|_| is_news) {
+            self.on_value(rank, version);
+        }
+    }
+
+    fn on_value(&mut self, rank: Rank, version: &Arc<str>) {
+        let before = self.seen.replace((rank, Arc::clone(version)));
+        if let Some(probe) = &mut self.probe {
+            let old = before.as_ref().filter(|(seen, _)| *seen < rank);
+            probe.on_value(old.map(|(_, version)| &**version));
+        }
+    }
+
+    /// Ready: the number of an operation that has ended, and its outcome.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(u64, Outcome<ReplicaId>)> {
+        self.poll_probe(cx);
+        if let Poll::Ready(done) = self.poll_tries(cx)
+            && let Some(running) = self.running.take()
+        {
+            let outcome = self.count(&running, done);
+            let value = match (&running.action, &outcome) {
+                (Action::Swap(_, record), Outcome::Swapped(version)) => Some((version, record)),
+                (_, Outcome::Read(Some(it))) => it.version.as_ref().zip(Some(&it.record)),
+                _ => None,
+            };
+            if let Some((version, record)) = value {
+                self.on_value(record.rank(), version);
+                self.poll_probe(cx);
+            }
+            if value.is_none_or(|(_, record)| record.leader.as_ref() != Some(&self.me)) {
+                return Poll::Ready((running.number, outcome));
+            }
+            self.held = Some((running.number, outcome));
+            self.written = Some(running.action).filter(|it| *it != Action::Read);
+        }
+        let has_passed = self.probe.as_ref().is_some_and(Probe::has_passed);
+        let done = self.held.take_if(|_| has_passed);
+        done.map_or(Poll::Pending, Poll::Ready)
+    }
+
+    fn poll_probe(&mut self, cx: &mut Context<'_>) {
+        let Some(probe) = &mut self.probe else {
+            return;
+        };
+        match (probe.poll(cx), probe.broken_rule()) {
+            (Poll::Ready(_), Some(rule)) => tracing::error!("the register: {rule}"),
+            (Poll::Ready(error), None) => self.probe_failures.add(now(), &error.to_string()),
+            (Poll::Pending, _) if probe.has_passed() => self.probe_failures = Failures::default(),
+            (Poll::Pending, _) => {}
+        }
+    }
+
+    fn poll_tries(&mut self, cx: &mut Context<'_>) -> Poll<Result<Outcome<ReplicaId>, BoxError>> {
+        let Some(running) = &mut self.running else {
+            return Poll::Pending;
+        };
+        loop {
+            for one in std::iter::once(&mut running.first).chain(&mut running.second) {
+                if let Poll::Ready(done) = one.as_mut().poll(cx) {
+                    return Poll::Ready(done);
+                }
+            }
+            match running.repeats_at {
+                Some(at) if at <= now() => {
+                    running.second = Some((self.operate)(running.action.clone(), Hints::default()));
+                    running.repeats_at = Some(now() + QUICK);
+                }
+                Some(at) if self.alarm.poll(at, cx).is_ready() => {}
+                _ => return Poll::Pending,
+            }
+        }
+    }
+
+    /// Notes how an operation has ended. An error says nothing about its effect.
+    fn count(
+        &mut self,
+        running: &Running,
+        done: Result<Outcome<ReplicaId>, BoxError>,
+    ) -> Outcome<ReplicaId> {
+        if let Action::Swap(before, _) = &running.action {
+            let is_refused = match &done {
+                Ok(outcome) => matches!(outcome, Outcome::Conflict),
+                Err(error) => error.to_string() == REFUSES,
+            };
+            self.refused = is_refused.then(|| before.clone());
+        }
+        if let Ok(Outcome::Read(found)) = &done {
+            let took = now() - running.began;
+            // If this process stood still, the answer may be old.
+            let is_prompt = took < self.read_time * 2 + JUST;
+            let version = found.as_ref().and_then(|it| it.version.clone());
+            self.read = version.filter(|_| is_prompt).zip(Some(now()));
+            self.read_time = took.min(SLOWEST);
+        }
+        match done {
+            Ok(outcome) => {
+                if std::mem::take(&mut self.failures).since.is_none() {
+                    self.latency = now() - running.began;
+                } else if self.broken_rule().is_none() {
+                    tracing::info!("the register answers again");
+                }
+                outcome
+            }
+            Err(error) => {
+                self.failures.add(running.began, &error.to_string());
+                Outcome::Unknown
+            }
+        }
+    }
+}
+
+/// Operations that have failed in a row.
+#[derive(Default)]
+struct Failures {
+    /// When the first one began.
+    since: Option<Instant>,
+    times: u64,
+    /// How often the reason was another one than before. Some hold a time or the id of a request, and never repeat.
+    changes: u64,
+    reason: String,
+}
+
+impl Failures {
+    /// Logs the first failures and the first reasons, and then ever fewer.
+    fn add(&mut self, began: Instant, reason: &str) {
+        // The errors of the ready registers begin as the line in the log does.
+        let reason = reason.trim_start_matches("the register in ");
+        let reason = reason.trim_start_matches("the register ");
+        self.since.get_or_insert(began);
+        let is_other = self.reason != reason;
+        self.times += 1;
+        self.changes += u64::from(is_other);
+        if self.times.is_power_of_two() || is_other && self.changes <= 4 {
+            tracing::warn!(times = self.times, "the register: {reason}");
+        }
+        reason.clone_into(&mut self.reason);
+    }
+
+    fn reason(&self) -> Option<&str> {
+        self.since.map(|_| self.reason.as_str())
+    }
+}
+
+/// The record that a value stands for, beside the traces of other programs.
+fn interpret(
+    service: &str,
+    me: &ReplicaId,
+    lifetime: Duration,
+    value: &[u8],
+    others: Others,
+) -> Result<Record<ReplicaId>, String> {
+    let mut record = codec::decode(service, lifetime, value)?.unwrap_or_else(|| {
+        tracing::warn!(
+            "the register: somebody has changed its value by hand, so nobody trusts it. The leader writes it anew, or a new one does in {lifetime:?}"
+        );
+        Record::first(false, lifetime)
+    });
+    // A leader must recognize its own write.
+    if others.have_written && record.leader.as_ref() != Some(me) {
+        record = record.shared();
+    }
+    Ok(match others.holder {
+        None => record,
+        Some((name, _)) if name == me.id.as_str() => {
+            tracing::warn!(
+                "the register: somebody has removed or replaced the annotation streamraft/value of the Lease, so this replica writes it anew"
+            );
+            Record::first(false, lifetime)
+        }
+        Some((name, duration)) => record.held(Others::quote(&name), duration),
+    })
+}
+
+async fn operate<R: Register>(
+    register: Arc<R>,
+    service: Arc<str>,
+    me: ReplicaId,
+    lifetime: Duration,
+    action: Action<ReplicaId>,
+    hints: Hints,
+) -> Result<Outcome<ReplicaId>, BoxError> {
+    match action {
+        Action::Read => {
+            let Some((found, others)) = read_shared(&*register).await? else {
+                return Ok(Outcome::Read(None));
+            };
+            let record = interpret(&service, &me, lifetime, &found.value, others)?;
+            let version = Some(found.version.into());
+            Ok(Outcome::Read(Some(Arc::new(VersionedRecord {
+                version,
+                record,
+            }))))
+        }
+        Action::Swap(before, record) => {
+            let value = codec::seal(codec::encode(&service, &record));
+            let before = before.map(|before| before.to_string());
+            let swapped = match hints.is_current {
+                true => swap_or_restore(&*register, before.clone(), value).await?,
+                false => register
+                    .swap(before.clone(), value)
+                    .await
+                    .map_err(Into::into)?,
+            };
+            if let Some(version) = swapped {
+                return Ok(Outcome::Swapped(version.into()));
+            }
+            // Otherwise the replica would read and write in turn, as fast as the register answers, without a word.
+            if hints.was_refused {
+                let found = read_shared(&*register).await?;
+                if found.map(|(found, _)| found.version) == before {
+                    return Err(REFUSES.into());
+                }
+            }
+            Ok(Outcome::Conflict)
+        }
+    }
+}

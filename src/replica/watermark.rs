@@ -1,0 +1,119 @@
+//! Carries watermarks between a node and the jobs that need them.
+
+use std::task::{Context, Poll};
+
+use tokio::sync::{mpsc, watch};
+
+use crate::register_election::watermarks::{MAX_NAME_LEN, MAX_WATERMARKS, is_name};
+use crate::register_election::{Election, Input, ReplicaId};
+
+/// See [`Election::watermark`].
+type Shown = watch::Sender<Option<(u64, bool)>>;
+
+/// One mark, as its job sees it.
+#[derive(Debug)]
+pub(crate) struct WatermarkHandle {
+    pub(super) name: String,
+    shown: Shown,
+    /// `None`: a test has no node.
+    requests: Option<mpsc::Sender<Input<ReplicaId>>>,
+}
+
+impl WatermarkHandle {
+    pub(super) fn without_node(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            shown: Shown::new(Some((0, false))),
+            requests: None,
+        }
+    }
+
+    pub(crate) fn get(&self) -> Option<(u64, bool)> {
+        *self.shown.borrow()
+    }
+
+    /// Waits until the register has shown at least this value, and returns the one that it has shown.
+    pub(crate) async fn reached(&self, least: u64) -> u64 {
+        let mut shown = self.shown.subscribe();
+        let found = shown.wait_for(|it| it.is_some_and(|(value, _)| value >= least));
+        let found = found.await.ok().and_then(|it| *it);
+        found.map_or(least, |(value, _)| value)
+    }
+
+    /// Waits until the register has this value, or a greater one. That needs leadership.
+    pub(crate) async fn raise(&self, value: u64) {
+        match &self.requests {
+            // An error: the node was dropped, so the job is, too.
+            Some(node) => drop(node.send(Input::RaiseMark(self.name.clone(), value)).await),
+            None => drop(self.shown.send_replace(Some((value, true)))),
+        }
+        self.reached(value).await;
+    }
+}
+
+/// The node's side of all marks.
+#[derive(Debug)]
+pub(super) struct Watermarks {
+    all: Vec<(String, Shown)>,
+    sender: mpsc::Sender<Input<ReplicaId>>,
+    requests: mpsc::Receiver<Input<ReplicaId>>,
+    /// The version of the record that the jobs have seen.
+    version: Option<Option<std::sync::Arc<str>>>,
+}
+
+impl Watermarks {
+    pub(super) fn new() -> Self {
+        let (sender, requests) = mpsc::channel(MAX_WATERMARKS);
+        Self {
+            all: Vec::new(),
+            sender,
+            requests,
+            version: None,
+        }
+    }
+
+    /// The error says what is wrong with this name, and the cure.
+    pub(super) fn add(&mut self, name: &str) -> Result<WatermarkHandle, String> {
+        if !is_name(name) {
+            return Err(format!(
+                "{name:?}: a name has 1 to {MAX_NAME_LEN} ASCII characters, without spaces, `=`, `\"` and `\\`, such as nightly-backup"
+            ));
+        }
+        if self.all.iter().any(|(other, _)| other == name) {
+            return Err(format!("{name:?} exists already: give each its own name"));
+        }
+        if self.all.len() >= MAX_WATERMARKS {
+            return Err(format!(
+                "{name:?}: there can be {MAX_WATERMARKS}: let one do the work of several"
+            ));
+        }
+        let (name, shown) = (name.to_owned(), Shown::new(None));
+        self.all.push((name.clone(), shown.clone()));
+        self.version = None;
+        Ok(WatermarkHandle {
+            name,
+            shown,
+            requests: Some(self.sender.clone()),
+        })
+    }
+
+    pub(super) fn poll_request(&mut self, cx: &mut Context<'_>) -> Option<Input<ReplicaId>> {
+        match self.requests.poll_recv(cx) {
+            Poll::Ready(request) => request,
+            Poll::Pending => None,
+        }
+    }
+
+    /// Call it before the views show a lease, so that no job begins with an old mark.
+    pub(super) fn show(&mut self, election: &Election<ReplicaId>) {
+        let Some(known) = election.versioned_record() else {
+            return;
+        };
+        if self.version.replace(known.version.clone()).as_ref() != Some(&known.version) {
+            for (name, shown) in &self.all {
+                let mark = election.watermark(name);
+                shown.send_if_modified(|before| std::mem::replace(before, mark) != mark);
+            }
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! One simulated replica: its election, its work, and its restarts.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::schedules::{self, Schedule};
+use super::{Letter, Mail, Process, Stored, date};
+use crate::id::Id;
+use crate::membership::Membership;
+use crate::register_election::{self, Action, Input, Record, Settings, VersionedRecord};
+use crate::sim::protocol::Output;
+use crate::sim::register::{Done, Operation, Outcome};
+use crate::state::{HardState, NodeState, NodeType};
+
+#[derive(Debug)]
+pub(in crate::sim) struct Replica<I> {
+    pub(super) me: Process<I>,
+    pub(in crate::sim) settings: Settings,
+    register: I,
+    pub(in crate::sim) election: register_election::Election<Process<I>>,
+    pub(super) state: NodeState<I>,
+    /// The shares whose work must finish, with their tokens, and when it does.
+    finishes: BTreeMap<(u32, u64), Instant>,
+    pub(super) is_fit: bool,
+    pub(in crate::sim) schedules: Vec<Schedule>,
+    /// The longest lifetime of all machines, so that their schedules agree.
+    period: Duration,
+    started: Instant,
+    /// The process has ended, and another one starts then.
+    restarts_at: Option<Instant>,
+    /// All processes of the cluster that run.
+    running: Rc<()>,
+}
+
+impl<I: Id> Replica<I> {
+    pub(super) fn new(
+        me: Process<I>,
+        settings: Settings,
+        period: Duration,
+        register: I,
+        running: Rc<()>,
+        now: Instant,
+    ) -> Self {
+        Self {
+            election: register_election::Election::new(me.clone(), settings, now),
+            // The others stand for a release without schedules.
+            schedules: match me.1 % 5 {
+                0 => Vec::new(),
+                _ => schedules::all(period),
+            },
+            period,
+            me,
+            settings,
+            register,
+            state: NodeState::new(HardState::new(0, None, Membership::none())),
+            finishes: BTreeMap::new(),
+            is_fit: true,
+            started: now,
+            restarts_at: None,
+            running,
+        }
+    }
+
+    /// Whether this replica wants shares of this division.
+    pub(in crate::sim) fn is_able(&self, shares: u32) -> bool {
+        self.is_fit && self.settings.can_lead && self.settings.shares == shares
+    }
+
+    pub(super) fn handle(&mut self, now: Instant, input: Input<Process<I>>) {
+        if self.restarts_at.is_none() {
+            self.election.handle(now, input);
+            self.look(now);
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        if self.restarts_at.is_some_and(|at| at <= now) {
+            let (id, start) = self.me.clone();
+            let mut settings = self.settings;
+            settings.date += date(now.duration_since(self.started));
+            let (register, running) = (self.register.clone(), Rc::clone(&self.running));
+            *self = Self::new(
+                (id, start + 1),
+                settings,
+                self.period,
+                register,
+                running,
+                now,
+            );
+        }
+        if self.restarts_at.is_none() {
+            let done = self.finishes.iter().filter(|(_, at)| **at <= now);
+            let done: Vec<_> = done.map(|(share, _)| *share).collect();
+            if !done.is_empty() {
+                self.finishes.retain(|_, at| *at > now);
+                self.election.handle(now, Input::SharesDone(done));
+            }
+            self.election.handle_timeout(now);
+            self.look(now);
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        let schedules = self.schedules.iter().filter_map(|it| it.wakes_at);
+        let finishes = self.finishes.values().copied().chain(schedules);
+        self.restarts_at
+            .or_else(|| finishes.chain(self.election.poll_timeout()).min())
+    }
+
+    pub(super) fn receive(&mut self, now: Instant, from: &I, mail: Mail<I>) {
+        let words = self.election.secrets();
+        let is_admitted = mail.words.iter().any(|word| words.contains(word));
+        if mail.to.is_none_or(|to| to == self.me.1 && is_admitted) {
+            self.handle(now, Input::Message((from.clone(), mail.from), mail.message));
+        }
+    }
+
+    /// Lets the schedules act, and shows what has changed.
+    fn look(&mut self, now: Instant) {
+        let age = u64::try_from(now.duration_since(self.started).as_millis());
+        let date = schedules::millis(self.settings.date) + age.unwrap_or(0);
+        for schedule in &mut self.schedules {
+            schedule.act(now, date, &mut self.election);
+        }
+        let (election, state) = (&self.election, &mut self.state);
+        state.node_type = if election.leads() {
+            NodeType::Leader
+        } else {
+            NodeType::Follower
+        };
+        let leader = election.leader().or(election.leads().then_some(&self.me));
+        state.leader = leader.map(|(id, _)| id.clone());
+        state.lease = election.lease().map(|(_, end)| end);
+        state.hard_state.term = election.token();
+        for (number, token, _, is_ending) in election.shares() {
+            if is_ending {
+                // Some work takes longer than it may.
+                let time = self.settings.drain_timeout * (token % 7) as u32 / 5;
+                self.finishes.entry((number, token)).or_insert(now + time);
+            }
+        }
+        if election.is_done() {
+            self.restarts_at = Some(now + self.settings.promise * (self.me.1 % 4));
+        }
+    }
+
+    pub(super) fn poll_output(&mut self) -> Option<Output<I, Letter<I>, Stored<I>>> {
+        let start = self.me.1;
+        Some(match self.election.poll_output()? {
+            register_election::Output::Send((id, to), message) => {
+                let (from, to, words) = (start, Some(to), self.election.secrets().to_vec());
+                Output::Send(
+                    id,
+                    Letter::Peer(Mail {
+                        from,
+                        to,
+                        words,
+                        message,
+                    }),
+                )
+            }
+            register_election::Output::Operate(number, action) => {
+                let (before, write) = match action {
+                    Action::Read => (None, None),
+                    Action::Swap(before, record) => (before, Some(record)),
+                };
+                let operation = Operation {
+                    number: u64::from(start) << 32 | number,
+                    before: before.and_then(|version| version.parse().ok()),
+                    write,
+                };
+                Output::Send(self.register.clone(), Letter::Operation(operation))
+            }
+        })
+    }
+
+    pub(super) fn finish(&mut self, now: Instant, done: Done<Record<Process<I>>>) {
+        let version = done.version.map(|version| version.to_string().into());
+        let outcome = match (done.outcome, version) {
+            (Outcome::Read(record), version) => register_election::Outcome::Read(
+                record.map(|record| VersionedRecord { version, record }.into()),
+            ),
+            (Outcome::Swapped, Some(version)) => register_election::Outcome::Swapped(version),
+            (Outcome::Conflict, _) => register_election::Outcome::Conflict,
+            _ => register_election::Outcome::Unknown,
+        };
+        if done.number >> 32 == u64::from(self.me.1) {
+            let number = done.number & u64::from(u32::MAX);
+            self.election.set_next_secret(done.number.into());
+            self.handle(now, Input::Done(number, outcome));
+        }
+    }
+}

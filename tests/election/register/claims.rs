@@ -1,0 +1,254 @@
+//! Only the register makes a leader, and a leader counts only on replicas that have read it.
+
+use super::world::World;
+use super::*;
+use crate::cluster::ms;
+
+/// A record as a leader of this release writes it.
+fn guarded(token: u64, leader: u8, members: &[u8]) -> Record<u8> {
+    let mut record = record(token, leader, members);
+    let words = format!("\"{token:x} 0 c b a\"");
+    record.more.insert("words".into(), words);
+    record
+}
+
+impl Replica {
+    /// A replica whose next word is `0xd`, and that has read this record.
+    fn guarding(record: &Record<u8>) -> Self {
+        let mut replica = Self::new();
+        replica.election.set_next_secret(0xd);
+        replica.finds(record);
+        replica
+    }
+
+    /// Replaces leader 9.
+    fn succeeding(record: &Record<u8>) -> Self {
+        let mut replica = Self::guarding(record);
+        replica.handle(Input::Message(9, Message::Ended));
+        replica.swapped();
+        replica.value = None;
+        replica
+    }
+}
+
+/// Even a member has only shown that it can read the register.
+#[test]
+fn no_heartbeat_gives_a_right_before_the_register_names_its_sender() {
+    let real = guarded(1_000, 9, &[1, 2]);
+    for sender in [2, 7] {
+        let forged = record(1 << 61, sender, &[1]);
+        let mut leader = Replica::succeeding(&real);
+        assert_eq!(leader.hears_that(&forged, true), None);
+        assert_eq!(leader.lease(), Some(450));
+
+        let mut member = Replica::guarding(&real);
+        member.hears_that(&forged, true);
+        member.handle(Input::Message(sender, Message::Ended));
+        assert_eq!((member.writes(), member.election.token()), (None, 1_000));
+        assert!(member.hears(&real).is_some());
+    }
+}
+
+#[test]
+fn a_member_answers_a_new_leader_before_a_slow_register_has_confirmed_it() {
+    let mut member = Replica::guarding(&guarded(1_000, 9, &[1, 2]));
+    member.at(PROMISE);
+    assert!(member.writes().is_some());
+    member.value = None;
+    let winner = guarded(2_000, 2, &[1]);
+    assert!(member.hears(&winner).is_some());
+    assert_eq!(member.election.leader(), Some(&2));
+    member.done(Outcome::Conflict);
+    member.at(900);
+    member.finds(&winner);
+    member.at(900 + PROMISE - 1);
+    assert_eq!(member.writes(), None, "it keeps still from the read on");
+}
+
+#[test]
+fn an_unexpected_leader_costs_three_reads_and_then_one_in_ten_seconds() {
+    let real = guarded(1_000, 9, &[1]);
+    let mut member = Replica::guarding(&real);
+    let (value, mut reads) = (member.value.take(), 0);
+    for round in 0..250 {
+        member.at(round * 100);
+        assert!(member.hears(&real).is_some());
+        member.hears_that(&record(5_000 + round, 7, &[]), true);
+        if member.reads() {
+            reads += 1;
+            member.done(Outcome::Read(value.clone()));
+        }
+    }
+    assert_eq!(reads, 5);
+}
+
+#[test]
+fn an_unauthenticated_sender_gets_nothing() {
+    let mut leader = Replica::leading(&[]);
+    leader.handle(Input::Guest(7, Message::Hello));
+    leader.at(1_000);
+    assert!(leader.sent.iter().all(|(to, _)| *to != 7));
+
+    let old = record(1_000, 9, &[1]);
+    let mut member = Replica::guarding(&old);
+    let (round, entry, is_over) = (1, member.entry(&old), true);
+    member.handle(Input::Guest(
+        9,
+        Message::Heartbeat {
+            round,
+            entry,
+            is_over,
+        },
+    ));
+    member.handle(Input::Guest(9, Message::Ended));
+    assert_eq!(member.writes(), None);
+    assert!(member.sent.iter().all(|(_, it)| *it == Message::Hello));
+}
+
+#[test]
+fn a_new_leader_adds_a_word_and_sends_none() {
+    let leader = Replica::succeeding(&guarded(30 * 512, 9, &[1, 2]));
+    assert_eq!(leader.election.secrets(), [0xd, 0xc, 0xb]);
+    assert!(leader.last_heartbeat(2).is_some());
+    assert!(!format!("{:?}", leader.sent).contains("words"));
+    assert!(!format!("{:?}", leader.election).contains("d c b"));
+}
+
+/// It has sent the words to anybody, and has made anybody a member.
+#[test]
+fn neither_words_nor_members_count_after_a_leader_of_an_earlier_release() {
+    let leader = Replica::succeeding(&Record {
+        token: 2_000,
+        ..guarded(1_000, 9, &[1, 2])
+    });
+    assert_eq!(leader.election.secrets(), [0xd]);
+    assert_eq!(leader.election.record().expect("it leads").members, [0; 0]);
+}
+
+#[test]
+fn a_change_of_the_leader_costs_a_dozen_reads_however_many_follow() {
+    let mut world = World::new(24, 0);
+    for end in [World::kill, World::kill_with_proof, World::stop] {
+        // The youngest replica is the heir, and no member.
+        world.start(0);
+        world.run(2_000);
+        world.forget();
+        let leader = world.leader();
+        end(&mut world, leader);
+        world.run(1_500);
+        let next = world.leader();
+        assert!(next != leader && world.reads <= 12, "{}", world.reads);
+        assert!(world.replicas.values().all(|it| it.leader() == Some(&next)));
+    }
+    world.run(16_000);
+    let next = Some(world.leader());
+    let mut records = world.replicas.values().filter_map(Election::record);
+    assert!(records.all(|it| it.leader == next), "all have read by now");
+}
+
+#[test]
+fn a_leader_that_the_register_has_not_confirmed_gives_no_share() {
+    let mut world = World::new(8, 64);
+    world.kill(world.leader());
+    world.run(1_000);
+    world.is_away = true;
+    let (leader, before) = (Some(world.leader()), world.loads());
+    world.run(4_000);
+    let is_unsure = |id: &&u8| world.replicas[id].record().expect("a record").leader != leader;
+    let unsure: Vec<&u8> = before.keys().filter(is_unsure).collect();
+    assert!(!unsure.is_empty() && unsure.iter().all(|id| world.loads()[id] <= before[id]));
+    assert_eq!(world.loads().values().sum::<usize>(), 64);
+    world.is_away = false;
+    world.run(12_000);
+    assert!(world.is_even(64), "{:?}", world.loads());
+}
+
+#[test]
+fn orders_of_a_false_leader_block_no_later_ones() {
+    let mut world = World::new(3, 6);
+    let (leader, member) = (world.leader(), world.another());
+    let victim = 6 - leader - member;
+    let order = serde_json::json!({ "token": [1_u64 << 40, 1], "count": 6, "hold": u64::MAX, "reported_at": 1, "shares": [] });
+    let order = Message::Order(serde_json::from_value(order).expect("an order"));
+    world.tell(victim, Input::Message(member, order.clone()));
+    world.run(100);
+    assert_eq!(world.longest_gap, ms(0), "nobody follows the sender");
+
+    let (version, record) = (None, record(1 << 40, member, &[victim]));
+    let (round, entry, is_over) = (1, Arc::new(VersionedRecord { version, record }), false);
+    world.tell(victim, Input::Message(leader, Message::Heir(member.into())));
+    world.tell(
+        victim,
+        Input::Message(
+            member,
+            Message::Heartbeat {
+                round,
+                entry,
+                is_over,
+            },
+        ),
+    );
+    world.tell(victim, Input::Message(member, order));
+    world.run(25_000);
+    assert!(
+        world.longest_gap > ms(0) && world.is_even(6),
+        "{:?}",
+        world.loads()
+    );
+}
+
+/// The world checks that leases and shares never overlap.
+#[test]
+fn replicas_that_cannot_connect_take_over_within_seconds_after_clean_stops() {
+    let mut world = World::new(3, 6);
+    for is_legacy in [true, false] {
+        world.forget();
+        let mut stopped_at = world.now;
+        for old in Vec::from_iter(world.replicas.keys().copied()) {
+            let new = world.start(6);
+            world.legacy.extend(is_legacy.then_some(new));
+            world.run(7_000);
+            world.stop(old);
+            stopped_at = world.now;
+        }
+        world.run(40_000);
+        let (_, began) = world.leases.last_key_value().expect("a lease");
+        assert!(*began - stopped_at <= ms(6_000), "{:?}", world.leases);
+        assert!(world.longest_gap <= ms(8_000), "{:?}", world.longest_gap);
+        assert!(world.is_even(6), "{:?}", world.loads());
+    }
+}
+
+#[test]
+fn followers_keep_their_shares_while_leaders_change_faster_than_they_read() {
+    let mut world = World::new(10, 10);
+    for _ in 0..4 {
+        world.tell(world.leader(), Input::Resign);
+        world.run(2_200);
+    }
+    assert_eq!((world.leases.len(), world.longest_gap), (5, ms(0)));
+}
+
+#[test]
+fn no_claim_counts_after_the_register_has_refuted_one() {
+    let mut replica = Replica::guarding(&guarded(1_000, 9, &[2]));
+    for time in (0..20_000).step_by(100) {
+        replica.at(time);
+        let is_followed = replica.hears(&record(2_000, 2, &[3])).is_some();
+        assert!(is_followed || time > 0);
+        assert!(!is_followed || time < 17_000);
+    }
+}
+
+#[test]
+fn an_unconfirmed_leader_gets_no_promise_beyond_the_lifetime() {
+    let mut member = Replica::guarding(&guarded(1_000, 9, &[1, 2]));
+    let promise = ms(LIFETIME + 1);
+    assert_eq!(
+        member.hears(&Record {
+            promise,
+            ..record(2_000, 2, &[1])
+        }),
+        None
+    );
+}

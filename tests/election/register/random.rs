@@ -1,0 +1,48 @@
+//! Replicas that share a register and nothing else, under random faults.
+
+use streamraft::register_election::Settings;
+use streamraft::sim::{Builder, Cluster, Protocol};
+
+use crate::cluster::ms;
+use support::cores::run_random;
+
+/// The number of seeds in a plain `cargo test`.
+const FEW: u64 = 15;
+
+/// One to five machines. In some runs, a rolling update is under way, and each machine has settings of its own.
+pub(crate) fn cluster(seed: u64) -> Builder<impl Protocol<Id = u64>> {
+    // Only the last one leaves room for the longest promise.
+    let lifetime = [600, 900, 1_500, 4_800][seed as usize / 4 % 4];
+    let drain = [0, 0, 150, 600][seed as usize / 15 % 4];
+    let members = [3, 2, 1, 3][seed as usize / 60 % 4];
+    let is_mixed = (seed / 7).is_multiple_of(4);
+    let shares = [0, 5, 2, 9][seed as usize / 3 % 4];
+    let hold = [600, 300, 1_200][seed as usize / 2 % 3];
+    let calm = [0, 700, 2_000][seed as usize / 11 % 3];
+    // Some clocks are minutes ahead.
+    let minutes = (seed / 13).is_multiple_of(3);
+    Cluster::register_elections(1..=1 + seed % 5, 9, move |id| {
+        let percent = if is_mixed {
+            [100, 200, 50, 140, 70][*id as usize % 5]
+        } else {
+            100
+        };
+        Settings {
+            promise: ms(150 * percent / 100),
+            lifetime: ms(lifetime * percent / 100),
+            drain_timeout: ms(drain),
+            members,
+            // A rolling update that changes the number of shares is under way.
+            shares: shares + u32::from(is_mixed && shares > 0 && id % 2 == 0),
+            hold: ms(hold),
+            calm: ms(calm),
+            date: if minutes { id % 3 * 60 * 512 } else { 0 },
+            ..Settings::default()
+        }
+    })
+}
+
+#[test]
+fn no_random_fault_breaks_an_invariant_of_replicas_with_a_register() {
+    run_random("simulation of a register", FEW, cluster);
+}

@@ -1,0 +1,318 @@
+//! Several replicas and their register, on virtual time. Messages and the register take a millisecond each way.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use streamraft::register_election::{
+    Action, Election, Input, Message, Outcome, Output, Record, Settings, VersionedRecord,
+};
+
+use crate::cluster::ms;
+
+pub(crate) enum Event {
+    Input(u8, Input<u8>),
+    Operation(u8, u64, Action<u8>),
+}
+
+pub(crate) struct World {
+    pub(crate) start: Instant,
+    pub(crate) now: Duration,
+    pub(crate) events: BTreeMap<(Duration, u64), Event>,
+    pub(crate) replicas: BTreeMap<u8, Election<u8>>,
+    pub(crate) started: u8,
+    pub(crate) value: Option<Arc<VersionedRecord<u8>>>,
+    versions: u64,
+    /// The replicas of 0.1.1, which know no words and connect only with each other.
+    pub(crate) legacy: BTreeSet<u8>,
+    pub(crate) reads: usize,
+    /// The time for a message between two replicas.
+    pub(crate) delay: Duration,
+    /// The token of each lease, and when it began.
+    pub(crate) leases: BTreeMap<u64, Duration>,
+    /// The register does not answer.
+    pub(crate) is_away: bool,
+    /// The work on a share never ends by itself.
+    pub(crate) is_endless: bool,
+    /// Until this time, these messages are lost.
+    pub(crate) lost: (Duration, fn(&Message<u8>) -> bool),
+    /// Owners are not recorded.
+    pub(crate) is_unseen: bool,
+    /// The owner of each share, with its token, and since when there is none.
+    pub(crate) owners: BTreeMap<u32, (u8, u64)>,
+    gaps: BTreeMap<u32, Duration>,
+    /// How often a share has got another owner, and the longest time without one.
+    pub(crate) moves: usize,
+    pub(crate) longest_gap: Duration,
+    /// The number of moves and the longest gap, as counted by the leaders.
+    pub(crate) counted: (usize, Duration),
+    /// The largest number of shares that had no owner at the same time.
+    pub(crate) most_free: usize,
+}
+
+impl World {
+    /// Replicas with this many shares, some time after the start.
+    pub(crate) fn new(replicas: u8, shares: u32) -> Self {
+        let record = Record {
+            number: 0,
+            token: 0,
+            leader: None,
+            is_free: true,
+            members: Vec::new(),
+            promise: Duration::ZERO,
+            lifetime: Settings::default().lifetime,
+            more: BTreeMap::new(),
+        };
+        let version = Some("0".into());
+        let mut world = Self {
+            start: Instant::now(),
+            now: Duration::ZERO,
+            events: BTreeMap::new(),
+            replicas: BTreeMap::new(),
+            started: 0,
+            value: Some(Arc::new(VersionedRecord { version, record })),
+            versions: 0,
+            legacy: BTreeSet::new(),
+            reads: 0,
+            delay: ms(1),
+            leases: BTreeMap::new(),
+            is_away: false,
+            is_endless: false,
+            lost: (Duration::ZERO, |_| false),
+            is_unseen: shares > 1_000,
+            owners: BTreeMap::new(),
+            gaps: BTreeMap::new(),
+            moves: 0,
+            longest_gap: Duration::ZERO,
+            counted: (0, Duration::ZERO),
+            most_free: 0,
+        };
+        for _ in 0..replicas {
+            world.start(shares);
+        }
+        world.run(10_000);
+        world.forget();
+        world
+    }
+
+    pub(crate) fn start(&mut self, shares: u32) -> u8 {
+        self.started += 1;
+        let settings = Settings {
+            shares,
+            drain_timeout: ms(3_000),
+            date: self.now.as_secs() * 512,
+            ..Settings::default()
+        };
+        let replica = Election::new(self.started, settings, self.start + self.now);
+        self.replicas.insert(self.started, replica);
+        self.started
+    }
+
+    pub(crate) fn leader(&self) -> u8 {
+        let mut leaders = self.replicas.iter().filter(|(_, it)| it.lease().is_some());
+        *leaders.next().expect("a leader").0
+    }
+
+    pub(crate) fn another(&self) -> u8 {
+        let leader = self.leader();
+        *self.replicas.keys().find(|id| **id != leader).unwrap()
+    }
+
+    pub(crate) fn victim(&self, leads: bool) -> u8 {
+        if leads { self.leader() } else { self.another() }
+    }
+
+    /// The process ends at once.
+    pub(crate) fn kill(&mut self, id: u8) {
+        self.replicas.remove(&id);
+        self.look();
+    }
+
+    pub(crate) fn kill_with_proof(&mut self, id: u8) {
+        self.kill(id);
+        for other in 1..=self.started {
+            self.put(
+                ms(2),
+                Event::Input(other, Input::Message(id, Message::Ended)),
+            );
+        }
+    }
+
+    pub(crate) fn stop(&mut self, id: u8) {
+        self.tell(id, Input::Stop);
+    }
+
+    pub(crate) fn tell(&mut self, id: u8, input: Input<u8>) {
+        self.put(ms(0), Event::Input(id, input));
+    }
+
+    fn put(&mut self, after: Duration, event: Event) {
+        self.versions += 1;
+        self.events.insert((self.now + after, self.versions), event);
+    }
+
+    pub(crate) fn run(&mut self, millis: u64) {
+        let end = self.now + ms(millis);
+        loop {
+            let wakes = self.replicas.iter().filter_map(|(id, replica)| {
+                let at = replica
+                    .poll_timeout()?
+                    .saturating_duration_since(self.start);
+                Some((at.max(self.now), *id))
+            });
+            let wake = wakes.min();
+            let event = self.events.keys().next().copied();
+            match (event, wake) {
+                (Some((at, _)), wake) if wake.is_none_or(|(other, _)| at <= other) && at <= end => {
+                    self.now = at.max(self.now);
+                    let (_, event) = self.events.pop_first().unwrap();
+                    self.handle(event);
+                }
+                (_, Some((at, id))) if at <= end => {
+                    self.now = at;
+                    let now = self.start + at;
+                    self.replicas.get_mut(&id).unwrap().handle_timeout(now);
+                    self.take_outputs(id);
+                }
+                _ => break,
+            }
+        }
+        self.now = end;
+        self.look();
+    }
+
+    fn handle(&mut self, event: Event) {
+        match event {
+            Event::Input(id, input) => {
+                if let Some(replica) = self.replicas.get_mut(&id) {
+                    if !self.legacy.contains(&id) {
+                        replica.set_next_secret(self.versions.into());
+                    }
+                    replica.handle(self.start + self.now, input);
+                    self.take_outputs(id);
+                }
+            }
+            Event::Operation(id, number, action) => {
+                self.reads += usize::from(action == Action::Read);
+                let outcome = match action {
+                    _ if self.is_away => Outcome::Unknown,
+                    Action::Swap(before, record) => {
+                        let found = self.value.as_ref().and_then(|it| it.version.clone());
+                        if found == before {
+                            self.versions += 1;
+                            let version: Arc<str> = self.versions.to_string().into();
+                            let entry = VersionedRecord {
+                                version: Some(Arc::clone(&version)),
+                                record,
+                            };
+                            self.value = Some(Arc::new(entry));
+                            Outcome::Swapped(version)
+                        } else {
+                            Outcome::Conflict
+                        }
+                    }
+                    _ => Outcome::Read(self.value.clone()),
+                };
+                self.put(ms(1), Event::Input(id, Input::Done(number, outcome)));
+            }
+        }
+    }
+
+    fn can_connect(&self, from: u8, to: u8) -> bool {
+        let words = |id| self.replicas.get(&id).map_or(&[][..], Election::secrets);
+        match [from, to].map(|id| self.legacy.contains(&id)) {
+            [false, false] => words(from).iter().any(|word| words(to).contains(word)),
+            [one, other] => one && other,
+        }
+    }
+
+    fn take_outputs(&mut self, id: u8) {
+        let now = self.start + self.now;
+        loop {
+            let replica = self.replicas.get_mut(&id).unwrap();
+            if replica.is_draining() {
+                replica.handle(now, Input::WorkDone);
+            }
+            let shares = replica.shares().filter(|it| it.3 && !self.is_endless);
+            let done: Vec<_> = shares.map(|(number, token, ..)| (number, token)).collect();
+            if !done.is_empty() {
+                replica.handle(now, Input::SharesDone(done));
+            }
+            match replica.poll_output() {
+                Some(Output::Send(_, message))
+                    if self.now < self.lost.0 && (self.lost.1)(&message) => {}
+                Some(Output::Send(to, _)) if !self.can_connect(id, to) => {}
+                Some(Output::Send(to, message)) => {
+                    self.put(self.delay, Event::Input(to, Input::Message(id, message)));
+                }
+                Some(Output::Operate(number, action)) => {
+                    self.put(ms(1), Event::Operation(id, number, action));
+                }
+                _ => break,
+            }
+        }
+        for (gap, has_moved) in self.replicas.get_mut(&id).unwrap().take_share_gaps() {
+            self.counted.0 += usize::from(has_moved);
+            self.counted.1 = self.counted.1.max(gap);
+        }
+        if let Some((token, _)) = self.replicas[&id].lease() {
+            let ends = self.replicas.values().filter_map(Election::lease);
+            assert!(
+                ends.filter(|(_, end)| now < *end).count() <= 1,
+                "two leases"
+            );
+            self.leases.entry(token).or_insert(self.now);
+        }
+        let free = self.replicas[&id].free_shares();
+        self.most_free = self.most_free.max(free.unwrap_or(0));
+        if self.replicas[&id].is_done() {
+            self.replicas.remove(&id);
+        }
+        self.look();
+    }
+
+    /// Records the owner of each share, and checks that no share has two.
+    fn look(&mut self) {
+        if self.is_unseen {
+            return;
+        }
+        let now = self.start + self.now;
+        let mut owners = BTreeMap::new();
+        for (id, replica) in &self.replicas {
+            for (number, token, _, _) in replica.shares().filter(|(_, _, end, _)| now < *end) {
+                let before = owners.insert(number, (*id, token));
+                assert_eq!(before, None, "the share {number} has two owners");
+            }
+        }
+        let lost: Vec<u32> = self.owners.keys().copied().collect();
+        for number in lost.into_iter().filter(|it| !owners.contains_key(it)) {
+            self.gaps.entry(number).or_insert(self.now);
+        }
+        for (number, owner) in owners {
+            let before = self.owners.insert(number, owner);
+            let gap = self.gaps.remove(&number).map(|since| self.now - since);
+            self.longest_gap = self.longest_gap.max(gap.unwrap_or_default());
+            if let Some(before) = before.filter(|before| *before != owner) {
+                assert!(before.1 < owner.1, "tokens grow");
+                self.moves += usize::from(before.0 != owner.0);
+            }
+        }
+    }
+
+    pub(crate) fn forget(&mut self) {
+        (self.reads, self.moves, self.longest_gap) = (0, 0, Duration::ZERO);
+        (self.counted, self.most_free) = ((0, Duration::ZERO), 0);
+    }
+
+    /// How many shares each replica owns.
+    pub(crate) fn loads(&self) -> BTreeMap<u8, usize> {
+        let loads = self.replicas.iter();
+        loads.map(|(id, it)| (*id, it.shares().count())).collect()
+    }
+
+    pub(crate) fn is_even(&self, shares: usize) -> bool {
+        let loads: BTreeSet<usize> = self.loads().into_values().collect();
+        self.loads().values().sum::<usize>() == shares
+            && loads.last().unwrap() - loads.first().unwrap() <= 1
+    }
+}

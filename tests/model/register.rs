@@ -1,0 +1,202 @@
+//! Model check of elections through a register: two and three replicas that run as usual, with up to two faults at any moment.
+//!
+//! Messages and the register are quick, and events come in order. A fault loses or delays a message or an operation, or pauses,
+//! stops or kills a replica, deletes the value, or forges messages. Versions are digests, as in S3.
+//! A state is identified by the faults that led to it, so different states are never confused.
+
+mod world;
+
+use stateright::{Model, Property};
+
+use crate::run::{Search, check, detect, is_large};
+use world::{Event, Fault, World};
+
+/// Microseconds in a millisecond. All times are in microseconds.
+const MS: u64 = 1_000;
+
+/// Long enough for a member to take over.
+const LONG: u64 = 600 * MS;
+
+/// The bounds of a run.
+struct Bounds {
+    name: &'static str,
+    replicas: u8,
+    faults: u8,
+    /// The first fault happens within this time. Until then, everything repeats with each heartbeat and each renewal.
+    first: u64,
+    /// Each further fault happens at most this long after the last one.
+    next: u64,
+    /// How long a record is valid, in seconds. It is renewed three times in this time.
+    lifetime: u64,
+    /// The rates that a clock may have, in percent.
+    rates: &'static [u64],
+    /// If there are any, the first fault is one of these. After a deletion, each run goes on until the lifetime has ended.
+    begins: &'static [Fault],
+    /// All replicas raise a mark as time passes.
+    has_mark: bool,
+}
+
+impl Model for Bounds {
+    type State = World;
+    /// `None`: nothing goes wrong with the next event.
+    type Action = Option<Fault>;
+
+    fn init_states(&self) -> Vec<World> {
+        let mut all: Vec<Vec<u64>> = vec![Vec::new()];
+        for _ in 0..self.replicas {
+            let pairs = all
+                .iter()
+                .flat_map(|it| self.rates.iter().map(move |rate| (it, rate)));
+            all = pairs
+                .map(|(it, rate)| [&it[..], &[*rate]].concat())
+                .collect();
+        }
+        let worlds = all.into_iter().map(|rates| World::new(self, rates));
+        worlds.collect()
+    }
+
+    fn actions(&self, world: &World, actions: &mut Vec<Option<Fault>>) {
+        let is_early = |(at, _): &(u64, Event)| *at <= world.faults_until;
+        let next = world.next().filter(|it| is_early(it) && world.faults > 0);
+        if let Some((_, event)) = next {
+            actions.push(None);
+            let is_operation = matches!(event, Event::Operation(..));
+            let fits = |fault: &&Fault| (**fault == Fault::Delete) == is_operation;
+            actions.extend(self.begins.iter().filter(fits).copied().map(Some));
+            if self.begins.is_empty() || !world.history.is_empty() {
+                actions.extend(World::faults(&event).into_iter().map(Some));
+            }
+        }
+    }
+
+    fn next_state(&self, world: &World, action: Option<Fault>) -> Option<World> {
+        let mut world = world.clone();
+        let (at, event) = world.next()?;
+        match action {
+            None => world.take(at, event),
+            Some(fault) => {
+                world.fail(at, event, fault);
+                world.faults_until = at + self.next;
+            }
+        }
+        if world.faults == 0 {
+            // No further fault can happen, so there is only one way to continue.
+            let lifetime = u64::from(self.begins == [Fault::Delete]) * self.lifetime * 1_000 * MS;
+            world.run(at + 3 * LONG + lifetime);
+        }
+        Some(world)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        <Self as Search>::properties()
+    }
+}
+
+impl Search for Bounds {
+    type Model = Self;
+    type State = World;
+    type Fault = String;
+
+    fn model(self) -> (&'static str, Self) {
+        (self.name, self)
+    }
+
+    fn judge(_: &Self, world: &World) -> Option<String> {
+        world.broken.clone()
+    }
+}
+
+fn two() -> Bounds {
+    Bounds {
+        name: "register-two",
+        replicas: 2,
+        faults: 2,
+        first: if is_large() { 700 * MS } else { 100 * MS },
+        next: if is_large() { 4 * LONG } else { LONG },
+        lifetime: if is_large() { 2 } else { 30 },
+        rates: &[95, 105],
+        begins: &[],
+        has_mark: false,
+    }
+}
+
+#[test]
+fn leases_of_two_replicas_with_a_register_never_overlap() {
+    check(two());
+}
+
+#[test]
+fn leases_of_three_replicas_with_a_register_never_overlap() {
+    let three = Bounds {
+        name: "register-three",
+        replicas: 3,
+        rates: if is_large() { two().rates } else { &[100] },
+        ..two()
+    };
+    check(three);
+}
+
+#[test]
+fn leases_do_not_overlap_after_the_value_of_the_register_was_deleted() {
+    let deleted = Bounds {
+        name: "register-deleted",
+        faults: if is_large() { 3 } else { 2 },
+        first: 700 * MS,
+        lifetime: 2,
+        begins: &[Fault::Delete],
+        ..two()
+    };
+    check(deleted);
+}
+
+#[test]
+fn one_replica_raises_a_mark_to_each_value_and_all_later_leaders_know_it() {
+    let marks = Bounds {
+        name: "register-marks",
+        first: 350 * MS,
+        next: if is_large() { two().next } else { LONG / 4 },
+        rates: &[100],
+        has_mark: true,
+        ..two()
+    };
+    check(marks);
+}
+
+#[test]
+fn forged_messages_make_no_second_leader() {
+    let forged = Bounds {
+        name: "register-forged",
+        replicas: 3,
+        faults: if is_large() { 3 } else { 2 },
+        first: 100 * MS,
+        next: if is_large() { LONG } else { LONG / 4 },
+        rates: &[100],
+        begins: &[Fault::Forge],
+        ..two()
+    };
+    check(forged);
+}
+
+/// With this lifetime, a promise ends at one second, so each run outlasts it.
+#[test]
+fn leases_do_not_overlap_after_a_pause_has_lengthened_the_promise() {
+    let busy = Bounds {
+        name: "register-busy",
+        faults: if is_large() { 3 } else { 2 },
+        first: 100 * MS,
+        next: LONG,
+        lifetime: 2,
+        begins: &[Fault::Pause(LONG / 2), Fault::Pause(LONG * 3 / 4)],
+        ..two()
+    };
+    check(busy);
+}
+
+#[test]
+fn the_model_of_a_register_detects_clocks_beyond_the_drift_limit() {
+    let beyond = Bounds {
+        rates: &[80, 120],
+        ..two()
+    };
+    detect(beyond, |_| true);
+}

@@ -1,0 +1,348 @@
+//! One state of the model: the replicas, the register, and the events that are under way.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use streamraft::register_election::{
+    Action, Election, Input, Message, Outcome, Output, Record, Settings, VersionedRecord,
+};
+
+use super::{Bounds, LONG, MS};
+use crate::run::is_large;
+
+const MARK: &str = "hourly";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Fault {
+    Lose,
+    /// A message or an operation arrives late.
+    Delay(u64),
+    /// The operation takes effect, and the answer is lost.
+    LoseAnswer,
+    Pause(u64),
+    /// Nothing that the replica sends arrives any more.
+    Cut,
+    Crash,
+    /// The others learn for certain that the process has ended.
+    ProvenCrash,
+    /// No real fault: the replica is told to stop, so a leader hands over.
+    Stop,
+    /// Somebody deletes the value.
+    Delete,
+    /// The last replica, which can only read the register, says that it has led and hands over.
+    Forge,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Event {
+    Wake(usize),
+    Input(usize, Input<u8>),
+    Operation(usize, u64, Action<u8>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct World {
+    origin: Instant,
+    now: u64,
+    events: BTreeMap<(u64, u64), Event>,
+    count: u64,
+    replicas: Vec<Option<Election<u8>>>,
+    rates: Vec<u64>,
+    paused_until: Vec<u64>,
+    cut: Option<usize>,
+    value: Option<Arc<VersionedRecord<u8>>>,
+    pub(super) faults: u8,
+    /// The next fault happens before this time.
+    pub(super) faults_until: u64,
+    /// The last lease: its token and its holder.
+    leased: (u64, usize),
+    /// The replica that has brought each value of the mark. `None`: nobody raises a mark.
+    marks: Option<BTreeMap<u64, usize>>,
+    pub(super) broken: Option<String>,
+    /// The number of events so far.
+    steps: u64,
+    /// The faults so far, each with the number of its event.
+    pub(super) history: Vec<(u64, Fault)>,
+}
+
+impl Hash for World {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.rates, &self.history, self.steps).hash(state);
+    }
+}
+
+impl PartialEq for World {
+    fn eq(&self, other: &Self) -> bool {
+        let key = |world: &Self| (world.rates.clone(), world.history.clone(), world.steps);
+        key(self) == key(other)
+    }
+}
+
+impl World {
+    /// All replicas have run for a while, so one leads and the others are its members.
+    pub(super) fn new(bounds: &Bounds, rates: Vec<u64>) -> Self {
+        let (origin, count) = (Instant::now(), usize::from(bounds.replicas));
+        let settings = Settings {
+            lifetime: Duration::from_secs(bounds.lifetime),
+            drain_timeout: Duration::ZERO,
+            ..Settings::default()
+        };
+        let replicas = (0..bounds.replicas).map(|id| Some(Election::new(id, settings, origin)));
+        let record = Record {
+            number: 0,
+            token: 0,
+            leader: None,
+            is_free: true,
+            members: Vec::new(),
+            promise: settings.promise,
+            lifetime: settings.lifetime,
+            more: BTreeMap::new(),
+        };
+        let version = Some("0".into());
+        let mut world = Self {
+            origin,
+            now: 0,
+            events: BTreeMap::new(),
+            count: 0,
+            replicas: replicas.collect(),
+            rates,
+            paused_until: vec![0; count],
+            cut: None,
+            value: Some(Arc::new(VersionedRecord { version, record })),
+            faults: bounds.faults,
+            faults_until: 1_500 * MS + bounds.first,
+            leased: (0, 0),
+            marks: bounds.has_mark.then(BTreeMap::new),
+            broken: None,
+            steps: 0,
+            history: Vec::new(),
+        };
+        world.run(1_500 * MS);
+        let members = world.value.as_ref().map(|it| it.record.members.len());
+        assert_eq!(members, Some(count - 1), "{world:?}");
+        world
+    }
+
+    pub(super) fn run(&mut self, until: u64) {
+        while let Some((at, event)) = self.next().filter(|(at, _)| *at <= until) {
+            self.take(at, event);
+        }
+    }
+
+    fn clock(&self, id: usize, time: u64) -> Instant {
+        self.origin + Duration::from_micros(time * self.rates[id] / 100)
+    }
+
+    /// The next event, and when it happens.
+    pub(super) fn next(&self) -> Option<(u64, Event)> {
+        let wakes = self
+            .replicas
+            .iter()
+            .enumerate()
+            .filter_map(|(id, replica)| {
+                let due = replica.as_ref()?.poll_timeout()? - self.origin;
+                let due = u64::try_from(due.as_nanos().div_ceil(1_000)).expect("soon");
+                let at = (due * 100).div_ceil(self.rates[id]);
+                Some((at.max(self.paused_until[id]).max(self.now), Event::Wake(id)))
+            });
+        let posted = self.events.first_key_value();
+        let posted = posted.map(|((at, _), event)| (*at, event.clone()));
+        posted.into_iter().chain(wakes).min_by_key(|(at, _)| *at)
+    }
+
+    fn post(&mut self, at: u64, event: Event) {
+        self.count += 1;
+        self.events.insert((at, self.count), event);
+    }
+
+    /// Removes the next event from the queue, unless it is a timer.
+    fn remove(&mut self, event: &Event) {
+        if !matches!(event, Event::Wake(_)) {
+            self.events.pop_first();
+        }
+    }
+
+    pub(super) fn take(&mut self, at: u64, event: Event) {
+        self.remove(&event);
+        self.steps += 1;
+        self.now = at;
+        match event {
+            Event::Operation(id, number, action) => {
+                let outcome = self.operate(action);
+                self.post(at + 2 * MS, Event::Input(id, Input::Done(number, outcome)));
+            }
+            Event::Wake(id) => self.call(id, None),
+            Event::Input(id, input) if self.paused_until[id] > at => {
+                self.post(self.paused_until[id], Event::Input(id, input));
+            }
+            Event::Input(id, input) => self.call(id, Some(input)),
+        }
+    }
+
+    fn operate(&mut self, action: Action<u8>) -> Outcome<u8> {
+        let current = self.value.as_ref().and_then(|it| it.version.clone());
+        match action {
+            Action::Swap(before, _) if before != current => Outcome::Conflict,
+            Action::Swap(_, record) => {
+                let mut digest = DefaultHasher::new();
+                record.hash(&mut digest);
+                let version: Arc<str> = digest.finish().to_string().into();
+                self.value = Some(Arc::new(VersionedRecord {
+                    version: Some(Arc::clone(&version)),
+                    record,
+                }));
+                Outcome::Swapped(version)
+            }
+            _ => Outcome::Read(self.value.clone()),
+        }
+    }
+
+    fn call(&mut self, id: usize, input: Option<Input<u8>>) {
+        let (now, clock) = (self.now, self.clock(id, self.now));
+        let Some(replica) = &mut self.replicas[id] else {
+            return;
+        };
+        replica.set_next_secret(self.steps.into());
+        match input {
+            Some(input) => replica.handle(clock, input),
+            None => replica.handle_timeout(clock),
+        }
+        if self.marks.is_some() {
+            // A time that all replicas want to claim, as in a schedule.
+            replica.handle(clock, Input::RaiseMark(MARK.into(), now / LONG));
+        }
+        let outputs: Vec<_> = std::iter::from_fn(|| replica.poll_output()).collect();
+        let from = u8::try_from(id).expect("few replicas");
+        for output in outputs {
+            match output {
+                _ if self.cut == Some(id) => {}
+                Output::Send(to, message) => {
+                    let input = Input::Message(from, message);
+                    self.post(now + MS, Event::Input(to.into(), input));
+                }
+                Output::Operate(number, action) => {
+                    self.post(now + 2 * MS, Event::Operation(id, number, action));
+                }
+                _ => unreachable!("no other output"),
+            }
+        }
+        self.judge();
+        self.judge_mark(id);
+    }
+
+    /// Checks that one replica at most has brought each value, and that a leader knows all of them.
+    fn judge_mark(&mut self, id: usize) {
+        let clock = self.clock(id, self.now);
+        let (Some(marks), Some(replica)) = (&mut self.marks, &self.replicas[id]) else {
+            return;
+        };
+        let (value, is_own) = replica.watermark(MARK).unwrap_or_default();
+        if is_own && *marks.entry(value).or_insert(id) != id {
+            self.broken = Some(format!("two replicas have raised the mark to {value}"));
+        }
+        let leads = replica.lease().is_some_and(|(_, end)| end > clock);
+        if leads && marks.keys().any(|raised| *raised > value) {
+            self.broken = Some(format!("{id} leads with the mark {value}, after {marks:?}"));
+        }
+    }
+
+    /// Checks that there is at most one lease at a time, and that each has a greater token than all before.
+    fn judge(&mut self) {
+        let lease = |id: usize| {
+            let (token, end) = self.replicas[id].as_ref()?.lease()?;
+            (end > self.clock(id, self.now)).then_some((token, id))
+        };
+        let leases: Vec<_> = (0..self.replicas.len()).filter_map(lease).collect();
+        if leases.len() > 1 {
+            self.broken = Some(format!("two leases at {}: {leases:?}", self.now));
+        }
+        for lease in leases {
+            if lease != self.leased && lease.0 <= self.leased.0 {
+                self.broken = Some(format!("{lease:?} after {:?}", self.leased));
+            }
+            self.leased = lease;
+        }
+    }
+
+    /// The faults that this event can suffer.
+    pub(super) fn faults(event: &Event) -> Vec<Fault> {
+        use Fault::{Crash, Cut, Delay, Lose, LoseAnswer, Pause, ProvenCrash, Stop};
+        let mut faults = match event {
+            Event::Wake(_) => vec![Pause(LONG), Cut, Crash, ProvenCrash, Stop],
+            Event::Input(_, Input::Message(..)) => vec![Lose, Delay(LONG), Pause(LONG)],
+            Event::Input(..) => vec![Lose, Pause(LONG)],
+            Event::Operation(..) => vec![Lose, Delay(LONG), LoseAnswer],
+        };
+        if is_large() {
+            let more = match event {
+                Event::Wake(_) => Pause(LONG / 2),
+                _ => Delay(LONG / 2),
+            };
+            faults.push(more);
+        }
+        faults
+    }
+
+    fn forge(&mut self, to: usize) {
+        let Some(mut entry) = self.value.clone() else {
+            return;
+        };
+        let from = u8::try_from(self.replicas.len() - 1).expect("few replicas");
+        let record = &mut Arc::make_mut(&mut entry).record;
+        if record.leader.replace(from) == Some(from) {
+            // A leader can write the register, so it has no need to lie.
+            return;
+        }
+        (record.token, record.is_free) = (record.token + 1_000, true);
+        record.members.retain(|id| *id != from);
+        let (round, is_over) = (1, true);
+        for message in [
+            Message::Heir(from.into()),
+            Message::Heartbeat {
+                round,
+                entry,
+                is_over,
+            },
+            Message::Hello,
+        ] {
+            self.post(self.now, Event::Input(to, Input::Message(from, message)));
+        }
+    }
+
+    pub(super) fn fail(&mut self, at: u64, event: Event, fault: Fault) {
+        self.steps += 1;
+        self.history.push((self.steps, fault));
+        self.faults -= 1;
+        self.now = at;
+        let (Event::Wake(id) | Event::Input(id, _) | Event::Operation(id, ..)) = event;
+        match fault {
+            Fault::Lose => self.remove(&event),
+            Fault::Delay(time) => {
+                self.remove(&event);
+                self.post(at + time, event);
+            }
+            Fault::LoseAnswer => {
+                self.remove(&event);
+                if let Event::Operation(_, _, action) = event {
+                    self.operate(action);
+                }
+            }
+            Fault::Pause(time) => self.paused_until[id] = at + time,
+            Fault::Cut => self.cut = Some(id),
+            Fault::Delete => self.value = None,
+            Fault::Forge => self.forge(id),
+            Fault::Crash => self.replicas[id] = None,
+            Fault::Stop => self.call(id, Some(Input::Stop)),
+            Fault::ProvenCrash => {
+                self.replicas[id] = None;
+                let from = u8::try_from(id).expect("few replicas");
+                for other in (0..self.replicas.len()).filter(|other| *other != id) {
+                    let input = Input::Message(from, Message::Ended);
+                    self.post(at + MS, Event::Input(other, input));
+                }
+            }
+        }
+    }
+}

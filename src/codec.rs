@@ -37,7 +37,7 @@
 //! A message of one of many groups, `(K, Message<I>)`, has the group's key between the wire version and the cluster. The body of
 //! any other message is the wire version, then what [`Wire::encode`] writes.
 //!
-//! A frame with an empty body is a keep-alive. `Mesh` sends them on idle connections, and the codec skips them. A body of the one
+//! A frame with an empty body is a keep-alive. [`FrameCodec`] reads and writes them, and [`MessageCodec`] skips them. A body of the one
 //! byte `ff` announces that the sender closes the connection. `Mesh` sends it only to peers whose [`Hello`] promises the same.
 //!
 //! Varints, options, lists and ids are encoded by [postcard]. With the default settings, a heartbeat takes less than 40 bytes,
@@ -70,6 +70,7 @@
 mod error;
 mod frame;
 mod hello;
+mod keep_alive;
 mod wire;
 
 use std::fmt;
@@ -79,11 +80,14 @@ use bytes::{Buf, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
 
 pub use error::CodecError;
-use frame::Frame;
+use frame::RawFrame;
 pub use frame::{Reader, Writer};
 #[cfg(feature = "tcp")]
 pub(crate) use hello::Agreement;
 pub use hello::{Hello, HelloCodec};
+#[cfg(feature = "tcp")]
+pub(crate) use keep_alive::CLOSING;
+pub use keep_alive::{Frame, FrameCodec};
 pub use wire::Wire;
 
 use crate::message::Message;
@@ -206,7 +210,7 @@ impl<M: Wire> Decoder for MessageCodec<M> {
         while src.starts_with(&KEEP_ALIVE) {
             src.advance(KEEP_ALIVE.len());
         }
-        let Some(frame) = Frame::first(src, self.max_frame_len)? else {
+        let Some(frame) = RawFrame::first(src, self.max_frame_len)? else {
             return Ok(None);
         };
         let mut from = Reader::new(frame.body());
@@ -226,4 +230,4 @@ impl<M: Wire> Decoder for MessageCodec<M> {
 }
 
 /// A frame with an empty body: its length, which is 0. Shows that the peer is alive when it has nothing to say.
-pub(crate) const KEEP_ALIVE: [u8; 4] = [0; 4];
+const KEEP_ALIVE: [u8; 4] = [0; 4];

@@ -124,6 +124,7 @@ mod clock;
 #[cfg(feature = "codec")]
 pub mod codec;
 mod config;
+mod contract;
 #[cfg(feature = "__rustls")]
 mod crypto;
 mod election;
@@ -158,6 +159,7 @@ pub mod transport;
 mod witness;
 
 pub use config::{Config, ConfigError};
+pub use contract::Node;
 pub use election::Election;
 pub use error::Error;
 pub use id::{Id, NodeId};
@@ -165,7 +167,7 @@ pub use leadership::{Leadership, ManualLeadership, Term, Token, WhileLeader};
 pub use membership::{Membership, MembershipVersion};
 pub use message::{ClusterTag, Command, Inbound, LogPosition, Message, MessageKind, MsgRouter};
 pub use node::TinyRaft;
-pub use over::{Node, Over, OverError};
+pub use over::{Over, OverError};
 #[cfg(all(feature = "process", target_os = "linux"))]
 pub use program::Program;
 #[cfg(feature = "file")]

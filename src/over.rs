@@ -12,62 +12,10 @@ use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 use pin_project_lite::pin_project;
 
+pub(crate) use crate::contract::{Node, NodeMessage};
 use crate::error::Error;
-use crate::id::Id;
-use crate::message::{Inbound, Message, MessageKind, MsgRouter, Payload};
-use crate::transport::outgoing::Outgoing;
-
-/// How many messages one poll moves in each direction before it lets other tasks run.
-const ROUNDS: usize = 64;
-
-/// A node that [`Over`] can drive: a [`TinyRaft`](crate::TinyRaft), a [`Durable`](crate::store::Durable) node, `Groups`, a
-/// `Raft`, or a wrapper of your own around any of them.
-///
-/// A wrapper (one that counts, filters or injects faults) forwards every call to the node that it wraps.
-pub trait Node:
-    Sink<Inbound<<Self as Node>::Id, <Self as Node>::Message, <Self as Node>::Command>, Error = Error>
-{
-    /// The type of the nodes' ids.
-    type Id: Id;
-    /// The type of the messages between nodes. A wrapper uses the type of the node that it wraps.
-    type Message: NodeMessage;
-    /// The state that the node shows to its owner.
-    type State: Clone + PartialEq;
-    /// The commands of the owner.
-    type Command;
-    /// The error of the node's store. [`Infallible`](std::convert::Infallible) for a node without a store.
-    type Failure;
-
-    /// The node's next output. `None` is the last item.
-    #[expect(
-        clippy::type_complexity,
-        reason = "the poll of a stream, written out because it is the contract"
-    )]
-    fn poll_output(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<MsgRouter<Self::Id, Self::Message, Self::State>, Self::Failure>>>;
-
-    /// The state that [`Over`] shows first, before anything has changed. `None` if the node has no single state, like `Groups`.
-    fn state(&self) -> Option<&Self::State>;
-
-    /// How many waiting messages [`Over`] hands to the node before it takes one output. Default 1.
-    fn inputs_per_output(&self) -> usize {
-        1
-    }
-}
-
-/// Messages among which [`Over`] can recognize a handover of leadership.
-pub trait NodeMessage: Payload {
-    /// Whether this message hands leadership over.
-    fn is_timeout_now(&self) -> bool;
-}
-
-impl<I> NodeMessage for Message<I> {
-    fn is_timeout_now(&self) -> bool {
-        matches!(self.kind, MessageKind::TimeoutNow)
-    }
-}
+use crate::message::{Inbound, MsgRouter};
+use crate::transport::outgoing::{Outgoing, ROUNDS};
 
 pin_project! {
     /// A node together with its transport. Poll this value to run the election.
@@ -75,8 +23,8 @@ pin_project! {
     /// Made by the node's `over` method, such as [`TinyRaft::over`](crate::TinyRaft::over).
     ///
     /// - **The transport** is any value, such as a `Mesh`, that is both a `Stream` and a `Sink`. The stream yields the sender and its
-    ///   message, as `Result<(I, M), R>`. The sink takes the receiver and the message for it, as `(I, M)`. A
-    ///   [`Router`](crate::transport::Router) is no such transport: use it if you poll the node yourself.
+    ///   message, as `Result<(I, M), R>`. The sink takes the receiver and the message for it, as `(I, M)`. To poll the
+    ///   node yourself, with `forward` or `select!`, put the same transport into an [`Adapter`](crate::transport::Adapter).
     /// - **The result** is a stream of the node's states: first the current state, then each new one. Commands go into the sink, or
     ///   to the node's methods through [`get_mut`](Self::get_mut).
     ///

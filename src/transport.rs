@@ -1,13 +1,21 @@
 //! Transports: they carry messages between nodes, and queue them while a peer is slow.
 //!
-//! - [`Mesh`] (feature `tcp`) suits most services: it listens, dials, and replaces connections that break.
-//! - [`Router`] sends to one sink per peer, and [`Lossy`] to the one peer of a cluster of two. You open the connections
-//!   yourself.
-//! - [`Both`] makes one transport of a stream and a sink, such as a subscriber and a publisher.
+//! A transport is a `Stream` of `Result<(sender, message), _>` and a `Sink` of `(receiver, message)`.
+//!
+//! | you have | transport |
+//! |---|---|
+//! | the addresses of the peers | `Mesh` (feature `tcp`) listens, dials, and replaces connections that break |
+//! | your own listener, dialler and codec | `Router::from_connections` (feature `codec`) takes a stream of connections |
+//! | a stream and a sink, such as a subscriber and a publisher | [`Both`] joins them |
+//!
+//! [`Over`](crate::Over) polls a node together with its transport. To poll the node yourself, with `forward` or `select!`, wrap
+//! the transport in an [`Adapter`]. If you also read the sockets yourself, a [`Router`] sends to one sink per peer, and [`Lossy`] to the one
+//! peer of a cluster of two.
 //!
 //! Every transport carries a node's messages, and any other type that implements [`Payload`]. A `Mesh` also needs
 //! `Wire`.
 
+mod adapter;
 mod backlog;
 mod both;
 mod keyed_queue;
@@ -20,6 +28,7 @@ mod router;
 mod turns;
 
 pub use crate::message::{Payload, Queueing};
+pub use adapter::Adapter;
 pub use both::Both;
 pub use lossy::Lossy;
 #[cfg(all(feature = "tcp", feature = "file"))]
@@ -29,6 +38,8 @@ pub use mesh::MeshTls;
 #[cfg(feature = "tcp")]
 pub use mesh::{Mesh, MeshBuildError, MeshBuilder, MeshError, MeshStats, PeerAddr};
 pub use router::Router;
+#[cfg(feature = "codec")]
+pub use router::{ConnectionError, Connections};
 
 /// The version of rustls whose settings [`MeshTls::from_configs`] takes.
 #[cfg(feature = "tls")]

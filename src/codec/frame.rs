@@ -24,12 +24,12 @@ pub(super) fn announced(src: &[u8]) -> Option<usize> {
 }
 
 /// The first frame of a buffer. When this value is dropped, the frame is removed from the buffer.
-pub(super) struct Frame<'a> {
+pub(super) struct RawFrame<'a> {
     src: &'a mut BytesMut,
     whole: usize,
 }
 
-impl<'a> Frame<'a> {
+impl<'a> RawFrame<'a> {
     /// `None`: the frame is not complete yet, and `src` has room for the rest.
     #[inline(always)]
     pub(super) fn first(src: &'a mut BytesMut, max: usize) -> Result<Option<Self>, CodecError> {
@@ -53,7 +53,7 @@ impl<'a> Frame<'a> {
     }
 }
 
-impl Drop for Frame<'_> {
+impl Drop for RawFrame<'_> {
     fn drop(&mut self) {
         self.src.advance(self.whole);
     }

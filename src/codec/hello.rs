@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::codec::{Decoder, Encoder, Framed};
 
 use super::error::CodecError;
-use super::frame::{self, Frame, LEN_BYTES, Reader};
+use super::frame::{self, LEN_BYTES, RawFrame, Reader};
 use super::wire::Wire;
 use super::{MessageCodec, WIRE_VERSION};
 use crate::id::{Id, NodeId};
@@ -405,7 +405,7 @@ impl<I: Id + DeserializeOwned> Decoder for HelloCodec<I> {
                 start: src.iter().copied().take(SHOWN).collect(),
             });
         }
-        let frame = Frame::first(src, MAX_HELLO_LEN)?;
+        let frame = RawFrame::first(src, MAX_HELLO_LEN)?;
         frame.map(|frame| read_hello(frame.body())).transpose()
     }
 

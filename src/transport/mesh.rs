@@ -17,7 +17,6 @@ mod connection;
 mod contest;
 mod context;
 mod error;
-mod frame;
 #[cfg(feature = "file")]
 mod guard;
 mod handshake;

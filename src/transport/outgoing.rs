@@ -11,6 +11,9 @@ use super::queue::Queue;
 use crate::id::Id;
 use crate::message::Payload;
 
+/// How many messages one poll moves in each direction before it lets other tasks run.
+pub(crate) const ROUNDS: usize = 64;
+
 /// Messages that wait for a transport.
 #[derive(Debug)]
 pub(crate) struct Outgoing<I, M: Payload> {

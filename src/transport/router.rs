@@ -2,6 +2,13 @@
 //!
 //! Absent here: connecting. The owner inserts sinks, and replaces those that the router reports as failed.
 
+#[cfg(feature = "codec")]
+mod connections;
+#[cfg(feature = "codec")]
+mod error;
+#[cfg(feature = "codec")]
+mod peer;
+
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -13,6 +20,11 @@ use std::task::{Context, Poll, Waker};
 
 use futures_sink::Sink;
 
+#[cfg(feature = "codec")]
+pub use connections::Connections;
+#[cfg(feature = "codec")]
+pub use error::ConnectionError;
+
 use super::lossy::Lossy;
 use super::turns::poll_in_turn;
 use crate::id::Id;
@@ -21,8 +33,8 @@ use crate::message::{Message, MsgRouter, Payload};
 /// Sends the messages of a node to one sink per peer, and never delays the node: each peer has a [`Lossy`] sink of its
 /// own.
 ///
-/// Use a router if you poll the node yourself: it takes what comes out of the node, a [`MsgRouter`]. To let
-/// [`Over`](crate::Over) poll the node, use a transport that also receives, such as a `Mesh`.
+/// A router takes what comes out of the node, a [`MsgRouter`], and leaves reading to you. `Router::from_connections`
+/// (feature `codec`) returns a whole transport instead, which also receives, and replaces connections while `forward` runs.
 ///
 /// ```
 /// use futures::{StreamExt, channel::mpsc, stream};

@@ -1,5 +1,6 @@
 //! Checks that the documentation is true.
 
+mod compose;
 mod links;
 mod no_leader;
 mod package;

@@ -2,6 +2,7 @@
 
 mod both;
 mod codec;
+mod connections;
 mod durable;
 mod mesh;
 mod over;

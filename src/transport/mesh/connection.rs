@@ -20,12 +20,11 @@ use tokio::net::TcpStream;
 use tokio::task::coop::unconstrained;
 
 use super::error::MeshError;
-use super::frame::{CLOSING, Frame};
 use super::handshake::FramedSocket;
 use super::sockets::Io;
 use super::tie_break::{Claim, DOUBT, Dialler, Standing};
 use crate::clock::now;
-use crate::codec::{CodecError, Wire};
+use crate::codec::{CLOSING, CodecError, Frame, Wire};
 
 /// How many keep-alives one poll reads before it lets other tasks run.
 const MOST_KEEP_ALIVES: usize = 16;

@@ -15,12 +15,11 @@ use tokio::time::timeout;
 use tokio_util::codec::Framed;
 
 use super::builder::MeshSettings;
-use super::frame::FrameCodec;
 use super::pending::Progress;
 use super::sockets::{Io, Opening};
 #[cfg(feature = "tls")]
 use super::{key::is_plain_text, tls::ForeignCertificate};
-use crate::codec::{Agreement, CodecError, MessageCodec, Wire};
+use crate::codec::{Agreement, CodecError, FrameCodec, MessageCodec, Wire};
 use crate::id::Id;
 
 /// The limits for a second each way. Connecting has its own, because TCP repeats a lost first packet ever more slowly.
@@ -224,6 +223,6 @@ pub(super) fn framed<M: Wire>(
 ) -> FramedSocket<M> {
     connection.map_codec(|messages| {
         let messages = messages.max_frame_len(max_frame_len);
-        FrameCodec::new(messages, agreement)
+        FrameCodec::agreed(messages, agreement)
     })
 }

@@ -3,9 +3,8 @@ use futures_test::task::noop_context;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio_util::codec::Framed;
 
-use super::super::frame::FrameCodec;
 use super::*;
-use crate::codec::{Agreement, MessageCodec};
+use crate::codec::{FrameCodec, MessageCodec};
 use crate::message::Message;
 
 const IDLE: Duration = Duration::from_secs(3);
@@ -15,10 +14,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn connected(now: Instant) -> (ConnectionSlot<Message<u64>>, DuplexStream) {
     let (here, there) = duplex(1 << 10);
     let io: Box<dyn Io> = Box::new(here);
-    let socket = Framed::new(
-        io,
-        FrameCodec::new(MessageCodec::new(), Agreement::default()),
-    );
+    let socket = Framed::new(io, FrameCodec::new(MessageCodec::new()));
     let mut slot = ConnectionSlot::new();
     slot.connection = Some(Connection::new(socket, Dialler::Smaller, now));
     (slot, there)

@@ -1,0 +1,168 @@
+//! Everything that a connection carries after the hello: messages, keep-alives, and the announcement of its end.
+
+use bytes::{Buf, BytesMut};
+use serde::{Deserialize, Serialize};
+use tokio_util::codec::{Decoder, Encoder};
+
+use super::hello::Agreement;
+use super::{CodecError, KEEP_ALIVE, MessageCodec, Wire};
+use crate::message::{Message, Payload, Queueing};
+
+/// An item on a connection between two nodes: a message, or a keep-alive.
+///
+/// [`FrameCodec`] reads and writes frames. They implement serde's traits, so a codec of your own can carry them, too.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Frame<M = Message> {
+    /// A message of a node.
+    Message(M),
+    /// Shows that the sender is alive. Two followers have no messages for each other, so without keep-alives a healthy
+    /// connection between them looks like a dead one.
+    KeepAlive,
+    /// The sender closes the connection, and its process keeps running. Only two meshes with `no_proxies` exchange this frame.
+    Closing,
+}
+
+impl<M: Payload> Payload for Frame<M> {
+    type Key = Option<M::Key>;
+
+    /// A message waits as it would by itself. One other frame can wait beside the messages.
+    fn queueing(&self) -> Queueing<Self::Key> {
+        match self {
+            Self::Message(message) => match message.queueing() {
+                Queueing::Latest(key) => Queueing::Latest(Some(key)),
+                Queueing::InOrder { bytes } => Queueing::InOrder { bytes },
+            },
+            Self::KeepAlive | Self::Closing => Queueing::Latest(None),
+        }
+    }
+}
+
+/// The bytes of [`Frame::Closing`]. A message has its version in the place of the last byte, and no version is that high.
+pub(crate) const CLOSING: [u8; 5] = [0, 0, 0, 1, 0xff];
+
+/// A [`MessageCodec`] that also reads and writes keep-alives. Its items are [`Frame`]s.
+///
+/// Messages have the same bytes, limits and errors with both codecs.
+///
+/// ```
+/// use futures::{SinkExt, TryStreamExt};
+/// use streamraft::codec::{Frame, FrameCodec, Hello};
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let (here, there) = tokio::io::duplex(1024);
+/// let (a, b) = (Hello::new("orders", 1), Hello::new("orders", 2));
+/// let ((_, here), (_, there)) = tokio::try_join!(a.handshake(here), b.handshake(there))?;
+/// let mut here = here.map_codec(FrameCodec::new);
+/// let mut there = there.map_codec(FrameCodec::new);
+///
+/// here.send(Frame::KeepAlive).await?;
+/// assert_eq!(there.try_next().await?, Some(Frame::KeepAlive));
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct FrameCodec<M = Message> {
+    messages: MessageCodec<M>,
+    /// What the two hellos of a mesh's connection have announced.
+    #[cfg_attr(
+        not(feature = "tcp"),
+        expect(dead_code, reason = "only `Mesh` needs it")
+    )]
+    pub(crate) agreement: Agreement,
+}
+
+impl<M> FrameCodec<M> {
+    /// Adds keep-alives to a codec, and keeps its settings.
+    #[must_use]
+    pub fn new(messages: MessageCodec<M>) -> Self {
+        Self::agreed(messages, Agreement::default())
+    }
+
+    pub(crate) fn agreed(messages: MessageCodec<M>, agreement: Agreement) -> Self {
+        Self {
+            messages,
+            agreement,
+        }
+    }
+}
+
+impl<M: Wire> Encoder<Frame<M>> for FrameCodec<M> {
+    type Error = CodecError;
+
+    fn encode(&mut self, frame: Frame<M>, dst: &mut BytesMut) -> Result<(), CodecError> {
+        match frame {
+            Frame::Message(message) => return self.messages.encode(message, dst),
+            Frame::KeepAlive => dst.extend_from_slice(&KEEP_ALIVE),
+            Frame::Closing => dst.extend_from_slice(&CLOSING),
+        }
+        Ok(())
+    }
+}
+
+impl<M: Wire> Decoder for FrameCodec<M> {
+    type Item = Frame<M>;
+    type Error = CodecError;
+
+    fn decode(&mut self, src: &mut BytesMut) -> Result<Option<Frame<M>>, CodecError> {
+        if src.starts_with(&KEEP_ALIVE) {
+            src.advance(KEEP_ALIVE.len());
+            return Ok(Some(Frame::KeepAlive));
+        }
+        if src.starts_with(&CLOSING) {
+            src.advance(CLOSING.len());
+            return Ok(Some(Frame::Closing));
+        }
+        let message = self.messages.decode(src)?;
+        Ok(message.map(Frame::Message))
+    }
+
+    fn decode_eof(&mut self, src: &mut BytesMut) -> Result<Option<Frame<M>>, CodecError> {
+        if let Some(frame) = self.decode(src)? {
+            return Ok(Some(frame));
+        }
+        let message = self.messages.decode_eof(src)?;
+        Ok(message.map(Frame::Message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BufMut;
+
+    use super::*;
+    use crate::{MembershipVersion, MessageKind};
+
+    #[test]
+    fn keep_alive_and_closing_frames_round_trip_among_messages() {
+        let message = Message::<u64>::new(7, MembershipVersion::new(7, 1), MessageKind::TimeoutNow);
+        let frames = [
+            Frame::KeepAlive,
+            Frame::Message(message.clone()),
+            Frame::KeepAlive,
+            Frame::KeepAlive,
+            Frame::Message(message),
+            Frame::Closing,
+        ];
+        let mut codec = FrameCodec::new(MessageCodec::new());
+        let mut whole = BytesMut::new();
+        for frame in frames.clone() {
+            codec.encode(frame, &mut whole).unwrap();
+        }
+        let (mut buffer, mut read) = (BytesMut::new(), Vec::new());
+        for byte in &whole {
+            buffer.put_u8(*byte);
+            read.extend(codec.decode(&mut buffer).unwrap());
+        }
+        assert_eq!(read, frames);
+        assert_eq!(codec.decode_eof(&mut buffer).unwrap(), None);
+    }
+
+    #[test]
+    fn an_incomplete_last_frame_is_reported_as_truncated() {
+        for cut in [&[0][..], &[0, 0, 0], &[0, 0, 0, 9, 16]] {
+            let mut codec = FrameCodec::<Message>::new(MessageCodec::new());
+            let error = codec.decode_eof(&mut BytesMut::from(cut)).unwrap_err();
+            assert!(matches!(error, CodecError::Truncated { have, .. } if have == cut.len()));
+        }
+    }
+}

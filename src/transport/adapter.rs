@@ -1,0 +1,307 @@
+//! [`Adapter`]: gives a transport the items and the errors of a node, so that `forward` connects the two.
+
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+
+use futures_core::{FusedStream, Stream};
+use futures_sink::Sink;
+use pin_project_lite::pin_project;
+
+use super::outgoing::{Outgoing, ROUNDS};
+use crate::contract::Node;
+use crate::error::Error;
+use crate::message::{Inbound, MsgRouter};
+
+pin_project! {
+    /// A transport as the mirror image of a node: a `Stream` of [`Inbound`] and a `Sink` of [`MsgRouter`].
+    ///
+    /// The error types are those of the node, so two `forward`s connect the node with its transport. Any node and any
+    /// [transport](crate::transport) will do.
+    ///
+    /// ```
+    /// use futures::prelude::*;
+    /// use streamraft::transport::{Adapter, Mesh};
+    /// use streamraft::{Command, Config, TinyRaft};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = TinyRaft::new(Config::with_id(1, [1])?)?;
+    /// let mesh = Mesh::builder("", 1).build()?;
+    /// let leadership = node.leadership();
+    /// let stop = leadership.elected().map(|_| Ok(Command::Stop.into())); // or a signal
+    ///
+    /// let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
+    /// let (to_node, from_node) = node.split();
+    /// let outgoing = from_node.map(Ok).forward(to_peers); // a node with a store needs no `map(Ok)`
+    /// let incoming = stream::select(from_peers, stop.into_stream()).forward(to_node);
+    /// let _ = tokio::try_join!(outgoing, incoming.map(Ok))?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The result of `outgoing` is the result of the node: `Ok` after its last messages have left, or the error of its store.
+    /// `incoming` fails with [`Error::Stopped`] if a message arrives after the node has stopped. `map(Ok)` ignores that error, because
+    /// returning early would drop a leader's handover. `incoming` also ends at a command that the node refuses, and the node then hears
+    /// nothing more. So send commands that can fail, such as `Transfer`, from a `select!` loop.
+    ///
+    /// - **Order.** Each [`ToNode`](MsgRouter::ToNode) goes to the transport, and each peer's messages keep the order that
+    ///   [`Payload`](crate::transport::Payload) defines. [`ToSelf`](MsgRouter::ToSelf) is dropped: look at it first, with `inspect`.
+    /// - **A full transport** does not stop the node's timers, because `poll_ready` and `poll_flush` never wait for it. Messages that
+    ///   do not fit wait in a bounded queue per peer.
+    /// - **Errors.** Neither half ever fails. An error of the transport is logged at `WARN`, and the node repeats what still matters.
+    ///   To act on such errors, call `inspect_err` on the transport before you wrap it.
+    /// - **Wakes.** Polling either half sends the messages that wait. A full transport wakes the task that polled last.
+    /// - **Fairness.** After 64 items in a row, a half wakes its task and returns `Pending` once. So a flood in one direction
+    ///   starves neither the other `forward` nor other tasks.
+    /// - **Close.** `forward` closes the sink when the node has ended. That sends the last messages, closes the transport, and then
+    ///   ends the stream. A transport of your own that accepts nothing can delay the close, so use a timeout. The stream also ends if the
+    ///   transport's stream does, and `forward` then stops the node.
+    /// - **Cancel safety.** `next()`, `send()` and `close()` can be dropped at any await point.
+    ///
+    /// [`Over`](crate::Over) does two more things. It hands leadership over when it is dropped, whereas after dropped `forward`s the other
+    /// nodes wait for the end of the lease. And it keeps running after a failure that the node can recover from, such as a full disk
+    /// under a log, whereas `forward` ends at the first error.
+    #[must_use = "streams and sinks do nothing unless polled"]
+    pub struct Adapter<N: Node, T> {
+        #[pin]
+        transport: T,
+        outgoing: Outgoing<N::Id, N::Message>,
+        receive_budget: Budget,
+        send_budget: Budget,
+        progress: Progress,
+        // The transport's stream has returned `None`, and must not be polled again.
+        is_deaf: bool,
+        // This stream has returned `None`.
+        has_ended: bool,
+        // The task that polled the stream last. The end of a close wakes it.
+        receiver: Option<Waker>,
+    }
+}
+
+/// ```text
+///   Open ── poll_close ──▶ Draining ── nothing waits ──▶ Closing ── the transport has closed ──▶ Closed
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    Open,
+    Draining,
+    Closing,
+    Closed,
+}
+
+/// Counts the items that one direction has moved without a pause. `forward` loops for as long as both of its ends are ready.
+struct Budget {
+    spent: usize,
+    limit: usize,
+}
+
+impl Budget {
+    fn new(limit: usize) -> Self {
+        Self { spent: 0, limit }
+    }
+
+    /// Pending once, with a wake, when the budget is used up.
+    fn poll_proceed(&mut self, cx: &Context<'_>) -> Poll<()> {
+        if self.spent < self.limit {
+            return Poll::Ready(());
+        }
+        self.spent = 0;
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+impl<N: Node, T> Adapter<N, T> {
+    /// Wraps a transport for this node. The node only determines the types, and is not borrowed afterwards.
+    pub fn new<R>(node: &N, transport: T) -> Self
+    where
+        T: Stream<Item = Result<(N::Id, N::Message), R>> + Sink<(N::Id, N::Message)>,
+    {
+        Self {
+            transport,
+            outgoing: Outgoing::new(),
+            receive_budget: Budget::new(ROUNDS.saturating_mul(node.inputs_per_output().max(1))),
+            send_budget: Budget::new(ROUNDS),
+            progress: Progress::Open,
+            is_deaf: false,
+            has_ended: false,
+            receiver: None,
+        }
+    }
+
+    /// The transport.
+    pub const fn get_ref(&self) -> &T {
+        &self.transport
+    }
+
+    /// The transport, mutably, for example to add a peer. Items taken directly from its stream do not reach the node.
+    pub const fn get_mut(&mut self) -> &mut T {
+        &mut self.transport
+    }
+
+    /// The transport, pinned. Items taken directly from its stream do not reach the node.
+    pub fn get_pin_mut(self: Pin<&mut Self>) -> Pin<&mut T> {
+        self.project().transport
+    }
+
+    /// Returns the transport. Messages that wait are discarded.
+    pub fn into_inner(self) -> T {
+        self.transport
+    }
+}
+
+impl<N: Node, T> Adapter<N, T>
+where
+    T: Sink<(N::Id, N::Message), Error: fmt::Display>,
+{
+    /// Moves the waiting messages into the transport. Ready: none is left.
+    fn poll_send(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let mut this = self.project();
+        // This loop ends, because each error discards at least one message.
+        while let Err(error) = ready!(this.outgoing.poll_send(this.transport.as_mut(), cx)) {
+            tracing::warn!("the transport failed to send: {error}");
+        }
+        Poll::Ready(())
+    }
+
+    /// Moves the waiting messages into the transport, and flushes it. Ready: both are done.
+    fn poll_send_and_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        self.as_mut().project().outgoing.burst = false;
+        self.poll_send(cx)
+    }
+}
+
+impl<N: Node, T, R: fmt::Display> Stream for Adapter<N, T>
+where
+    T: Stream<Item = Result<(N::Id, N::Message), R>>
+        + Sink<(N::Id, N::Message), Error: fmt::Display>,
+{
+    type Item = Result<Inbound<N::Id, N::Message, N::Command>, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.progress == Progress::Open {
+            // In a `select!` loop, nobody polls the sink between two messages of the node.
+            let _ = self.as_mut().poll_send_and_flush(cx);
+        }
+        let mut this = self.project();
+        while !*this.is_deaf && *this.progress != Progress::Closed {
+            ready!(this.receive_budget.poll_proceed(cx));
+            let Poll::Ready(item) = this.transport.as_mut().poll_next(cx) else {
+                this.receive_budget.spent = 0;
+                break;
+            };
+            this.receive_budget.spent += 1;
+            let is_open = *this.progress == Progress::Open;
+            match item {
+                Some(Ok((from, message))) if is_open => {
+                    return Poll::Ready(Some(Ok(Inbound::FromNode(from, message))));
+                }
+                // The node has ended. Reading goes on, because a peer may not read until it can write.
+                Some(Ok(_)) => {}
+                Some(Err(error)) => tracing::warn!("{error}"),
+                None => {
+                    if is_open {
+                        tracing::warn!("the transport has ended");
+                    }
+                    *this.is_deaf = true;
+                }
+            }
+        }
+        // A mesh ends its stream as soon as a close begins. Passing that on would let a `select!` over both `forward`s return before
+        // the last messages have left.
+        *this.has_ended |= match this.progress {
+            Progress::Open => *this.is_deaf,
+            Progress::Draining | Progress::Closing => false,
+            Progress::Closed => true,
+        };
+        if *this.has_ended {
+            return Poll::Ready(None);
+        }
+        match this.receiver {
+            Some(waker) => waker.clone_from(cx.waker()),
+            None => *this.receiver = Some(cx.waker().clone()),
+        }
+        Poll::Pending
+    }
+}
+
+impl<N: Node, T, R: fmt::Display> FusedStream for Adapter<N, T>
+where
+    T: Stream<Item = Result<(N::Id, N::Message), R>>
+        + Sink<(N::Id, N::Message), Error: fmt::Display>,
+{
+    /// True only after the stream has returned `None`.
+    fn is_terminated(&self) -> bool {
+        self.has_ended
+    }
+}
+
+impl<N: Node, T> Sink<MsgRouter<N::Id, N::Message, N::State>> for Adapter<N, T>
+where
+    T: Sink<(N::Id, N::Message), Error: fmt::Display>,
+{
+    /// The error of the node's stream, which `forward` requires. This sink never returns one.
+    type Error = N::Failure;
+
+    /// Never waits for the transport.
+    fn poll_ready(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
+        let turn = self.as_mut().project().send_budget.poll_proceed(cx);
+        // `forward` flushes only when its stream is pending, and thousands of groups may always have another message.
+        let _ = match turn {
+            Poll::Ready(()) => self.poll_send(cx),
+            Poll::Pending => self.poll_send_and_flush(cx),
+        };
+        turn.map(Ok)
+    }
+
+    /// Queues a message for its peer. Drops it after a close has begun.
+    fn start_send(
+        self: Pin<&mut Self>,
+        item: MsgRouter<N::Id, N::Message, N::State>,
+    ) -> Result<(), N::Failure> {
+        let this = self.project();
+        this.send_budget.spent += 1;
+        match item {
+            MsgRouter::ToNode(to, message) if *this.progress == Progress::Open => {
+                this.outgoing.put(to, message);
+            }
+            MsgRouter::ToNode(..) | MsgRouter::ToSelf(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Sends as much as the transport takes. Never pending: the rest is sent while either half is polled.
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
+        self.as_mut().project().send_budget.spent = 0;
+        let _ = self.poll_send_and_flush(cx);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Sends what waits, closes the transport, and ends the stream.
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
+        if matches!(self.progress, Progress::Open | Progress::Draining) {
+            *self.as_mut().project().progress = Progress::Draining;
+            ready!(self.as_mut().poll_send_and_flush(cx));
+            *self.as_mut().project().progress = Progress::Closing;
+        }
+        let this = self.project();
+        if *this.progress == Progress::Closing {
+            if let Err(error) = ready!(this.transport.poll_close(cx)) {
+                tracing::warn!("the transport failed to close: {error}");
+            }
+            *this.progress = Progress::Closed;
+            if let Some(receiver) = this.receiver.take() {
+                receiver.wake();
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<N: Node, T: fmt::Debug> fmt::Debug for Adapter<N, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Adapter")
+            .field("transport", &self.transport)
+            .field("progress", &self.progress)
+            .finish_non_exhaustive()
+    }
+}

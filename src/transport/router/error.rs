@@ -1,0 +1,81 @@
+//! [`ConnectionError`]: why a peer has no connection.
+
+use std::time::Duration;
+use std::{error, fmt};
+
+use crate::codec::CodecError;
+use crate::id::NodeId;
+
+/// A peer of [`Connections`](super::Connections) has no connection any more. Dial that [`peer`](Self::peer) again, or wait until it dials.
+///
+/// `E` is the error of the connection's codec.
+#[non_exhaustive]
+pub enum ConnectionError<I = NodeId, E = CodecError> {
+    /// The peer has closed the connection, for example because its process has exited.
+    Closed {
+        /// The peer.
+        peer: I,
+    },
+    /// Nothing arrived for the idle timeout, not even a keep-alive.
+    Silent {
+        /// The peer.
+        peer: I,
+        /// The [idle timeout](super::Connections::idle_timeout).
+        idle_timeout: Duration,
+    },
+    /// Reading or writing failed.
+    Broken {
+        /// The peer.
+        peer: I,
+        /// The error of the connection.
+        source: E,
+    },
+    /// A new connection was dropped, because too many other peers are connected.
+    TooManyPeers {
+        /// The peer.
+        peer: I,
+        /// The [limit](super::Connections::max_peers).
+        max_peers: usize,
+    },
+}
+
+impl<I, E> ConnectionError<I, E> {
+    /// The peer that has no connection.
+    pub const fn peer(&self) -> &I {
+        match self {
+            Self::Closed { peer }
+            | Self::Silent { peer, .. }
+            | Self::Broken { peer, .. }
+            | Self::TooManyPeers { peer, .. } => peer,
+        }
+    }
+}
+
+impl<I: fmt::Debug, E: fmt::Display> fmt::Display for ConnectionError<I, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Closed { peer } => write!(f, "{peer:?} has closed its connection"),
+            Self::Silent { peer, idle_timeout } => write!(
+                f,
+                "lost the connection with {peer:?}: nothing arrived for {idle_timeout:?}"
+            ),
+            Self::Broken { peer, source } => {
+                write!(f, "lost the connection with {peer:?}: {source}")
+            }
+            Self::TooManyPeers { peer, max_peers } => write!(
+                f,
+                "dropped a connection with {peer:?}, because {max_peers} peers are connected: raise max_peers, or admit only the \
+                 nodes of this cluster"
+            ),
+        }
+    }
+}
+
+/// Writes the sentence of `Display`, like every error of this crate.
+impl<I: fmt::Debug, E: fmt::Display> fmt::Debug for ConnectionError<I, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl<I: fmt::Debug, E: fmt::Display> error::Error for ConnectionError<I, E> {}

@@ -1,0 +1,56 @@
+use futures::{Stream, ready};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use streamraft::{Over, TinyRaft, transport::Mesh};
+
+pin_project_lite::pin_project! {
+    /// Yields a fencing token at each tick, while its node leads.
+    struct Tokens {
+        #[pin]
+        node: Over<TinyRaft, Mesh>, // node.over(mesh)
+        tick: tokio::time::Interval,
+    }
+}
+
+impl Stream for Tokens {
+    type Item = u64;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<u64>> {
+        let mut this = self.project();
+        // Polling runs the election. After `Pending`, the node's timer and sockets wake this task.
+        while let Poll::Ready(state) = this.node.as_mut().poll_next(cx) {
+            match state {
+                Some(Ok(state)) => println!("{} in term {}", state.node_type(), state.term()),
+                Some(Err(error)) => eprintln!("{error}"),
+                None => return Poll::Ready(None),
+            }
+        }
+        loop {
+            ready!(this.tick.poll_tick(cx));
+            if this.node.get_ref().is_leader() {
+                return Poll::Ready(Some(this.node.get_ref().state().term()));
+            }
+        }
+    }
+}
+// end of the snippet
+
+#[tokio::test]
+async fn an_embedded_node_yields_tokens_and_its_successor_yields_newer_ones() {
+    use futures::StreamExt;
+
+    let all = super::three_nodes().map(|(node, mesh)| Tokens {
+        node: node.over(mesh),
+        tick: tokio::time::interval(std::time::Duration::from_millis(10)),
+    });
+    let mut all = Vec::from(all);
+    let mut tokens = Vec::new();
+    for _ in 0..2 {
+        let next = futures::future::select_all(all.iter_mut().map(StreamExt::next));
+        let next = tokio::time::timeout(support::PATIENCE, next).await;
+        let (token, leader, _) = next.expect("a leader");
+        tokens.push(token.expect("nobody stops it"));
+        drop(all.remove(leader));
+    }
+    assert!(tokens[0] < tokens[1]);
+}

@@ -1,0 +1,55 @@
+//! The programs of the guide's page on composing, word for word, and tests that run them.
+
+mod embed;
+mod mesh;
+#[cfg(unix)]
+mod processes;
+mod select;
+mod sockets;
+
+use streamraft::transport::Mesh;
+use streamraft::{Config, NodeId, TinyRaft};
+
+use crate::read;
+use crate::snippets::snippets;
+
+/// Three nodes and their meshes, on loopback. The first one is preferred as leader.
+fn three_nodes() -> [(TinyRaft, Mesh); 3] {
+    let ids = ["a", "b", "c"].map(|id| NodeId::new(id).expect("a name"));
+    let mut parts = ids.clone().map(|me| {
+        let config = Config::with_id(me.clone(), ids.clone()).expect("good names");
+        let node = TinyRaft::new(config.leader_priority(u64::from(me == "a")));
+        let mesh = Mesh::builder("", me).listen("127.0.0.1:0").build();
+        (node.expect("good settings"), mesh.expect("a free port"))
+    });
+    let addresses = parts.each_ref().map(|(_, mesh)| mesh.local_addr());
+    for (_, mesh) in &mut parts {
+        mesh.set_peers(ids.iter().cloned().zip(addresses.into_iter().flatten()));
+    }
+    parts
+}
+
+/// The part of a file that the guide shows. `cargo fmt --check` covers it.
+fn program(name: &str) -> String {
+    let text = read(format!("tests/docs/compose/{name}.rs"));
+    let (program, _) = text.split_once("\n// end of the snippet").expect("a mark");
+    program.to_owned()
+}
+
+#[test]
+fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
+    let guide = snippets("src/guide/compose.md", "rust");
+    for name in ["mesh", "sockets", "select", "embed"] {
+        assert!(guide.contains(&program(name)), "{name}");
+    }
+    assert!(snippets("README.md", "rust").contains(&program("mesh")));
+}
+
+#[test]
+fn the_programs_with_forward_are_short_and_convert_no_errors() {
+    for (name, limit) in [("mesh", 15), ("sockets", 45)] {
+        let program = program(name);
+        assert!(program.lines().count() <= limit, "{name}");
+        assert!(!program.contains("map_err") && !program.contains("err_into"));
+    }
+}

@@ -1,0 +1,43 @@
+use futures::prelude::*;
+use std::{error::Error, pin::pin, time::Duration};
+use streamraft::transport::{Adapter, Mesh};
+use streamraft::{MsgRouter, TinyRaft};
+
+async fn serve(mut node: TinyRaft, mesh: Mesh, stop: impl Future) -> Result<(), Box<dyn Error>> {
+    let mut peers = Adapter::new(&node, mesh);
+    let mut stop = pin!(stop.into_stream());
+    let mut tick = tokio::time::interval(Duration::from_millis(100));
+    loop {
+        tokio::select! {
+            item = node.next() => {
+                let Some(item) = item else { return Ok(peers.close().await?) };
+                if let MsgRouter::ToSelf(state) = &item { println!("{state:?}") }
+                peers.send(item).await?; // never waits for a peer
+            }
+            Some(input) = peers.next() => {
+                let _ = node.send(input?).await; // only a stopped node refuses a message
+            }
+            Some(_) = stop.next() => node.stop(), // a leader hands over, then its stream ends
+            _ = tick.tick() => if node.is_leader() { println!("token {}", node.state().term()) },
+        }
+    }
+}
+// end of the snippet
+
+#[tokio::test]
+async fn a_select_loop_leads_until_it_is_stopped_and_then_another_node_leads() {
+    let [(a, mesh_a), (b, mesh_b), (c, mesh_c)] = super::three_nodes();
+    let (first, second) = (a.leadership(), [b.leadership(), c.leadership()]);
+    let others = future::try_join(
+        serve(b, mesh_b, future::pending::<()>()),
+        serve(c, mesh_c, future::pending::<()>()),
+    );
+    let story = async {
+        serve(a, mesh_a, first.elected()).await.expect("a stop");
+        future::select_all(second.iter().map(|it| it.elected().boxed_local())).await;
+    };
+    tokio::select! {
+        ended = others => panic!("nobody stops them: {ended:?}"),
+        told = tokio::time::timeout(support::PATIENCE, story) => told.expect("two leaders"),
+    }
+}

@@ -236,11 +236,33 @@ async fn stored_logs_open_whole() {
     assert_eq!(log.count("an earlier release wrote this log"), 3);
 }
 
+/// The switch to rules 1 is an entry of its own, and the snapshot has the newer form of sessions.
+#[tokio::test]
+async fn a_stored_log_under_rules_1_opens_whole() {
+    let folder = unpacked("aa73668");
+    let at = |index| LogPosition::new(920_703_177_437, index);
+    for node in [1, 2, 3] {
+        let (recovered, entries, snapshot) = read_log(&folder, node).await;
+        assert_eq!(recovered.hard_state.unwrap().membership().voters, [1, 2, 3]);
+        assert_eq!(
+            (recovered.purged, recovered.last, entries),
+            (at(42), 63, 21)
+        );
+        let (len, checksum) = (2_918, 0x2994_40f8);
+        assert_eq!(
+            recovered.snapshot,
+            Some(Snapshot::new(at(42), len, checksum))
+        );
+        assert_eq!(crc32fast::hash(&snapshot), checksum);
+    }
+}
+
 /// The example would also answer if only two of its three logs were whole.
 #[tokio::test]
 async fn each_stored_log_of_the_example_settings_opens_whole() {
-    let folder = unpacked("591148c");
-    for name in ["a", "b", "c"] {
+    let folders = ["591148c", "aa73668"].map(unpacked);
+    let logs = |folder| ["a", "b", "c"].map(|name| (folder, name));
+    for (folder, name) in folders.iter().flat_map(logs) {
         let path = folder.join(format!("settings/{name}.node"));
         let mut log = DiskLog::open(path, &id(name), "settings").unwrap();
         let recovered = log.recovered();

@@ -21,6 +21,8 @@ mod registers;
 mod released_3335a9c;
 #[path = "../released/591148c.rs"]
 mod released_591148c;
+#[path = "../released/aa73668.rs"]
+mod released_aa73668;
 mod replicas;
 mod schedule;
 mod settings;

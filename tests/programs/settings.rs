@@ -144,9 +144,14 @@ fn each_change_is_made_once_while_leaders_are_killed_stopped_and_paused() {
 /// `tests/data/README.md` describes the archive.
 #[test]
 fn the_settings_of_an_earlier_release_are_all_there() {
+    settings_are_all_there("591148c");
+    settings_are_all_there("aa73668");
+}
+
+fn settings_are_all_there(commit: &str) {
     let mut replicas = Replicas::new();
     let folder = &replicas.folder;
-    support::sample::unpack("591148c", folder);
+    support::sample::unpack(commit, folder);
     for name in IDS.map(|id| format!("{id}.node")) {
         std::fs::rename(folder.join("settings").join(&name), folder.join(name)).unwrap();
     }
@@ -154,7 +159,7 @@ fn the_settings_of_an_earlier_release_are_all_there() {
     let mut client = Program::client(&replicas);
     for key in 0..8 {
         client.process.tell(&format!("key{key}"));
-        assert_eq!(client.answer(), format!("value {key} of 591148c"));
+        assert_eq!(client.answer(), format!("value {key} of {commit}"));
         client.process.tell(&format!("key{key}=new"));
         assert_eq!(client.answer(), "version 2");
     }

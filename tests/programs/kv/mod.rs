@@ -47,10 +47,11 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed() {
 /// `tests/data/README.md` describes the archives.
 #[test]
 fn a_store_of_an_earlier_release_has_all_its_keys() {
-    for (commit, name) in [
-        ("0f01ebe", "bin-old"),
-        ("3335a9c", "bin"),
-        ("591148c", "591148c"),
+    for (commit, name, rules) in [
+        ("0f01ebe", "bin-old", 0),
+        ("3335a9c", "bin", 0),
+        ("591148c", "591148c", 0),
+        ("aa73668", "aa73668", 1),
     ] {
         let folder = Folder::new();
         sample::unpack(commit, &folder);
@@ -70,6 +71,9 @@ fn a_store_of_an_earlier_release_has_all_its_keys() {
             assert_eq!(value(&format!("key-{key:02}")), expected, "{commit}");
         }
         assert_eq!(value("probe"), "x");
+        // These nodes allow no new rules, so the rules in force come from the stored log.
+        let status = leader.ask("GET /status HTTP/1.1\r\nhost: x\r\n\r\n");
+        assert_eq!(status.json()["rules"], rules, "{commit}");
     }
 }
 

@@ -114,7 +114,7 @@
 //!
 //! A path that begins with `/` or `.` needs no `file:`. If the path names a folder, the file is inside it and has the name of the service.
 //!
-//! A replica that is frozen or killed during a write does not block the others. The exception is a replica of commit 591148c: it
+//! A replica that is frozen or killed during a write does not block the others. The exception is a replica of version 0.1.1: it
 //! waits for a frozen writer, and blocks all writers if it is frozen itself.
 
 mod address;

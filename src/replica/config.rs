@@ -15,7 +15,7 @@ use open::first_label;
 pub(super) use parse::tidy;
 use secret::Secret;
 
-#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/member/settings.md"))]
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica/config.md"))]
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 #[must_use = "settings do nothing until a member is created from them"]

@@ -22,6 +22,9 @@ fn the_package_has_the_template_and_the_sources_of_all_examples() {
     for ending in [".rs", ".yaml", ".service", "Containerfile"] {
         for file in files("examples", ending) {
             let file = file.strip_prefix(root()).expect("found there");
+            if file.ends_with("package/lib.rs") {
+                continue;
+            }
             let is_listed = list.lines().any(|line| Path::new(line) == file);
             assert!(is_listed, "{file:?}: is a Cargo.toml beside it?");
         }

@@ -32,8 +32,8 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 /// The folder with the crate's sources.
 #[must_use]
 pub fn root() -> &'static Path {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
-    tests.parent().expect("the tests are a folder of the crate")
+    let mut above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    above.nth(2).expect("this is `tests/support` of the crate")
 }
 
 /// An empty list of numbers. A plain `[]` has no type if `serde_json` is in use, because its values can be compared with

@@ -11,6 +11,7 @@ mod row_locks;
 mod settings;
 mod snippets;
 mod sources;
+mod versions;
 mod witness;
 
 use std::fs;

@@ -8,3 +8,20 @@ pub use crate::register_election::{
 };
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub use crate::replica::{Schedule, Shares};
+
+#[doc(hidden)]
+impl<I: crate::id::Id> Election<I> {
+    pub fn set_next_word(&mut self, random: u128) {
+        self.set_next_secret(random);
+    }
+
+    #[must_use]
+    pub fn words(&self) -> &[u128] {
+        self.secrets()
+    }
+
+    #[must_use]
+    pub fn mark(&self, name: &str) -> Option<(u64, bool)> {
+        self.watermark(name)
+    }
+}

@@ -9,22 +9,20 @@ mod adaptive_lease;
 mod claims;
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) mod codec;
-#[cfg(all(feature = "tcp", feature = "file"))]
-mod driver_hooks;
 mod election;
-mod follow;
+mod follower;
 mod foreign_holder;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod id;
-mod lead;
-mod operations;
-mod receive;
+mod leader;
+mod not_before;
+mod peers;
 pub(crate) mod record;
+mod register_state;
 mod secrets;
 mod settings;
 pub(crate) mod shares;
-mod sharing;
-mod standbys;
+mod shutdown;
 #[cfg(any(feature = "sim", all(feature = "tcp", feature = "file")))]
 pub(crate) mod timetable;
 pub(crate) mod watermarks;
@@ -48,7 +46,7 @@ pub enum Message<I> {
         round: u64,
         /// The value of the register and its version. The promise in it is that of this heartbeat.
         entry: Arc<VersionedRecord<I>>,
-        /// The leader has given up its lease, and the receiver is to take over.
+        /// The leader has released its lease, and the receiver may take over.
         is_over: bool,
     },
     /// The receiver of a heartbeat promises not to take over for a while.
@@ -60,16 +58,16 @@ pub enum Message<I> {
     },
     /// Asks a leader for heartbeats.
     Hello,
-    /// From the leader: which shares the receiver is to own.
+    /// From the leader: the assignment of shares to the receiver.
     Order(Box<Assignment>),
-    /// Answers an order: which shares the sender owns.
+    /// Acknowledges an assignment: which shares the sender owns.
     Report(Box<AssignmentAck>),
-    /// In place of a message: the transport reports that the process of the sender has certainly ended. If that is wrong, two
+    /// In place of a message: the transport reports that the process of the sender has certainly exited. If that is wrong, two
     /// replicas can lead at once.
     Ended,
     /// A kind that only a newer release knows.
     Unknown,
-    /// From a leader that hands over: this replica is to lead next. So the followers find it without the register.
+    /// From a leader that hands over: its successor, so that the followers find the next leader without reading the register.
     Heir(Arc<I>),
 }
 
@@ -78,7 +76,7 @@ pub enum Message<I> {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[expect(clippy::exhaustive_structs, reason = "a part of a message")]
 pub struct Standing {
-    /// It stops, or may never lead. So it must not become a member.
+    /// It is stopping or may never lead, so it must not become a standby.
     pub is_leaving: bool,
     /// Whether it can do the work.
     pub is_fit: bool,
@@ -162,7 +160,7 @@ pub enum Input<I> {
     SetPriority(u64),
     /// Hand over to another replica.
     Resign,
-    /// Hand over, and end. The second time, without waiting for the work.
+    /// Hand over, and exit. The second time, without waiting for the work.
     Stop,
     /// The work of a leader that is [draining](Election::is_draining) has finished.
     WorkDone,
@@ -177,8 +175,8 @@ pub enum Input<I> {
     /// A message from an unauthenticated sender. It is ignored.
     #[doc(hidden)]
     Guest(I, Message<I>),
-    /// The register is to remember at least this number under this name. This replica writes it as soon as it leads, and
-    /// [`Election::watermark`] shows it. With 0, the mark is only watched. Ignored for a name that
+    /// Raises a watermark: the register should hold at least this number under this name. This replica writes it as soon as it leads, and
+    /// [`Election::watermark`] shows it. With 0, the watermark is only watched. Ignored for a name that
     /// [a schedule](crate::guide::schedules) cannot have, and beyond 100 names.
     RaiseMark(String, u64),
 }

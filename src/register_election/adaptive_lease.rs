@@ -1,202 +1,218 @@
-//! How long a promise a leader asks for: longer on a busy machine or a slow network, and as set otherwise.
+//! [`AdaptiveLease`]: how long a promise the leader asks for. It grows on an overloaded host or a slow network, and shrinks afterwards.
 //!
-//! Only [`Election::ask`] matters for safety. The rest decides how often a lease runs out, and how long a failover takes.
+//! Only [`AdaptiveLease::next_promise`] matters for safety. The rest decides how often a lease expires, and how long a failover takes.
 
 use std::time::Duration;
 
-use super::election::Election;
+use super::settings::Settings;
 use crate::election::timestamp::{MILLISECOND, Nanos, Timestamp, nanos};
 use crate::id::Id;
 
-/// A promise gets at most this many times as long as its setting. Pauses vary widely, so it also gets this many times as long as a pause.
-const LONGER: Nanos = 16;
+/// A promise grows to at most this multiple of its setting. Stalls vary widely, so it also grows to this multiple of an observed stall.
+const GROWTH: Nanos = 16;
 
 /// A promise has room for this many round trips: one for the answer, one for a lost packet, and one to spare.
-const TRIPS: Nanos = 3;
+const ROUND_TRIPS: Nanos = 3;
 
-/// The promise is halved after this many times its setting without a need for it.
-const CALM: Nanos = 60;
+/// The promise is halved when it has not been needed for this multiple of its setting.
+const DECAY_AFTER: Nanos = 60;
 
-/// The reasons for a longer promise. Each also looks like those before it, so the last one is the best explanation.
+/// The reasons for a longer promise. A stall of this replica also looks like late peers, and late peers look like distance, so the
+/// greatest cause is the best explanation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     Distance,
-    Others,
-    Pause,
+    LatePeers,
+    Stall,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Pace<I> {
-    /// The least promise. Unlike the setting, it slows down neither heartbeats nor handovers.
-    pub(super) least: Nanos,
-    /// The promise that the delays of late call for, and when it is halved.
+pub(super) struct AdaptiveLease<I> {
+    /// This replica, for the log.
+    node: I,
+    /// A lower bound beside the setting.
+    min_promise: Nanos,
+    /// The promise that recent delays call for, and when it is halved.
     learned: Nanos,
-    calm_at: Timestamp,
-    /// The round trip to the farthest replica that is or will be a member.
-    distance: Nanos,
+    decays_at: Timestamp,
+    /// The round-trip time to the farthest current or future standby.
+    max_rtt: Nanos,
     /// The end of all promises that this replica has asked for.
     asked_until: Timestamp,
-    /// The last heartbeat of the leader that this replica has followed: its sender, its arrival and its promise.
-    pub(super) heard: Option<(I, Timestamp, Nanos)>,
-    /// The cause that the log has named.
-    cause: Option<Cause>,
+    logged: Option<Cause>,
+    has_logged_no_standby: bool,
 }
 
-impl<I> Pace<I> {
-    pub(super) const fn new(now: Timestamp) -> Self {
+impl<I: Id> AdaptiveLease<I> {
+    pub(super) const fn new(node: I, now: Timestamp) -> Self {
         Self {
-            least: 0,
+            node,
+            min_promise: 0,
             learned: 0,
-            calm_at: now,
-            distance: 0,
+            decays_at: now,
+            max_rtt: 0,
             asked_until: now,
-            heard: None,
-            cause: None,
+            logged: None,
+            has_logged_no_standby: false,
         }
     }
-}
 
-impl<I: Id> Election<I> {
-    /// How long the next leader would wait if the present one fell silent now. It is longer than [the setting](super::Settings) on
-    /// a slow network, and for a while after replicas stood still.
-    #[must_use]
-    pub fn promise(&self) -> Duration {
-        Duration::from_nanos(match &self.pace.heard {
-            _ if self.leads() => self.beat().promise,
-            Some((.., promise)) => *promise,
-            None => self.least_promise(),
-        })
-    }
-
-    /// Makes this replica, as leader, ask for a promise of at least `min`. Unlike a longer [`Settings::promise`](super::Settings::promise), this slows down
-    /// neither heartbeats nor handovers.
-    pub fn set_min_promise(&mut self, min: Duration) {
-        self.pace.least = nanos(min);
-    }
-
-    pub(super) fn least_promise(&self) -> Nanos {
-        self.pace.least.max(self.settings.promise())
-    }
-
-    /// The promise that a need of this length gets. Records and heartbeats hold whole milliseconds.
-    fn bounded(&self, need: Nanos) -> Nanos {
-        let most = (self.settings.promise() * LONGER).min(nanos(self.settings.longest_promise()));
-        (need.min(most) / MILLISECOND * MILLISECOND).max(self.least_promise())
-    }
-
-    /// The promise that a member with this round trip needs.
-    pub(super) fn promise_for(&self, trip: Nanos) -> Nanos {
-        self.bounded(self.settings.promise() + trip * TRIPS)
-    }
-
-    pub(super) fn wanted_promise(&self) -> Nanos {
-        let far = self.promise_for(self.pace.distance);
-        self.bounded(self.pace.learned).max(far)
-    }
-
-    /// The promise for a heartbeat or a write that leaves now.
+    /// The promise for a heartbeat or a write that is sent now.
     ///
-    /// A member forgets its last promise when it hears the next heartbeat. So no promise ends before an earlier one.
-    pub(super) fn ask(&mut self, now: Timestamp) -> Nanos {
-        let (wanted, left) = (self.wanted_promise(), self.pace.asked_until.since(now));
+    /// A standby replaces its promise with the one of the next heartbeat, while the leader may still rely on the earlier one. So a new
+    /// promise never ends before an earlier one (case 10).
+    pub(super) fn next_promise(&mut self, now: Timestamp, settings: &Settings) -> Nanos {
+        let (wanted, left) = (self.wanted(settings), self.asked_until.since(now));
         let promise = match left > wanted {
             true => left.next_multiple_of(MILLISECOND),
             false => wanted,
         };
-        self.pace.asked_until = now + promise;
+        self.asked_until = now + promise;
         promise
     }
 
+    pub(super) fn set_min_promise(&mut self, min: Nanos) {
+        self.min_promise = min;
+    }
+
+    pub(super) fn min_promise(&self, settings: &Settings) -> Nanos {
+        self.min_promise.max(settings.promise())
+    }
+
+    /// The promise that a standby with this round-trip time needs.
+    pub(super) fn promise_for(&self, settings: &Settings, rtt: Nanos) -> Nanos {
+        self.bounded(settings, settings.promise() + rtt * ROUND_TRIPS)
+    }
+
+    /// By how much delays have lengthened the promise.
+    pub(super) fn extra(&self, settings: &Settings) -> Nanos {
+        self.wanted(settings) - self.min_promise(settings)
+    }
+
+    fn wanted(&self, settings: &Settings) -> Nanos {
+        self.bounded(settings, self.learned)
+            .max(self.promise_for(settings, self.max_rtt))
+    }
+
+    /// Records and heartbeats hold whole milliseconds, so a finer promise would be shorter for the standby than for the leader.
+    fn bounded(&self, settings: &Settings, need: Nanos) -> Nanos {
+        let max = (settings.promise() * GROWTH).min(nanos(settings.longest_promise()));
+        (need.min(max) / MILLISECOND * MILLISECOND).max(self.min_promise(settings))
+    }
+
     /// Halves the promise when that is due.
-    pub(super) fn calm_down(&mut self, now: Timestamp) {
-        while self.pace.learned > 0 && self.pace.calm_at <= now {
-            self.pace.learned /= 2;
-            self.pace.calm_at = self.pace.calm_at + self.settings.promise() * CALM;
+    pub(super) fn decay(&mut self, now: Timestamp, settings: &Settings) {
+        while self.learned > 0 && self.decays_at <= now {
+            self.learned /= 2;
+            self.decays_at = self.decays_at + settings.promise() * DECAY_AFTER;
         }
-        // A distance is named once: it may vary around the least one that counts.
-        if self.pace.cause > Some(Cause::Distance) && self.wanted_promise() == self.least_promise()
-        {
-            self.pace.cause = None;
-            let promise = Duration::from_nanos(self.least_promise());
-            tracing::info!(node = ?self.me, "calm again: this replica needs a lease of only {promise:?}");
+        // Distance stays logged, because a round-trip time near the threshold would be logged again and again.
+        if self.logged > Some(Cause::Distance) && self.extra(settings) == 0 {
+            self.logged = None;
+            let promise = Duration::from_nanos(self.min_promise(settings));
+            tracing::info!(node = ?self.node, "delays have stopped, so the lease is back to {promise:?}");
         }
     }
 
-    /// The owner has called this replica so much too late.
-    pub(super) fn on_pause(&mut self, now: Timestamp, pause: Nanos) {
-        // No promise is long enough for a machine that was asleep.
-        let is_long = pause > self.settings.promise() / 2 && pause < self.settings.lifetime();
-        if is_long && self.is_leader_or_standby() {
-            // If one pause has cost the lease, the second one must not.
-            let has_lapsed = self.lease.is_some_and(|end| end <= now);
-            let need = if has_lapsed {
+    /// Records a stall of the leader or a standby. `stall` is how long after its deadline the election was called.
+    pub(super) fn on_stall(
+        &mut self,
+        now: Timestamp,
+        settings: &Settings,
+        stall: Nanos,
+        has_lost_lease: bool,
+    ) {
+        // A stall beyond the lifetime is a suspended machine, for which no promise is long enough.
+        if stall > settings.promise() / 2 && stall < settings.lifetime() {
+            // If one stall has cost the lease, the next one must not.
+            let need = if has_lost_lease {
                 Nanos::MAX
             } else {
-                pause * LONGER
+                stall * GROWTH
             };
-            self.need(now, need, Some(Cause::Pause));
+            self.grow(now, settings, need, Some(Cause::Stall));
         }
     }
 
-    /// An answer has taken `time`, and usually takes `trip`. A lost packet costs 200 ms and a round trip, and changes nothing.
-    pub(super) fn on_answer(&mut self, now: Timestamp, time: Nanos, trip: Nanos) {
-        if time > self.settings.promise() / 2 + trip * 2 {
-            self.need(now, time * TRIPS, Some(Cause::Others));
+    /// An answer has taken `delay`, and usually takes `rtt`. One lost packet costs 200 ms and a round trip, which must change nothing.
+    pub(super) fn on_answer(
+        &mut self,
+        now: Timestamp,
+        settings: &Settings,
+        delay: Nanos,
+        rtt: Nanos,
+    ) {
+        if delay > settings.promise() / 2 + rtt * 2 {
+            self.grow(now, settings, delay * ROUND_TRIPS, Some(Cause::LatePeers));
         }
     }
 
-    /// Notices a heartbeat of a leader that this replica has replaced, although it only stood still.
-    pub(super) fn on_heartbeat(&mut self, now: Timestamp, from: &I) {
-        let Some((_, at, promise)) = self.pace.heard.as_mut().filter(|it| it.0 == *from) else {
+    /// The leader that this replica has replaced is back after `silence`. It had only stalled, and this replica may stall, too.
+    pub(super) fn on_needless_takeover(
+        &mut self,
+        now: Timestamp,
+        settings: &Settings,
+        silence: Nanos,
+    ) {
+        if silence < settings.promise() * GROWTH {
+            self.grow(now, settings, silence * GROWTH, Some(Cause::LatePeers));
+        }
+    }
+
+    /// A new leader continues with the promise of the last one, because the overload that caused it probably continues, too.
+    pub(super) fn inherit(&mut self, now: Timestamp, settings: &Settings, promise: Nanos) {
+        self.grow(now, settings, promise, None);
+    }
+
+    pub(super) fn set_max_rtt(&mut self, settings: &Settings, rtt: Nanos) {
+        self.max_rtt = rtt;
+        if self.promise_for(settings, rtt) > self.min_promise(settings) {
+            self.log(settings, Cause::Distance);
+        }
+    }
+
+    /// Warns once that even the longest promise is too short for the nearest peer, so that there is no standby.
+    pub(super) fn warn_of_distance(&mut self, rtt: Nanos, lifetime: Duration) {
+        if !std::mem::replace(&mut self.has_logged_no_standby, true) {
+            let rtt = Duration::from_nanos(rtt);
+            tracing::warn!(
+                node = ?self.node,
+                "a round trip to the other replicas takes {rtt:?}, which is too long for a lease, so a failover takes {lifetime:?}: run one nearer to this one"
+            );
+        }
+    }
+
+    fn grow(&mut self, now: Timestamp, settings: &Settings, need: Nanos, cause: Option<Cause>) {
+        let need = self.bounded(settings, need);
+        // A need that the halved promise would still cover does not postpone the decay.
+        if need > self.min_promise(settings) && need > self.learned / 2 {
+            self.learned = self.learned.max(need);
+            self.decays_at = now + settings.promise() * DECAY_AFTER;
+            cause
+                .into_iter()
+                .for_each(|cause| self.log(settings, cause));
+        }
+    }
+
+    fn log(&mut self, settings: &Settings, cause: Cause) {
+        if Some(cause) <= self.logged {
             return;
-        };
-        let silence = now.since(std::mem::replace(at, now));
-        if silence > *promise && silence < self.settings.promise() * LONGER && self.leads() {
-            self.need(now, silence * LONGER, Some(Cause::Others));
         }
-    }
-
-    /// A replica that takes over goes on with the promise of the last leader, until it has measured its own need.
-    pub(super) fn inherit_promise(&mut self, now: Timestamp, last: &I) {
-        let heard = self.pace.heard.as_ref().filter(|it| it.0 == *last);
-        self.need(now, heard.map_or(0, |it| it.2), None);
-    }
-
-    pub(super) fn set_distance(&mut self, trip: Nanos) {
-        self.pace.distance = trip;
-        if self.promise_for(trip) > self.least_promise() {
-            self.explain(Cause::Distance);
-        }
-    }
-
-    fn need(&mut self, now: Timestamp, need: Nanos, cause: Option<Cause>) {
-        let need = self.bounded(need);
-        if need > self.least_promise() && need > self.pace.learned / 2 {
-            self.pace.learned = self.pace.learned.max(need);
-            self.pace.calm_at = now + self.settings.promise() * CALM;
-            cause.into_iter().for_each(|cause| self.explain(cause));
-        }
-    }
-
-    fn explain(&mut self, cause: Cause) {
-        if Some(cause) <= self.pace.cause {
-            return;
-        }
-        self.pace.cause = Some(cause);
-        let (node, promise) = (&self.me, Duration::from_nanos(self.wanted_promise()));
-        let trip = Duration::from_nanos(self.pace.distance);
+        self.logged = Some(cause);
+        let (node, promise) = (&self.node, Duration::from_nanos(self.wanted(settings)));
+        let rtt = Duration::from_nanos(self.max_rtt);
         match cause {
             Cause::Distance => tracing::info!(
                 ?node,
-                "a round trip to other replicas takes {trip:?}, so a failover takes {promise:?}"
+                "a round trip to other replicas takes {rtt:?}, so a failover takes {promise:?}"
             ),
-            Cause::Others => tracing::warn!(
+            Cause::LatePeers => tracing::warn!(
                 ?node,
-                "other replicas are heard late, so leases and failovers may take longer for some minutes: give them a CPU request, and check the network"
+                "other replicas respond late, so leases and failovers may take longer for a few minutes: give them a CPU request, and check the network"
             ),
-            Cause::Pause => tracing::warn!(
+            Cause::Stall => tracing::warn!(
                 ?node,
-                "this node was not run in time, so leases and failovers may take longer for some minutes: give it a CPU request, and do not block its thread"
+                "this node was not run in time, so leases and failovers may take longer for a few minutes: give it a CPU request, and do not block its thread"
             ),
         }
     }

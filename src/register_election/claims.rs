@@ -1,176 +1,163 @@
-//! Whose heartbeats count. Only the register makes a leader, but a thousand followers must not read it at once.
+//! [`Claims`]: whose heartbeats count. Only the register makes a leader, but a thousand followers must not read it at once.
 //!
-//! | sender | effect |
+//! | sender of a heartbeat | effect |
 //! |---|---|
-//! | the leader that the register has named | Its record counts as if it had been read. |
-//! | a member or an heir of that leader | A **claim**: the replica follows it, but gets no right from it before a read. |
-//! | anybody else | A **doubt**: the replica reads the register, but seldom. |
+//! | the leader that the register has named | Its record counts as if this replica had read it. |
+//! | a standby or a successor of that leader | A **claim**: this replica follows the sender, but gains no right before a read (case 11). |
+//! | any other replica | This replica reads the register, at a limited rate. |
 
+use std::mem;
 use std::sync::Arc;
 
-use super::election::Election;
-use super::record::{Record, VersionedRecord, hash};
-use super::settings::MISSES;
+use super::record::{Record, VersionedRecord};
 use crate::election::timestamp::{MILLISECOND, Nanos, Timestamp};
 use crate::id::Id;
 
-/// Doubts cost this many reads at first, and then one per [`DOUBT_INTERVAL`].
-const DOUBTS: u64 = 3;
-const DOUBT_INTERVAL: Nanos = 10_000 * MILLISECOND;
+/// Unexpected leaders cause this many reads at first, and then one per [`READ_INTERVAL`].
+const READ_BURST: u64 = 3;
+const READ_INTERVAL: Nanos = 10_000 * MILLISECOND;
 
-/// A leader names another heir if the first one is slow. Any of the last ones may win.
-const HEIRS: usize = 3;
+/// A leader names another successor if the first one is slow, and any of the last few may win.
+const MAX_SUCCESSORS: usize = 3;
 
 #[derive(Clone, Debug)]
-pub(super) struct Trust<I> {
-    /// The leader of the newest record. It stays if the register loses its value.
+pub(super) struct Claims<I> {
+    /// The leader of the newest record. It is remembered even if the register loses its value.
     named: Option<I>,
     /// The record of a leader that the register has not confirmed yet, and when it arrived.
-    pub(super) claim: Option<(Arc<VersionedRecord<I>>, Timestamp)>,
-    /// When the first claim came after the newest token of the register. Once the register has refuted a claim, no other one counts.
-    pub(super) claimed_at: Option<Timestamp>,
-    /// That leader has sent an order that must wait for the register.
-    pub(super) has_offer: bool,
-    /// The replicas to which the leader hands over, the last one first.
-    heirs: Vec<I>,
-    /// When to read the register for a claim or a doubt.
-    pub(super) verifies_at: Option<Timestamp>,
-    /// Each doubt moves this by one interval.
-    doubted_until: Timestamp,
+    claim: Option<(Arc<VersionedRecord<I>>, Timestamp)>,
+    /// When the first claim since the register's newest token arrived. If it is set without a claim, a read has refuted that claim.
+    first_claim_at: Option<Timestamp>,
+    /// The claimant has sent an assignment that must wait for the register's confirmation.
+    has_deferred_assignment: bool,
+    /// The replicas to which the leader is handing over, the latest first.
+    successors: Vec<I>,
+    /// When to read the register, to verify a claim or an unexpected leader.
+    read_due_at: Option<Timestamp>,
+    /// The rate limit of reads for unexpected leaders. Each read moves it by one interval.
+    reads_spent_until: Timestamp,
 }
 
-impl<I: Id> Trust<I> {
+impl<I: Id> Claims<I> {
     pub(super) const fn new(now: Timestamp) -> Self {
         Self {
             named: None,
             claim: None,
-            claimed_at: None,
-            has_offer: false,
-            heirs: Vec::new(),
-            verifies_at: None,
-            doubted_until: now,
+            first_claim_at: None,
+            has_deferred_assignment: false,
+            successors: Vec::new(),
+            read_due_at: None,
+            reads_spent_until: now,
         }
     }
 
+    /// Follows the leader of this record until the next read, which is due at `verify_at`. `known_token` is the newest token so far.
+    pub(super) fn accept(
+        &mut self,
+        now: Timestamp,
+        value: Arc<VersionedRecord<I>>,
+        known_token: u64,
+        verify_at: Timestamp,
+    ) {
+        if self
+            .claimed()
+            .is_some_and(|it| it.rank() >= value.record.rank())
+        {
+            return;
+        }
+        if value.record.token > known_token {
+            self.successors.clear();
+        }
+        self.verify_by(verify_at);
+        self.first_claim_at.get_or_insert(now);
+        self.claim = Some((value, now));
+    }
+
+    /// The register holds or held this record, which is the newest one. Returns whether it names the claimant.
+    pub(super) fn on_confirmed(&mut self, record: &Record<I>, is_new_leader: bool) -> bool {
+        let is_claimed = record.leader.iter().any(|id| self.is_claimant(id));
+        self.claim.take_if(|it| it.0.record.token <= record.token);
+        self.has_deferred_assignment &= self.claim.is_some();
+        self.named.clone_from(&record.leader);
+        self.first_claim_at.take_if(|_| is_new_leader);
+        if is_new_leader && !is_claimed {
+            self.successors.clear();
+        }
+        is_claimed
+    }
+
+    /// The register has just shown this token. Returns whether that refutes a claim, which was then false or premature.
+    pub(super) fn on_verified(&mut self, token: u64) -> bool {
+        self.read_due_at = None;
+        // A deleted value refutes nothing, because a real leader puts its record back.
+        let is_refuted = self.claim.take_if(|_| token > 0).is_some();
+        self.has_deferred_assignment &= !is_refuted;
+        is_refuted
+    }
+
+    pub(super) fn verify_by(&mut self, at: Timestamp) {
+        self.read_due_at = Some(self.read_due_at.map_or(at, |before| before.min(at)));
+    }
+
+    /// An unexpected replica says that it leads. A misconfigured one does that ten times a second, so the reads are rate-limited.
+    pub(super) fn request_read(&mut self, now: Timestamp) {
+        let until = self.reads_spent_until.max(now) + READ_INTERVAL;
+        if until <= now + READ_INTERVAL * READ_BURST {
+            self.reads_spent_until = until;
+            self.verify_by(now);
+        }
+    }
+
+    /// The claimant repeats its assignment until it is acknowledged, so only the first one causes a read.
+    pub(super) fn defer_assignment(&mut self, now: Timestamp) {
+        if !mem::replace(&mut self.has_deferred_assignment, true) {
+            self.verify_by(now);
+        }
+    }
+
+    pub(super) fn add_successor(&mut self, successor: I) {
+        self.successors.retain(|id| *id != successor);
+        self.successors.insert(0, successor);
+        self.successors.truncate(MAX_SUCCESSORS);
+    }
+
+    /// The unconfirmed record that this replica follows, and when it arrived.
+    pub(super) fn claimed_since(&self) -> Option<(&Record<I>, Timestamp)> {
+        let (value, since) = self.claim.as_ref()?;
+        Some((&value.record, *since))
+    }
+
     pub(super) fn claimed(&self) -> Option<&Record<I>> {
-        Some(&self.claim.as_ref()?.0.record)
+        Some(self.claimed_since()?.0)
     }
 
     pub(super) fn is_claimant(&self, id: &I) -> bool {
         self.claimed().and_then(|it| it.leader.as_ref()) == Some(id)
     }
 
-    pub(super) fn verify_by(&mut self, at: Timestamp) {
-        self.verifies_at = Some(self.verifies_at.map_or(at, |before| before.min(at)));
+    /// Whether the first claim is at least `age` old.
+    pub(super) fn is_older_than(&self, now: Timestamp, age: Nanos) -> bool {
+        self.first_claim_at.is_some_and(|at| at + age <= now)
     }
 
-    pub(super) fn add_heir(&mut self, heir: I) {
-        self.heirs.retain(|id| *id != heir);
-        self.heirs.insert(0, heir);
-        self.heirs.truncate(HEIRS);
+    /// After a refuted claim, no other counts until the next token. Otherwise a liar could keep a replica from following the real leader.
+    pub(super) fn was_refuted(&self) -> bool {
+        self.claim.is_none() && self.first_claim_at.is_some()
     }
 
-    /// The register holds or held this record, which is the newest one. Returns whether it confirms the claim.
-    pub(super) fn confirm(&mut self, record: &Record<I>, has_new_token: bool) -> bool {
-        let is_claimed = record.leader.iter().any(|id| self.is_claimant(id));
-        self.claim.take_if(|it| it.0.record.token <= record.token);
-        self.has_offer &= self.claim.is_some();
-        self.named.clone_from(&record.leader);
-        self.claimed_at.take_if(|_| has_new_token);
-        if has_new_token && !is_claimed {
-            self.heirs.clear();
-        }
-        is_claimed
-    }
-}
-
-impl<I: Id> Election<I> {
-    /// The record of the leader that this replica follows, and when it learned of that record. It may be only a claim.
-    pub(super) fn followed(&self) -> Option<(&Record<I>, Timestamp)> {
-        let (entry, since) = self.trust.claim.as_ref().or(self.known.as_ref())?;
-        Some((&entry.record, *since))
+    pub(super) fn named(&self) -> Option<&I> {
+        self.named.as_ref()
     }
 
-    /// The leader and the replicas that may succeed it. A transport needs a connection with each.
-    pub fn contacts(&self) -> impl Iterator<Item = &I> {
-        let record = self.followed().into_iter();
-        let named = record.flat_map(|(it, _)| it.leader.iter().chain(&it.members));
-        // The handshakes of many followers would delay the heir's write. So they wait until the leader has left.
-        let is_due = self.is_leader_or_standby() || self.missed_at() <= self.called_at;
-        let heirs = self.trust.heirs.iter().filter(move |_| is_due);
-        named.chain(heirs).filter(|id| **id != self.me)
+    pub(super) fn successors(&self) -> &[I] {
+        &self.successors
     }
 
-    /// Whether the register has named this process as the leader.
-    pub(super) fn is_named(&self, id: &I) -> bool {
-        let known = self.record().and_then(|it| it.leader.as_ref());
-        [known, self.trust.named.as_ref()].contains(&Some(id))
+    pub(super) fn has_deferred_assignment(&self) -> bool {
+        self.has_deferred_assignment
     }
 
-    pub(super) fn follows(&self, id: &I) -> bool {
-        self.trust.is_claimant(id) || self.trust.claim.is_none() && self.is_named(id)
-    }
-
-    /// When three heartbeats of the leader will have been missed. `None`: it is silent.
-    fn missed_at(&self) -> Option<Timestamp> {
-        let (_, heard_at, _) = self.pace.heard.as_ref()?;
-        Some(
-            self.silent_at?
-                .min(*heard_at + self.settings.heartbeat() * MISSES),
-        )
-    }
-
-    /// Whether it is to be expected that this replica has taken over.
-    pub(super) fn may_claim(&self, now: Timestamp, id: &I) -> bool {
-        let is_member = self.followed().is_some_and(|it| it.0.members.contains(id));
-        let is_overdue = self.missed_at() <= Some(now);
-        let was_refuted = self.trust.claim.is_none() && self.trust.claimed_at.is_some();
-        !was_refuted && (self.trust.heirs.contains(id) || is_member && is_overdue)
-    }
-
-    /// Whether this replica may answer an unconfirmed leader with this record. A promise of a day would delay each takeover for a day.
-    pub(super) fn is_modest(&self, record: &Record<I>) -> bool {
-        !record.is_free && record.promise <= self.settings.lifetime
-    }
-
-    /// Follows the leader of this record until the next read.
-    pub(super) fn claim(&mut self, now: Timestamp, entry: Arc<VersionedRecord<I>>) {
-        let record = &entry.record;
-        if self.trust.claimed().map(Record::rank) >= Some(record.rank()) {
-            return;
-        }
-        if record.token > self.token() {
-            self.trust.heirs.clear();
-        }
-        // A member must be able to take over. The others have time.
-        let wait = self.spread(self.settings.lifetime() / 2);
-        let is_member = record.members.contains(&self.me);
-        self.trust
-            .verify_by(if is_member { now } else { now + wait });
-        self.trust.claimed_at.get_or_insert(now);
-        self.trust.claim = Some((entry, now));
-    }
-
-    /// The register has answered with this token, and the record was adopted if it is news. A claim that is left is wrong or early.
-    pub(super) fn end_claim(&mut self, found: u64) {
-        self.trust.verifies_at = None;
-        // A deleted value refutes nothing: the leader puts its record back.
-        if self.trust.claim.take_if(|_| found > 0).is_some() {
-            (self.heard, self.silent_at, self.trust.has_offer) = ((0, 0), None, false);
-        }
-    }
-
-    /// Somebody unexpected says that it leads.
-    pub(super) fn doubt(&mut self, now: Timestamp) {
-        let until = self.trust.doubted_until.max(now) + DOUBT_INTERVAL;
-        if self.running.is_none() && until <= now + DOUBT_INTERVAL * DOUBTS {
-            self.trust.doubted_until = until;
-            self.trust.verify_by(now);
-        }
-    }
-
-    /// A wait that outlasts a takeover by a member, and then differs from replica to replica by up to `span`.
-    pub(super) fn spread(&self, span: Nanos) -> Nanos {
-        self.settings.promise() * 3 + hash(&self.me) % span.max(1)
+    pub(super) fn read_due_at(&self) -> Option<Timestamp> {
+        self.read_due_at
     }
 }

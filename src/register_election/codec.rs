@@ -99,7 +99,7 @@ impl<I: Id + DeserializeOwned> Record<I> {
         Some(
             decode(&service, Duration::ZERO, value)
                 .ok()??
-                .without_words(),
+                .without_secrets(),
         )
     }
 }
@@ -150,7 +150,7 @@ pub(crate) fn decode<I: Id + DeserializeOwned>(
             .map(|(name, value)| (name, value.to_string()))
             .collect(),
     };
-    Ok(Some(record).filter(Record::is_possible))
+    Ok(Some(record).filter(Record::is_valid))
 }
 
 impl<I: Clone> Payload for Message<I> {

@@ -1,19 +1,32 @@
-//! The state of one replica, and how it takes messages.
+//! [`Election`]: the inputs, outputs and deadlines of one replica.
+//!
+//! Its parts own their state, and are defined beside this file. The rules that connect the parts are in the modules below. "Case N" in
+//! a comment refers to the proof in `src/guide/contributing/register_election.md`.
+
+#[cfg(all(feature = "tcp", feature = "file"))]
+mod driver_hooks;
+mod follow;
+mod lead;
+mod operations;
+mod receive;
+mod sharing;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::adaptive_lease::Pace;
-use super::claims::Trust;
-use super::operations::Swap;
-use super::record::{Rank, Record, VersionedRecord};
-use super::secrets::Words;
+use super::adaptive_lease::AdaptiveLease;
+use super::claims::Claims;
+use super::follower::Follower;
+use super::leader::Leader;
+use super::peers::Peers;
+use super::record::{MAX_DURATION, Record};
+use super::register_state::RegisterState;
+use super::secrets::Secrets;
 use super::settings::Settings;
-use super::shares::{ShareSet, ShareState};
-use super::standbys::{Beat, Peer};
-use super::watermarks::Marks;
-use super::{Action, Input, Kind, Message, Output, Standing};
+use super::shares::ShareState;
+use super::shutdown::Shutdown;
+use super::watermarks::Watermarks;
+use super::{Input, Kind, Message, Output, Standing};
 use crate::election::timestamp::{MILLISECOND, Nanos, Timestamp, nanos};
 use crate::id::Id;
 
@@ -23,232 +36,108 @@ use crate::id::Id;
 /// [`poll_timeout`](Self::poll_timeout). Read the clock after you have received an input, never before.
 #[derive(Clone, Debug)]
 pub struct Election<I> {
-    pub(super) me: I,
-    pub(super) settings: Settings,
-    /// Where this process runs, for the records in which it leads.
-    pub(super) place: Option<String>,
-    pub(super) origin: Instant,
-    pub(super) words: Words,
-    pub(super) marks: Marks,
-    pub(super) pace: Pace<I>,
-    /// The last known value of the register, and when this replica learned it.
-    pub(super) known: Option<(Arc<VersionedRecord<I>>, Timestamp)>,
-    /// The register holds something else by now.
-    pub(super) is_outdated: bool,
-    /// The rank of the newest record that this replica has ever seen.
-    pub(super) newest: Rank,
-    /// A write that may still take effect.
-    pub(super) swap: Option<Swap<I>>,
-    /// When the running operation began, and the newest rank at that time.
-    pub(super) running: Option<(Timestamp, Rank)>,
-    /// Counts the operations on the register.
-    pub(super) operations: u64,
-    /// When the running operation counts as failed.
-    pub(super) busy_until: Option<Timestamp>,
-    /// Operations have failed in a row: when the first and the last of them began.
-    pub(super) failed: Option<(Timestamp, Timestamp)>,
-    /// How long an operation may take.
-    pub(super) patience: Nanos,
-    pub(super) is_fit: bool,
+    me: I,
+    settings: Settings,
+    origin: Instant,
+    fitness: Fitness,
+    register: RegisterState<I>,
+    follower: Follower<I>,
+    claims: Claims<I>,
+    leader: Leader,
+    peers: Peers<I>,
+    adaptive_lease: AdaptiveLease<I>,
+    shutdown: Shutdown,
+    secrets: Secrets,
+    watermarks: Watermarks,
+    /// `None`: the work is not divided.
+    shares: Option<ShareState<I>>,
+    /// Goes into the records in which this replica leads, so that others on its host can prove that it has exited.
+    exit_proof: Option<String>,
+    /// Counts the calls that can change anything.
+    revision: u64,
+    called_at: Option<Timestamp>,
+    /// At most one message of each kind for each receiver, so that memory is bounded even if nobody takes them.
+    outbox: BTreeMap<(I, Kind), Message<I>>,
+}
+
+/// What the owner has said about this replica's ability to work.
+#[derive(Clone, Copy, Debug)]
+struct Fitness {
+    is_fit: bool,
     is_job_fit: bool,
     priority: u64,
-    /// This replica stops, and ends then in any case, even if the register is away.
-    pub(super) stop_until: Option<Timestamp>,
-    /// A leader that stops works on until then.
-    pub(super) leaves_at: Option<Timestamp>,
-    has_stopped: bool,
-    /// Processes that have certainly ended.
-    pub(super) ended: Vec<I>,
+}
 
-    // As a follower.
-    pub(super) trust: Trust<I>,
-    /// The end of this replica's promise to the leader.
-    pub(super) free_at: Option<Timestamp>,
-    /// The end of its promises to senders that the register had not confirmed. They count once it confirms one.
-    pub(super) promised_until: Option<Timestamp>,
-    /// The newest heartbeat: its token and its round. An older one was delivered late or again, and proves nothing.
-    pub(super) heard: (u64, u64),
-    /// The token of the last heartbeat that got no answer, because this replica knows a greater one.
-    pub(super) refused: Option<u64>,
-    /// When the leader counts as silent. `None`: it does.
-    pub(super) silent_at: Option<Timestamp>,
-    pub(super) hello_at: Option<Timestamp>,
-    pub(super) look_at: Option<Timestamp>,
-    /// When the register last answered a read.
-    pub(super) read_at: Option<Timestamp>,
-    /// This leader has given up its lease under this token. After a deletion, another one can have the same token.
-    pub(super) released: Option<(u64, I)>,
-
-    // As the leader.
-    pub(super) peers: BTreeMap<I, Peer>,
-    /// The last heartbeats, the newest first.
-    pub(super) beats: Vec<Beat>,
-    pub(super) beat_at: Timestamp,
-    /// When the last confirmed write began.
-    pub(super) anchor: Option<Timestamp>,
-    pub(super) lease: Option<Timestamp>,
-    /// How many leases this leader has had and lost under the token of its record.
-    pub(super) lapses: u64,
-    /// The leader hands over. Its work may finish until then. Once its lease has ended, it gets no other one.
-    pub(super) exit_at: Option<Timestamp>,
-    /// Nobody took over when this leader left. It does not try again before.
-    pub(super) stays_until: Option<Timestamp>,
-    pub(super) has_told_of_distance: bool,
-
-    /// The replica's part of the work, if the work is divided.
-    pub(super) part: Option<ShareState<I>>,
-    /// The others may still wait for a share of this replica.
-    pub(super) is_sharing: bool,
-    /// Counts the calls that can change anything.
-    pub(super) calls: u64,
-
-    /// The time of the last call. `None`: there was none.
-    pub(super) called_at: Option<Timestamp>,
-    /// At most one message of each kind for each receiver.
-    pub(super) messages: BTreeMap<(I, Kind), Message<I>>,
-    pub(super) operation: Option<(u64, Action<I>)>,
+impl Fitness {
+    fn is_fit_to_lead(self) -> bool {
+        self.is_fit && self.is_job_fit
+    }
 }
 
 impl<I: Id> Election<I> {
-    /// A replica that has just started. `me` must be new: no process ever uses the id of an earlier one.
+    /// Creates the election of a replica that has just started. `me` must be new: no process may use the id of an earlier one.
     #[must_use]
     pub fn new(me: I, settings: Settings, now: Instant) -> Self {
         let (start, settings) = (Timestamp::new(now, now), settings.bounded());
         Self {
+            adaptive_lease: AdaptiveLease::new(me.clone(), start),
             me,
             settings,
-            place: None,
             origin: now,
-            words: Words::default(),
-            marks: Marks::default(),
-            pace: Pace::new(start),
-            known: None,
-            is_outdated: false,
-            newest: (0, 0),
-            swap: None,
-            running: None,
-            operations: 0,
-            busy_until: None,
-            failed: None,
-            patience: settings.promise() * 2,
-            is_fit: true,
-            is_job_fit: true,
-            priority: 0,
-            stop_until: None,
-            leaves_at: None,
-            has_stopped: false,
-            ended: Vec::new(),
-            trust: Trust::new(start),
-            free_at: None,
-            promised_until: None,
-            heard: (0, 0),
-            refused: None,
-            silent_at: None,
-            hello_at: None,
-            look_at: None,
-            read_at: None,
-            released: None,
-            peers: BTreeMap::new(),
-            beats: Vec::new(),
-            beat_at: start,
-            anchor: None,
-            lease: None,
-            lapses: 0,
-            exit_at: None,
-            stays_until: None,
-            has_told_of_distance: false,
-            part: (settings.shares > 0).then(|| ShareState::new(settings.shares, start)),
-            is_sharing: false,
-            calls: 0,
+            fitness: Fitness {
+                is_fit: true,
+                is_job_fit: true,
+                priority: 0,
+            },
+            register: RegisterState::new(&settings),
+            follower: Follower::new(),
+            claims: Claims::new(start),
+            leader: Leader::default(),
+            peers: Peers::new(start),
+            shutdown: Shutdown::default(),
+            secrets: Secrets::default(),
+            watermarks: Watermarks::default(),
+            shares: (settings.shares > 0).then(|| ShareState::new(settings.shares, start)),
+            exit_proof: None,
+            revision: 0,
             called_at: None,
-            messages: BTreeMap::new(),
-            operation: None,
+            outbox: BTreeMap::new(),
         }
     }
 
     /// Handles an input that has arrived by `now`.
     pub fn handle(&mut self, now: Instant, input: Input<I>) {
-        let now = self.check_lease(now);
-        match input {
-            Input::Message(from, message) => self.receive(now, from, message),
-            Input::Done(number, outcome) if number == self.operations => self.finish(now, outcome),
-            Input::SetFit(is_fit) => self.is_fit = is_fit,
-            Input::SetJobFit(is_fit) => self.is_job_fit = is_fit,
-            Input::SetPriority(priority) => self.priority = priority,
-            Input::Resign => self.begin_exit(now),
-            Input::Stop => self.stop(now),
-            Input::WorkDone if self.is_draining() && self.has_settled_shares() => {
-                self.end_lease(now);
+        let now = self.expire_leases(now);
+        match (input, &mut self.shares) {
+            (Input::Message(from, message), _) => self.receive(now, from, message),
+            (Input::Done(number, outcome), _) if number == self.register.operation_number() => {
+                self.finish_operation(now, outcome)
             }
-            Input::SetUnfitShares(shares) => {
-                if let Some(part) = &mut self.part {
-                    part.set_unfit(&shares);
-                }
+            (Input::SetFit(is_fit), _) => self.fitness.is_fit = is_fit,
+            (Input::SetJobFit(is_fit), _) => self.fitness.is_job_fit = is_fit,
+            (Input::SetPriority(priority), _) => self.fitness.priority = priority,
+            (Input::Resign, _) => self.begin_handover(now),
+            (Input::Stop, _) => self.stop(now),
+            (Input::WorkDone, _) => self.on_work_done(now),
+            (Input::LeaseSeenToEnd, _) => self.end_lease(now),
+            (Input::RaiseMark(name, value), _) => {
+                self.watermarks.raise(name, value, self.register.record())
             }
-            Input::SharesDone(shares) => {
-                if let Some(part) = &mut self.part {
-                    part.let_go(&shares);
-                }
+            (Input::SetUnfitShares(numbers), Some(shares)) => shares.set_unfit(&numbers),
+            (Input::SharesDone(done), Some(shares)) => shares.release(&done),
+            (Input::FinishShares(numbers), Some(shares)) => {
+                shares.drain(now, &self.settings, numbers)
             }
-            Input::FinishShares(shares) => {
-                if let Some(part) = &mut self.part {
-                    let shares: ShareSet = shares.into_iter().collect();
-                    part.finish(now, &self.settings, |number| shares.contains(number));
-                }
-            }
-            Input::RaiseMark(name, value) => self.raise_mark(name, value),
-            Input::LeaseSeenToEnd => self.end_lease(now),
-            Input::Done(..) | Input::WorkDone | Input::Guest(..) => {}
+            (Input::SetUnfitShares(_) | Input::SharesDone(_) | Input::FinishShares(_), None)
+            | (Input::Done(..) | Input::Guest(..), _) => {}
         }
         self.advance(now);
-    }
-
-    /// Sets the date at `now`, in the unit of [`Settings::date`]. Somebody may have corrected the clock since the start.
-    pub fn set_date(&mut self, now: Instant, date: u64) {
-        let age = self.age(Timestamp::new(now, self.origin));
-        self.settings.set_date(date, age);
     }
 
     /// Does what is due at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
-        let now = self.check_lease(now);
+        let now = self.expire_leases(now);
         self.advance(now);
-    }
-
-    fn advance(&mut self, now: Timestamp) {
-        self.called_at = Some(now);
-        if self.part.as_ref().is_some_and(ShareState::needs_token) {
-            self.end_lease(now);
-        }
-        if let Some(until) = self.stop_until {
-            let has_work = self.lease.is_some() || self.is_sharing;
-            // Without work, there is only the handover to wait for.
-            let end = now + self.settings.promise() * 8;
-            let until = if has_work { until } else { until.min(end) };
-            self.stop_until = Some(until);
-            self.has_stopped |= until <= now;
-        }
-        if self.has_stopped {
-            self.end_lease(now);
-        } else if self.leads() {
-            self.lead(now);
-        } else if !self.is_done() {
-            self.follow(now);
-        }
-        self.divide(now);
-    }
-
-    fn stop(&mut self, now: Timestamp) {
-        if self.stop_until.is_some() {
-            self.end_lease(now);
-        }
-        let notice = self.lease.map_or(0, |_| self.settings.notice());
-        let has_work = self.lease.is_some() || self.is_sharing;
-        let work = u64::from(has_work) * nanos(self.settings.drain_timeout);
-        let leaves_at = now + notice;
-        let until = leaves_at + work + self.settings.promise() * 8;
-        self.leaves_at = Some(leaves_at);
-        self.stop_until = Some(self.stop_until.map_or(until, |before| before.min(until)));
     }
 
     /// When to call [`handle_timeout`](Self::handle_timeout). `None`: only an input can change anything.
@@ -257,187 +146,256 @@ impl<I: Id> Election<I> {
         Some(self.next_deadline()?.instant(self.origin))
     }
 
-    /// The next instant at which this replica may have something to do. One that changes nothing costs a call.
-    ///
-    /// Only instants after the last call count. So code in `advance` that makes something due at once must run before the code that
-    /// checks for it.
-    fn next_deadline(&self) -> Option<Timestamp> {
-        let Some(last) = self.called_at else {
-            return Some(Timestamp::new(self.origin, self.origin));
-        };
-        let all = [
-            self.stop_until,
-            self.busy_until,
-            self.retries_at(),
-            self.part.as_ref().and_then(ShareState::wake),
-            // As a follower.
-            self.turn().and_then(|turn| turn.at),
-            self.silent_at,
-            self.hello_at,
-            self.looks_at(),
-            self.look_at,
-            self.trust.verifies_at,
-            // As the leader.
-            self.lease,
-            Some(self.beat_at),
-            Some(self.settled_at()),
-            self.leaves_at,
-            self.stays_until,
-            self.exit_at,
-            self.returns_at(),
-            self.renews_at(),
-        ];
-        all.into_iter().flatten().filter(|at| *at > last).min()
-    }
-
     /// The next output, if there is one.
     pub fn poll_output(&mut self) -> Option<Output<I>> {
-        if let Some((number, action)) = self.operation.take() {
+        if let Some((number, action)) = self.register.poll_output() {
             return Some(Output::Operate(number, action));
         }
-        let ((to, _), message) = self.messages.pop_first()?;
+        let ((to, _), message) = self.outbox.pop_first()?;
         Some(Output::Send(to, message))
+    }
+
+    /// Sets the wall-clock time at `now`, in the unit of [`Settings::date`]. Somebody may have corrected the clock since the start.
+    pub fn set_date(&mut self, now: Instant, date: u64) {
+        let age = self.age(Timestamp::new(now, self.origin));
+        self.settings.set_date(date, age);
+    }
+
+    /// Makes this replica, as leader, ask for a promise of at least `min`. Unlike a longer [`Settings::promise`], this slows down neither
+    /// heartbeats nor handovers. The value is rounded down to whole milliseconds, and limited as that setting describes.
+    pub fn set_min_promise(&mut self, min: Duration) {
+        let min = nanos(min.min(self.settings.longest_promise()).min(MAX_DURATION));
+        self.adaptive_lease
+            .set_min_promise(min / MILLISECOND * MILLISECOND);
+    }
+
+    /// Sets the secret that this replica adds to the record if it takes over. Pass a new random one before each [`Input::Done`].
+    /// A transport that admits only the service's own replicas needs none.
+    pub fn set_next_secret(&mut self, random: u128) {
+        self.secrets.set_next(random);
+    }
+
+    /// The secrets from the register. The transport must refuse a peer that proves none of them. If all are replaced at once, they may
+    /// have leaked, and the transport must also drop the peers that it has admitted with them.
+    #[must_use]
+    pub fn secrets(&self) -> &[u128] {
+        self.secrets.known()
+    }
+
+    /// The greatest value of a [watermark](Input::RaiseMark) that this replica has seen in the register, or 0, and whether its own write
+    /// stored that value. `None`: the register has not answered yet, or this replica has not asked for that watermark.
+    #[must_use]
+    pub fn watermark(&self, name: &str) -> Option<(u64, bool)> {
+        self.record().and(self.watermarks.get(name))
     }
 
     /// The fencing token and the end of the lease, if this replica has one.
     #[must_use]
     pub fn lease(&self) -> Option<(u64, Instant)> {
-        Some((self.token(), self.lease?.instant(self.origin)))
+        Some((self.token(), self.leader.lease()?.instant(self.origin)))
     }
 
     /// The last known value of the register.
     #[must_use]
     pub fn record(&self) -> Option<&Record<I>> {
-        Some(&self.known.as_ref()?.0.record)
+        self.register.record()
     }
 
     /// Whether this replica is the leader of the newest record. It may have no lease.
     #[must_use]
     pub fn leads(&self) -> bool {
-        let newest = self.record().filter(|it| it.rank() >= self.newest);
+        // A restored backup can name this replica, although others have led since (case 9).
+        let newest = self
+            .record()
+            .filter(|it| it.rank() >= self.register.newest());
         newest.is_some_and(|record| record.leader.as_ref() == Some(&self.me))
     }
 
-    /// The leader: this replica while it has a lease, or another one that it hears.
+    /// The leader: this replica while it has a lease, or another one whose heartbeats arrive.
     #[must_use]
     pub fn leader(&self) -> Option<&I> {
-        let is_there = if self.leads() {
-            self.lease.is_some()
-        } else {
-            self.silent_at.is_some()
+        let is_active = match self.leads() {
+            true => self.leader.has_lease(),
+            false => !self.follower.is_leader_silent(),
         };
-        self.followed()?.0.leader.as_ref().filter(|_| is_there)
+        self.followed()?.0.leader.as_ref().filter(|_| is_active)
+    }
+
+    /// For the leader: the replicas that answer its heartbeats.
+    pub fn followers(&self) -> impl Iterator<Item = &I> {
+        self.peers.answering(&self.settings, self.is_leaving())
+    }
+
+    /// The replicas that the transport must dial: the leader and those that may succeed it.
+    pub fn contacts(&self) -> impl Iterator<Item = &I> {
+        let record = self.followed().into_iter();
+        let named = record.flat_map(|(it, _)| it.leader.iter().chain(&it.members));
+        // The handshakes of many followers would delay the successor's write. So they dial it only after the leader has left.
+        let now = self.called_at.unwrap_or(self.start());
+        let is_due =
+            self.is_leader_or_standby() || self.follower.is_leader_overdue(now, &self.settings);
+        let successors = self.claims.successors().iter().filter(move |_| is_due);
+        named.chain(successors).filter(|id| **id != self.me)
     }
 
     /// The token of this leader, or the newest one that this replica knows.
     #[must_use]
     pub fn token(&self) -> u64 {
-        let claimed = self.trust.claimed();
-        claimed.map_or(self.newest.0 + self.lapses, |record| record.token)
+        let confirmed = self.register.newest_token() + self.leader.lapses();
+        self.claims
+            .claimed()
+            .map_or(confirmed, |record| record.token)
+    }
+
+    /// How long the next leader would wait if the current one fell silent now. This is longer than [`Settings::promise`] on a slow
+    /// network, and for a while after replicas have stalled.
+    #[must_use]
+    pub fn promise(&self) -> Duration {
+        let min = self.adaptive_lease.min_promise(&self.settings);
+        Duration::from_nanos(match self.leads() {
+            true => self.peers.last_heartbeat().promise.max(min),
+            false => self.follower.last_heartbeat().map_or(min, |it| it.promise),
+        })
     }
 
     /// Whether the leader's work should finish now, because another replica is about to take over.
     #[must_use]
     pub fn is_draining(&self) -> bool {
-        self.exit_at.is_some() && self.lease.is_some()
+        self.leader.drain_deadline().is_some() && self.leader.has_lease()
     }
 
-    /// Whether a replica that was told to stop may end.
+    /// Whether a replica that was told to stop may exit.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        let is_needed = self.is_leader_or_standby() || self.swap.is_some() || self.is_sharing;
-        self.has_stopped || self.stop_until.is_some() && !is_needed
+        // A standby that left while the record still lists it would cost the leader its lease.
+        let is_needed = self.is_leader_or_standby()
+            || self.register.pending_write().is_some()
+            || self.has_shares_to_settle();
+        self.shutdown.has_timed_out() || self.shutdown.is_requested() && !is_needed
     }
 
-    /// Whether this replica is the leader or one of its members.
     pub(crate) fn is_leader_or_standby(&self) -> bool {
-        let is_member = |(record, _): (&Record<I>, _)| record.members.contains(&self.me);
-        self.leads() || self.followed().is_some_and(is_member)
+        let is_standby = |(record, _): (&Record<I>, _)| record.members.contains(&self.me);
+        self.leads() || self.followed().is_some_and(is_standby)
     }
 
-    /// The latest time at which a stopping replica ends. Its work is done, and the register must still show that it leaves.
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn leaves_by(&self) -> Option<Instant> {
-        let is_waiting = self.lease.is_none() && !self.is_sharing && !self.is_done();
-        let until = self.stop_until.filter(|_| is_waiting)?;
-        Some(until.instant(self.origin))
-    }
-
-    /// This replica has never led, and never will.
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn give_up_leading(&mut self) {
-        (self.settings.can_lead, self.swap) = (false, None);
-    }
-
-    /// Whether the leader of the record has sent a heartbeat within its promise. It may have no lease.
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn hears_leader(&self) -> bool {
-        self.heard.0 == self.newest.0 && self.free_at > self.called_at
-    }
-
-    pub(super) fn is_fit(&self) -> bool {
-        self.is_fit && self.is_job_fit
-    }
-
-    /// How well this replica can lead.
-    pub(super) fn standing(&self, now: Timestamp) -> Standing {
-        Standing {
-            is_leaving: self.stop_until.is_some() || !self.settings.can_lead,
-            is_fit: self.is_fit(),
-            priority: self.priority,
-            age: self.age(now) / 1_000_000,
-        }
-    }
-
-    /// The time since this replica has started.
-    pub(super) fn age(&self, now: Timestamp) -> Nanos {
-        now.since(Timestamp::new(self.origin, self.origin))
-    }
-
-    pub(super) fn send(&mut self, to: I, message: Message<I>) {
-        self.messages.insert((to, message.kind()), message);
-    }
-
-    /// Forgets a lease that has run out.
-    fn check_lease(&mut self, now: Instant) -> Timestamp {
-        self.calls += 1;
+    /// Ends the leases that have expired. This comes first in every call, because an input could otherwise extend an expired lease under
+    /// its old token, although another replica may have worked in between.
+    fn expire_leases(&mut self, now: Instant) -> Timestamp {
+        self.revision += 1;
         let now = Timestamp::new(now, self.origin);
-        // The owner calls a replica at each deadline, unless its process or its task was suspended.
-        let late = self.next_deadline().map_or(0, |due| now.since(due));
-        self.calm_down(now);
-        self.on_pause(now, late);
-        if self.lease.is_some_and(|end| end <= now) {
-            if late >= self.settings.promise() / 2 {
-                let pause = Duration::from_millis(late / MILLISECOND);
+        // The driver calls at each deadline, so a late call shows that the process or its task has stalled.
+        let stall = self.next_deadline().map_or(0, |due| now.since(due));
+        let has_expired = self.leader.lease().is_some_and(|end| end <= now);
+        self.adaptive_lease.decay(now, &self.settings);
+        if self.is_leader_or_standby() {
+            self.adaptive_lease
+                .on_stall(now, &self.settings, stall, has_expired);
+        }
+        if has_expired {
+            if stall >= self.settings.promise() / 2 {
+                let stall = Duration::from_millis(stall / MILLISECOND);
                 let (node, term) = (&self.me, self.token());
-                tracing::warn!(
-                    ?node,
-                    term,
-                    "stepped down: this node stood still for {pause:?}"
-                );
+                tracing::warn!(?node, term, "stepped down: this node stalled for {stall:?}");
             }
             self.end_lease(now);
         }
-        if let Some(part) = &mut self.part {
-            part.expire(now);
+        if let Some(shares) = &mut self.shares {
+            shares.expire(now);
         }
         now
     }
 
-    /// The lease is over, and with it its token. The next lease has another one.
-    pub(super) fn end_lease(&mut self, now: Timestamp) {
-        if self.lease.take().is_some() {
-            self.lapses += 1;
-            // The next heartbeat tells a successor.
-            (self.exit_at, self.beat_at) = (self.exit_at.map(|_| now), now);
+    fn advance(&mut self, now: Timestamp) {
+        self.called_at = Some(now);
+        if self.shares.as_ref().is_some_and(ShareState::needs_token) {
+            self.end_lease(now);
+        }
+        self.shutdown.advance(now, &self.settings, self.has_work());
+        if self.shutdown.has_timed_out() {
+            self.end_lease(now);
+        } else if self.leads() {
+            self.lead(now);
+        } else if !self.is_done() {
+            self.follow(now);
+        }
+        self.advance_shares(now);
+    }
+
+    /// The next instant at which this replica may have something to do. One that changes nothing only costs a call.
+    ///
+    /// Only instants after the last call count. So code in `advance` that makes something due at once must run before the code that
+    /// checks for it.
+    fn next_deadline(&self) -> Option<Timestamp> {
+        let Some(last) = self.called_at else {
+            return Some(self.start());
+        };
+        let [silent_at, hello_at] = self.follower.deadlines();
+        let all = [
+            self.shutdown.deadline(),
+            self.register.operation_deadline(),
+            self.register.next_poll().0,
+            self.next_retry().0,
+            self.shares.as_ref().and_then(ShareState::next_deadline),
+            // As a follower.
+            self.takeover().and_then(|takeover| takeover.at.0),
+            silent_at,
+            hello_at,
+            self.next_leader_poll().0,
+            self.claims.read_due_at(),
+            // As the leader.
+            self.leader.lease(),
+            Some(self.peers.next_heartbeat()),
+            Some(self.peers.answers_due_at(&self.settings)),
+            self.shutdown.handover_at(),
+            self.leader.handover_backoff().0,
+            self.leader.drain_deadline(),
+            self.handover_fails_at(),
+            self.next_renewal().0,
+        ];
+        all.into_iter().flatten().filter(|at| *at > last).min()
+    }
+
+    fn stop(&mut self, now: Timestamp) {
+        if self.shutdown.is_requested() {
+            // The second request does not wait for the work.
+            self.end_lease(now);
+        }
+        self.shutdown.request(
+            now,
+            &self.settings,
+            self.leader.has_lease(),
+            self.has_work(),
+        );
+    }
+
+    fn has_work(&self) -> bool {
+        self.leader.has_lease() || self.has_shares_to_settle()
+    }
+
+    /// The record of the leader that this replica follows, and since when. It may be only a claim.
+    fn followed(&self) -> Option<(&Record<I>, Timestamp)> {
+        self.claims.claimed_since().or(self.register.record_since())
+    }
+
+    fn standing(&self, now: Timestamp) -> Standing {
+        Standing {
+            is_leaving: self.shutdown.is_requested() || !self.settings.can_lead,
+            is_fit: self.fitness.is_fit_to_lead(),
+            priority: self.fitness.priority,
+            age: self.age(now) / MILLISECOND,
         }
     }
 
-    /// Lets the owner's work finish, if there is any, and hands over.
-    pub(super) fn begin_exit(&mut self, now: Timestamp) {
-        if self.leads() && self.exit_at.is_none() {
-            let drain = self.lease.map_or(0, |_| nanos(self.settings.drain_timeout));
-            (self.exit_at, self.beat_at) = (Some(now + drain), now);
-        }
+    fn start(&self) -> Timestamp {
+        Timestamp::new(self.origin, self.origin)
+    }
+
+    fn age(&self, now: Timestamp) -> Nanos {
+        now.since(self.start())
+    }
+
+    fn send(&mut self, to: I, message: Message<I>) {
+        self.outbox.insert((to, message.kind()), message);
     }
 }

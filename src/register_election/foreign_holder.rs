@@ -15,10 +15,11 @@ impl<I: Id> Record<I> {
     /// The meaning of this record after somebody else has taken the Lease for `duration`. `name` goes into the log as it is.
     #[cfg(any(feature = "sim", all(feature = "tcp", feature = "file")))]
     pub(crate) fn held(mut self, name: String, duration: Duration) -> Self {
-        // If the holder took the Lease too early, the leader of this record may still have a lease.
+        // If the holder took the Lease too early, the leader of this record may still have a lease. A held record names no leader and no
+        // standby, so the only way to replace it is to wait for its lifetime (case 13).
         let own = (!self.is_free).then_some(self.lifetime);
         self.lifetime = duration
-            .min(super::record::LONGEST)
+            .min(super::record::MAX_DURATION)
             .max(own.unwrap_or_default());
         (self.leader, self.is_free, self.members) = (None, false, Vec::new());
         self.more.insert(HOLDER.to_owned(), name);
@@ -48,7 +49,7 @@ impl<I: Id> Record<I> {
         }
     }
 
-    /// The lifetime of the next leader's records. Old releases of client-go wait for their own 15 s, whatever the Lease says.
+    /// The lifetime of the next leader's records. Old releases of client-go wait for their own 15 s, whatever the Lease says (case 14).
     pub(super) fn next_lifetime(&self, setting: Duration) -> Duration {
         match self.more.contains_key(OTHERS) {
             true => setting / 2,
@@ -61,7 +62,7 @@ impl<I: Id> Record<I> {
 mod tests {
     use super::*;
 
-    /// A member that has missed the last write trusts the held record, and would take over after one promise.
+    /// A standby that has missed the last write trusts the held record, and would take over after one promise.
     #[test]
     fn a_held_record_names_nobody_and_outlasts_both_leaders() {
         let mut record = Record::first(false, Duration::from_secs(30));

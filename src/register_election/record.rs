@@ -1,4 +1,4 @@
-//! The value of the register: the leader, and the members that may take over.
+//! The value of the register: the leader, and the standbys that may take over.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,13 +9,13 @@ use std::time::Duration;
 use crate::id::Id;
 
 /// The greatest token, number or duration in milliseconds that a replica accepts. So sums of them never overflow.
-pub(super) const MOST: u64 = 1 << 62;
-pub(super) const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const MAX_NUMBER: u64 = 1 << 62;
+pub(super) const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The field of [`Record::more`] with a token that has been used already.
 pub(super) const USED: &str = "used";
 
-/// The field of [`Record::more`] that says where the leader runs.
+/// The field of [`Record::more`] that lets a replica on the leader's host prove that the leader has exited.
 pub(crate) const PLACE: &str = "place";
 
 /// The field of [`Record::more`] in which each write differs from all others.
@@ -44,11 +44,11 @@ pub struct Record<I> {
     pub leader: Option<I>,
     /// It is certain that nobody has a lease, so anybody may lead at once.
     pub is_free: bool,
-    /// Those that may take over from the leader. Its lease needs an answer from each.
+    /// The standbys: the replicas that may take over when their promise ends. The leader's lease needs an answer from each.
     pub members: Vec<I>,
-    /// How long a member does not take over after it has heard or learned of this leader.
+    /// How long a standby waits before it may take over, after it has heard or learned of this leader.
     pub promise: Duration,
-    /// A replica that has seen no write for so long may lead.
+    /// Any replica that has seen no write for this long may take over.
     pub lifetime: Duration,
     /// Fields that not every release knows, by name, as JSON. Every write keeps the unknown ones. The field `words` is secret.
     pub more: BTreeMap<String, String>,
@@ -77,7 +77,7 @@ impl<I: fmt::Debug> fmt::Debug for Record<I> {
 pub(crate) type Rank = (u64, u64);
 
 impl<I: Id> Record<I> {
-    /// A first record. Unless it is free, everybody waits for its lifetime.
+    /// A first record. Unless it is free, its leader is unknown, and all replicas wait for its lifetime.
     pub(crate) fn first(is_free: bool, lifetime: Duration) -> Self {
         Self {
             number: 0,
@@ -95,15 +95,15 @@ impl<I: Id> Record<I> {
         (self.token, self.number)
     }
 
-    /// Makes this record differ from all others. The version in S3 is a digest of the value, so it comes back with an equal value.
+    /// Makes this record differ from all others. The version in S3 is a digest of the value, so an equal value would repeat it (case 8).
     pub(crate) fn salted(mut self, unique: impl Hash) -> Self {
         let salt = format!("\"{}\"", digest(unique));
         self.more.insert(SALT.to_owned(), salt);
         self
     }
 
-    /// Whether this value can come back after a leader has replaced it: no value, an edit by hand, or an older release's first record.
-    pub(super) fn can_come_back(&self) -> bool {
+    /// Whether this value can recur after a leader has replaced it: no value, a manual edit, or the first record of 0.1.1.
+    pub(super) fn can_recur(&self) -> bool {
         let is_unique = self.more.contains_key(SALT) || self.holder().is_some();
         self.rank() == (0, 0) && !self.is_free && !is_unique
     }
@@ -111,7 +111,7 @@ impl<I: Id> Record<I> {
     /// A token that has been used already, although this leader did not know it. 0: there is none.
     pub(super) fn used(&self) -> u64 {
         let used = self.more.get(USED).and_then(|text| text.parse().ok());
-        used.filter(|token| *token <= MOST).unwrap_or(0)
+        used.filter(|token| *token <= MAX_NUMBER).unwrap_or(0)
     }
 
     /// A copy of this record that says that this token has been used already.
@@ -123,12 +123,12 @@ impl<I: Id> Record<I> {
     }
 
     /// Whether a replica can have written this record.
-    pub(super) fn is_possible(&self) -> bool {
+    pub(super) fn is_valid(&self) -> bool {
         let leads = |id: &I| self.leader.as_ref() == Some(id);
-        self.token <= MOST
-            && self.number <= MOST
-            && self.promise <= LONGEST
-            && self.lifetime <= LONGEST
+        self.token <= MAX_NUMBER
+            && self.number <= MAX_NUMBER
+            && self.promise <= MAX_DURATION
+            && self.lifetime <= MAX_DURATION
             && !self.members.iter().any(leads)
     }
 }

@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
-use super::record::{LONGEST, MOST};
+use super::record::{MAX_DURATION, MAX_NUMBER};
 use super::shares::MAX_SHARES;
 use crate::election::timestamp::{Nanos, nanos};
 use crate::state::TOKENS_PER_SECOND;
 
-/// How many heartbeats in a row a member may miss.
-pub(super) const MISSES: u64 = 3;
+/// How many heartbeats in a row a standby may miss.
+pub(super) const MAX_MISSED_HEARTBEATS: u64 = 3;
 
 /// How many leases a leader can have one after the other before it needs a new token from the register.
-pub(super) const TOKENS: u64 = 16;
+pub(super) const TOKENS_PER_RECORD: u64 = 16;
 
 pub(super) const fn tokens_in(time: Nanos) -> u64 {
     time / (1_000_000_000 / TOKENS_PER_SECOND)
 }
 
-/// The time between two heartbeats of a leader whose members promise this.
+/// The time between two heartbeats of a leader whose standbys promise this.
 pub(super) const fn heartbeat(promise: Nanos) -> Nanos {
     promise / 5
 }
@@ -26,24 +26,24 @@ pub(super) const fn heartbeat(promise: Nanos) -> Nanos {
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::exhaustive_structs, reason = "a plain list of numbers")]
 pub struct Settings {
-    /// How long a replica that may take over keeps still after a heartbeat. Default 500 ms. On a busy machine or a slow network, the
+    /// How long a standby waits after a heartbeat before it may take over. Default 500 ms. On an overloaded host or a slow network, the
     /// leader asks for up to 16 times as much, but at most for half of `lifetime`, and with shares for half of `hold`.
     pub promise: Duration,
     /// How long a leader's record counts if nobody renews it. Default 30 s. The leader writes three times as often.
     pub lifetime: Duration,
     /// How long a leader's work may take to finish before a planned handover. Default 20 s.
     pub drain_timeout: Duration,
-    /// Into how many shares the work is divided, for all replicas to do their part; at most 10,000. Default 0: it is not divided.
+    /// Into how many shares the work is divided, so that all replicas take part; at most 10,000. Default 0: it is not divided.
     pub shares: u32,
     /// For how long a silent replica keeps its shares. The same on all replicas. Default 2 s.
     pub hold: Duration,
-    /// For how long replicas that come get no shares after one was lost, so that a replica that keeps crashing moves little. Default 20 s.
+    /// For how long new replicas get no shares after a replica was lost, so that a crash loop moves little work. Default 20 s.
     pub calm: Duration,
     /// The maximum difference between the rates of two clocks, in percent. Default 10.
     pub clock_drift: u8,
-    /// How many replicas may take over without waiting for `lifetime`. Default 3. Each of them must answer the leader.
+    /// The number of standbys: replicas that may take over without waiting for `lifetime`. Default 3. The lease needs an answer from each.
     pub members: usize,
-    /// The date at the start, as a number that grows by 512 a second. So tokens grow even if the register loses its value.
+    /// The wall-clock time at the start, in units of 1/512 s. New tokens are at least that, so they grow even if the register loses its value.
     pub date: u64,
     /// Whether this replica may lead at all.
     pub can_lead: bool,
@@ -67,11 +67,11 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The same, within what other replicas accept. So no sum of them overflows.
+    /// These settings, limited to what other replicas accept, so that no sum of them overflows.
     pub(super) fn bounded(mut self) -> Self {
-        self.promise = self.promise.clamp(Duration::from_millis(1), LONGEST);
-        self.lifetime = self.lifetime.min(LONGEST);
-        self.date = self.date.min(MOST / 2);
+        self.promise = self.promise.clamp(Duration::from_millis(1), MAX_DURATION);
+        self.lifetime = self.lifetime.min(MAX_DURATION);
+        self.date = self.date.min(MAX_NUMBER / 2);
         self.shares = self.shares.min(MAX_SHARES);
         self
     }
@@ -88,7 +88,7 @@ impl Settings {
         heartbeat(self.promise())
     }
 
-    /// For so long, a leader that stops learns which other replicas stop at the same time.
+    /// How long a stopping leader keeps working, to learn which other replicas are stopping, too.
     pub(super) fn notice(&self) -> Nanos {
         self.promise() / 2
     }
@@ -101,19 +101,19 @@ impl Settings {
         }
     }
 
-    /// A duration, shortened so that it ends first on every clock.
-    pub(super) fn surely(&self, time: Nanos) -> Nanos {
+    /// Shortens a duration so that it ends here before the full duration ends on any other replica's clock.
+    pub(super) fn minus_drift(&self, time: Nanos) -> Nanos {
         time / 100 * u64::from(100 - self.clock_drift.min(90))
     }
 
-    /// Takes the date anew, so long after the start.
+    /// Sets the wall-clock time at `since_start`.
     pub(super) fn set_date(&mut self, date: u64, since_start: Nanos) {
         self.date = 0;
         let passed = self.date_token(since_start);
-        self.date = date.min(MOST / 2).saturating_sub(passed);
+        self.date = date.min(MAX_NUMBER / 2).saturating_sub(passed);
     }
 
-    /// The least token of a leader that begins so long after the start.
+    /// The smallest token for a leader that takes over at `since_start`.
     pub(super) fn date_token(&self, since_start: Nanos) -> u64 {
         self.date + tokens_in(since_start)
     }

@@ -1,8 +1,8 @@
 //! Divides the work of a service, in numbered shares, over all replicas. Each share has at most one owner at a time.
 //!
-//! The leader assigns the shares in its **orders**. Each replica answers with a **report** of what it owns. All shares of a replica have
-//! one lease, which a confirmed report extends. [The contributor's page](crate::guide::contributing::register_election) explains why no share
-//! has two owners.
+//! The leader sends each replica an **assignment**, and the replica answers with an **ack** that lists what it owns. All shares of a
+//! replica have one lease, which is extended when the leader confirms an ack. Cases 16 to 19 of
+//! [the proof](crate::guide::contributing::register_election) explain why no share has two owners.
 
 mod assignor;
 mod set;
@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::Message;
-use super::record::LONGEST;
+use super::record::MAX_DURATION;
 use super::settings::Settings;
 use crate::election::timestamp::{MICROSECOND, Timestamp, nanos};
 use crate::id::Id;
@@ -23,34 +23,36 @@ pub(super) use set::ShareSet;
 /// The greatest number of shares.
 pub(crate) const MAX_SHARES: u32 = 10_000;
 
-/// The bits of a token that count the orders of one lease.
-const ORDER_BITS: u32 = 20;
+/// The bits of a token that count the assignments of one lease.
+const SEQUENCE_BITS: u32 = 20;
 
-/// The token of the leader's lease, and the number of its order. The number grows with each change.
-type OrderToken = (u64, u64);
+/// The token of the leader's lease, and the number of its assignment. The number grows with each change.
+type AssignmentId = (u64, u64);
 
-/// From the leader to a replica, at every heartbeat.
+/// The shares that a replica should own. The leader sends one with every heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Assignment {
-    token: OrderToken,
+    token: AssignmentId,
     /// Into how many shares the work is divided.
     count: u32,
     /// How long a silent replica keeps its shares, in microseconds.
     hold: u64,
-    /// The time of the receiver's newest report. `None`: the leader has none yet.
-    reported_at: Option<u64>,
+    /// The time of the receiver's newest ack. `None`: the leader has none yet.
+    #[cfg_attr(feature = "serde", serde(rename = "reported_at"))]
+    acked_at: Option<u64>,
     /// The shares that the receiver should own. `None`: it already knows them.
     shares: Option<ShareSet>,
 }
 
-/// Answers an order.
+/// Answers an [`Assignment`] with the shares that the sender owns.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct AssignmentAck {
-    /// The newest order.
-    order: OrderToken,
-    /// In microseconds since the sender has started. No two reports have the same.
+    /// The newest assignment that the sender has seen.
+    #[cfg_attr(feature = "serde", serde(rename = "order"))]
+    assignment: AssignmentId,
+    /// In microseconds since the sender has started. No two acks have the same.
     at: u64,
     count: u32,
     owned: ShareSet,
@@ -63,16 +65,16 @@ pub struct AssignmentAck {
 /// A share of this replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Owned {
-    order: OrderToken,
-    /// The work must finish, and the replica lets the share go at the latest then.
-    ends: Option<Timestamp>,
+    assignment: AssignmentId,
+    /// The work must finish, and the replica releases the share at the latest then.
+    drain_deadline: Option<Timestamp>,
 }
 
 impl Owned {
     /// The fencing token.
     const fn token(&self) -> u64 {
-        let (lead, order) = self.order;
-        lead << ORDER_BITS | order
+        let (lead, assignment) = self.assignment;
+        lead << SEQUENCE_BITS | assignment
     }
 }
 
@@ -83,32 +85,33 @@ pub(super) struct Lead<I> {
     pub(super) followers: Vec<I>,
 }
 
-/// The shares of one replica, and of all, if it leads.
+/// The shares of this replica, and while it leads, the table of all owners.
 #[derive(Clone, Debug)]
 pub(super) struct ShareState<I> {
     count: u32,
     start: Timestamp,
     owned: BTreeMap<u32, Owned>,
     /// The first deadline of a share that must end.
-    first_end: Option<Timestamp>,
+    first_drain_deadline: Option<Timestamp>,
     /// The end of the lease for all shares.
     lease: Timestamp,
-    /// The time of the newest report, of the newest one that the leader has confirmed, and of the first one that shows all that was let
-    /// go.
-    reported: u64,
+    /// The times of three acks: the newest, the newest that the leader has confirmed, and the first that shows all released shares.
+    last_ack: u64,
     confirmed: u64,
     released: u64,
-    /// The newest order, its sender, into how many shares that leader divides the work, and when it last sent an order.
-    order: OrderToken,
+    /// The newest assignment, its sender, into how many shares that leader divides the work, and when it last sent an assignment.
+    assignment: AssignmentId,
     leader: Option<I>,
     division: u32,
-    ordered_at: Option<Timestamp>,
-    must_report: bool,
-    has_let_go: bool,
+    assigned_at: Option<Timestamp>,
+    must_ack: bool,
+    has_released: bool,
     was_able: bool,
+    /// As of the last step: this replica owns shares, or other replicas would wait for the whole `hold` if it exited.
+    is_needed: bool,
     /// The shares whose work keeps failing here.
     unfit: ShareSet,
-    office: Option<Assignor<I>>,
+    assignor: Option<Assignor<I>>,
     /// For the leader: how long shares had no owner, until the metrics take it.
     gaps: Gaps,
 }
@@ -119,20 +122,21 @@ impl<I: Id> ShareState<I> {
             count,
             start: now,
             owned: BTreeMap::new(),
-            first_end: None,
+            first_drain_deadline: None,
             lease: now,
-            reported: 0,
+            last_ack: 0,
             confirmed: 0,
             released: 0,
-            order: (0, 0),
+            assignment: (0, 0),
             leader: None,
             division: 0,
-            ordered_at: None,
-            must_report: false,
-            has_let_go: false,
+            assigned_at: None,
+            must_ack: false,
+            has_released: false,
             was_able: true,
+            is_needed: false,
             unfit: ShareSet::default(),
-            office: None,
+            assignor: None,
             gaps: Gaps::default(),
         }
     }
@@ -140,54 +144,63 @@ impl<I: Id> ShareState<I> {
     /// The shares of this replica: each with its token, the end of its lease, and whether its work must finish now.
     pub(super) fn owned(&self) -> impl Iterator<Item = (u32, u64, Timestamp, bool)> {
         self.owned.iter().map(|(number, owned)| {
-            let end = owned.ends.map_or(self.lease, |ends| ends.min(self.lease));
-            (*number, owned.token(), end, owned.ends.is_some())
+            let end = owned
+                .drain_deadline
+                .map_or(self.lease, |drain_deadline| drain_deadline.min(self.lease));
+            (*number, owned.token(), end, owned.drain_deadline.is_some())
         })
     }
 
-    /// Drops what may belong to somebody else by now. Must come before the next message is read, which could extend the lease.
+    /// Drops the shares that may belong to another replica by now. This must come before the next message, which could extend the lease.
     pub(super) fn expire(&mut self, now: Timestamp) {
         if now >= self.lease {
-            self.has_let_go |= !self.owned.is_empty();
+            self.has_released |= !self.owned.is_empty();
             self.owned.clear();
-        } else if self.first_end.is_some_and(|end| end <= now) {
-            self.has_let_go = true;
-            self.owned
-                .retain(|_, owned| owned.ends.is_none_or(|ends| now < ends));
-            self.first_end = self.owned.values().filter_map(|owned| owned.ends).min();
+        } else if self.first_drain_deadline.is_some_and(|end| end <= now) {
+            self.has_released = true;
+            self.owned.retain(|_, owned| {
+                owned
+                    .drain_deadline
+                    .is_none_or(|drain_deadline| now < drain_deadline)
+            });
+            self.first_drain_deadline = self
+                .owned
+                .values()
+                .filter_map(|owned| owned.drain_deadline)
+                .min();
         }
     }
 
     /// The work on these shares has ended, or must go on under another token.
-    pub(super) fn let_go(&mut self, shares: &[(u32, u64)]) {
+    pub(super) fn release(&mut self, shares: &[(u32, u64)]) {
         for (number, token) in shares {
             let owned = self.owned.get(number);
             if owned.is_some_and(|owned| owned.token() == *token) {
                 self.owned.remove(number);
-                self.has_let_go = true;
+                self.has_released = true;
             }
         }
     }
 
     pub(super) fn set_unfit(&mut self, shares: &[u32]) {
         self.unfit = shares.iter().copied().collect();
-        self.must_report = true;
+        self.must_ack = true;
     }
 
-    /// The leader has heard of this replica's last report, and its shares have other owners by now, if it leads.
+    /// For the leader: whether no share is about to move.
     pub(super) fn is_settled(&self) -> bool {
-        self.office.as_ref().is_none_or(Assignor::is_settled)
+        self.assignor.as_ref().is_none_or(Assignor::is_settled)
     }
 
-    /// Into how many shares this replica divides the work, and this leader. `None`: it has never given an order.
+    /// Into how many shares this replica and this leader divide the work. `None`: the leader has sent no assignment.
     pub(super) fn divisions(&self, leader: &I) -> (u32, Option<u32>) {
-        let gives_orders = self.leader.as_ref() == Some(leader);
-        (self.count, gives_orders.then_some(self.division))
+        let has_assigned = self.leader.as_ref() == Some(leader);
+        (self.count, has_assigned.then_some(self.division))
     }
 
     /// For the leader: how many shares nobody owns.
     pub(super) fn free(&self) -> Option<usize> {
-        self.office.as_ref().map(Assignor::free)
+        self.assignor.as_ref().map(Assignor::free)
     }
 
     /// For the leader: how long shares had no owner that have one again, and whether that is another replica.
@@ -195,112 +208,134 @@ impl<I: Id> ShareState<I> {
         self.gaps.take()
     }
 
-    /// Whether a replica that stops may end.
-    pub(super) fn is_done(&self, now: Timestamp) -> bool {
+    pub(super) fn is_needed(&self) -> bool {
+        self.is_needed
+    }
+
+    /// Whether a stopping replica may exit.
+    fn is_done(&self, now: Timestamp) -> bool {
         let is_known = || self.confirmed >= self.released && self.is_settled();
-        self.owned.is_empty() && !self.has_let_go && (now >= self.lease || is_known())
+        self.owned.is_empty() && !self.has_released && (now >= self.lease || is_known())
     }
 
     /// When to call [`step`](Self::step) next.
-    pub(super) fn wake(&self) -> Option<Timestamp> {
+    pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let lease = (!self.owned.is_empty()).then_some(self.lease);
-        let beat = self.office.as_ref().map(|office| office.beat_at);
-        [self.first_end, lease, beat].into_iter().flatten().min()
+        let beat = self.assignor.as_ref().map(|assignor| assignor.next_round);
+        [self.first_drain_deadline, lease, beat]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    pub(super) fn receive_report(&mut self, now: Timestamp, from: &I, report: &AssignmentAck) {
-        if let Some(office) = &mut self.office {
-            office.accept(now, from, report, &mut self.gaps);
+    pub(super) fn on_ack(&mut self, now: Timestamp, from: &I, ack: &AssignmentAck) {
+        if let Some(assignor) = &mut self.assignor {
+            assignor.accept(now, from, ack, &mut self.gaps);
         }
     }
 
-    /// It is certain that this process has ended.
-    pub(super) fn on_ended(&mut self, now: Timestamp, id: &I) {
-        if let Some(office) = &mut self.office {
-            office.lose(now, id);
+    /// This process has certainly exited.
+    pub(super) fn on_exited(&mut self, now: Timestamp, id: &I) {
+        if let Some(assignor) = &mut self.assignor {
+            assignor.on_exited(now, id);
         }
     }
 
-    /// Whether this order gives a share that this replica does not own yet.
-    pub(super) fn would_gain(&self, order: &Assignment) -> bool {
-        let mut listed = order.shares.iter().flat_map(ShareSet::iter);
+    /// Whether this assignment gives a share that this replica does not own yet.
+    pub(super) fn would_gain(&self, assignment: &Assignment) -> bool {
+        let mut listed = assignment.shares.iter().flat_map(ShareSet::iter);
         listed.any(|number| !self.owned.contains_key(&number))
     }
 
-    /// A false claim may have brought an order with a token above the `real` ones. Once its lease is over, it must not block those.
-    pub(super) fn forget_false_orders(
+    /// A false claim may have brought an assignment with a token above the `real` ones. Once its lease is over, it must not block those.
+    pub(super) fn forget_false_assignments(
         &mut self,
         now: Timestamp,
         settings: &Settings,
         real: RangeInclusive<u64>,
     ) {
-        let is_over = self.ordered_at.map(|at| at + nanos(settings.hold)) <= Some(now);
-        if is_over && self.order.0 > *real.end() {
-            self.order = (*real.start(), 0);
+        let is_over = self.assigned_at.map(|at| at + nanos(settings.hold)) <= Some(now);
+        if is_over && self.assignment.0 > *real.end() {
+            self.assignment = (*real.start(), 0);
         }
     }
 
-    pub(super) fn obey(
+    pub(super) fn apply(
         &mut self,
         now: Timestamp,
         settings: &Settings,
         from: &I,
-        order: &Assignment,
+        assignment: &Assignment,
     ) {
-        if order.token < self.order || order.token.0 >> (u64::BITS - ORDER_BITS) > 0 {
+        // A delayed assignment may list shares that have moved since. An oversized token would overflow the fencing token.
+        if assignment.token < self.assignment
+            || assignment.token.0 >> (u64::BITS - SEQUENCE_BITS) > 0
+        {
             return;
         }
-        // A repeated order must not return shares that this replica has released since.
-        let is_new = order.token > self.order;
-        (self.order, self.leader, self.must_report) = (order.token, Some(from.clone()), true);
-        (self.division, self.ordered_at) = (order.count, Some(now));
-        let Some(reported_at) = order.reported_at.filter(|at| *at <= self.reported) else {
+        // A repeated assignment must not return shares that this replica has released since, because they may have moved (case 16).
+        let is_new = assignment.token > self.assignment;
+        (self.assignment, self.leader, self.must_ack) =
+            (assignment.token, Some(from.clone()), true);
+        (self.division, self.assigned_at) = (assignment.count, Some(now));
+        let Some(acked_at) = assignment.acked_at.filter(|at| *at <= self.last_ack) else {
             return;
         };
-        self.confirmed = self.confirmed.max(reported_at);
-        let hold = order
+        self.confirmed = self.confirmed.max(acked_at);
+        let hold = assignment
             .hold
             .saturating_mul(MICROSECOND)
-            .min(nanos(settings.hold.min(LONGEST)));
-        let end = self.start + reported_at * MICROSECOND + settings.surely(hold);
+            .min(nanos(settings.hold.min(MAX_DURATION)));
+        // The lease counts from the sending of the confirmed ack. The leader waits from its receipt, which is later (case 17).
+        let end = self.start + acked_at * MICROSECOND + settings.minus_drift(hold);
         self.lease = self.lease.max(end);
         let none = ShareSet::default();
-        let listed = match &order.shares {
-            // The numbers mean something else there.
-            _ if order.count != self.count => &none,
+        let listed = match &assignment.shares {
+            // With another number of shares, the same number stands for other work (case 19).
+            _ if assignment.count != self.count => &none,
             Some(shares) if is_new => shares,
             _ => return,
         };
-        self.finish(now, settings, |number| !listed.contains(number));
+        self.drain_if(now, settings, |number| !listed.contains(number));
         if now < self.lease {
             for number in listed.iter().filter(|number| *number < self.count) {
-                let (order, ends) = (order.token, None);
-                self.owned.entry(number).or_insert(Owned { order, ends });
+                let (assignment, drain_deadline) = (assignment.token, None);
+                self.owned.entry(number).or_insert(Owned {
+                    assignment,
+                    drain_deadline,
+                });
             }
         }
     }
 
-    /// The work on these shares must finish. This is never taken back.
-    pub(super) fn finish(
-        &mut self,
-        now: Timestamp,
-        settings: &Settings,
-        is_over: impl Fn(u32) -> bool,
-    ) {
+    pub(super) fn drain(&mut self, now: Timestamp, settings: &Settings, numbers: Vec<u32>) {
+        let numbers: ShareSet = numbers.into_iter().collect();
+        self.drain_if(now, settings, |number| numbers.contains(number));
+    }
+
+    /// The work on these shares must finish. That is never taken back, because the work may already have returned.
+    fn drain_if(&mut self, now: Timestamp, settings: &Settings, is_over: impl Fn(u32) -> bool) {
         let until = now + nanos(settings.drain_timeout);
         for (number, owned) in &mut self.owned {
             if is_over(*number) {
-                owned.ends = Some(owned.ends.map_or(until, |ends| ends.min(until)));
-                self.first_end = self.first_end.min(owned.ends).or(owned.ends);
+                owned.drain_deadline = Some(
+                    owned
+                        .drain_deadline
+                        .map_or(until, |drain_deadline| drain_deadline.min(until)),
+                );
+                self.first_drain_deadline = self
+                    .first_drain_deadline
+                    .min(owned.drain_deadline)
+                    .or(owned.drain_deadline);
             }
         }
     }
 
-    fn report(&mut self, now: Timestamp, is_able: bool) -> AssignmentAck {
-        self.reported = (now.since(self.start) / MICROSECOND).max(self.reported + 1);
+    fn ack(&mut self, now: Timestamp, is_able: bool) -> AssignmentAck {
+        self.last_ack = (now.since(self.start) / MICROSECOND).max(self.last_ack + 1);
         AssignmentAck {
-            order: self.order,
-            at: self.reported,
+            assignment: self.assignment,
+            at: self.last_ack,
             count: self.count,
             owned: self.owned.keys().copied().collect(),
             unfit: self.unfit.clone(),
@@ -308,7 +343,7 @@ impl<I: Id> ShareState<I> {
         }
     }
 
-    /// Does what is due. `lead`: only if this replica has the lease of the leader now.
+    /// Does what is due. `lead` is `Some` only while this replica has the leader's lease.
     pub(super) fn step(
         &mut self,
         now: Timestamp,
@@ -318,21 +353,27 @@ impl<I: Id> ShareState<I> {
         lead: Option<Lead<I>>,
     ) -> Vec<(I, Message<I>)> {
         if !is_able {
-            self.finish(now, settings, |_| true);
+            self.drain_if(now, settings, |_| true);
         }
-        self.must_report |= is_able != mem::replace(&mut self.was_able, is_able);
-        if mem::take(&mut self.has_let_go) {
-            (self.released, self.must_report) = (self.reported + 1, true);
+        self.must_ack |= is_able != mem::replace(&mut self.was_able, is_able);
+        if mem::take(&mut self.has_released) {
+            (self.released, self.must_ack) = (self.last_ack + 1, true);
         }
-        if let Some(lead) = lead {
-            return self.lead(now, settings, me, is_able, lead);
-        }
-        self.office = None;
+        let messages = match lead {
+            Some(lead) => self.lead(now, settings, me, is_able, lead),
+            None => self.follow(now, me, is_able),
+        };
+        self.is_needed = !self.is_done(now);
+        messages
+    }
+
+    fn follow(&mut self, now: Timestamp, me: &I, is_able: bool) -> Vec<(I, Message<I>)> {
+        self.assignor = None;
         let leader = self.leader.clone().filter(|leader| leader != me);
         match leader {
-            Some(leader) if mem::take(&mut self.must_report) => {
-                let report = self.report(now, is_able);
-                vec![(leader, Message::Report(Box::new(report)))]
+            Some(leader) if mem::take(&mut self.must_ack) => {
+                let ack = self.ack(now, is_able);
+                vec![(leader, Message::Report(Box::new(ack)))]
             }
             _ => Vec::new(),
         }
@@ -347,40 +388,43 @@ impl<I: Id> ShareState<I> {
         Lead { token, followers }: Lead<I>,
     ) -> Vec<(I, Message<I>)> {
         let hold = nanos(settings.hold);
-        let office = self.office.take().filter(|office| office.token == token);
-        let mut office =
-            office.unwrap_or_else(|| Assignor::new(now, token, self.count, hold, self.ordered_at));
-        let is_beat = now >= office.beat_at;
-        if !is_beat && !mem::take(&mut self.must_report) && !office.has_changed {
-            self.office = Some(office);
+        let assignor = self
+            .assignor
+            .take()
+            .filter(|assignor| assignor.token == token);
+        let mut assignor = assignor
+            .unwrap_or_else(|| Assignor::new(now, token, self.count, hold, self.assigned_at));
+        let is_round_due = now >= assignor.next_round;
+        if !is_round_due && !mem::take(&mut self.must_ack) && !assignor.has_changed {
+            self.assignor = Some(assignor);
             return Vec::new();
         }
-        let report = self.report(now, is_able);
-        office.accept(now, me, &report, &mut self.gaps);
-        self.confirmed = report.at;
-        office.divide(now, settings);
-        let mut orders = Vec::new();
+        let ack = self.ack(now, is_able);
+        assignor.accept(now, me, &ack, &mut self.gaps);
+        self.confirmed = ack.at;
+        assignor.divide(now, settings);
+        let mut assignments = Vec::new();
         for id in followers {
-            if is_beat || office.has_news(&id) {
-                let order = office.order(&id);
-                orders.push((id, Message::Order(Box::new(order))));
+            if is_round_due || assignor.has_changes(&id) {
+                let assignment = assignor.assignment(&id);
+                assignments.push((id, Message::Order(Box::new(assignment))));
             }
         }
-        if is_beat || office.has_news(me) {
-            let order = office.order(me);
-            self.obey(now, settings, me, &order);
-            let report = self.report(now, is_able);
-            office.accept(now, me, &report, &mut self.gaps);
+        if is_round_due || assignor.has_changes(me) {
+            let assignment = assignor.assignment(me);
+            self.apply(now, settings, me, &assignment);
+            let ack = self.ack(now, is_able);
+            assignor.accept(now, me, &ack, &mut self.gaps);
         }
-        self.must_report = false;
-        self.office = Some(office);
-        orders
+        self.must_ack = false;
+        self.assignor = Some(assignor);
+        assignments
     }
 
-    /// Whether the leader needs another token, because its orders have used up half of the numbers of this one. One step can take many.
+    /// Whether the leader needs another token, because its assignments have used up half of the sequence numbers. Half, because one step can use many.
     pub(super) fn needs_token(&self) -> bool {
-        let numbers = self.office.as_ref().map_or(0, |office| office.number);
-        numbers >> (ORDER_BITS - 1) > 0
+        let numbers = self.assignor.as_ref().map_or(0, |assignor| assignor.number);
+        numbers >> (SEQUENCE_BITS - 1) > 0
     }
 }
 

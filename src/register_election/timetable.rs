@@ -1,4 +1,4 @@
-//! The next step of a schedule, from its mark and the date. All times are milliseconds since 1970.
+//! The next step of a schedule, from its watermark and the wall-clock time. All times are milliseconds since 1970.
 
 /// The pauses before a failed run is tried again.
 const FIRST_PAUSE: u64 = 1_000;
@@ -12,7 +12,7 @@ impl<F: Fn(u64) -> Option<u64>> Calendar for F {}
 /// The choices of the user.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Policy {
-    /// The mark is written before a run, and not after it.
+    /// The watermark is written before a run, and not after it.
     pub(crate) is_at_most_once: bool,
     /// Each missed time gets a run, and not only the latest.
     pub(crate) runs_each: bool,
@@ -43,7 +43,7 @@ pub(crate) struct Moment {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Raise the mark to this time, and wait until the register has it.
+    /// Raise the watermark to this time, and wait until the register has it.
     Raise(u64),
     /// Run the work for this time, and report the result.
     Run(u64),
@@ -53,17 +53,17 @@ pub(crate) enum Step {
     Finish,
 }
 
-/// One schedule in one process. It outlasts a leadership, so the same process does not repeat a run whose mark is late.
+/// One schedule in one process. It outlasts a leadership, so the same process does not repeat a run whose watermark is late.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Timetable {
     pub(crate) policy: Policy,
-    /// The mark must reach this time before anything else happens.
+    /// The watermark must reach this time before anything else happens.
     wanted: u64,
-    /// The time whose mark comes before its run, and the token under which it was asked for.
+    /// The time whose watermark comes before its run, and the token under which it was asked for.
     claim: Option<(u64, u64)>,
     /// The time whose run has failed, when that was, and the pause.
     failed: Option<(u64, u64, u64)>,
-    /// The mark after which the calendar has no time.
+    /// The watermark after which the calendar has no time.
     ended: u64,
     /// The first time that was passed over. The caller takes it for the log.
     pub(crate) missed: Option<u64>,
@@ -85,7 +85,7 @@ impl Timetable {
         }
         let oldest = now.date.saturating_sub(self.policy.max_delay);
         let passed = |after: u64| next(calendar, after).filter(|time| *time <= now.date);
-        // If another leader has raised the mark, the run was that leader's.
+        // If another leader has raised the watermark, the run was that leader's.
         if let Some((time, token)) = self.claim.take().filter(|it| it.0 == last && is_own) {
             // A write can outlast an outage of the register. A write that is only slow must not cost every run.
             let is_current = token == now.token || self.policy.runs_each || passed(time).is_none();

@@ -90,7 +90,7 @@ pub(super) fn stored_mark<I: Id>(world: &World<Node<I>>, name: &str) -> Option<u
         Node::Register(place) => place.register.unedited(),
         Node::Replica(_) => None,
     });
-    Some(record?.marks().find(|it| it.0 == name)?.1)
+    Some(record?.watermarks().find(|it| it.0 == name)?.1)
 }
 
 /// Whether a client-go program holds the Lease. The time for the replicas to settle begins after that.

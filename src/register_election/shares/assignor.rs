@@ -1,4 +1,4 @@
-//! The leader's side: who owns what, and who is to own it.
+//! [`Assignor`]: the leader's table of who owns each share, and who should.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -13,24 +13,24 @@ use crate::register_election::settings::Settings;
 
 #[derive(Clone, Debug)]
 struct Worker {
-    reported_at: u64,
-    /// When its newest report arrived.
+    acked_at: u64,
+    /// When its newest ack arrived.
     heard_at: Timestamp,
-    /// Without another report, its shares are free then.
+    /// Without another ack, its lease has certainly expired by then, and its shares are free (case 17).
     silent_at: Timestamp,
     is_able: bool,
     /// It still owns shares of another division.
     is_foreign: bool,
-    /// It gets nothing before. `None`: it may have its part.
+    /// It gets nothing before. `None`: it may have its state.
     joins_at: Option<Timestamp>,
-    /// The number of its newest order, and the newest that it has answered.
-    order: u64,
+    /// The number of its newest assignment, and the newest that it has answered.
+    assignment: u64,
     answered: u64,
-    /// The shares in its last report, and the shares whose work fails there.
+    /// The shares in its last ack, and the shares whose work fails there.
     owned: ShareSet,
     unfit: ShareSet,
-    /// Its shares have changed since.
-    has_news: bool,
+    /// Its shares have changed since its newest assignment.
+    has_changes: bool,
 }
 
 /// The possible owner of a share.
@@ -43,13 +43,13 @@ enum Owner<I> {
 }
 
 #[derive(Clone, Debug)]
-struct Entry<I> {
+struct Share<I> {
     owner: Owner<I>,
-    /// The last order to the owner that contained it.
-    order: u64,
+    /// The last assignment to the owner that contained it.
+    assignment: u64,
     /// The owner has reported it.
     is_taken: bool,
-    /// The owner is to let it go.
+    /// The owner was told to release it.
     is_revoked: bool,
     /// The work fails elsewhere, so the owner keeps it.
     is_placed: bool,
@@ -57,11 +57,11 @@ struct Entry<I> {
     before: Option<(Owner<I>, Timestamp)>,
 }
 
-impl<I: Id> Entry<I> {
+impl<I: Id> Share<I> {
     const fn new(owner: Owner<I>) -> Self {
         Self {
             owner,
-            order: 0,
+            assignment: 0,
             is_taken: false,
             is_revoked: false,
             is_placed: false,
@@ -122,21 +122,21 @@ pub(super) struct Assignor<I> {
     hold: Nanos,
     /// The number of the last change.
     pub(super) number: u64,
-    pub(super) beat_at: Timestamp,
+    pub(super) next_round: Timestamp,
     /// After this time, shares that no replica has reported are free.
     known_at: Option<Timestamp>,
-    /// The last order of an earlier leader: until then, those shares had owners.
+    /// The last assignment of an earlier leader: until then, those shares had owners.
     led_until: Option<Timestamp>,
-    /// Since the last loss, newcomers get nothing before.
-    calm_at: Timestamp,
+    /// After a replica was lost, newcomers get no share before then.
+    stable_at: Timestamp,
     workers: BTreeMap<I, Worker>,
-    shares: Vec<Entry<I>>,
-    /// The shares may have to be divided anew.
+    shares: Vec<Share<I>>,
+    /// The shares may have to be rebalanced.
     pub(super) has_changed: bool,
 }
 
 impl<I: Id> Assignor<I> {
-    /// A new leader knows no owner yet.
+    /// A new leader knows no owner yet. So each share counts as owned until the leases of the last leader's time have expired (case 18).
     pub(super) fn new(
         now: Timestamp,
         token: u64,
@@ -144,31 +144,31 @@ impl<I: Id> Assignor<I> {
         hold: Nanos,
         led_until: Option<Timestamp>,
     ) -> Self {
-        let unknown = Entry::new(Owner::Unknown);
+        let unknown = Share::new(Owner::Unknown);
         Self {
             token,
             hold,
             number: 0,
-            beat_at: now,
+            next_round: now,
             known_at: Some(now + hold),
             led_until,
-            calm_at: now,
+            stable_at: now,
             workers: BTreeMap::new(),
             shares: vec![unknown; count as usize],
             has_changed: true,
         }
     }
 
-    /// Whether no share is about to move. One without an owner stays so, because nobody can do its work.
+    /// Whether no share is about to move. A share without an owner is not, because no replica can take it.
     pub(super) fn is_settled(&self) -> bool {
         let is_settled =
-            |entry: &Entry<I>| entry.owner == Owner::Nobody || entry.is_taken && !entry.is_revoked;
+            |share: &Share<I>| share.owner == Owner::Nobody || share.is_taken && !share.is_revoked;
         self.shares.iter().all(is_settled)
     }
 
     /// How many shares nobody owns, as far as the leader knows. A new leader does not know yet, and most have owners.
     pub(super) fn free(&self) -> usize {
-        let is_free = |entry: &&Entry<I>| !entry.is_taken && entry.owner != Owner::Unknown;
+        let is_free = |share: &&Share<I>| !share.is_taken && share.owner != Owner::Unknown;
         self.shares.iter().filter(is_free).count()
     }
 
@@ -176,79 +176,81 @@ impl<I: Id> Assignor<I> {
         &mut self,
         now: Timestamp,
         from: &I,
-        report: &AssignmentAck,
+        ack: &AssignmentAck,
         gaps: &mut Gaps,
     ) {
-        // Reports to earlier leaders say nothing of the orders of this one.
-        if report.order.0 != self.token {
+        // A delayed ack to an earlier leadership may list a share that has moved since.
+        if ack.assignment.0 != self.token {
             return;
         }
-        let joins_at = self.calm_at.max(now + self.hold);
+        let joins_at = self.stable_at.max(now + self.hold);
         let worker = self.workers.entry(from.clone()).or_insert(Worker {
-            reported_at: 0,
+            acked_at: 0,
             heard_at: now,
             silent_at: now,
             is_able: true,
             is_foreign: false,
             joins_at: self.known_at.is_none().then_some(joins_at),
-            order: 0,
+            assignment: 0,
             answered: 0,
             owned: ShareSet::default(),
             unfit: ShareSet::default(),
-            has_news: true,
+            has_changes: true,
         });
-        if report.at <= worker.reported_at {
+        if ack.at <= worker.acked_at {
             return;
         }
-        let is_ours = report.count as usize == self.shares.len();
-        let is_able = report.is_able && is_ours;
-        let has_news = worker.reported_at == 0
+        let is_ours = ack.count as usize == self.shares.len();
+        let is_able = ack.is_able && is_ours;
+        let has_changes = worker.acked_at == 0
             || worker.is_able != is_able
-            || worker.answered != report.order.1
-            || worker.owned != report.owned
-            || worker.unfit != report.unfit;
-        worker.reported_at = report.at;
+            || worker.answered != ack.assignment.1
+            || worker.owned != ack.owned
+            || worker.unfit != ack.unfit;
+        worker.acked_at = ack.at;
         (worker.heard_at, worker.silent_at) = (now, now + self.hold);
-        if !has_news {
+        if !has_changes {
             return;
         }
         self.has_changed = true;
         worker.is_able = is_able;
-        worker.is_foreign = !is_ours && !report.owned.is_empty();
-        worker.answered = report.order.1;
-        worker.owned.clone_from(&report.owned);
-        worker.unfit.clone_from(&report.unfit);
-        for (number, entry) in (0..).zip(&mut self.shares) {
-            let is_owner = matches!(&entry.owner, Owner::Replica(id) if id == from);
-            if is_ours && report.owned.contains(number) {
-                if entry.owner == Owner::Unknown {
-                    entry.owner = Owner::Replica(from.clone());
-                    entry.is_taken = true;
+        worker.is_foreign = !is_ours && !ack.owned.is_empty();
+        worker.answered = ack.assignment.1;
+        worker.owned.clone_from(&ack.owned);
+        worker.unfit.clone_from(&ack.unfit);
+        for (number, share) in (0..).zip(&mut self.shares) {
+            let is_owner = matches!(&share.owner, Owner::Replica(id) if id == from);
+            if is_ours && ack.owned.contains(number) {
+                if share.owner == Owner::Unknown {
+                    share.owner = Owner::Replica(from.clone());
+                    share.is_taken = true;
                 }
                 if is_owner {
-                    entry.take(now, gaps);
+                    share.take(now, gaps);
                 }
-            } else if is_owner && entry.order <= report.order.1 {
-                entry.free(Some(now));
+            } else if is_owner && share.assignment <= ack.assignment.1 {
+                // The owner has seen the last assignment that listed the share. An earlier ack could lack a share that is still on its
+                // way to it (case 16).
+                share.free(Some(now));
             }
         }
     }
 
-    /// This process has ended.
-    pub(super) fn lose(&mut self, now: Timestamp, id: &I) {
+    /// This process has certainly exited, so its shares are free at once.
+    pub(super) fn on_exited(&mut self, now: Timestamp, id: &I) {
         if let Some(worker) = self.workers.get_mut(id) {
             worker.silent_at = now;
             self.has_changed = true;
         }
     }
 
-    /// Decides who is to own what.
+    /// Decides who should own each share.
     pub(super) fn divide(&mut self, now: Timestamp, settings: &Settings) {
         self.has_changed = false;
         self.expire(now, nanos(settings.calm));
         self.balance(now);
-        if now >= self.beat_at {
-            self.beat_at = now + settings.heartbeat();
+        if now >= self.next_round {
+            self.next_round = now + settings.heartbeat();
         }
     }
 
@@ -256,10 +258,10 @@ impl<I: Id> Assignor<I> {
     fn expire(&mut self, now: Timestamp, calm: Nanos) {
         let is_lost = |worker: &Worker| now >= worker.silent_at;
         if self.workers.values().any(|it| is_lost(it) && it.is_able) {
-            self.calm_at = now + calm;
+            self.stable_at = now + calm;
             for worker in self.workers.values_mut() {
                 let is_waiting = worker.joins_at.is_some_and(|at| at > now);
-                worker.joins_at = worker.joins_at.max(is_waiting.then_some(self.calm_at));
+                worker.joins_at = worker.joins_at.max(is_waiting.then_some(self.stable_at));
             }
         }
         let mut lost = BTreeMap::new();
@@ -273,12 +275,12 @@ impl<I: Id> Assignor<I> {
         if !is_known && lost.is_empty() {
             return;
         }
-        for entry in &mut self.shares {
-            match &entry.owner {
-                Owner::Unknown if is_known => entry.free(self.led_until),
+        for share in &mut self.shares {
+            match &share.owner {
+                Owner::Unknown if is_known => share.free(self.led_until),
                 Owner::Replica(id) => {
                     if let Some(heard_at) = lost.get(id) {
-                        entry.free(Some(*heard_at));
+                        share.free(Some(*heard_at));
                     }
                 }
                 _ => {}
@@ -286,18 +288,18 @@ impl<I: Id> Assignor<I> {
         }
     }
 
-    /// Takes from those that have too much, and gives what is free to those that have too little.
+    /// Revokes shares from replicas above their quota, and assigns free shares to those below it.
     fn balance(&mut self, now: Timestamp) {
         let has_joined = |worker: &Worker| worker.joins_at.is_none_or(|at| at <= now);
         if !self.workers.values().any(|it| it.is_able && has_joined(it)) {
-            // There is nobody else.
+            // Only newcomers are left, so they must not wait.
             for worker in self.workers.values_mut() {
                 worker.joins_at = None;
             }
         }
         let mut loads: BTreeMap<&I, usize> = BTreeMap::new();
-        for entry in self.shares.iter().filter(|entry| !entry.is_revoked) {
-            if let Owner::Replica(id) = &entry.owner {
+        for share in self.shares.iter().filter(|share| !share.is_revoked) {
+            if let Owner::Replica(id) = &share.owner {
                 *loads.entry(id).or_default() += 1;
             }
         }
@@ -306,7 +308,7 @@ impl<I: Id> Assignor<I> {
         let mut able: Vec<(usize, I)> = able
             .map(|(id, _)| (loads.get(id).copied().unwrap_or(0), id.clone()))
             .collect();
-        // Those that have the most keep one more, so that little moves.
+        // The replicas with the most shares get the remainder, so that few shares move.
         able.sort_unstable_by(|a, b| (Reverse(a.0), &a.1).cmp(&(Reverse(b.0), &b.1)));
         let (count, replicas) = (self.shares.len(), able.len().max(1));
         let quota = |(rank, (_, id))| {
@@ -315,38 +317,38 @@ impl<I: Id> Assignor<I> {
         };
         let mut room: BTreeMap<I, usize> = able.into_iter().enumerate().map(quota).collect();
         self.place_failing(&mut room);
-        for entry in self.shares.iter_mut().filter(|entry| !entry.is_revoked) {
-            let Owner::Replica(id) = &entry.owner else {
+        for share in self.shares.iter_mut().filter(|share| !share.is_revoked) {
+            let Owner::Replica(id) = &share.owner else {
                 continue;
             };
-            if entry.is_placed {
+            if share.is_placed {
                 continue;
             }
             match room.get_mut(id) {
                 Some(room) if *room > 0 => *room -= 1,
                 _ => {
-                    entry.is_revoked = true;
+                    share.is_revoked = true;
                     if let Some(worker) = self.workers.get_mut(id) {
-                        worker.has_news = true;
+                        worker.has_changes = true;
                     }
                 }
             }
         }
         if self.workers.values().any(|worker| worker.is_foreign) {
-            // The old division still runs. The same key can have another number there.
+            // A replica still works with another number of shares, where the same key has another number (case 19).
             return;
         }
         let mut room: BinaryHeap<(usize, I)> = room.into_iter().map(|(id, it)| (it, id)).collect();
         let free = self.shares.iter_mut();
-        for entry in free.filter(|entry| entry.owner == Owner::Nobody) {
+        for share in free.filter(|share| share.owner == Owner::Nobody) {
             let Some((most, id)) = room.pop().filter(|(most, _)| *most > 0) else {
                 return;
             };
             room.push((most - 1, id.clone()));
             if let Some(worker) = self.workers.get_mut(&id) {
-                worker.has_news = true;
+                worker.has_changes = true;
             }
-            entry.give(id);
+            share.give(id);
         }
     }
 
@@ -360,18 +362,18 @@ impl<I: Id> Assignor<I> {
         let failing: BTreeSet<u32> = failing.flat_map(|(_, it)| it.unfit.iter()).collect();
         let is_split = self.workers.values().any(|worker| worker.is_foreign);
         let mut news = Vec::new();
-        for (number, entry) in (0..).zip(&mut self.shares) {
-            entry.is_placed = false;
-            if !failing.contains(&number) || entry.is_revoked {
+        for (number, share) in (0..).zip(&mut self.shares) {
+            share.is_placed = false;
+            if !failing.contains(&number) || share.is_revoked {
                 continue;
             }
             let fit = room.iter().filter(|(id, _)| !fails(id, number));
             let best = fit.max_by_key(|(_, room)| **room).map(|(id, _)| id.clone());
-            let id = match &entry.owner {
+            let id = match &share.owner {
                 Owner::Replica(id) if room.contains_key(id) && !fails(id, number) => id.clone(),
                 Owner::Nobody if !is_split => match best {
                     Some(best) => {
-                        entry.give(best.clone());
+                        share.give(best.clone());
                         news.push(best.clone());
                         best
                     }
@@ -379,47 +381,51 @@ impl<I: Id> Assignor<I> {
                 },
                 _ => continue,
             };
-            entry.is_placed = true;
+            share.is_placed = true;
             room.entry(id)
                 .and_modify(|room| *room = room.saturating_sub(1));
         }
         for id in news {
-            self.workers.entry(id).and_modify(|it| it.has_news = true);
+            self.workers
+                .entry(id)
+                .and_modify(|it| it.has_changes = true);
         }
     }
 
-    pub(super) fn has_news(&self, id: &I) -> bool {
-        self.workers.get(id).is_some_and(|worker| worker.has_news)
+    pub(super) fn has_changes(&self, id: &I) -> bool {
+        self.workers
+            .get(id)
+            .is_some_and(|worker| worker.has_changes)
     }
 
-    /// The next order to this replica.
-    pub(super) fn order(&mut self, to: &I) -> Assignment {
-        let mut order = Assignment {
+    /// The next assignment to this replica.
+    pub(super) fn assignment(&mut self, to: &I) -> Assignment {
+        let mut assignment = Assignment {
             token: (self.token, self.number),
             count: u32::try_from(self.shares.len()).unwrap_or(0),
             hold: self.hold / MICROSECOND,
-            reported_at: None,
+            acked_at: None,
             shares: None,
         };
         let Some(worker) = self.workers.get_mut(to) else {
-            return order;
+            return assignment;
         };
-        if mem::take(&mut worker.has_news) {
+        if mem::take(&mut worker.has_changes) {
             self.number += 1;
-            worker.order = self.number;
+            worker.assignment = self.number;
         }
-        (order.token.1, order.reported_at) = (worker.order, Some(worker.reported_at));
-        if worker.answered < worker.order {
-            let own = |entry: &Entry<I>| matches!(&entry.owner, Owner::Replica(id) if id == to);
-            let entries = (0..).zip(&mut self.shares);
-            let listed = entries.filter(|(_, entry)| own(entry) && !entry.is_revoked);
-            let listed = listed.map(|(number, entry)| {
-                entry.order = worker.order;
+        (assignment.token.1, assignment.acked_at) = (worker.assignment, Some(worker.acked_at));
+        if worker.answered < worker.assignment {
+            let own = |share: &Share<I>| matches!(&share.owner, Owner::Replica(id) if id == to);
+            let numbered = (0..).zip(&mut self.shares);
+            let listed = numbered.filter(|(_, share)| own(share) && !share.is_revoked);
+            let listed = listed.map(|(number, share)| {
+                share.assignment = worker.assignment;
                 number
             });
-            order.shares = Some(listed.collect::<ShareSet>());
+            assignment.shares = Some(listed.collect::<ShareSet>());
         }
-        order
+        assignment
     }
 }
 
@@ -429,44 +435,44 @@ mod tests {
 
     use super::*;
 
-    /// A replica with one share reports that it owns these, and that it has answered this order.
-    fn report(office: &mut Assignor<u8>, from: u8, at: u64, order: (u64, u64), owned: &[u32]) {
-        let report = AssignmentAck {
-            order,
+    /// A replica with one share acks that it owns these, and that it has answered this assignment.
+    fn ack(assignor: &mut Assignor<u8>, from: u8, at: u64, assignment: (u64, u64), owned: &[u32]) {
+        let ack = AssignmentAck {
+            assignment,
             at,
             count: 1,
             owned: owned.iter().copied().collect(),
             unfit: ShareSet::default(),
             is_able: true,
         };
-        let now = office.beat_at;
-        office.accept(now, &from, &report, &mut Gaps::default());
+        let now = assignor.next_round;
+        assignor.accept(now, &from, &ack, &mut Gaps::default());
     }
 
-    fn office() -> Assignor<u8> {
+    fn assignor() -> Assignor<u8> {
         let origin = Instant::now();
         let now = Timestamp::new(origin, origin);
         Assignor::new(now, 2, 1, nanos(Duration::from_secs(2)), None)
     }
 
-    /// A process can lead for the second time, and get a report to its first leadership late. The share has moved since.
+    /// A process can lead for the second time, and get a ack to its first leadership late. The share has moved since.
     #[test]
     fn a_report_to_an_earlier_leader_tells_nothing() {
-        let mut office = office();
-        report(&mut office, 8, 1, (1, 0), &[0]);
-        report(&mut office, 9, 1, (2, 0), &[0]);
-        assert_eq!(office.shares[0].owner, Owner::Replica(9));
+        let mut assignor = assignor();
+        ack(&mut assignor, 8, 1, (1, 0), &[0]);
+        ack(&mut assignor, 9, 1, (2, 0), &[0]);
+        assert_eq!(assignor.shares[0].owner, Owner::Replica(9));
     }
 
-    /// The order with the share is still under way. So the replica may take it after this report.
+    /// The assignment with the share is still under way. So the replica may take it after this ack.
     #[test]
     fn a_report_before_the_last_order_frees_nothing() {
-        let mut office = office();
-        report(&mut office, 9, 1, (2, 0), &[0]);
-        let order = office.order(&9);
-        report(&mut office, 9, 2, (2, 0), &[]);
-        assert_eq!(office.shares[0].owner, Owner::Replica(9));
-        report(&mut office, 9, 3, order.token, &[]);
-        assert_eq!(office.shares[0].owner, Owner::Nobody);
+        let mut assignor = assignor();
+        ack(&mut assignor, 9, 1, (2, 0), &[0]);
+        let assignment = assignor.assignment(&9);
+        ack(&mut assignor, 9, 2, (2, 0), &[]);
+        assert_eq!(assignor.shares[0].owner, Owner::Replica(9));
+        ack(&mut assignor, 9, 3, assignment.token, &[]);
+        assert_eq!(assignor.shares[0].owner, Owner::Nobody);
     }
 }

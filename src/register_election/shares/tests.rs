@@ -1,25 +1,25 @@
 use std::time::Instant;
 
 use super::*;
-use crate::register_election::{Election, Input, Record, VersionedRecord};
+use crate::register_election::{Election, Input, Outcome, Record, VersionedRecord};
 
-/// Gives the replica an order, and returns its shares, each with whether its work must finish. The order confirms the report of
+/// Gives the replica an assignment, and returns its shares, each with whether its work must finish. The assignment confirms the ack of
 /// the time `reported`, in milliseconds.
-fn obey(
+fn apply(
     replica: &mut Election<u8>,
     now: Instant,
-    token: OrderToken,
-    reported: u64,
+    token: AssignmentId,
+    last_ack: u64,
     shares: &[u32],
 ) -> Vec<(u32, bool)> {
-    let order = Assignment {
+    let assignment = Assignment {
         token,
         count: 4,
         hold: 2_000_000,
-        reported_at: Some(reported * 1_000),
+        acked_at: Some(last_ack * 1_000),
         shares: Some(shares.iter().copied().collect()),
     };
-    replica.handle(now, Input::Message(1, Message::Order(Box::new(order))));
+    replica.handle(now, Input::Message(1, Message::Order(Box::new(assignment))));
     replica.shares().map(|it| (it.0, it.3)).collect()
 }
 
@@ -35,59 +35,58 @@ fn late_and_repeated_orders_give_nothing_back() {
     let mut record = Record::first(false, settings.lifetime);
     record.leader = Some(1);
     let version = Some("1".into());
-    replica.learn(
-        Timestamp::new(start, start),
-        VersionedRecord { version, record }.into(),
-    );
-    let shares = obey(&mut replica, at(0), (2, 1), 0, &[0, 1]);
+    replica.handle_timeout(start);
+    let found = Outcome::Read(Some(VersionedRecord { version, record }.into()));
+    replica.handle(start, Input::Done(1, found));
+    let shares = apply(&mut replica, at(0), (2, 1), 0, &[0, 1]);
     assert_eq!(shares, [(0, false), (1, false)]);
-    let shares = obey(&mut replica, at(100), (2, 2), 0, &[0]);
+    let shares = apply(&mut replica, at(100), (2, 2), 0, &[0]);
     assert_eq!(shares, [(0, false), (1, true)]);
-    // 90 % of the time for which the leader waits, from the sending of the report.
+    // 90 % of the time for which the leader waits, from the sending of the ack.
     assert!(replica.shares().all(|it| it.2 == at(1_800)));
     // The work may have finished already, so it cannot go on with this token.
-    let shares = obey(&mut replica, at(200), (2, 3), 100, &[0, 1]);
+    let shares = apply(&mut replica, at(200), (2, 3), 100, &[0, 1]);
     assert_eq!(shares, [(0, false), (1, true)]);
 
     // The leader may have heard of it, and others may own these shares by now.
     let done = replica.shares().map(|it| (it.0, it.1)).collect();
     replica.handle(at(300), Input::SharesDone(done));
     for late in [(2, 3), (2, 2), (2, 3), (1, 9), (2, 3)] {
-        assert_eq!(obey(&mut replica, at(300), late, 200, &[0, 1]), []);
+        assert_eq!(apply(&mut replica, at(300), late, 200, &[0, 1]), []);
     }
 
-    // The lease ends after 2.1 s. An order that extends it comes too late.
-    let shares = obey(&mut replica, at(400), (2, 4), 300, &[2]);
+    // The lease ends after 2.1 s. An assignment that extends it comes too late.
+    let shares = apply(&mut replica, at(400), (2, 4), 300, &[2]);
     assert_eq!(shares, [(2, false)]);
-    assert_eq!(obey(&mut replica, at(2_150), (2, 4), 400, &[2]), []);
-    // This order was under way for longer than the lease that it gives.
-    assert_eq!(obey(&mut replica, at(5_000), (2, 5), 2_150, &[3]), []);
+    assert_eq!(apply(&mut replica, at(2_150), (2, 4), 400, &[2]), []);
+    // This assignment was under way for longer than the lease that it gives.
+    assert_eq!(apply(&mut replica, at(5_000), (2, 5), 2_150, &[3]), []);
 }
 
 #[test]
 fn tokens_grow_even_if_a_leader_has_used_up_its_orders() {
     let (origin, settings) = (Instant::now(), Settings::default());
     let mut now = Timestamp::new(origin, origin);
-    let mut part = ShareState::<u8>::new(1, now);
+    let mut state = ShareState::<u8>::new(1, now);
     let (mut token, mut last, mut owners) = (1, 0, 0);
     for _ in 0..100 {
         now = now + nanos(settings.promise) / 5;
         let followers = Vec::new();
-        part.expire(now);
-        part.step(now, &settings, &1, true, Some(Lead { token, followers }));
-        token += u64::from(part.needs_token());
-        let owned: Vec<(u32, u64)> = part.owned().map(|it| (it.0, it.1)).collect();
+        state.expire(now);
+        state.step(now, &settings, &1, true, Some(Lead { token, followers }));
+        token += u64::from(state.needs_token());
+        let owned: Vec<(u32, u64)> = state.owned().map(|it| (it.0, it.1)).collect();
         for (_, owned) in &owned {
             assert!(*owned > last, "{owned} after {last}");
             (last, owners) = (*owned, owners + 1);
         }
-        part.let_go(&owned);
-        if let Some(office) = part
-            .office
+        state.release(&owned);
+        if let Some(assignor) = state
+            .assignor
             .as_mut()
             .filter(|it| token == 1 && it.number > 1)
         {
-            office.number = office.number.max((1 << ORDER_BITS) - 2);
+            assignor.number = assignor.number.max((1 << SEQUENCE_BITS) - 2);
         }
     }
     assert!(token > 1 && owners > 10, "{token}, {owners}");

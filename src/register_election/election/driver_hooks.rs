@@ -1,0 +1,68 @@
+//! What the crate's own driver reads and sets, beside the public interface of [`Election`].
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::Election;
+use crate::id::Id;
+use crate::register_election::record::Rank;
+use crate::register_election::shares::ShareState;
+use crate::register_election::{Record, VersionedRecord};
+
+impl<I: Id> Election<I> {
+    pub(crate) fn set_exit_proof(&mut self, field: Option<String>) {
+        self.exit_proof = field;
+    }
+
+    /// Divides the work. Only before the first input.
+    pub(crate) fn set_shares(&mut self, count: u32) {
+        self.settings.shares = count;
+        self.shares = Some(ShareState::new(count, self.start()));
+    }
+
+    /// The register ignores conditions, so this replica, which has never led, never will.
+    pub(crate) fn give_up_leading(&mut self) {
+        self.settings.can_lead = false;
+        self.register.abandon_write();
+    }
+
+    /// Grows with each call that can change anything.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub(crate) fn newest_rank(&self) -> Rank {
+        self.register.newest()
+    }
+
+    pub(crate) fn versioned_record(&self) -> Option<&Arc<VersionedRecord<I>>> {
+        self.register.known()
+    }
+
+    /// The record of the leader that this replica follows. The register may not have confirmed it yet.
+    pub(crate) fn followed_record(&self) -> Option<&Record<I>> {
+        Some(self.followed()?.0)
+    }
+
+    pub(crate) fn has_exited(&self, id: &I) -> bool {
+        self.follower.has_exited(id)
+    }
+
+    /// When a stopping replica exits at the latest, if its work is done and it only waits for the register.
+    pub(crate) fn leaves_by(&self) -> Option<Instant> {
+        let is_waiting = !self.has_work() && !self.is_done();
+        Some(
+            self.shutdown
+                .deadline()
+                .filter(|_| is_waiting)?
+                .instant(self.origin),
+        )
+    }
+
+    /// Whether the leader of the record has sent a heartbeat within its promise. It may have no lease.
+    pub(crate) fn hears_leader(&self) -> bool {
+        let now = self.called_at.unwrap_or(self.start());
+        self.follower.has_heard(self.register.newest_token())
+            && !self.follower.promise().has_passed(now)
+    }
+}

@@ -1,0 +1,164 @@
+//! The follower's rules: it looks for the leader, and takes over when that is safe.
+
+use super::Election;
+use crate::election::timestamp::{Timestamp, nanos};
+use crate::id::Id;
+use crate::register_election::not_before::NotBefore;
+use crate::register_election::{Action, Message, Record};
+
+/// When and by what right this replica may replace the known record.
+pub(super) struct Takeover {
+    pub(super) at: NotBefore,
+    right: Right,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Right {
+    /// Nobody has a lease: the record is free, or its leader has released the lease or has exited (case 6).
+    Vacant,
+    /// This replica is a standby, and its promise has ended (cases 1 and 2).
+    PromiseEnded,
+    /// The record has not changed for its whole lifetime (cases 5, 8 and 9).
+    RecordExpired,
+}
+
+impl<I: Id> Election<I> {
+    pub(super) fn follow(&mut self, now: Timestamp) {
+        self.send_hellos(now);
+        if self.drive_pending_operation(now) {
+            return;
+        }
+        let (Some(known), Some(takeover)) = (self.register.known().cloned(), self.takeover())
+        else {
+            return;
+        };
+        let record = &known.record;
+        // If this replica timed a version that can recur, a whole leadership could come and go unnoticed between two reads (case 8).
+        if known.version.is_none() || self.settings.can_lead && record.can_recur() {
+            return self.write_first_record(now, known.version.clone());
+        }
+        let newest = self.register.newest_token();
+        if self.follower.has_refused(record.token)
+            && record.token.max(record.used()) < newest
+            && record.holder().is_none()
+        {
+            // The value was deleted, and the next leader derived too small a token from a clock that is behind. Nobody follows that
+            // leader until it learns of the greater token, and takes a new one (case 12).
+            let record = self.salted(record.with_used(newest));
+            return self.begin_operation(now, Action::Swap(known.version.clone(), record));
+        }
+        if !self.settings.can_lead || !takeover.at.has_passed(now) {
+            return self.poll_for_leader(now);
+        }
+        // A standby with a pending write answers no heartbeat. If the register were down, the write would stay pending, and a leader that
+        // comes back would get no lease. So a read must first show that the register answers.
+        if takeover.right != Right::Vacant
+            && takeover
+                .at
+                .0
+                .is_some_and(|at| !self.register.was_read_since(at))
+        {
+            return self.begin_operation(now, Action::Read);
+        }
+        self.take_over(now, record, takeover.right);
+    }
+
+    /// The earliest safe takeover. `None`: the register has not answered yet.
+    pub(super) fn takeover(&self) -> Option<Takeover> {
+        let (record, since) = self.register.record_since()?;
+        let (follower, newest) = (&self.follower, self.register.newest());
+        // A restored backup may list this replica as a standby, or a leader that has exited, while a newer leader runs (case 9).
+        let is_current = record.rank() >= newest;
+        let has_exited = record.leader.iter().any(|id| follower.has_exited(id));
+        let is_successor = follower.is_released(record);
+        let is_vacant = record.is_free || has_exited || is_successor;
+        let is_standby = is_current && record.members.contains(&self.me);
+        // A backup of a shared Lease can have a shorter lifetime than the record that the newer leader relies on (case 9).
+        let lost_lifetime = (record.token < newest.0).then_some(self.settings.lifetime);
+        let expires =
+            NotBefore::at(since + nanos(record.lifetime.max(lost_lifetime.unwrap_or_default())));
+        let (mut at, right) = if is_current && is_vacant && self.claims.claimed().is_none() {
+            (NotBefore::ANY_TIME, Right::Vacant)
+        } else if is_standby && follower.promise() < expires {
+            (follower.promise(), Right::PromiseEnded)
+        } else {
+            (expires, Right::RecordExpired)
+        };
+        // All followers learn of a proven exit at the same moment. Only the standbys write at once, so that the register is not overrun.
+        let has_standbys = record.members.iter().any(|id| !follower.has_exited(id));
+        let is_spare =
+            has_exited && has_standbys && !is_standby && follower.has_heard(record.token);
+        // Better candidates get a head start. The leader chose its successor as the best one, so if that is unfit, all others are, too.
+        if self.shutdown.is_requested()
+            || (is_spare || !self.fitness.is_fit_to_lead()) && !is_successor
+        {
+            at = NotBefore(
+                at.0.or(follower.promise().0)
+                    .map(|at| at + self.settings.heartbeat() * 2),
+            );
+        }
+        Some(Takeover { at, right })
+    }
+
+    fn take_over(&mut self, now: Timestamp, record: &Record<I>, right: Right) {
+        if let Some(last) = self.follower.last_heartbeat()
+            && record.leader.as_ref() == Some(&last.from)
+        {
+            self.adaptive_lease
+                .inherit(now, &self.settings, last.promise);
+        }
+        // The standbys of an expired record are probably gone, and those of a 0.1.1 leader cannot connect with this replica.
+        let inherits = right != Right::RecordExpired && !self.secrets.are_missing();
+        let standbys = record
+            .members
+            .iter()
+            .filter(|id| inherits && **id != self.me);
+        let token = self.next_token(now, record.token);
+        // A stopping replica only frees the record, so that the next start need not wait.
+        let leader = (!self.shutdown.is_requested()).then(|| self.me.clone());
+        self.write(now, token, leader, standbys.cloned().collect());
+    }
+
+    /// While no heartbeat arrives, greets the leader, its standbys and its successors. One of them may lead by now.
+    fn send_hellos(&mut self, now: Timestamp) {
+        if self.follower.poll_hello(now, &self.settings) {
+            for id in self.contacts().cloned().collect::<Vec<I>>() {
+                self.send(id, Message::Hello);
+            }
+        }
+    }
+
+    /// Reads the register while the leader is silent, after a failure until it answers, and to verify a claim.
+    fn poll_for_leader(&mut self, now: Timestamp) {
+        if self.register.is_failing()
+            || self.follower.is_leader_silent() && self.next_leader_poll().has_passed(now)
+        {
+            let mut pause = self.settings.lifetime() / 6;
+            if self.record().is_some_and(|it| it.holder().is_some()) {
+                // Only a read shows that another program has released the Lease. client-go reads every 2 s, too.
+                pause = self.settings.lifetime() / 15;
+            } else if let Some(since) = self
+                .follower
+                .promise()
+                .0
+                .filter(|_| self.secrets.are_missing())
+            {
+                // A leader of 0.1.1 left no secret, so this replica cannot greet the next leader before it has read that leader's secret.
+                pause = pause.min(now.since(since).max(self.settings.promise()));
+            }
+            self.register.delay_poll(NotBefore::at(now + pause));
+            self.begin_operation(now, Action::Read);
+        } else if self.claims.read_due_at().is_some_and(|at| at <= now) {
+            self.begin_operation(now, Action::Read);
+        }
+    }
+
+    /// When a replica that hears no leader reads again. The leader of a new record gets one promise to make itself heard.
+    pub(super) fn next_leader_poll(&self) -> NotBefore {
+        let grace = self
+            .register
+            .record_since()
+            .map(|(_, since)| since + self.settings.promise());
+        self.register.next_poll().max(NotBefore(grace))
+    }
+}

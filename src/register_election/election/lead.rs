@@ -1,0 +1,271 @@
+//! The leader's rules: heartbeats, the lease, the choice of standbys, and the handover.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Election;
+use crate::election::timestamp::{Timestamp, nanos};
+use crate::id::Id;
+use crate::register_election::not_before::NotBefore;
+use crate::register_election::peers::{self, Peer, RTT_SAMPLES};
+use crate::register_election::settings::MAX_MISSED_HEARTBEATS;
+use crate::register_election::shares::ShareState;
+use crate::register_election::{Action, Message, Record, VersionedRecord};
+
+impl<I: Id> Election<I> {
+    pub(super) fn lead(&mut self, now: Timestamp) {
+        let Some(value) = self.register.known().cloned() else {
+            return;
+        };
+        let record = &value.record;
+        let live = self.peers.live(now, &self.settings, self.is_leaving());
+        let successor = peers::successor(&live);
+        if self.should_hand_over(now, record, successor.map(|(_, peer)| peer)) {
+            self.begin_handover(now);
+        }
+        if self.leader.drain_deadline().is_some_and(|at| at <= now) {
+            self.end_lease(now);
+        }
+        if self.peers.next_heartbeat() <= now {
+            self.send_heartbeats(now, &value, successor);
+        }
+        let standbys = self.choose_standbys(now, record, &live);
+        self.extend_lease(now, record, &standbys);
+        if !self.drive_pending_operation(now) {
+            self.update_record(now, record, standbys, successor.is_some());
+        }
+    }
+
+    /// Extends the lease as far as no other replica can take over.
+    fn extend_lease(&mut self, now: Timestamp, record: &Record<I>, chosen: &[I]) {
+        // A successor may take over at once from a leader that has released its lease, so that lease must never resume (case 6).
+        let may_lead = self.leader.released_at().is_none() && self.leader.has_tokens_left();
+        let Some(renewed_at) = self.leader.renewed_at().filter(|_| may_lead) else {
+            return;
+        };
+        // Any standby could replace this leader, so the lease ends before the earliest of their promises expires (case 1). While a write
+        // is pending, the register may hold the old list of standbys or the new one, so both lists count (case 3). The replicas chosen
+        // for the next write count already, because a lease cannot be taken back.
+        let pending = self
+            .register
+            .pending_write()
+            .into_iter()
+            .flat_map(|it| &it.members);
+        let standbys = record.members.iter().chain(pending).chain(chosen);
+        let Some(by_standbys) = self.peers.safe_until(&self.settings, standbys) else {
+            return;
+        };
+        // One stall is usually followed by another. So a new lease waits for answers to the lengthened promise, or it would expire, too.
+        if !self.leader.has_lease()
+            && by_standbys <= now + self.adaptive_lease.extra(&self.settings) / 3
+        {
+            return;
+        }
+        // Any other replica takes over when the record has not changed for its lifetime (case 5).
+        let by_register = renewed_at + self.settings.minus_drift(nanos(record.lifetime));
+        let end = by_standbys.min(by_register);
+        if end > now {
+            self.leader.extend_lease(end);
+        }
+    }
+
+    /// Ends the lease, and with it its token. The next heartbeat is sent at once, because a successor may be waiting for it.
+    pub(super) fn end_lease(&mut self, now: Timestamp) {
+        if self.leader.end_lease(now) {
+            self.peers.heartbeat_now(now);
+        }
+    }
+
+    fn send_heartbeats(
+        &mut self,
+        now: Timestamp,
+        value: &VersionedRecord<I>,
+        successor: Option<&(I, Peer)>,
+    ) {
+        let promise = self.adaptive_lease.next_promise(now, &self.settings);
+        let round = self
+            .peers
+            .begin_round(now, &self.settings, promise, &value.record.members);
+        let entry = Arc::new(VersionedRecord {
+            version: value.version.clone(),
+            record: Record {
+                promise: Duration::from_nanos(promise),
+                ..value.record.clone().without_secrets()
+            },
+        });
+        let released_at = self.leader.released_at();
+        let is_last = self.shutdown.is_requested() && successor.is_none();
+        // Without secrets, the transport may admit replicas of 0.1.1, which do not know this message.
+        let named = successor.filter(|_| self.is_leaving() && !self.secrets().is_empty());
+        let rtts: Vec<_> = self
+            .peers
+            .iter()
+            .map(|(id, it)| (id.clone(), it.rtt()))
+            .collect();
+        for (id, rtt) in rtts {
+            let is_successor = successor.is_some_and(|(successor, _)| *successor == id);
+            // The successor is told early, in case it must read the register first.
+            if let Some((successor, _)) = named.filter(|_| is_successor || released_at.is_some()) {
+                self.send(id.clone(), Message::Heir(successor.clone().into()));
+            }
+            // At first only the successor learns that the lease is over, so that nobody races it. It may have died, so later all do.
+            let head_start = self.settings.promise() + successor.map_or(rtt, |(_, it)| it.rtt());
+            let is_over =
+                released_at.is_some_and(|at| is_successor || is_last || at + head_start <= now);
+            let entry = Arc::clone(&entry);
+            self.send(
+                id,
+                Message::Heartbeat {
+                    round,
+                    entry,
+                    is_over,
+                },
+            );
+        }
+    }
+
+    /// The standbys that still answer, and steady peers for the free places: the nearest first, and then the youngest.
+    fn choose_standbys(
+        &mut self,
+        now: Timestamp,
+        record: &Record<I>,
+        live: &[(I, Peer)],
+    ) -> Vec<I> {
+        let (settings, lease) = (&self.settings, &mut self.adaptive_lease);
+        let position = |id: &I| record.members.iter().position(|it| it == id);
+        let candidates = live
+            .iter()
+            .filter(|(id, it)| position(id).is_some() || it.is_steady(now, settings));
+        let (mut chosen, too_far): (Vec<_>, Vec<_>) = candidates
+            .partition(|(_, it)| it.is_in_reach(settings, lease.promise_for(settings, it.rtt())));
+        if let Some((_, peer)) = too_far.first()
+            && chosen.is_empty()
+            && peer.answers() > RTT_SAMPLES
+        {
+            lease.warn_of_distance(peer.rtt(), record.lifetime);
+        }
+        chosen.sort_by_key(|(id, it)| {
+            (
+                position(id).unwrap_or(usize::MAX),
+                it.rtt(),
+                it.standing().age,
+            )
+        });
+        chosen.truncate(settings.members);
+        let measured = chosen
+            .iter()
+            .filter(|(_, it)| it.answers() > MAX_MISSED_HEARTBEATS);
+        lease.set_max_rtt(
+            settings,
+            measured.map(|(_, it)| it.rtt()).max().unwrap_or(0),
+        );
+        // A distant newcomer would make the lease expire, unless it has already answered a heartbeat with a longer promise.
+        chosen.retain(|(id, it)| {
+            position(id).is_some() || it.is_in_reach(settings, it.answered().promise)
+        });
+        chosen.into_iter().map(|(id, _)| id.clone()).collect()
+    }
+
+    /// Writes the record if it must change or be renewed. After a handover, reads until the successor's record appears.
+    fn update_record(
+        &mut self,
+        now: Timestamp,
+        record: &Record<I>,
+        mut standbys: Vec<I>,
+        has_successor: bool,
+    ) {
+        // A new standby may take over when its promise ends, so that promise must cover the lease that already runs (case 3).
+        standbys.retain(|id| {
+            let covers = |end| {
+                self.peers
+                    .get(id)
+                    .is_some_and(|it| it.answered().safe_until(&self.settings) >= end)
+            };
+            record.members.contains(id) || self.leader.lease().is_none_or(covers)
+        });
+        let is_stopping = self.shutdown.is_requested();
+        let has_released = self.leader.released_at().is_some();
+        let needs_token = match self.handover_fails_at() {
+            Some(at) => !has_successor || at <= now,
+            None => !self.leader.has_tokens_left(),
+        };
+        // The last replica leaves a free record, so that the next start need not wait for the lifetime.
+        let is_last = is_stopping && has_released && !has_successor && standbys.is_empty();
+        if needs_token && !is_stopping {
+            let backoff = has_successor.then(|| now + self.settings.lifetime());
+            self.leader.delay_next_handover(NotBefore(backoff));
+            let token = self.next_token(now, record.token);
+            self.write(now, token, Some(self.me.clone()), standbys);
+        } else if is_last || standbys != record.members || self.next_renewal().has_passed(now) {
+            let leader = (!is_last).then(|| self.me.clone());
+            self.write(now, record.token, leader, standbys);
+        } else if has_released && self.register.next_poll().has_passed(now) {
+            self.register
+                .delay_poll(NotBefore::at(now + self.settings.heartbeat()));
+            self.begin_operation(now, Action::Read);
+        }
+    }
+
+    /// When the record must be written again: three times per lifetime, and sooner for a watermark.
+    pub(super) fn next_renewal(&self) -> NotBefore {
+        let Some((renewed_at, record)) = self.leader.renewed_at().zip(self.record()) else {
+            return NotBefore::ANY_TIME;
+        };
+        let mut interval = nanos(record.lifetime) / 3;
+        if self.leader.has_lease() && self.watermarks.has_unwritten() {
+            // All watermarks share one write per heartbeat, so a schedule that catches up cannot flood the register.
+            interval = interval.min(self.settings.heartbeat());
+        }
+        NotBefore::at(renewed_at + interval)
+    }
+
+    fn should_hand_over(
+        &self,
+        now: Timestamp,
+        record: &Record<I>,
+        successor: Option<&Peer>,
+    ) -> bool {
+        // Scaling down stops several replicas within moments. If the leader left at once, its successor could be the next to stop.
+        let is_stopping = self
+            .shutdown
+            .handover_at()
+            .is_some_and(|at| successor.is_none() || at <= now);
+        // The value was deleted, and another replica knows a greater token from before (case 12).
+        let has_stale_token = record.used() > record.token;
+        let own_merit = self.standing(now).merit();
+        let is_outranked = successor.is_some_and(|it| {
+            it.standing().merit() > own_merit && it.is_steady(now, &self.settings)
+        });
+        is_stopping
+            || has_stale_token
+            || is_outranked && self.leader.handover_backoff().has_passed(now)
+    }
+
+    /// Lets the work drain, if there is any, and then releases the lease.
+    pub(super) fn begin_handover(&mut self, now: Timestamp) {
+        if self.leads()
+            && self
+                .leader
+                .begin_handover(now, nanos(self.settings.drain_timeout))
+        {
+            self.peers.heartbeat_now(now);
+        }
+    }
+
+    /// The work has drained. The leader stays while shares are moving, because a new leader would delay them by the whole `hold`.
+    pub(super) fn on_work_done(&mut self, now: Timestamp) {
+        if self.is_draining() && self.shares.as_ref().is_none_or(ShareState::is_settled) {
+            self.end_lease(now);
+        }
+    }
+
+    /// When a leader that has released its lease takes a new token, because nobody has taken over.
+    pub(super) fn handover_fails_at(&self) -> Option<Timestamp> {
+        Some(self.leader.released_at()? + self.settings.promise() * 4)
+    }
+
+    /// Whether this replica is stopping or handing over.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.shutdown.is_requested() || self.leader.drain_deadline().is_some()
+    }
+}

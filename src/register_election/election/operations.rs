@@ -1,0 +1,185 @@
+//! The rules for reading and writing the register.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Election;
+use crate::election::timestamp::{Timestamp, nanos};
+use crate::id::Id;
+use crate::register_election::foreign_holder::HOLDER;
+use crate::register_election::not_before::NotBefore;
+use crate::register_election::record::{PLACE, USED};
+use crate::register_election::register_state::Observed;
+use crate::register_election::settings::TOKENS_PER_RECORD;
+use crate::register_election::{Action, Outcome, Record, VersionedRecord};
+
+impl<I: Id> Election<I> {
+    /// Times out the operation in flight, and begins a retry or a read that must come before any new decision. Returns whether the
+    /// caller must wait for the register.
+    pub(super) fn drive_pending_operation(&mut self, now: Timestamp) -> bool {
+        if self
+            .register
+            .operation_deadline()
+            .is_some_and(|at| now < at)
+        {
+            return true;
+        }
+        self.finish_operation(now, Outcome::Unknown);
+        if !self.next_retry().has_passed(now) {
+            return true;
+        }
+        let Some(action) = self.register.unfinished() else {
+            return false;
+        };
+        self.begin_operation(now, action);
+        true
+    }
+
+    pub(super) fn next_retry(&self) -> NotBefore {
+        self.register
+            .next_retry(&self.settings, self.is_leader_or_standby())
+    }
+
+    pub(super) fn begin_operation(&mut self, now: Timestamp, action: Action<I>) {
+        // On an overloaded host, each operation takes longer, and a timeout would cost a new connection on top.
+        self.register
+            .begin(now, action, self.adaptive_lease.extra(&self.settings));
+    }
+
+    pub(super) fn finish_operation(&mut self, now: Timestamp, outcome: Outcome<I>) {
+        let read_token = match &outcome {
+            Outcome::Read(found) => Some(found.as_ref().map_or(0, |it| it.record.token)),
+            _ => None,
+        };
+        let Some(observed) = self.register.finish(now, &self.settings, outcome) else {
+            return;
+        };
+        if let Observed::Current(found) | Observed::RolledBack(found) = &observed
+            && found.record.holder().is_some()
+        {
+            // Another program has taken the Lease too early. If this leader put its record back, that program would keep working until
+            // its renewals time out (case 14).
+            self.end_lease(now);
+        }
+        match observed {
+            Observed::Written(value) => self.learn(now, &value),
+            Observed::Current(found) => {
+                self.secrets.adopt(&found.record);
+                self.learn(now, &found);
+            }
+            Observed::RolledBack(found) => {
+                if !self.leader.has_lease() {
+                    self.secrets.add(&found.record);
+                }
+                self.register.roll_back(now, found, self.leader.has_lease());
+            }
+        }
+        if let Some(token) = read_token {
+            self.verify_claim(token);
+        }
+    }
+
+    /// Adopts a value that the register holds or held, if it is news.
+    pub(super) fn learn(&mut self, now: Timestamp, value: &Arc<VersionedRecord<I>>) {
+        let record = &value.record;
+        if !self.register.is_news(record) {
+            return;
+        }
+        let newest_token = self.register.newest_token();
+        let keeps_leading = self.leads() && record.token == newest_token;
+        let is_new_leader =
+            record.token > newest_token || record.leader.iter().any(|id| !self.is_named(id));
+        let was_followed = self.claims.on_confirmed(record, is_new_leader);
+        if is_new_leader {
+            self.on_new_leader(now, record, was_followed);
+        }
+        let own_write = self.register.adopt(now, Arc::clone(value));
+        self.watermarks.observe(record, own_write.is_some());
+        if !keeps_leading {
+            self.leader.reset();
+            self.peers
+                .reset(now, &record.members, nanos(record.promise), own_write);
+        }
+        if let Some(first_sent_at) = own_write {
+            self.leader.on_write_confirmed(first_sent_at);
+            self.verify_claim(record.token);
+            self.secrets.adopt(record);
+        }
+    }
+
+    fn on_new_leader(&mut self, now: Timestamp, record: &Record<I>, was_followed: bool) {
+        // The new leader has a lease from the moment it sent its write, before any standby has answered it. So a replica that learns of
+        // a new leader waits for a whole promise, as if it had answered a heartbeat (case 2).
+        self.follower.promise_leader(now + nanos(record.promise));
+        if !was_followed {
+            self.follower.on_leader_gone();
+        }
+    }
+
+    /// The register itself has shown this token, so a claim that remains is false or premature.
+    fn verify_claim(&mut self, token: u64) {
+        if self.claims.on_verified(token) {
+            self.follower.on_claim_refuted();
+        }
+    }
+
+    /// Writes a record with an unknown leader. All replicas then wait on a version that never recurs, unlike "no value" (case 8).
+    pub(super) fn write_first_record(&mut self, now: Timestamp, expected: Option<Arc<str>>) {
+        let record = self.salted(Record::first(false, self.settings.lifetime));
+        self.begin_operation(now, Action::Swap(expected, record));
+    }
+
+    /// Makes the record of the next operation unique.
+    pub(super) fn salted(&self, record: Record<I>) -> Record<I> {
+        record.salted((&self.me, self.register.operation_number()))
+    }
+
+    /// The next leader's token. It is above all that the last leader could use, and at least the wall-clock time, so that tokens grow
+    /// even if the register has lost its value (case 12).
+    pub(super) fn next_token(&self, now: Timestamp, last: u64) -> u64 {
+        let used = self.record().map_or(0, Record::used);
+        let greatest = self.register.newest_token().max(last).max(used);
+        (greatest + TOKENS_PER_RECORD + 1).max(self.settings.date_token(self.age(now)))
+    }
+
+    /// Replaces the known record. Without a `leader`, the new record says that nobody has a lease.
+    pub(super) fn write(
+        &mut self,
+        now: Timestamp,
+        token: u64,
+        leader: Option<I>,
+        standbys: Vec<I>,
+    ) {
+        let promise = Duration::from_nanos(self.adaptive_lease.next_promise(now, &self.settings));
+        let Some(known) = self.register.known().filter(|it| it.version.is_some()) else {
+            return self.write_first_record(now, None);
+        };
+        let lifetime = match self.leads() {
+            // The running lease could outlast a shorter lifetime (case 5).
+            true => known.record.lifetime,
+            false => known.record.next_lifetime(self.settings.lifetime),
+        };
+        let mut more = known.record.more.clone();
+        more.remove(HOLDER);
+        match self.exit_proof.clone().filter(|_| leader.is_some()) {
+            Some(proof) => more.insert(PLACE.to_owned(), proof),
+            None => more.remove(PLACE),
+        };
+        if token > known.record.used() {
+            more.remove(USED);
+        }
+        let record = self.salted(Record {
+            number: self.register.newest().1 + 1,
+            token,
+            is_free: leader.is_none(),
+            leader,
+            members: standbys,
+            promise,
+            lifetime,
+            more,
+        });
+        let record = self.secrets.write(record, !self.leads());
+        let action = self.register.propose(now, self.watermarks.write(record));
+        self.begin_operation(now, action);
+    }
+}

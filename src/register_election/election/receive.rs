@@ -1,0 +1,230 @@
+//! The rules for messages from other replicas.
+
+use std::sync::Arc;
+
+use super::Election;
+use crate::election::timestamp::{Nanos, Timestamp, nanos};
+use crate::id::Id;
+use crate::register_election::follower::LastHeartbeat;
+use crate::register_election::not_before::NotBefore;
+use crate::register_election::record::hash;
+use crate::register_election::{Message, Record, Standing, VersionedRecord};
+
+impl<I: Id> Election<I> {
+    pub(super) fn receive(&mut self, now: Timestamp, from: I, message: Message<I>) {
+        match message {
+            _ if from == self.me => {}
+            Message::Heartbeat { entry, .. }
+                if !entry.record.is_valid() || entry.record.leader.as_ref() != Some(&from) => {}
+            Message::Heartbeat {
+                round,
+                entry,
+                is_over,
+            } => {
+                if let Some(silence) = self
+                    .follower
+                    .end_silence(now, &from)
+                    .filter(|_| self.leads())
+                {
+                    self.adaptive_lease
+                        .on_needless_takeover(now, &self.settings, silence);
+                }
+                if self.accept_leader(now, &from, &entry) {
+                    self.on_heartbeat(now, from, round, &entry.record, is_over);
+                } else if entry.record.token > self.token() && !self.leads() {
+                    self.on_unexpected_heartbeat(now, from, round, &entry.record);
+                }
+            }
+            Message::Answer { round, standing } => self.on_answer(now, &from, round, standing),
+            Message::Hello if self.leads() => self.peers.on_hello(from),
+            Message::Ended => self.on_exited(now, from),
+            Message::Heir(successor) if self.follows(&from) => {
+                // A claim gives no right to take over, so the successor of an unconfirmed leader must read now.
+                if *successor == self.me && self.claims.claimed().is_some() {
+                    self.claims.verify_by(now);
+                }
+                self.claims.add_successor(I::clone(&successor));
+            }
+            Message::Order(assignment) if self.follows(&from) => {
+                self.on_assignment(now, &from, &assignment)
+            }
+            Message::Report(ack) => {
+                if let Some(shares) = &mut self.shares {
+                    shares.on_ack(now, &from, &ack);
+                }
+            }
+            Message::Hello | Message::Heir(_) | Message::Order(_) | Message::Unknown => {}
+        }
+    }
+
+    /// Adopts the record of a heartbeat, if [its sender counts](crate::register_election::claims). Returns whether this replica follows
+    /// the sender.
+    fn accept_leader(&mut self, now: Timestamp, from: &I, value: &Arc<VersionedRecord<I>>) -> bool {
+        let (record, token) = (&value.record, value.record.token);
+        if self.claims.claimed().is_some_and(|it| token < it.token) {
+            return false;
+        }
+        if self.is_named(from) {
+            self.learn(now, value);
+            // An answer would extend the lease of a leader that has been replaced, or whose token has fallen (case 12).
+            if token < self.register.newest_token() {
+                self.follower.on_refused(token);
+            }
+            return token == self.register.newest_token();
+        }
+        let is_expected = token > self.token() && self.is_likely_next_leader(now, from)
+            || self.claims.is_claimant(from);
+        let is_claim = is_expected && !self.leads() && self.is_plausible(record);
+        if is_claim {
+            // A standby must be ready to take over, so it reads at once. The other replicas spread their reads.
+            let is_standby = record.members.contains(&self.me);
+            let wait = if is_standby {
+                0
+            } else {
+                self.staggered(self.settings.lifetime() / 2)
+            };
+            self.claims
+                .accept(now, Arc::clone(value), self.token(), now + wait);
+        }
+        is_claim
+    }
+
+    /// Handles a heartbeat of the leader that this replica follows: makes a promise, and answers.
+    fn on_heartbeat(
+        &mut self,
+        now: Timestamp,
+        from: I,
+        round: u64,
+        record: &Record<I>,
+        is_over: bool,
+    ) {
+        let (token, promise) = (record.token, nanos(record.promise));
+        let is_claim = self.claims.claimed().is_some();
+        // This replica's pending takeover may already have replaced the sender's record. An answer would extend the sender's lease into
+        // this replica's own (case 1).
+        if self.leads() || self.register.pending_write().is_some() && !is_claim {
+            return;
+        }
+        let heartbeat = LastHeartbeat {
+            from: from.clone(),
+            at: now,
+            promise,
+        };
+        if !self.follower.accept(token, round, heartbeat) {
+            return;
+        }
+        // A leader that cannot renew its record keeps sending heartbeats, but has no lease. It counts as silent, so this replica reads
+        // the register, and reports that there is no leader.
+        let may_have_lease = self.followed().is_some_and(|(known, since)| {
+            now < since + self.settings.minus_drift(nanos(known.lifetime))
+        });
+        let is_standby = self.is_leader_or_standby();
+        if may_have_lease && !is_over {
+            self.follower
+                .expect_leader(now, &self.settings, promise, is_standby);
+        } else {
+            self.follower.on_leader_silent();
+        }
+        if may_have_lease {
+            // The next leader will be a standby or a named successor, and will answer a hello. So an ordinary follower need not read as
+            // soon as the leader falls silent. A leader of 0.1.1, which has no secrets, names no successor.
+            let finds_next = !self.secrets().is_empty() && !record.members.is_empty();
+            let can_wait = finds_next && !is_over && !is_standby;
+            let poll_at =
+                can_wait.then(|| now + promise + self.staggered(self.settings.lifetime() / 6));
+            self.register.delay_poll(NotBefore(poll_at));
+        }
+        if is_over {
+            self.follower.on_released(token, from.clone());
+        }
+        match (is_over, is_claim) {
+            (true, true) => self.claims.verify_by(now),
+            (true, false) => {}
+            (false, true) => self.follower.promise_unconfirmed(now + promise),
+            // The promise counts from the receipt, which is later than the sending from which the leader counts (case 1).
+            (false, false) => self.follower.promise_leader(now + promise),
+        }
+        self.answer(now, from, round);
+    }
+
+    /// Handles a heartbeat with a newer token, from a sender that this replica does not follow.
+    fn on_unexpected_heartbeat(&mut self, now: Timestamp, from: I, round: u64, record: &Record<I>) {
+        if self.register.operation_deadline().is_none() {
+            self.claims.request_read(now);
+        }
+        // A real leader would lose its lease if its standbys waited for a slow register. Answering is safe: this replica can replace
+        // that leader's record only after it has read it, and then keeps this promise (case 11).
+        if self.is_plausible(record) && record.members.contains(&self.me) {
+            self.follower
+                .promise_unconfirmed(now + nanos(record.promise));
+            self.answer(now, from, round);
+        }
+    }
+
+    fn answer(&mut self, now: Timestamp, to: I, round: u64) {
+        let mut standing = self.standing(now);
+        if self.register.is_failing() {
+            // Otherwise the leader would hand over again and again to a replica that cannot write the register.
+            (standing.is_fit, standing.priority) = (false, 0);
+        }
+        self.send(to, Message::Answer { round, standing });
+    }
+
+    fn on_answer(&mut self, now: Timestamp, from: &I, round: u64, standing: Standing) {
+        let measured = self.peers.on_answer(
+            now,
+            &self.settings,
+            self.is_leaving(),
+            from,
+            round,
+            standing,
+        );
+        // Only current and future standbys can cost the lease. One slow follower among many must not lengthen every failover.
+        let standbys = self.record().map_or(&[][..], |record| &record.members);
+        let is_needed = standbys.contains(from) || standbys.len() < self.settings.members;
+        if let Some((delay, rtt)) = measured.filter(|_| is_needed && !standing.is_leaving) {
+            self.adaptive_lease
+                .on_answer(now, &self.settings, delay, rtt);
+        }
+    }
+
+    /// The process has certainly exited (cases 6 and 7).
+    fn on_exited(&mut self, now: Timestamp, process: I) {
+        self.peers.on_exited(now, &self.settings, &process);
+        if let Some(shares) = &mut self.shares {
+            shares.on_exited(now, &process);
+        }
+        if self.follows(&process) {
+            self.follower.on_leader_gone();
+        }
+        self.follower.on_exited(process);
+    }
+
+    /// Whether the register has named this process as the leader.
+    pub(super) fn is_named(&self, id: &I) -> bool {
+        let known = self.record().and_then(|it| it.leader.as_ref());
+        [known, self.claims.named()].contains(&Some(id))
+    }
+
+    fn follows(&self, id: &I) -> bool {
+        self.claims.is_claimant(id) || self.claims.claimed().is_none() && self.is_named(id)
+    }
+
+    /// Whether `id` is a named successor, or a standby of a leader that is overdue.
+    fn is_likely_next_leader(&self, now: Timestamp, id: &I) -> bool {
+        let is_standby = self.followed().is_some_and(|it| it.0.members.contains(id));
+        let is_overdue = self.follower.is_leader_overdue(now, &self.settings);
+        !self.claims.was_refuted()
+            && (self.claims.successors().contains(id) || is_standby && is_overdue)
+    }
+
+    /// Whether an unconfirmed leader may get a promise for this record. A forged promise of a day would delay each takeover for a day.
+    fn is_plausible(&self, record: &Record<I>) -> bool {
+        !record.is_free && record.promise <= self.settings.lifetime
+    }
+
+    /// A wait that outlasts a standby's takeover, and then differs from replica to replica by up to `span`.
+    fn staggered(&self, span: Nanos) -> Nanos {
+        self.settings.promise() * 3 + hash(&self.me) % span.max(1)
+    }
+}

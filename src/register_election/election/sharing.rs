@@ -1,0 +1,102 @@
+//! Connects the [shares](crate::register_election::shares) with the election: whose assignments count, and who may send them.
+
+use std::time::{Duration, Instant};
+
+use super::Election;
+use crate::election::timestamp::Timestamp;
+use crate::id::Id;
+use crate::register_election::settings::TOKENS_PER_RECORD;
+use crate::register_election::shares::{Assignment, Lead, ShareState};
+
+impl<I: Id> Election<I> {
+    /// The shares of this replica: each with its fencing token, the end of its lease, and whether its work must finish now.
+    pub fn shares(&self) -> impl Iterator<Item = (u32, u64, Instant, bool)> {
+        let owned = self.shares.iter().flat_map(ShareState::owned);
+        owned.map(|(number, token, end, is_ending)| {
+            (number, token, end.instant(self.origin), is_ending)
+        })
+    }
+
+    /// Why this replica gets no shares, although there is a leader.
+    #[must_use]
+    pub fn explain_no_shares(&self) -> Option<String> {
+        if self.is_stuck() {
+            return Some(
+                "this replica gets no shares until the register confirms the leader".into(),
+            );
+        }
+        let (own, theirs) = self.shares.as_ref()?.divisions(self.leader()?);
+        let theirs = match theirs {
+            Some(theirs) if theirs == own => return None,
+            Some(theirs) => format!("divides the work into {theirs} shares"),
+            None => "does not divide the work".to_owned(),
+        };
+        Some(format!(
+            "the leader {theirs}, and this replica into {own}: it gets none until a replica like it leads"
+        ))
+    }
+
+    /// For the leader, if the work is divided: how many shares nobody owns, as far as it knows.
+    #[must_use]
+    pub fn free_shares(&self) -> Option<usize> {
+        self.shares.as_ref()?.free()
+    }
+
+    /// For the leader: the shares that have regained an owner since the last call. Each item says how long the share had no known owner,
+    /// and whether it has moved to another replica.
+    pub fn take_share_gaps(&mut self) -> Vec<(Duration, bool)> {
+        self.shares
+            .as_mut()
+            .map(ShareState::take_gaps)
+            .unwrap_or_default()
+    }
+
+    pub(super) fn on_assignment(&mut self, now: Timestamp, from: &I, assignment: &Assignment) {
+        let Some(shares) = &mut self.shares else {
+            return;
+        };
+        // An unconfirmed leader may extend the lease of shares that this replica owns, so that they survive a failover. If it could also
+        // add shares, or extend them forever, a forged claim would make two owners (case 11).
+        let is_too_old = self.claims.is_older_than(now, self.settings.lifetime());
+        if self.claims.claimed().is_some() && (shares.would_gain(assignment) || is_too_old) {
+            self.claims.defer_assignment(now);
+        } else {
+            shares.apply(now, &self.settings, from, assignment);
+        }
+    }
+
+    /// Whether this replica cannot take the shares that it was assigned, because the register has failed or has lost its value.
+    fn is_stuck(&self) -> bool {
+        self.claims.has_deferred_assignment()
+            && (self.register.is_failing() || self.claims.read_due_at().is_none())
+    }
+
+    /// Whether this replica owns shares, or the leader has yet to learn that it has released them.
+    pub(super) fn has_shares_to_settle(&self) -> bool {
+        self.shares.as_ref().is_some_and(ShareState::is_needed)
+    }
+
+    /// Sends assignments as the leader, or acknowledges them as a follower.
+    pub(super) fn advance_shares(&mut self, now: Timestamp) {
+        let Some(mut shares) = self.shares.take() else {
+            return;
+        };
+        if self.claims.claimed().is_none() {
+            let token = self.register.newest_token();
+            shares.forget_false_assignments(now, &self.settings, token..=token + TOKENS_PER_RECORD);
+        }
+        let is_able = self.fitness.is_fit
+            && self.settings.can_lead
+            && !self.shutdown.is_requested()
+            && !self.is_stuck();
+        // Without a lease, a leader may already have been replaced, so it must not extend the leases of shares (case 17).
+        let lead = self.leader.lease().filter(|end| *end > now).map(|_| Lead {
+            token: self.token(),
+            followers: self.peers.iter().map(|(id, _)| id.clone()).collect(),
+        });
+        for (to, message) in shares.step(now, &self.settings, &self.me, is_able, lead) {
+            self.send(to, message);
+        }
+        self.shares = Some(shares);
+    }
+}

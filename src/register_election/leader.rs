@@ -1,0 +1,94 @@
+//! [`Leader`]: the lease of this replica under one record, from the takeover to the handover.
+
+use super::not_before::NotBefore;
+use super::settings::TOKENS_PER_RECORD;
+use crate::election::timestamp::{Nanos, Timestamp};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Leader {
+    /// When the last confirmed write was first sent. Other replicas may count the record's lifetime from then on (case 5).
+    renewed_at: Option<Timestamp>,
+    /// The end of the current lease.
+    lease: Option<Timestamp>,
+    /// How many leases have ended under the token of this record. Each lease takes the next token (case 12).
+    lapses: u64,
+    /// During a handover: until when the work may drain, and then when the lease ended.
+    handover: Option<Timestamp>,
+    /// After a handover that nobody completed, the next one waits, because each attempt interrupts the work.
+    handover_backoff: NotBefore,
+}
+
+impl Leader {
+    /// The register holds a record with another token, whoever leads under it. The backoff outlasts a token.
+    pub(super) fn reset(&mut self) {
+        *self = Self {
+            handover_backoff: self.handover_backoff,
+            ..Self::default()
+        };
+    }
+
+    pub(super) fn on_write_confirmed(&mut self, first_sent_at: Timestamp) {
+        self.renewed_at = Some(first_sent_at);
+    }
+
+    /// A lease never gets shorter, because the work already relies on it.
+    pub(super) fn extend_lease(&mut self, end: Timestamp) {
+        self.lease = Some(self.lease.map_or(end, |before| before.max(end)));
+    }
+
+    /// Ends the lease, and with it its token. Returns whether there was one.
+    pub(super) fn end_lease(&mut self, now: Timestamp) -> bool {
+        let had_lease = self.lease.take().is_some();
+        if had_lease {
+            self.lapses += 1;
+            self.handover = self.handover.map(|_| now);
+        }
+        had_lease
+    }
+
+    /// Gives the work `drain` to finish, if there is a lease. Returns whether this began a handover.
+    pub(super) fn begin_handover(&mut self, now: Timestamp, drain: Nanos) -> bool {
+        let is_new = self.handover.is_none();
+        self.handover
+            .get_or_insert(now + self.lease.map_or(0, |_| drain));
+        is_new
+    }
+
+    pub(super) fn delay_next_handover(&mut self, until: NotBefore) {
+        self.handover_backoff = until;
+    }
+
+    pub(super) fn lease(&self) -> Option<Timestamp> {
+        self.lease
+    }
+
+    pub(super) fn has_lease(&self) -> bool {
+        self.lease.is_some()
+    }
+
+    pub(super) fn renewed_at(&self) -> Option<Timestamp> {
+        self.renewed_at
+    }
+
+    pub(super) fn lapses(&self) -> u64 {
+        self.lapses
+    }
+
+    pub(super) fn has_tokens_left(&self) -> bool {
+        self.lapses < TOKENS_PER_RECORD
+    }
+
+    /// When the work must have drained. `None`: there is no handover.
+    pub(super) fn drain_deadline(&self) -> Option<Timestamp> {
+        self.handover
+    }
+
+    /// When this leader released its lease for a handover. It never gets another lease under this record (case 6).
+    pub(super) fn released_at(&self) -> Option<Timestamp> {
+        self.handover.filter(|_| self.lease.is_none())
+    }
+
+    pub(super) fn handover_backoff(&self) -> NotBefore {
+        self.handover_backoff
+    }
+}

@@ -1,0 +1,66 @@
+//! [`Shutdown`]: how long a replica that was told to stop keeps running.
+
+use super::settings::Settings;
+use crate::election::timestamp::{Timestamp, nanos};
+
+/// A replica without work waits this many promises for its handover to reach the register.
+const HANDOVER_PROMISES: u64 = 8;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Shutdown {
+    /// When the replica exits in any case, so that an unreachable register cannot block a deployment. `None`: it is not stopping.
+    deadline: Option<Timestamp>,
+    /// A stopping leader keeps working until then; see [`Settings::notice`].
+    handover_at: Option<Timestamp>,
+    has_timed_out: bool,
+}
+
+impl Shutdown {
+    /// The replica was told to stop. A repeated request never moves the deadline back.
+    pub(super) fn request(
+        &mut self,
+        now: Timestamp,
+        settings: &Settings,
+        has_lease: bool,
+        has_work: bool,
+    ) {
+        let handover_at = now + if has_lease { settings.notice() } else { 0 };
+        let drain = if has_work {
+            nanos(settings.drain_timeout)
+        } else {
+            0
+        };
+        let deadline = handover_at + drain + settings.promise() * HANDOVER_PROMISES;
+        self.handover_at = Some(handover_at);
+        self.deadline = Some(
+            self.deadline
+                .map_or(deadline, |before| before.min(deadline)),
+        );
+    }
+
+    /// Checks the deadline. Once the work has finished, the unused part of the drain timeout no longer counts.
+    pub(super) fn advance(&mut self, now: Timestamp, settings: &Settings, has_work: bool) {
+        if let Some(deadline) = &mut self.deadline {
+            if !has_work {
+                *deadline = (*deadline).min(now + settings.promise() * HANDOVER_PROMISES);
+            }
+            self.has_timed_out |= *deadline <= now;
+        }
+    }
+
+    pub(super) fn is_requested(&self) -> bool {
+        self.deadline.is_some()
+    }
+
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.has_timed_out
+    }
+
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        self.deadline
+    }
+
+    pub(super) fn handover_at(&self) -> Option<Timestamp> {
+        self.handover_at
+    }
+}

@@ -48,7 +48,7 @@ impl<I: Id> Election<I> {
     ) {
         match pause {
             Some(pause) => {
-                let reason = format_args!("this node stood still for {pause:?}");
+                let reason = format_args!("this node stalled for {pause:?}");
                 self.trace_step_down(term, false, reason);
             }
             None => self.trace_step_down(term, false, reason),

@@ -40,6 +40,7 @@ impl<I: Id> Record<I> {
     }
 
     /// Whether `next` follows from this record because another program has taken a free Lease, renewed it or released it.
+    /// Such a change is no rollback (case 15).
     pub(super) fn passes_to(&self, next: &Self) -> bool {
         match (self.holder(), next.holder()) {
             (Some(_), Some(_)) => true,

@@ -52,7 +52,7 @@ pub struct AssignmentAck {
     /// The newest assignment that the sender has seen.
     #[cfg_attr(feature = "serde", serde(rename = "order"))]
     assignment: AssignmentId,
-    /// In microseconds since the sender has started. No two acks have the same.
+    /// In microseconds since the sender has started. It is unique, so it also identifies the ack.
     at: u64,
     count: u32,
     owned: ShareSet,
@@ -67,7 +67,7 @@ pub struct AssignmentAck {
 struct Owned {
     assignment: AssignmentId,
     /// The work must finish, and the replica releases the share at the latest then.
-    drain_deadline: Option<Timestamp>,
+    deadline: Option<Timestamp>,
 }
 
 impl Owned {
@@ -92,7 +92,7 @@ pub(super) struct ShareState<I> {
     start: Timestamp,
     owned: BTreeMap<u32, Owned>,
     /// The first deadline of a share that must end.
-    first_drain_deadline: Option<Timestamp>,
+    first_deadline: Option<Timestamp>,
     /// The end of the lease for all shares.
     lease: Timestamp,
     /// The times of three acks: the newest, the newest that the leader has confirmed, and the first that shows all released shares.
@@ -122,7 +122,7 @@ impl<I: Id> ShareState<I> {
             count,
             start: now,
             owned: BTreeMap::new(),
-            first_drain_deadline: None,
+            first_deadline: None,
             lease: now,
             last_ack: 0,
             confirmed: 0,
@@ -145,9 +145,9 @@ impl<I: Id> ShareState<I> {
     pub(super) fn owned(&self) -> impl Iterator<Item = (u32, u64, Timestamp, bool)> {
         self.owned.iter().map(|(number, owned)| {
             let end = owned
-                .drain_deadline
-                .map_or(self.lease, |drain_deadline| drain_deadline.min(self.lease));
-            (*number, owned.token(), end, owned.drain_deadline.is_some())
+                .deadline
+                .map_or(self.lease, |deadline| deadline.min(self.lease));
+            (*number, owned.token(), end, owned.deadline.is_some())
         })
     }
 
@@ -156,18 +156,11 @@ impl<I: Id> ShareState<I> {
         if now >= self.lease {
             self.has_released |= !self.owned.is_empty();
             self.owned.clear();
-        } else if self.first_drain_deadline.is_some_and(|end| end <= now) {
+        } else if self.first_deadline.is_some_and(|end| end <= now) {
             self.has_released = true;
-            self.owned.retain(|_, owned| {
-                owned
-                    .drain_deadline
-                    .is_none_or(|drain_deadline| now < drain_deadline)
-            });
-            self.first_drain_deadline = self
-                .owned
-                .values()
-                .filter_map(|owned| owned.drain_deadline)
-                .min();
+            self.owned
+                .retain(|_, owned| owned.deadline.is_none_or(|deadline| now < deadline));
+            self.first_deadline = self.owned.values().filter_map(|owned| owned.deadline).min();
         }
     }
 
@@ -203,7 +196,7 @@ impl<I: Id> ShareState<I> {
         self.assignor.as_ref().map(Assignor::free)
     }
 
-    /// For the leader: how long shares had no owner that have one again, and whether that is another replica.
+    /// For the leader: how long each reassigned share had no owner, and whether it has moved.
     pub(super) fn take_gaps(&mut self) -> Vec<(Duration, bool)> {
         self.gaps.take()
     }
@@ -221,8 +214,8 @@ impl<I: Id> ShareState<I> {
     /// When to call [`step`](Self::step) next.
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let lease = (!self.owned.is_empty()).then_some(self.lease);
-        let beat = self.assignor.as_ref().map(|assignor| assignor.next_round);
-        [self.first_drain_deadline, lease, beat]
+        let round = self.assignor.as_ref().map(|assignor| assignor.next_round);
+        [self.first_deadline, lease, round]
             .into_iter()
             .flatten()
             .min()
@@ -254,7 +247,9 @@ impl<I: Id> ShareState<I> {
         settings: &Settings,
         real: RangeInclusive<u64>,
     ) {
-        let is_over = self.assigned_at.map(|at| at + nanos(settings.hold)) <= Some(now);
+        let is_over = self
+            .assigned_at
+            .is_none_or(|at| at + nanos(settings.hold) <= now);
         if is_over && self.assignment.0 > *real.end() {
             self.assignment = (*real.start(), 0);
         }
@@ -299,10 +294,10 @@ impl<I: Id> ShareState<I> {
         self.drain_if(now, settings, |number| !listed.contains(number));
         if now < self.lease {
             for number in listed.iter().filter(|number| *number < self.count) {
-                let (assignment, drain_deadline) = (assignment.token, None);
+                let (assignment, deadline) = (assignment.token, None);
                 self.owned.entry(number).or_insert(Owned {
                     assignment,
-                    drain_deadline,
+                    deadline,
                 });
             }
         }
@@ -318,15 +313,8 @@ impl<I: Id> ShareState<I> {
         let until = now + nanos(settings.drain_timeout);
         for (number, owned) in &mut self.owned {
             if is_over(*number) {
-                owned.drain_deadline = Some(
-                    owned
-                        .drain_deadline
-                        .map_or(until, |drain_deadline| drain_deadline.min(until)),
-                );
-                self.first_drain_deadline = self
-                    .first_drain_deadline
-                    .min(owned.drain_deadline)
-                    .or(owned.drain_deadline);
+                owned.deadline = Some(owned.deadline.map_or(until, |deadline| deadline.min(until)));
+                self.first_deadline = self.first_deadline.min(owned.deadline).or(owned.deadline);
             }
         }
     }

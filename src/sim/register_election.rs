@@ -282,7 +282,7 @@ impl<I: Id> Cluster<Election<I>> {
     /// `settings` tells those of each machine. The simulator adds the date of the run to theirs. Random runs also cut the register off, for one
     /// machine even for good. They slow it down, lose its answers, let it fail before or after it has written, delete its value, and put
     /// a backup back. Now and then, a program
-    /// with the rules of client-go competes for the register. Most processes have three schedules.
+    /// with the rules of client-go competes for the register. Most processes have three schedules, and some have a longer minimum promise.
     pub fn register_elections(
         machines: impl IntoIterator<Item = I>,
         register: I,

@@ -5,6 +5,7 @@ mod links;
 mod no_leader;
 mod package;
 mod paper;
+mod proof;
 mod readme;
 mod recipes;
 mod row_locks;

@@ -14,7 +14,7 @@ use world::{Event, Fault, World};
 /// Microseconds in a millisecond. All times are in microseconds.
 const MS: u64 = 1_000;
 
-/// Long enough for a member to take over.
+/// Long enough for a standby to take over.
 const LONG: u64 = 600 * MS;
 
 /// The bounds of a run.
@@ -32,8 +32,10 @@ struct Bounds {
     rates: &'static [u64],
     /// If there are any, the first fault is one of these. After a deletion, each run goes on until the lifetime has ended.
     begins: &'static [Fault],
-    /// All replicas raise a mark as time passes.
-    has_mark: bool,
+    /// All replicas raise a watermark as time passes.
+    has_watermark: bool,
+    /// The minimum promise of each replica, in milliseconds.
+    min_promises: &'static [u64],
 }
 
 impl Model for Bounds {
@@ -116,7 +118,8 @@ fn two() -> Bounds {
         lifetime: if is_large() { 2 } else { 30 },
         rates: &[95, 105],
         begins: &[],
-        has_mark: false,
+        has_watermark: false,
+        min_promises: &[],
     }
 }
 
@@ -150,16 +153,16 @@ fn leases_do_not_overlap_after_the_value_of_the_register_was_deleted() {
 }
 
 #[test]
-fn one_replica_raises_a_mark_to_each_value_and_all_later_leaders_know_it() {
-    let marks = Bounds {
-        name: "register-marks",
+fn one_replica_raises_a_watermark_to_each_value_and_all_later_leaders_know_it() {
+    let watermarks = Bounds {
+        name: "register-watermarks",
         first: 350 * MS,
         next: if is_large() { two().next } else { LONG / 4 },
         rates: &[100],
-        has_mark: true,
+        has_watermark: true,
         ..two()
     };
-    check(marks);
+    check(watermarks);
 }
 
 #[test]
@@ -190,6 +193,18 @@ fn leases_do_not_overlap_after_a_pause_has_lengthened_the_promise() {
         ..two()
     };
     check(busy);
+}
+
+#[test]
+fn leases_do_not_overlap_if_only_one_replica_has_a_longer_minimum_promise() {
+    for min_promises in [&[900, 0], &[0, 900]] {
+        check(Bounds {
+            name: "register-min-promise",
+            rates: if is_large() { two().rates } else { &[100] },
+            min_promises,
+            ..two()
+        });
+    }
 }
 
 #[test]

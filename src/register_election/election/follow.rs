@@ -63,7 +63,8 @@ impl<I: Id> Election<I> {
         self.take_over(now, record, takeover.right);
     }
 
-    /// The earliest safe takeover. `None`: the register has not answered yet.
+    /// The earliest safe takeover: at once (case 6), after the promise (case 1), or after the lifetime (case 5).
+    /// `None`: the register has not answered yet.
     pub(super) fn takeover(&self) -> Option<Takeover> {
         let (record, since) = self.register.record_since()?;
         let (follower, newest) = (&self.follower, self.register.newest());

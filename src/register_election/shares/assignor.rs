@@ -21,7 +21,7 @@ struct Worker {
     is_able: bool,
     /// It still owns shares of another division.
     is_foreign: bool,
-    /// It gets nothing before. `None`: it may have its state.
+    /// It gets no share before then, so that a crash-looping replica moves little work. `None`: it has joined.
     joins_at: Option<Timestamp>,
     /// The number of its newest assignment, and the newest that it has answered.
     assignment: u64,
@@ -37,7 +37,7 @@ struct Worker {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Owner<I> {
     Nobody,
-    /// A replica that has not reported to this leader yet.
+    /// A replica that has sent no ack to this leader yet.
     Unknown,
     Replica(I),
 }
@@ -47,7 +47,7 @@ struct Share<I> {
     owner: Owner<I>,
     /// The last assignment to the owner that contained it.
     assignment: u64,
-    /// The owner has reported it.
+    /// The owner has acknowledged it.
     is_taken: bool,
     /// The owner was told to release it.
     is_revoked: bool,
@@ -69,14 +69,14 @@ impl<I: Id> Share<I> {
         }
     }
 
-    /// The leader has chosen this owner, which has not reported the share yet.
+    /// The leader has chosen this owner, which has not acknowledged the share yet.
     fn give(&mut self, owner: I) {
         let before = self.before.take();
         *self = Self::new(Owner::Replica(owner));
         self.before = before;
     }
 
-    /// Its owner has reported it.
+    /// Its owner has acknowledged it.
     fn take(&mut self, now: Timestamp, gaps: &mut Gaps) {
         self.is_taken = true;
         if let Some((before, since)) = self.before.take() {
@@ -123,7 +123,7 @@ pub(super) struct Assignor<I> {
     /// The number of the last change.
     pub(super) number: u64,
     pub(super) next_round: Timestamp,
-    /// After this time, shares that no replica has reported are free.
+    /// After this time, shares that no ack has listed are free.
     known_at: Option<Timestamp>,
     /// The last assignment of an earlier leader: until then, those shares had owners.
     led_until: Option<Timestamp>,
@@ -455,7 +455,7 @@ mod tests {
         Assignor::new(now, 2, 1, nanos(Duration::from_secs(2)), None)
     }
 
-    /// A process can lead for the second time, and get a ack to its first leadership late. The share has moved since.
+    /// A process can lead for the second time, and get an ack to its first leadership late. The share has moved since.
     #[test]
     fn a_report_to_an_earlier_leader_tells_nothing() {
         let mut assignor = assignor();

@@ -42,8 +42,13 @@ impl<I: Id> Replica<I> {
         running: Rc<()>,
         now: Instant,
     ) -> Self {
+        let mut election = register_election::Election::new(me.clone(), settings, now);
+        // Some processes ask for a longer promise than their setting, as in a rolling update that changes it.
+        if me.1.is_multiple_of(3) {
+            election.set_min_promise(settings.promise * (2 + me.1 / 3 % 7));
+        }
         Self {
-            election: register_election::Election::new(me.clone(), settings, now),
+            election,
             // The others stand for a release without schedules.
             schedules: match me.1 % 5 {
                 0 => Vec::new(),

@@ -73,7 +73,7 @@ async fn a_leader_that_was_suspended_logs_for_how_long() {
         let lines = traced.lines();
         // The next heartbeat was due a little later.
         let late = Duration::from_millis(pause) - HEARTBEAT;
-        let reason = format!("stepped down: this node stood still for {late:?} ");
+        let reason = format!("stepped down: this node stalled for {late:?} ");
         assert_eq!((traced.count(&reason), lines.len()), (1, 2), "{lines:#?}");
         assert_eq!(traced.count("give it a CPU request"), 1, "{lines:#?}");
     }

@@ -5,7 +5,7 @@ use super::*;
 use crate::cluster::ms;
 
 impl Replica {
-    fn stands_still(&mut self, millis: u64) {
+    fn stalls(&mut self, millis: u64) {
         self.now += ms(millis);
         self.handle(Input::SetPriority(0));
     }
@@ -31,18 +31,18 @@ impl World {
 fn a_longer_promise_counts_once_it_was_answered_and_costs_no_write() {
     let mut leader = Replica::leading(&[2]);
     leader.run(0, 1_000, &[2]);
-    leader.stands_still(400);
+    leader.stalls(400);
     assert_eq!(leader.lease(), Some(1_450), "2 knows nothing of it");
     leader.is_answered_by(2);
     assert_eq!(leader.election.promise(), ms(6_000));
     assert_eq!((leader.lease(), leader.writes()), (Some(6_800), None));
 }
 
-/// A member that hears a shorter promise forgets the longer one.
+/// Case 10. A standby that hears a shorter promise forgets the longer one.
 #[test]
 fn a_promise_gets_shorter_without_ending_before_the_lease() {
     let mut leader = Replica::leading(&[2]);
-    leader.stands_still(1_000);
+    leader.stalls(1_000);
     for time in (1_000..=122_000).step_by(100) {
         leader.at(time);
         leader.is_answered_by(2);
@@ -55,27 +55,27 @@ fn a_promise_gets_shorter_without_ending_before_the_lease() {
     assert_eq!(leader.election.promise(), ms(PROMISE));
 }
 
-/// The register still holds the promise with which that leader began.
+/// Case 11. The register still holds the promise with which that leader began.
 #[test]
 fn a_promise_to_a_leader_counts_even_if_the_register_confirms_it_later() {
     for sender in [2, 7] {
-        let mut member = Replica::new();
-        member.finds(&record(1_000, 9, &[1, 2]));
+        let mut standby = Replica::new();
+        standby.finds(&record(1_000, 9, &[1, 2]));
         let next = record(2_000, sender, &[1]);
-        member.is_changed_to(&next);
+        standby.is_changed_to(&next);
         let promise = ms(4_000);
-        member
+        standby
             .hears(&Record { promise, ..next })
             .expect("an answer");
-        member.at(3_999);
-        assert_eq!(member.writes(), None);
-        member.at(4_000);
-        assert!(member.writes().is_some());
+        standby.at(3_999);
+        assert_eq!(standby.writes(), None);
+        standby.at(4_000);
+        assert!(standby.writes().is_some());
     }
 }
 
 #[test]
-fn a_busy_machine_costs_one_lease_and_is_forgotten_after_two_minutes() {
+fn an_overloaded_host_costs_one_lease_and_is_forgotten_after_two_minutes() {
     let (traced, _listening) = support::traces::listen(Level::WARN);
     let mut world = World::new(3, 0);
     for pause in [600, 2_000, 900, 5_000, 300, 3_000, 1_500, 6_000] {
@@ -98,18 +98,18 @@ fn with_shares_a_promise_ends_at_one_second() {
 }
 
 #[test]
-fn a_replaced_leader_that_only_stood_still_lengthens_the_promise() {
+fn a_replaced_leader_that_only_stalled_lengthens_the_promise() {
     for (sender, promise) in [(9, 8_000), (7, PROMISE)] {
         let old = record(1_000, 9, &[1]);
-        let mut member = Replica::new();
-        member.finds(&old);
-        member.hears(&old);
-        member.at(PROMISE);
-        member.swapped();
-        member.at(900);
-        member.hears(&record(1_000, sender, &[1]));
-        member.at(1_000);
-        assert_eq!(member.election.promise(), ms(promise));
+        let mut standby = Replica::new();
+        standby.finds(&old);
+        standby.hears(&old);
+        standby.at(PROMISE);
+        standby.swapped();
+        standby.at(900);
+        standby.hears(&record(1_000, sender, &[1]));
+        standby.at(1_000);
+        assert_eq!(standby.election.promise(), ms(promise));
     }
 }
 
@@ -143,7 +143,7 @@ fn far_replicas_take_over_after_half_a_second_and_a_few_round_trips() {
 }
 
 #[test]
-fn a_replica_that_is_too_far_for_the_longest_promise_is_no_member() {
+fn a_replica_that_is_too_far_for_the_longest_promise_is_no_standby() {
     let (traced, _listening) = support::traces::listen(Level::WARN);
     let mut world = World::new(1, 2);
     world.delay = ms(420);
@@ -159,10 +159,10 @@ fn a_long_promise_delays_neither_a_handover_nor_a_proven_end() {
         world.now += ms(1_000);
         world.run(200);
         let leader = world.leader();
-        let member = world.replicas[&leader].record().expect("it leads").members[0];
+        let standby = world.replicas[&leader].record().expect("it leads").members[0];
         end(&mut world, leader);
         if !world.replicas.contains_key(&leader) {
-            world.tell(member, Input::Message(leader, Message::Ended));
+            world.tell(standby, Input::Message(leader, Message::Ended));
         }
         world.run(1_000);
         let next = world.leader();
@@ -171,7 +171,7 @@ fn a_long_promise_delays_neither_a_handover_nor_a_proven_end() {
 }
 
 #[test]
-fn a_leader_that_stops_does_not_wait_for_a_dead_member_with_a_long_promise() {
+fn a_leader_that_stops_does_not_wait_for_a_dead_standby_with_a_long_promise() {
     let mut world = World::new(2, 0);
     world.now += ms(1_000);
     world.run(200);
@@ -191,4 +191,32 @@ fn a_round_trip_that_varies_a_little_is_logged_once() {
         world.run(4_000);
     }
     assert_eq!(traced.count("a round trip"), 1, "{:?}", traced.lines());
+}
+
+#[test]
+fn a_minimum_promise_delays_a_failover_but_not_a_handover() {
+    let mut world = World::new(3, 0);
+    for replica in world.replicas.values_mut() {
+        replica.set_min_promise(ms(4_000));
+    }
+    world.run(200);
+    assert_eq!(world.promises(), [4_000; 3]);
+    world.stop(world.leader());
+    world.run(300);
+    assert_eq!(world.leases.len(), 2);
+    assert!((ms(3_900)..ms(4_100)).contains(&world.fails_over()));
+}
+
+/// A record holds whole milliseconds, and must outlast the promise.
+#[test]
+fn a_minimum_promise_is_limited_to_what_a_record_can_back() {
+    for (min, promise) in [
+        (Duration::MAX, LIFETIME / 2),
+        (Duration::from_micros(700_900), 700),
+    ] {
+        let mut leader = Replica::leading(&[]);
+        leader.election.set_min_promise(min);
+        leader.at(100);
+        assert_eq!(leader.election.promise(), ms(promise));
+    }
 }

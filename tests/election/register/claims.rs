@@ -5,15 +5,15 @@ use super::*;
 use crate::cluster::ms;
 
 /// A record as a leader of this release writes it.
-fn guarded(token: u64, leader: u8, members: &[u8]) -> Record<u8> {
-    let mut record = record(token, leader, members);
-    let words = format!("\"{token:x} 0 c b a\"");
-    record.more.insert("words".into(), words);
+fn guarded(token: u64, leader: u8, standbys: &[u8]) -> Record<u8> {
+    let mut record = record(token, leader, standbys);
+    let secrets = format!("\"{token:x} 0 c b a\"");
+    record.more.insert("words".into(), secrets);
     record
 }
 
 impl Replica {
-    /// A replica whose next word is `0xd`, and that has read this record.
+    /// A replica whose next secret is `0xd`, and that has read this record.
     fn guarding(record: &Record<u8>) -> Self {
         let mut replica = Self::new();
         replica.election.set_next_secret(0xd);
@@ -31,7 +31,7 @@ impl Replica {
     }
 }
 
-/// Even a member has only shown that it can read the register.
+/// Case 11. Even a standby has only shown that it can read the register.
 #[test]
 fn no_heartbeat_gives_a_right_before_the_register_names_its_sender() {
     let real = guarded(1_000, 9, &[1, 2]);
@@ -41,42 +41,42 @@ fn no_heartbeat_gives_a_right_before_the_register_names_its_sender() {
         assert_eq!(leader.hears_that(&forged, true), None);
         assert_eq!(leader.lease(), Some(450));
 
-        let mut member = Replica::guarding(&real);
-        member.hears_that(&forged, true);
-        member.handle(Input::Message(sender, Message::Ended));
-        assert_eq!((member.writes(), member.election.token()), (None, 1_000));
-        assert!(member.hears(&real).is_some());
+        let mut standby = Replica::guarding(&real);
+        standby.hears_that(&forged, true);
+        standby.handle(Input::Message(sender, Message::Ended));
+        assert_eq!((standby.writes(), standby.election.token()), (None, 1_000));
+        assert!(standby.hears(&real).is_some());
     }
 }
 
 #[test]
-fn a_member_answers_a_new_leader_before_a_slow_register_has_confirmed_it() {
-    let mut member = Replica::guarding(&guarded(1_000, 9, &[1, 2]));
-    member.at(PROMISE);
-    assert!(member.writes().is_some());
-    member.value = None;
+fn a_standby_answers_a_new_leader_before_a_slow_register_has_confirmed_it() {
+    let mut standby = Replica::guarding(&guarded(1_000, 9, &[1, 2]));
+    standby.at(PROMISE);
+    assert!(standby.writes().is_some());
+    standby.value = None;
     let winner = guarded(2_000, 2, &[1]);
-    assert!(member.hears(&winner).is_some());
-    assert_eq!(member.election.leader(), Some(&2));
-    member.done(Outcome::Conflict);
-    member.at(900);
-    member.finds(&winner);
-    member.at(900 + PROMISE - 1);
-    assert_eq!(member.writes(), None, "it keeps still from the read on");
+    assert!(standby.hears(&winner).is_some());
+    assert_eq!(standby.election.leader(), Some(&2));
+    standby.done(Outcome::Conflict);
+    standby.at(900);
+    standby.finds(&winner);
+    standby.at(900 + PROMISE - 1);
+    assert_eq!(standby.writes(), None, "it waits from the read on");
 }
 
 #[test]
 fn an_unexpected_leader_costs_three_reads_and_then_one_in_ten_seconds() {
     let real = guarded(1_000, 9, &[1]);
-    let mut member = Replica::guarding(&real);
-    let (value, mut reads) = (member.value.take(), 0);
+    let mut standby = Replica::guarding(&real);
+    let (value, mut reads) = (standby.value.take(), 0);
     for round in 0..250 {
-        member.at(round * 100);
-        assert!(member.hears(&real).is_some());
-        member.hears_that(&record(5_000 + round, 7, &[]), true);
-        if member.reads() {
+        standby.at(round * 100);
+        assert!(standby.hears(&real).is_some());
+        standby.hears_that(&record(5_000 + round, 7, &[]), true);
+        if standby.reads() {
             reads += 1;
-            member.done(Outcome::Read(value.clone()));
+            standby.done(Outcome::Read(value.clone()));
         }
     }
     assert_eq!(reads, 5);
@@ -90,9 +90,9 @@ fn an_unauthenticated_sender_gets_nothing() {
     assert!(leader.sent.iter().all(|(to, _)| *to != 7));
 
     let old = record(1_000, 9, &[1]);
-    let mut member = Replica::guarding(&old);
-    let (round, entry, is_over) = (1, member.entry(&old), true);
-    member.handle(Input::Guest(
+    let mut standby = Replica::guarding(&old);
+    let (round, entry, is_over) = (1, standby.entry(&old), true);
+    standby.handle(Input::Guest(
         9,
         Message::Heartbeat {
             round,
@@ -100,13 +100,13 @@ fn an_unauthenticated_sender_gets_nothing() {
             is_over,
         },
     ));
-    member.handle(Input::Guest(9, Message::Ended));
-    assert_eq!(member.writes(), None);
-    assert!(member.sent.iter().all(|(_, it)| *it == Message::Hello));
+    standby.handle(Input::Guest(9, Message::Ended));
+    assert_eq!(standby.writes(), None);
+    assert!(standby.sent.iter().all(|(_, it)| *it == Message::Hello));
 }
 
 #[test]
-fn a_new_leader_adds_a_word_and_sends_none() {
+fn a_new_leader_adds_a_secret_and_sends_none() {
     let leader = Replica::succeeding(&guarded(30 * 512, 9, &[1, 2]));
     assert_eq!(leader.election.secrets(), [0xd, 0xc, 0xb]);
     assert!(leader.last_heartbeat(2).is_some());
@@ -114,9 +114,9 @@ fn a_new_leader_adds_a_word_and_sends_none() {
     assert!(!format!("{:?}", leader.election).contains("d c b"));
 }
 
-/// It has sent the words to anybody, and has made anybody a member.
+/// It has sent the secrets to anybody, and has made anybody a standby.
 #[test]
-fn neither_words_nor_members_count_after_a_leader_of_an_earlier_release() {
+fn neither_secrets_nor_standbys_count_after_a_leader_of_an_earlier_release() {
     let leader = Replica::succeeding(&Record {
         token: 2_000,
         ..guarded(1_000, 9, &[1, 2])
@@ -129,7 +129,7 @@ fn neither_words_nor_members_count_after_a_leader_of_an_earlier_release() {
 fn a_change_of_the_leader_costs_a_dozen_reads_however_many_follow() {
     let mut world = World::new(24, 0);
     for end in [World::kill, World::kill_with_proof, World::stop] {
-        // The youngest replica is the heir, and no member.
+        // The youngest replica is the successor, and no standby.
         world.start(0);
         world.run(2_000);
         world.forget();
@@ -164,23 +164,26 @@ fn a_leader_that_the_register_has_not_confirmed_gives_no_share() {
 }
 
 #[test]
-fn orders_of_a_false_leader_block_no_later_ones() {
+fn assignments_of_a_false_leader_block_no_later_ones() {
     let mut world = World::new(3, 6);
-    let (leader, member) = (world.leader(), world.another());
-    let victim = 6 - leader - member;
+    let (leader, standby) = (world.leader(), world.another());
+    let victim = 6 - leader - standby;
     let order = serde_json::json!({ "token": [1_u64 << 40, 1], "count": 6, "hold": u64::MAX, "reported_at": 1, "shares": [] });
     let order = Message::Order(serde_json::from_value(order).expect("an order"));
-    world.tell(victim, Input::Message(member, order.clone()));
+    world.tell(victim, Input::Message(standby, order.clone()));
     world.run(100);
     assert_eq!(world.longest_gap, ms(0), "nobody follows the sender");
 
-    let (version, record) = (None, record(1 << 40, member, &[victim]));
+    let (version, record) = (None, record(1 << 40, standby, &[victim]));
     let (round, entry, is_over) = (1, Arc::new(VersionedRecord { version, record }), false);
-    world.tell(victim, Input::Message(leader, Message::Heir(member.into())));
+    world.tell(
+        victim,
+        Input::Message(leader, Message::Heir(standby.into())),
+    );
     world.tell(
         victim,
         Input::Message(
-            member,
+            standby,
             Message::Heartbeat {
                 round,
                 entry,
@@ -188,7 +191,7 @@ fn orders_of_a_false_leader_block_no_later_ones() {
             },
         ),
     );
-    world.tell(victim, Input::Message(member, order));
+    world.tell(victim, Input::Message(standby, order));
     world.run(25_000);
     assert!(
         world.longest_gap > ms(0) && world.is_even(6),
@@ -242,10 +245,10 @@ fn no_claim_counts_after_the_register_has_refuted_one() {
 
 #[test]
 fn an_unconfirmed_leader_gets_no_promise_beyond_the_lifetime() {
-    let mut member = Replica::guarding(&guarded(1_000, 9, &[1, 2]));
+    let mut standby = Replica::guarding(&guarded(1_000, 9, &[1, 2]));
     let promise = ms(LIFETIME + 1);
     assert_eq!(
-        member.hears(&Record {
+        standby.hears(&Record {
             promise,
             ..record(2_000, 2, &[1])
         }),

@@ -17,6 +17,7 @@ fn held(token: u64) -> Record<u8> {
     record
 }
 
+/// Case 13.
 #[test]
 fn each_renewal_of_another_program_restarts_the_wait() {
     // The token 0 stands for a Lease without a record.
@@ -33,6 +34,7 @@ fn each_renewal_of_another_program_restarts_the_wait() {
     }
 }
 
+/// Case 15.
 #[test]
 fn a_released_lease_is_taken_at_the_next_read_and_renewed_twice_as_often() {
     for token in [0, 1_000] {
@@ -51,6 +53,7 @@ fn a_released_lease_is_taken_at_the_next_read_and_renewed_twice_as_often() {
     }
 }
 
+/// Case 14.
 #[test]
 fn a_leader_yields_to_a_program_that_has_taken_the_lease_too_early() {
     let mut replica = Replica::leading(&[]);
@@ -74,6 +77,7 @@ fn a_late_heartbeat_with_a_fallen_token_overwrites_no_holder() {
     assert_eq!(replica.writes(), None);
 }
 
+/// Case 14.
 #[test]
 fn a_lease_ends_before_the_shorter_lifetime() {
     let mut replica = Replica::new();

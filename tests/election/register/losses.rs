@@ -23,7 +23,7 @@ fn no_first_record_equals_an_earlier_one() {
     assert_ne!(replica.finds_nothing(), first);
 }
 
-/// An older release always creates the same bytes.
+/// Case 8. An older release always creates the same bytes.
 #[test]
 fn nobody_counts_the_time_on_a_record_that_can_come_back() {
     let mut plain = Replica::new().finds_nothing();
@@ -41,38 +41,39 @@ fn nobody_counts_the_time_on_a_record_that_can_come_back() {
     assert_eq!(replica.writes().expect("it leads").leader, Some(1));
 }
 
+/// Case 6.
 #[test]
-fn an_heir_does_not_replace_another_leader_with_the_same_token() {
+fn a_successor_does_not_replace_another_leader_with_the_same_token() {
     let old = record(1_000, 9, &[]);
-    let mut heir = Replica::new();
-    heir.finds(&old);
-    heir.hears_that(&old, true);
-    assert!(heir.writes().is_some());
+    let mut successor = Replica::new();
+    successor.finds(&old);
+    successor.hears_that(&old, true);
+    assert!(successor.writes().is_some());
     // The value was deleted, and the date of 8 gave it the same token.
-    heir.is_changed_to(&Record {
+    successor.is_changed_to(&Record {
         number: 2,
         ..record(1_000, 8, &[])
     });
-    heir.done(Outcome::Conflict);
-    heir.at(LIFETIME - 1);
-    assert_eq!(heir.writes(), None);
+    successor.done(Outcome::Conflict);
+    successor.at(LIFETIME - 1);
+    assert_eq!(successor.writes(), None);
 }
 
 /// The leader is cut off from the register, and knows nothing of the deletion.
 #[test]
 fn heartbeats_do_not_bring_back_a_record_that_the_register_has_lost() {
     let lost = record(1_000, 9, &[1]);
-    let mut member = Replica::new();
-    member.finds(&lost);
-    member.value = None;
-    member.at(PROMISE);
-    member.finds_nothing();
+    let mut standby = Replica::new();
+    standby.finds(&lost);
+    standby.value = None;
+    standby.at(PROMISE);
+    standby.finds_nothing();
     for time in (600..=LIFETIME + PROMISE).step_by(100) {
-        assert_eq!(member.writes(), None);
-        member.at(time);
-        member.hears(&lost);
+        assert_eq!(standby.writes(), None);
+        standby.at(time);
+        standby.hears(&lost);
     }
-    assert_eq!(member.writes().expect("it takes over").leader, Some(1));
+    assert_eq!(standby.writes().expect("it takes over").leader, Some(1));
 }
 
 #[test]
@@ -85,7 +86,7 @@ fn tokens_follow_a_date_that_was_corrected_after_the_start() {
     assert_eq!(replica.writes().expect("it leads").token, 1_000_512);
 }
 
-/// After a deletion, the new leader's token came from a date that was behind that of the last leader.
+/// Case 12. After a deletion, the new leader's token came from a date that was behind that of the last leader.
 #[test]
 fn a_leader_whose_token_has_fallen_learns_of_it_and_takes_a_greater_one() {
     let mut leader = Replica::leading(&[]);

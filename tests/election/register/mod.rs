@@ -20,7 +20,7 @@ use streamraft::register_election::{
 };
 use tracing::Level;
 
-/// A member keeps still for this long after a heartbeat, in milliseconds. So a lease lasts 450, and heartbeats are 100 apart.
+/// A standby waits for this long after a heartbeat, in milliseconds. So a lease lasts 450, and heartbeats are 100 apart.
 const PROMISE: u64 = 500;
 /// A record counts for this long, in milliseconds. So a lease lasts 27,000 after the last write.
 const LIFETIME: u64 = 30_000;
@@ -39,13 +39,13 @@ struct Replica {
     round: u64,
 }
 
-fn record(token: u64, leader: impl Into<Option<u8>>, members: &[u8]) -> Record<u8> {
+fn record(token: u64, leader: impl Into<Option<u8>>, standbys: &[u8]) -> Record<u8> {
     Record {
         number: 1,
         token,
         leader: leader.into(),
         is_free: false,
-        members: members.to_vec(),
+        members: standbys.to_vec(),
         promise: Duration::from_millis(PROMISE),
         lifetime: Duration::from_millis(LIFETIME),
         more: Default::default(),
@@ -73,17 +73,17 @@ impl Replica {
         replica
     }
 
-    /// A replica that has just taken over with these members. The register has not answered yet.
-    fn taking_over(members: &[u8]) -> Self {
+    /// A replica that has just taken over with these standbys. The register has not answered yet.
+    fn taking_over(standbys: &[u8]) -> Self {
         let mut replica = Self::new();
         replica.handle(Input::Message(9, Message::Ended));
-        let all: Vec<u8> = [1].iter().chain(members).copied().collect();
+        let all: Vec<u8> = [1].iter().chain(standbys).copied().collect();
         replica.finds(&record(1_000, 9, &all));
         replica
     }
 
-    fn leading(members: &[u8]) -> Self {
-        let mut replica = Self::taking_over(members);
+    fn leading(standbys: &[u8]) -> Self {
+        let mut replica = Self::taking_over(standbys);
         replica.swapped();
         replica
     }

@@ -5,15 +5,15 @@ use super::*;
 #[test]
 fn an_unfit_replica_replaces_a_leader_that_is_heard_but_cannot_write() {
     let old = record(1_000, 9, &[1]);
-    let mut member = Replica::new();
-    member.handle(Input::SetFit(false));
-    member.finds(&old);
+    let mut standby = Replica::new();
+    standby.handle(Input::SetFit(false));
+    standby.finds(&old);
     for time in (100..=LIFETIME + 200).step_by(100) {
-        assert_eq!(member.writes(), None, "fit replicas go first");
-        member.at(time);
-        member.hears(&old);
+        assert_eq!(standby.writes(), None, "fit replicas go first");
+        standby.at(time);
+        standby.hears(&old);
     }
-    assert_eq!(member.writes().expect("it takes over").leader, Some(1));
+    assert_eq!(standby.writes().expect("it takes over").leader, Some(1));
 }
 
 #[test]
@@ -22,13 +22,13 @@ fn a_leader_with_slower_heartbeats_causes_no_reads() {
         promise: Duration::from_secs(2),
         ..record(1_000, 9, &[1])
     };
-    let mut member = Replica::new();
-    member.finds(&slow);
-    member.value = None;
+    let mut standby = Replica::new();
+    standby.finds(&slow);
+    standby.value = None;
     for time in (0..10_000).step_by(400) {
-        member.at(time);
-        assert!(!member.reads(), "after {time} ms");
-        member.hears(&slow);
+        standby.at(time);
+        assert!(!standby.reads(), "after {time} ms");
+        standby.hears(&slow);
     }
 }
 
@@ -47,10 +47,10 @@ fn requests_per_minute(mut replica: Replica) -> usize {
 }
 
 #[test]
-fn only_the_leader_and_its_members_keep_asking_a_failing_register_every_second() {
-    let follower = |members: &[u8]| {
+fn only_the_leader_and_its_standbys_keep_asking_a_failing_register_every_second() {
+    let follower = |standbys: &[u8]| {
         let mut replica = Replica::new();
-        replica.finds(&record(1_000, 9, members));
+        replica.finds(&record(1_000, 9, standbys));
         replica
     };
     for replica in [Replica::leading(&[]), follower(&[1])] {

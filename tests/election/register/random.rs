@@ -14,7 +14,7 @@ pub(crate) fn cluster(seed: u64) -> Builder<impl Protocol<Id = u64>> {
     // Only the last one leaves room for the longest promise.
     let lifetime = [600, 900, 1_500, 4_800][seed as usize / 4 % 4];
     let drain = [0, 0, 150, 600][seed as usize / 15 % 4];
-    let members = [3, 2, 1, 3][seed as usize / 60 % 4];
+    let standbys = [3, 2, 1, 3][seed as usize / 60 % 4];
     let is_mixed = (seed / 7).is_multiple_of(4);
     let shares = [0, 5, 2, 9][seed as usize / 3 % 4];
     let hold = [600, 300, 1_200][seed as usize / 2 % 3];
@@ -31,7 +31,7 @@ pub(crate) fn cluster(seed: u64) -> Builder<impl Protocol<Id = u64>> {
             promise: ms(150 * percent / 100),
             lifetime: ms(lifetime * percent / 100),
             drain_timeout: ms(drain),
-            members,
+            members: standbys,
             // A rolling update that changes the number of shares is under way.
             shares: shares + u32::from(is_mixed && shares > 0 && id % 2 == 0),
             hold: ms(hold),

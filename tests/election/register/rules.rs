@@ -1,10 +1,10 @@
-//! The rules of `src/guide/contributing/register_election.md`, one by one.
+//! The basic rules, one by one. "Case N" refers to the proof in `src/guide/contributing/register_election.md`.
 
 use super::*;
 
-/// Rule 1, and 3 for the first lease.
+/// Cases 1 and 2.
 #[test]
-fn a_lease_ends_before_any_member_may_take_over() {
+fn a_lease_ends_before_any_standby_may_take_over() {
     let mut leader = Replica::taking_over(&[2, 3]);
     leader.at(30);
     leader.swapped();
@@ -16,7 +16,7 @@ fn a_lease_ends_before_any_member_may_take_over() {
     assert_eq!(leader.lease(), Some(580));
 }
 
-/// Rule 1.
+/// Case 5.
 #[test]
 fn a_lease_ends_before_the_lifetime_of_its_last_write() {
     let mut leader = Replica::leading(&[]);
@@ -35,28 +35,27 @@ fn a_lease_ends_before_the_lifetime_of_its_last_write() {
     assert_eq!(leader.lease(), None);
 }
 
-/// Rule 2.
+/// Case 3.
 #[test]
-fn while_a_change_of_the_members_is_undecided_the_old_and_the_new_ones_must_answer() {
+fn while_a_change_of_the_standbys_is_undecided_the_old_and_the_new_ones_must_answer() {
     let mut leader = Replica::leading(&[2]);
     leader.handle(Input::Message(3, Message::Hello));
     leader.run(0, 1_200, &[2, 3]);
     assert_eq!(leader.writes().expect("it adds 3").members, [2, 3]);
     let end = leader.lease();
     leader.run(1_300, 1_400, &[2]);
-    assert_eq!(leader.lease(), end, "3 may be a member already");
+    assert_eq!(leader.lease(), end, "3 may be a standby already");
 
     let mut leader = Replica::leading(&[2]);
     leader.run(0, 400, &[]);
     assert!(leader.writes().expect("it removes 2").members.is_empty());
-    assert_eq!(leader.lease(), Some(450), "2 may still be a member");
+    assert_eq!(leader.lease(), Some(450), "2 may still be a standby");
     leader.swapped();
     assert_eq!(leader.lease(), Some(850));
 }
 
-/// Rule 4.
 #[test]
-fn a_replica_that_has_answered_for_a_while_becomes_a_member() {
+fn a_replica_that_has_answered_for_a_while_becomes_a_standby() {
     let mut leader = Replica::leading(&[]);
     leader.handle(Input::Message(2, Message::Hello));
     leader.handle(Input::Message(3, Message::Hello));
@@ -70,9 +69,8 @@ fn a_replica_that_has_answered_for_a_while_becomes_a_member() {
     assert_eq!(leader.writes().expect("it adds 2").members, [2]);
 }
 
-/// Rule 5.
 #[test]
-fn a_member_is_removed_after_three_heartbeats_without_an_answer() {
+fn a_standby_is_removed_after_three_heartbeats_without_an_answer() {
     let mut leader = Replica::leading(&[2]);
     leader.run(0, 0, &[2]);
     // The leader itself has paused, and sends one heartbeat.
@@ -88,9 +86,28 @@ fn a_member_is_removed_after_three_heartbeats_without_an_answer() {
     assert!(leader.writes().expect("it removes 2").members.is_empty());
 }
 
-/// Rule 5: a member that is proven dead no longer counts.
+/// Case 4.
 #[test]
-fn a_member_that_died_while_it_kept_still_does_not_shorten_the_lease() {
+fn a_standby_that_was_removed_without_knowing_it_waits_for_the_lifetime() {
+    let mut standby = Replica::new();
+    standby.finds(&record(1_000, 9, &[1]));
+    standby.at(PROMISE);
+    assert!(standby.writes().is_some(), "it takes itself for a standby");
+    let number = 2;
+    standby.is_changed_to(&Record {
+        number,
+        ..record(1_000, 9, &[])
+    });
+    standby.done(Outcome::Conflict);
+    standby.at(PROMISE + LIFETIME - 1);
+    assert_eq!(standby.writes(), None);
+    standby.at(PROMISE + LIFETIME);
+    assert!(standby.writes().is_some());
+}
+
+/// Case 7.
+#[test]
+fn a_standby_that_died_while_it_waited_does_not_shorten_the_lease() {
     let mut leader = Replica::leading(&[2]);
     leader.run(0, 100, &[2]);
     leader.handle(Input::Message(2, Message::Ended));
@@ -104,114 +121,110 @@ fn a_member_that_died_while_it_kept_still_does_not_shorten_the_lease() {
     assert_eq!(leader.lease(), None, "2 may have taken over before it died");
 }
 
-/// Rule 6.
+/// Case 1.
 #[test]
-fn a_member_takes_over_when_its_promise_has_ended() {
+fn a_standby_takes_over_when_its_promise_has_ended() {
     let old = record(1_000, 9, &[1, 2]);
-    let mut member = Replica::new();
-    member.finds(&old);
-    member.at(100);
-    assert!(member.hears(&old).is_some());
-    member.at(599);
-    assert_eq!(member.writes(), None);
-    // While the register is unavailable, the member continues to answer.
-    let value = member.value.take();
-    member.at(610);
-    assert!(member.reads() && member.hears(&old).is_some());
-    member.value = value;
-    member.at(3_000);
-    let next = member.writes().expect("it takes over");
+    let mut standby = Replica::new();
+    standby.finds(&old);
+    standby.at(100);
+    assert!(standby.hears(&old).is_some());
+    standby.at(599);
+    assert_eq!(standby.writes(), None);
+    // While the register is unavailable, the standby continues to answer.
+    let value = standby.value.take();
+    standby.at(610);
+    assert!(standby.reads() && standby.hears(&old).is_some());
+    standby.value = value;
+    standby.at(3_000);
+    let next = standby.writes().expect("it takes over");
     assert_eq!((next.leader, &next.members[..]), (Some(1), &[2][..]));
 }
 
-/// Rule 6.
+/// Case 5.
 #[test]
-fn a_replica_that_is_no_member_takes_over_after_the_lifetime_of_the_record() {
-    let mut stranger = Replica::new();
-    stranger.finds(&record(1_000, 9, &[2]));
-    stranger.at(LIFETIME - 1);
-    assert_eq!(stranger.writes(), None);
-    stranger.at(LIFETIME);
-    let next = stranger.writes().expect("it takes over");
+fn a_replica_that_is_no_standby_takes_over_after_the_lifetime_of_the_record() {
+    let mut outsider = Replica::new();
+    outsider.finds(&record(1_000, 9, &[2]));
+    outsider.at(LIFETIME - 1);
+    assert_eq!(outsider.writes(), None);
+    outsider.at(LIFETIME);
+    let next = outsider.writes().expect("it takes over");
     assert_eq!((next.leader, &next.members[..]), (Some(1), &[][..]));
 }
 
-/// Rule 7.
+/// Case 2.
 #[test]
-fn a_member_that_learns_of_a_new_leader_keeps_still_as_long_as_that_leader_says() {
-    let mut member = Replica::new();
-    member.finds(&record(1_000, 9, &[1]));
-    member.at(400);
+fn a_standby_that_learns_of_a_new_leader_waits_as_long_as_that_leader_says() {
+    let mut standby = Replica::new();
+    standby.finds(&record(1_000, 9, &[1]));
+    standby.at(400);
     // A rolling update has brought another promise.
     let slow = Record {
         promise: Duration::from_millis(800),
         ..record(2_000, 2, &[1])
     };
-    member.is_changed_to(&slow);
-    member.handle(Input::Message(9, Message::Ended));
-    member.done(Outcome::Conflict);
-    member.at(1_199);
-    assert_eq!(member.writes(), None);
-    member.at(1_200);
-    assert!(member.writes().is_some());
+    standby.is_changed_to(&slow);
+    standby.handle(Input::Message(9, Message::Ended));
+    standby.done(Outcome::Conflict);
+    standby.at(1_199);
+    assert_eq!(standby.writes(), None);
+    standby.at(1_200);
+    assert!(standby.writes().is_some());
 }
 
-/// Rule 8.
+/// Case 1.
 #[test]
 fn a_replica_that_may_have_taken_over_answers_no_heartbeat() {
     let old = record(1_000, 9, &[1]);
-    let mut member = Replica::new();
-    member.finds(&old);
-    member.at(500);
-    assert!(member.writes().is_some());
-    assert_eq!(member.hears(&old), None);
+    let mut standby = Replica::new();
+    standby.finds(&old);
+    standby.at(500);
+    assert!(standby.writes().is_some());
+    assert_eq!(standby.hears(&old), None);
     // The outcome becomes known: another replica was first.
     let winner = record(2_000, 2, &[1]);
-    member.is_changed_to(&winner);
-    member.done(Outcome::Conflict);
-    assert!(member.hears(&winner).is_some());
+    standby.is_changed_to(&winner);
+    standby.done(Outcome::Conflict);
+    assert!(standby.hears(&winner).is_some());
 }
 
-/// Rule 9.
 #[test]
 fn a_leader_with_an_older_token_gets_no_answer() {
-    let mut member = Replica::new();
-    member.finds(&record(2_000, 2, &[1]));
-    assert_eq!(member.hears(&record(1_000, 9, &[1])), None);
-    assert!(member.hears(&record(2_000, 2, &[1])).is_some());
+    let mut standby = Replica::new();
+    standby.finds(&record(2_000, 2, &[1]));
+    assert_eq!(standby.hears(&record(1_000, 9, &[1])), None);
+    assert!(standby.hears(&record(2_000, 2, &[1])).is_some());
 }
 
-/// Rule 10.
 #[test]
 fn one_of_several_that_take_over_wins_and_the_others_follow_it() {
-    let mut member = Replica::taking_over(&[2]);
+    let mut standby = Replica::taking_over(&[2]);
     let winner = record(1_200, 2, &[1]);
-    member.is_changed_to(&winner);
-    member.done(Outcome::Conflict);
-    assert!(member.hears(&winner).is_some());
-    assert!(!member.election.leads());
+    standby.is_changed_to(&winner);
+    standby.done(Outcome::Conflict);
+    assert!(standby.hears(&winner).is_some());
+    assert!(!standby.election.leads());
 }
 
-/// Rule 11.
 #[test]
 fn a_write_of_unknown_outcome_is_repeated_until_the_outcome_is_known() {
-    let mut member = Replica::taking_over(&[2]);
-    let first = member.operation.clone().expect("it takes over").1;
-    member.done(Outcome::Unknown);
-    member.at(1_000);
-    let second = member.operation.clone().expect("it tries again").1;
+    let mut standby = Replica::taking_over(&[2]);
+    let first = standby.operation.clone().expect("it takes over").1;
+    standby.done(Outcome::Unknown);
+    standby.at(1_000);
+    let second = standby.operation.clone().expect("it tries again").1;
     assert_eq!(first, second);
     // The first write had taken effect.
     let Action::Swap(_, own) = first else {
         unreachable!("it writes")
     };
-    member.is_changed_to(&own);
-    member.done(Outcome::Conflict);
-    assert!(member.election.leads());
-    assert_eq!(member.lease(), None, "450 ms after the first try are over");
+    standby.is_changed_to(&own);
+    standby.done(Outcome::Conflict);
+    assert!(standby.election.leads());
+    assert_eq!(standby.lease(), None, "450 ms after the first try are over");
 }
 
-/// Rule 12.
 #[test]
 fn a_leader_shows_in_the_register_that_it_lives() {
     let mut leader = Replica::leading(&[]);
@@ -221,7 +234,7 @@ fn a_leader_shows_in_the_register_that_it_lives() {
     assert_eq!((next.token, next.number), (before.token, before.number + 1));
 }
 
-/// Rule 13.
+/// Case 8.
 #[test]
 fn a_replica_that_finds_no_value_creates_one_and_waits_for_its_lifetime() {
     let mut replica = Replica::new();
@@ -241,17 +254,17 @@ fn a_replica_that_finds_no_value_creates_one_and_waits_for_its_lifetime() {
     assert_eq!(replica.writes().expect("it leads at once").leader, Some(1));
 }
 
-/// Rule 14.
+/// Case 9.
 #[test]
 fn an_old_copy_of_the_record_gives_no_rights() {
-    let mut member = Replica::new();
-    member.finds(&record(2_000, 2, &[]));
-    member.is_changed_to(&record(1_000, 9, &[1]));
-    member.at(LIFETIME - 1);
-    assert_eq!(member.writes(), None);
+    let mut standby = Replica::new();
+    standby.finds(&record(2_000, 2, &[]));
+    standby.is_changed_to(&record(1_000, 9, &[1]));
+    standby.at(LIFETIME - 1);
+    assert_eq!(standby.writes(), None);
 }
 
-/// Rule 14.
+/// Case 9.
 #[test]
 fn a_leader_repairs_the_register_only_while_its_lease_runs() {
     for has_lease in [true, false] {
@@ -272,7 +285,7 @@ fn a_leader_repairs_the_register_only_while_its_lease_runs() {
     }
 }
 
-/// Rule 15.
+/// Case 12.
 #[test]
 fn tokens_grow_with_every_lease_and_with_the_date() {
     let mut leader = Replica::leading(&[2]);
@@ -297,7 +310,7 @@ fn tokens_grow_with_every_lease_and_with_the_date() {
     assert!(replica.writes().expect("it leads at once").token >= date + 256);
 }
 
-/// Rule 16. Scaling down and draining a machine stop several replicas, one shortly after the other.
+/// Case 6. Scaling down and draining a machine stop several replicas, one shortly after the other.
 #[test]
 fn a_leader_that_stops_hands_over_to_the_youngest_replica_that_stays() {
     let mut leader = Replica::leading(&[2, 3, 4]);
@@ -313,8 +326,8 @@ fn a_leader_that_stops_hands_over_to_the_youngest_replica_that_stays() {
     assert!(leader.election.is_draining() && leader.lease().is_some());
     leader.handle(Input::WorkDone);
     assert_eq!(leader.lease(), None);
-    let is_heir = [2, 3, 4].map(|id| leader.last_heartbeat(id).expect("a heartbeat").1);
-    assert_eq!(is_heir, [false, true, false]);
+    let is_successor = [2, 3, 4].map(|id| leader.last_heartbeat(id).expect("a heartbeat").1);
+    assert_eq!(is_successor, [false, true, false]);
     leader.run(400, 600, &[2, 3]);
     assert_eq!(leader.lease(), None, "it has given up its lease for good");
     assert!(!leader.election.is_done());
@@ -343,54 +356,53 @@ fn a_leader_that_stops_has_the_whole_drain_timeout_for_its_work() {
     assert_eq!(leader.lease(), None, "the work has had its time");
 }
 
-/// Rule 17.
 #[test]
-fn a_member_that_stops_is_needed_until_the_register_no_longer_lists_it() {
+fn a_standby_that_stops_is_needed_until_the_register_no_longer_lists_it() {
     let old = record(1_000, 9, &[1]);
-    let mut member = Replica::new();
-    member.finds(&old);
-    member.handle(Input::Stop);
-    assert!(member.hears(&old).expect("it answers").is_leaving);
-    assert!(!member.election.is_done());
-    // The leader dies. Another member would take over first.
-    member.at(699);
-    assert_eq!(member.writes(), None);
-    member.at(700);
-    assert!(member.writes().expect("it says that nobody leads").is_free);
+    let mut standby = Replica::new();
+    standby.finds(&old);
+    standby.handle(Input::Stop);
+    assert!(standby.hears(&old).expect("it answers").is_leaving);
+    assert!(!standby.election.is_done());
+    // The leader dies. Another standby would take over first.
+    standby.at(699);
+    assert_eq!(standby.writes(), None);
+    standby.at(700);
+    assert!(standby.writes().expect("it says that nobody leads").is_free);
 
-    let mut member = Replica::new();
-    member.finds(&old);
-    member.handle(Input::Stop);
+    let mut standby = Replica::new();
+    standby.finds(&old);
+    standby.handle(Input::Stop);
     let number = 2;
-    member.hears(&Record {
+    standby.hears(&Record {
         number,
         ..record(1_000, 9, &[])
     });
-    assert!(member.election.is_done());
+    assert!(standby.election.is_done());
 }
 
 /// The register is away, so the leader's record has become too old for a lease. The leader still sends heartbeats.
 #[test]
 fn a_leader_that_cannot_renew_its_record_leads_nobody() {
     let old = record(1_000, 9, &[1]);
-    let mut member = Replica::new();
-    member.finds(&old);
-    member.value = None;
+    let mut standby = Replica::new();
+    standby.finds(&old);
+    standby.value = None;
     for time in (100..27_000).step_by(100) {
-        member.at(time);
-        member.hears(&old).expect("it answers");
-        assert_eq!(member.election.leader(), Some(&9), "after {time} ms");
+        standby.at(time);
+        standby.hears(&old).expect("it answers");
+        assert_eq!(standby.election.leader(), Some(&9), "after {time} ms");
     }
-    assert!(!member.reads());
-    member.at(27_000);
-    member.hears(&old).expect("it still keeps still");
-    assert_eq!(member.election.leader(), None);
-    assert!(member.reads(), "it asks why");
+    assert!(!standby.reads());
+    standby.at(27_000);
+    standby.hears(&old).expect("it still waits");
+    assert_eq!(standby.election.leader(), None);
+    assert!(standby.reads(), "it asks why");
 
     let number = 2;
     let renewed = Record { number, ..old };
-    member.hears(&renewed).expect("the register is back");
-    assert_eq!(member.election.leader(), Some(&9));
+    standby.hears(&renewed).expect("the register is back");
+    assert_eq!(standby.election.leader(), Some(&9));
 }
 
 /// Without this line, the operator would look for a fault of the network or of the register.
@@ -402,7 +414,7 @@ fn a_leader_that_was_suspended_logs_for_how_long() {
     // The replica's next event was due after 25 ms.
     leader.now += Duration::from_millis(2_025);
     leader.handle(Input::SetFit(true));
-    let reason = "stepped down: this node stood still for 2s ";
+    let reason = "stepped down: this node stalled for 2s ";
     assert_eq!(traced.count(reason), 1, "{:#?}", traced.lines());
 
     // The other replica is silent.

@@ -19,6 +19,7 @@ fn shares_are_divided_evenly_and_a_newcomer_gets_its_part() {
     assert!(world.longest_gap <= ms(5), "{:?}", world.longest_gap);
 }
 
+/// Cases 17 and 18.
 #[test]
 fn a_replica_that_dies_loses_its_shares_after_two_seconds_and_no_other_share_moves() {
     for leads in [false, true] {
@@ -34,6 +35,7 @@ fn a_replica_that_dies_loses_its_shares_after_two_seconds_and_no_other_share_mov
     }
 }
 
+/// Case 16.
 #[test]
 fn a_replica_that_stops_hands_its_shares_over_within_milliseconds() {
     for leads in [false, true] {
@@ -49,7 +51,7 @@ fn a_replica_that_stops_hands_its_shares_over_within_milliseconds() {
 }
 
 #[test]
-fn shares_of_a_process_that_has_certainly_ended_move_at_once() {
+fn shares_of_a_process_that_has_certainly_exited_move_at_once() {
     let mut world = World::new(4, 20);
     let victim = world.another();
     world.kill(victim);
@@ -212,7 +214,7 @@ fn work_that_keeps_failing_moves_to_another_replica_and_stays_there() {
     }
 }
 
-/// A key can have another number in the new division. So no work of the new one begins before all work of the old one has ended.
+/// Case 19. A key can have another number in the new division. So no work of the new one begins before all work of the old one has ended.
 #[test]
 fn an_update_that_changes_the_number_of_shares_never_mixes_the_two() {
     let mut world = World::new(3, 20);

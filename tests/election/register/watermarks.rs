@@ -1,9 +1,11 @@
-//! Marks: numbers in the record that only grow.
+//! Watermarks: numbers in the record that only grow.
 
 use super::*;
 
-fn marked(mut record: Record<u8>, marks: &str) -> Record<u8> {
-    record.more.insert("marks".into(), format!("\"{marks}\""));
+fn marked(mut record: Record<u8>, watermarks: &str) -> Record<u8> {
+    record
+        .more
+        .insert("marks".into(), format!("\"{watermarks}\""));
     record
 }
 
@@ -12,26 +14,26 @@ impl Replica {
         self.handle(Input::RaiseMark(name.to_owned(), value));
     }
 
-    fn writes_marks(&self) -> Option<&str> {
+    fn writes_watermarks(&self) -> Option<&str> {
         Some(self.writes()?.more.get("marks")?.trim_matches('"'))
     }
 
     /// A replica that finds this record of a leader that has ended.
-    fn after_marks(marks: &str, wanted: u64) -> Self {
+    fn after_watermarks(watermarks: &str, wanted: u64) -> Self {
         let mut replica = Self::new();
         replica.raises("a", wanted);
         replica.handle(Input::Message(9, Message::Ended));
-        replica.finds(&marked(record(1_000, 9, &[1]), marks));
+        replica.finds(&marked(record(1_000, 9, &[1]), watermarks));
         replica
     }
 }
 
 #[test]
-fn marks_share_one_write_per_heartbeat_and_show_only_after_it() {
+fn watermarks_share_one_write_per_heartbeat_and_show_only_after_it() {
     let mut replica = Replica::leading(&[]);
     replica.at(1_000);
     replica.raises("a", 5);
-    assert_eq!(replica.writes_marks(), Some("a=5"));
+    assert_eq!(replica.writes_watermarks(), Some("a=5"));
     assert_eq!(replica.election.watermark("a"), Some((0, false)));
     replica.swapped();
     assert_eq!(replica.election.watermark("a"), Some((5, true)));
@@ -42,7 +44,7 @@ fn marks_share_one_write_per_heartbeat_and_show_only_after_it() {
     replica.at(1_099);
     assert_eq!(replica.writes(), None);
     replica.at(1_100);
-    assert_eq!(replica.writes_marks(), Some("a=6 b=7"));
+    assert_eq!(replica.writes_watermarks(), Some("a=6 b=7"));
     replica.swapped();
     replica.at(9_000);
     assert_eq!(replica.writes(), None);
@@ -50,36 +52,36 @@ fn marks_share_one_write_per_heartbeat_and_show_only_after_it() {
 
 #[test]
 fn a_value_that_another_leader_has_written_is_not_own() {
-    for (wanted, mark) in [(4, (5, false)), (5, (5, false)), (6, (6, true))] {
-        let mut replica = Replica::after_marks("a=5", wanted);
+    for (wanted, watermark) in [(4, (5, false)), (5, (5, false)), (6, (6, true))] {
+        let mut replica = Replica::after_watermarks("a=5", wanted);
         replica.swapped();
-        assert_eq!(replica.election.watermark("a"), Some(mark));
+        assert_eq!(replica.election.watermark("a"), Some(watermark));
     }
 }
 
 #[test]
-fn the_next_leader_puts_back_a_mark_that_the_register_has_lost() {
-    // Somebody has restored an old copy, which has a greater value of the second mark.
+fn the_next_leader_puts_back_a_watermark_that_the_register_has_lost() {
+    // Somebody has restored an old copy, which has a greater value of the second watermark.
     let mut replica = Replica::new();
     replica.raises("a", 0);
     replica.raises("b", 3);
     replica.finds(&marked(record(1_000, 9, &[]), "a=5"));
     replica.is_changed_to(&marked(record(500, 8, &[]), "a=2 b=3"));
     replica.at(LIFETIME + 5_600);
-    assert_eq!(replica.writes_marks(), Some("a=5 b=3"));
+    assert_eq!(replica.writes_watermarks(), Some("a=5 b=3"));
     replica.swapped();
     assert_eq!(replica.election.watermark("b"), Some((3, false)));
 }
 
 #[test]
-fn the_marks_of_other_releases_stay_until_the_oldest_must_make_room() {
-    let replica = Replica::after_marks("old=3 a=x =1 older=2", 9);
-    assert_eq!(replica.writes_marks(), Some("a=9 old=3 older=2"));
+fn the_watermarks_of_other_releases_stay_until_the_oldest_must_make_room() {
+    let replica = Replica::after_watermarks("old=3 a=x =1 older=2", 9);
+    assert_eq!(replica.writes_watermarks(), Some("a=9 old=3 older=2"));
 
     let full: Vec<String> = (1..=100).map(|it| format!("old{it}={it}")).collect();
-    let replica = Replica::after_marks(&full.join(" "), 1);
-    let marks = replica.writes_marks().unwrap();
-    assert!(marks.starts_with("a=1 old100=100 ") && marks.ends_with(" old2=2"));
+    let replica = Replica::after_watermarks(&full.join(" "), 1);
+    let watermarks = replica.writes_watermarks().unwrap();
+    assert!(watermarks.starts_with("a=1 old100=100 ") && watermarks.ends_with(" old2=2"));
 }
 
 #[test]

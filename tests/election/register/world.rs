@@ -23,7 +23,7 @@ pub(crate) struct World {
     pub(crate) started: u8,
     pub(crate) value: Option<Arc<VersionedRecord<u8>>>,
     versions: u64,
-    /// The replicas of 0.1.1, which know no words and connect only with each other.
+    /// The replicas of 0.1.1, which know no secrets and connect only with each other.
     pub(crate) legacy: BTreeSet<u8>,
     pub(crate) reads: usize,
     /// The time for a message between two replicas.
@@ -219,9 +219,11 @@ impl World {
     }
 
     fn can_connect(&self, from: u8, to: u8) -> bool {
-        let words = |id| self.replicas.get(&id).map_or(&[][..], Election::secrets);
+        let secrets = |id| self.replicas.get(&id).map_or(&[][..], Election::secrets);
         match [from, to].map(|id| self.legacy.contains(&id)) {
-            [false, false] => words(from).iter().any(|word| words(to).contains(word)),
+            [false, false] => secrets(from)
+                .iter()
+                .any(|secret| secrets(to).contains(secret)),
             [one, other] => one && other,
         }
     }

@@ -259,7 +259,7 @@ async fn a_leader_that_stood_still_does_not_blame_its_log_store() {
     trouble.borrow_mut().stalls = false;
     group.run(ms(1_000)).await;
     assert!(group.leader().is_some());
-    assert_eq!(traced.count("stood still"), 1, "{:#?}", traced.lines());
+    assert_eq!(traced.count("stalled"), 1, "{:#?}", traced.lines());
     assert_eq!(traced.count("the log store"), 0, "{:#?}", traced.lines());
 }
 

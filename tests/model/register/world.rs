@@ -58,8 +58,8 @@ pub(super) struct World {
     pub(super) faults_until: u64,
     /// The last lease: its token and its holder.
     leased: (u64, usize),
-    /// The replica that has brought each value of the mark. `None`: nobody raises a mark.
-    marks: Option<BTreeMap<u64, usize>>,
+    /// The replica that has brought each value of the watermark. `None`: nobody raises a watermark.
+    watermarks: Option<BTreeMap<u64, usize>>,
     pub(super) broken: Option<String>,
     /// The number of events so far.
     steps: u64,
@@ -81,7 +81,7 @@ impl PartialEq for World {
 }
 
 impl World {
-    /// All replicas have run for a while, so one leads and the others are its members.
+    /// All replicas have run for a while, so one leads and the others are its standbys.
     pub(super) fn new(bounds: &Bounds, rates: Vec<u64>) -> Self {
         let (origin, count) = (Instant::now(), usize::from(bounds.replicas));
         let settings = Settings {
@@ -114,14 +114,17 @@ impl World {
             faults: bounds.faults,
             faults_until: 1_500 * MS + bounds.first,
             leased: (0, 0),
-            marks: bounds.has_mark.then(BTreeMap::new),
+            watermarks: bounds.has_watermark.then(BTreeMap::new),
             broken: None,
             steps: 0,
             history: Vec::new(),
         };
+        for (replica, min) in world.replicas.iter_mut().flatten().zip(bounds.min_promises) {
+            replica.set_min_promise(Duration::from_millis(*min));
+        }
         world.run(1_500 * MS);
-        let members = world.value.as_ref().map(|it| it.record.members.len());
-        assert_eq!(members, Some(count - 1), "{world:?}");
+        let standbys = world.value.as_ref().map(|it| it.record.members.len());
+        assert_eq!(standbys, Some(count - 1), "{world:?}");
         world
     }
 
@@ -209,7 +212,7 @@ impl World {
             Some(input) => replica.handle(clock, input),
             None => replica.handle_timeout(clock),
         }
-        if self.marks.is_some() {
+        if self.watermarks.is_some() {
             // A time that all replicas want to claim, as in a schedule.
             replica.handle(clock, Input::RaiseMark(MARK.into(), now / LONG));
         }
@@ -229,22 +232,24 @@ impl World {
             }
         }
         self.judge();
-        self.judge_mark(id);
+        self.judge_watermark(id);
     }
 
     /// Checks that one replica at most has brought each value, and that a leader knows all of them.
-    fn judge_mark(&mut self, id: usize) {
+    fn judge_watermark(&mut self, id: usize) {
         let clock = self.clock(id, self.now);
-        let (Some(marks), Some(replica)) = (&mut self.marks, &self.replicas[id]) else {
+        let (Some(watermarks), Some(replica)) = (&mut self.watermarks, &self.replicas[id]) else {
             return;
         };
         let (value, is_own) = replica.watermark(MARK).unwrap_or_default();
-        if is_own && *marks.entry(value).or_insert(id) != id {
-            self.broken = Some(format!("two replicas have raised the mark to {value}"));
+        if is_own && *watermarks.entry(value).or_insert(id) != id {
+            self.broken = Some(format!("two replicas have raised the watermark to {value}"));
         }
         let leads = replica.lease().is_some_and(|(_, end)| end > clock);
-        if leads && marks.keys().any(|raised| *raised > value) {
-            self.broken = Some(format!("{id} leads with the mark {value}, after {marks:?}"));
+        if leads && watermarks.keys().any(|raised| *raised > value) {
+            self.broken = Some(format!(
+                "{id} leads with the watermark {value}, after {watermarks:?}"
+            ));
         }
     }
 

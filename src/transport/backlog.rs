@@ -42,8 +42,7 @@ impl<Q: SendQueue> Backlog<Q> {
             }
             // Taken only now: until the sink is ready, a newer message can still replace this one.
             if let Some(message) = self.queue.take() {
-                self.needs_flush = true;
-                sink.as_mut().start_send(message)?;
+                self.start_send(sink.as_mut(), message)?;
             }
         }
         if self.needs_flush && flushes {
@@ -54,6 +53,16 @@ impl<Q: SendQueue> Backlog<Q> {
             self.needs_flush = false;
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Gives a message to a sink that is ready, and remembers to flush it.
+    pub(super) fn start_send<S: Sink<Q::Message>>(
+        &mut self,
+        sink: Pin<&mut S>,
+        message: Q::Message,
+    ) -> Result<(), S::Error> {
+        self.needs_flush = true;
+        sink.start_send(message)
     }
 
     /// The sink was replaced. What waits is for the new one, which has nothing to flush yet.

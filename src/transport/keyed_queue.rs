@@ -67,7 +67,10 @@ impl<K: Clone + Eq + Hash, V> KeyedQueue<K, V> {
     pub(crate) fn pop(&mut self) -> Option<(K, V)> {
         let (key, value) = self.entries.pop_front()?;
         self.popped += 1;
-        self.numbers.remove(&key);
+        // Even an empty map would hash the key, which is a twelfth of the instructions of a heartbeat round.
+        if !self.numbers.is_empty() {
+            self.numbers.remove(&key);
+        }
         if self.entries.is_empty() && self.entries.capacity() > KEPT {
             *self = Self::default();
         }

@@ -52,6 +52,16 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
         }
     }
 
+    /// Sends a message past the queues. Nothing may wait, and the transport must be ready.
+    pub(super) fn start_send<T: Sink<(I, M)>>(
+        &mut self,
+        transport: Pin<&mut T>,
+        item: (I, M),
+    ) -> Result<(), T::Error> {
+        self.burst = true;
+        self.backlog.start_send(transport, item)
+    }
+
     /// Moves what waits into the transport, and flushes it unless there is a `burst`. Ready: nothing waits.
     pub(crate) fn poll_send<T: Sink<(I, M)>>(
         &mut self,

@@ -9,7 +9,7 @@ use std::thread;
 use crate::{election, log, streams};
 
 /// How often each workload runs under valgrind. These figures do not vary.
-const TIMES: usize = 200;
+pub const TIMES: usize = 200;
 
 /// valgrind finds this function by its name, so it must not be inlined.
 #[inline(never)]
@@ -85,10 +85,14 @@ pub fn count(works: &[(&str, &str, u64)]) -> io::Result<Vec<u64>> {
 }
 
 fn count_one((work, name, nodes): &(&str, &str, u64)) -> io::Result<u64> {
+    let mut program = env::current_exe()?;
+    if *work == "driven" {
+        program.set_file_name("drivers");
+    }
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
         .arg("--toggle-collect=*measured*")
-        .arg(env::current_exe()?)
+        .arg(program)
         .args([*work, *name, &nodes.to_string()])
         .output()?;
     let collected = collected(&output).filter(|count| *count > 0);

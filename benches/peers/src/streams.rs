@@ -22,9 +22,9 @@ use crate::election::core::{BenchId, configs};
 pub const HEARTBEAT: Duration = Duration::from_millis(50);
 
 /// Longer than the default, so that a busy machine does not cause another election.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
-const SPREAD: Duration = Duration::from_secs(30);
+pub const SPREAD: Duration = Duration::from_secs(30);
 
 /// After this time, the first node of a new cluster campaigns, and no other does yet.
 const FIRST_TURN: Duration = Duration::from_millis(100);

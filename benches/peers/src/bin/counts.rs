@@ -10,10 +10,14 @@ use std::{fs, io};
 use peers::callgrind;
 
 /// The counted workloads, each for 3 and for 5 nodes.
-const WORKS: [(&str, &str); 9] = [
+const WORKS: [(&str, &str); 13] = [
     ("round", "streamraft"),
     ("round", "streamraft-nodeid"),
     ("round", "streamraft-streams"),
+    ("driven", "over"),
+    ("driven", "forward"),
+    ("driven", "over-mesh"),
+    ("driven", "forward-mesh"),
     ("cold", "streamraft"),
     ("cold", "streamraft-nodeid"),
     ("in", "streamraft-streams"),
@@ -26,6 +30,9 @@ const SIZES: [u64; 2] = [3, 5];
 
 /// By how many percent a newly written limit exceeds the count.
 const SLACK: u64 = 5;
+
+/// By how many percent two `forward`s may exceed `over` with the same transport.
+const FORWARD_ALLOWANCE: u64 = 10;
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -68,17 +75,24 @@ fn check(path: &str) -> io::Result<bool> {
     let works = works();
     let counts = callgrind::count(&works)?;
     let mut all_within = true;
+    let mut previous = 0;
     for ((work, name, nodes), count) in works.iter().zip(counts) {
         let key = format!("{work} {name} {nodes}");
         let limit = text.lines().find_map(|line| {
             let limit = line.strip_prefix(&key)?.trim().parse::<u64>();
             limit.ok()
         });
-        let limit = limit.ok_or_else(|| io::Error::other(format!("{path}: no limit for {key}")))?;
+        let mut limit =
+            limit.ok_or_else(|| io::Error::other(format!("{path}: no limit for {key}")))?;
+        // Each row of `forward` follows the row of `over` that it is compared with.
+        if name.contains("forward") {
+            limit = limit.min(previous + previous * FORWARD_ALLOWANCE / 100);
+        }
+        previous = count;
         let within = count <= limit;
         all_within &= within;
         let verdict = if within { "ok" } else { "TOO MANY" };
-        println!("{key:<32} {count:>8} instructions, limit {limit:>8}: {verdict}");
+        println!("{key:<34} {count:>8} instructions, limit {limit:>8}: {verdict}");
     }
     Ok(all_within)
 }

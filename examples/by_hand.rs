@@ -1,87 +1,110 @@
-//! Polls two nodes by hand, passes their messages between them, and prints every poll. `cargo run --example by_hand`.
+//! A node inside your own pinned `Stream`, polled by hand. `cargo run --example by_hand`.
 //!
-//! There is no sink, no socket and no combinator. `poll_next` returns outgoing messages and state changes, and `on_receive` takes
-//! incoming messages. An idle node is `Pending` until its timer or a message wakes the task.
+//! There is no sink, no combinator and no task. `on_receive` takes incoming messages, and `poll_next` returns outgoing messages and
+//! state changes. An idle node is `Pending` until its timer or a message wakes the task. Three workers run here, joined by channels.
 
-use std::future::poll_fn;
+use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use futures::Stream;
-use streamraft::{Config, Message, MessageKind, MsgRouter, TinyRaft};
+use futures::{Stream, StreamExt, stream};
+use pin_project_lite::pin_project;
+use streamraft::{Config, Message, MsgRouter, NodeId, NodeState, TinyRaft};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Sleep, sleep};
 
-/// Polls a node until it is pending, and returns its messages. With two nodes, the receiver is always the other one.
-fn poll(node: &mut TinyRaft, cx: &mut Context<'_>, polls: &mut u32) -> Vec<Message> {
-    let mut said = Vec::new();
-    loop {
-        *polls += 1;
-        print!("poll {polls:>2} of {}: ", node.node_id());
-        match Pin::new(&mut *node).poll_next(cx) {
-            Poll::Ready(Some(MsgRouter::ToSelf(state))) => {
-                println!("ToSelf({} in term {})", state.node_type(), state.term());
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// After so many jobs, a leader resigns.
+const JOBS_PER_TERM: u32 = 3;
+
+enum Event {
+    State(NodeState),
+    Job { token: u64 },
+}
+
+pin_project! {
+    /// A stream of a node's states, and of a job every `PAUSE` while that node leads.
+    struct Worker {
+        #[pin]
+        node: TinyRaft,
+        // `Sleep` is not `Unpin`, so a worker is not either.
+        #[pin]
+        next_job: Sleep,
+        jobs: u32,
+        inbox: mpsc::Receiver<(NodeId, Message)>,
+        peers: BTreeMap<NodeId, mpsc::Sender<(NodeId, Message)>>,
+    }
+}
+
+impl Stream for Worker {
+    type Item = Event;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Event>> {
+        let mut this = self.project();
+        while let Poll::Ready(Some((from, message))) = this.inbox.poll_recv(cx) {
+            this.node.on_receive(from, message);
+        }
+        // Poll the node until it is pending. Only then will its timer wake this task.
+        while let Poll::Ready(item) = this.node.as_mut().poll_next(cx) {
+            match item {
+                Some(MsgRouter::ToSelf(state)) => return Poll::Ready(Some(Event::State(state))),
+                Some(MsgRouter::ToNode(to, message)) => {
+                    // Never wait for a slow peer. The node repeats every message that matters.
+                    let _ = this.peers[&to].try_send((this.node.node_id().clone(), message));
+                }
+                Some(_) => {}
+                None => return Poll::Ready(None),
             }
-            Poll::Ready(Some(MsgRouter::ToNode(to, message))) => {
-                println!("ToNode({to}, {})", name(&message.kind));
-                said.push(message);
-            }
-            idle_or_over => {
-                println!("{idle_or_over:?}");
-                return said;
+        }
+        loop {
+            ready!(this.next_job.as_mut().poll(cx));
+            this.next_job.as_mut().reset(Instant::now() + PAUSE);
+            if this.node.is_leader() {
+                let token = this.node.state().term();
+                *this.jobs += 1;
+                if this.jobs.is_multiple_of(JOBS_PER_TERM) {
+                    this.node.resign();
+                }
+                return Poll::Ready(Some(Event::Job { token }));
             }
         }
     }
 }
 
-/// The kind of a message without its fields.
-fn name(kind: &MessageKind) -> String {
-    let debug = format!("{kind:?}");
-    debug.split(' ').next().map(str::to_owned).unwrap_or(debug)
-}
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let (mut peers, mut inboxes) = (BTreeMap::new(), Vec::new());
+    for name in ["a", "b", "c"] {
+        let (sender, inbox) = mpsc::channel(8);
+        peers.insert(NodeId::new(name)?, sender);
+        inboxes.push((name, inbox));
+    }
+    let mut workers = stream::SelectAll::new();
+    for (name, inbox) in inboxes {
+        let worker = Worker {
+            node: TinyRaft::new(Config::new(name, peers.keys())?)?,
+            next_job: sleep(PAUSE),
+            jobs: 0,
+            inbox,
+            peers: peers.clone(),
+        };
+        workers.push(Box::pin(worker.map(move |event| (name, event))));
+    }
 
-/// Polls both nodes until neither has anything to say.
-fn poll_both(a: &mut TinyRaft, b: &mut TinyRaft, cx: &mut Context<'_>, polls: &mut u32) {
-    loop {
-        for message in poll(a, cx, polls) {
-            b.on_receive(a.node_id().clone(), message);
-        }
-        let answers = poll(b, cx, polls);
-        if answers.is_empty() {
-            return;
-        }
-        for message in answers {
-            a.on_receive(b.node_id().clone(), message);
+    let mut jobs = 0;
+    while jobs < 2 * JOBS_PER_TERM
+        && let Some((name, event)) = workers.next().await
+    {
+        match event {
+            Event::State(state) if state.lease().is_some() => println!("{name} leads"),
+            Event::State(_) => {}
+            Event::Job { token } => {
+                jobs += 1;
+                println!("  {name} does job {jobs}, with fencing token {token}");
+            }
         }
     }
-}
-
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let node = |id: &str| {
-        let config = Config::new(id, ["a", "b"])?;
-        TinyRaft::new(config.heartbeat_interval(Duration::from_millis(400)))
-    };
-    let (mut a, mut b) = (node("a")?, node("b")?);
-    let (mut polls, started) = (0, Instant::now());
-
-    // A node needs only a timer from the runtime.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()?;
-    runtime.block_on(poll_fn(|cx| {
-        // A timer or `on_receive` has woken this task. After `on_receive` there is often nothing to do, because `poll_both` has
-        // already polled the receiver.
-        println!("\n{} ms", started.elapsed().as_millis());
-        poll_both(&mut a, &mut b, cx, &mut polls);
-        if a.is_leader() && started.elapsed() > Duration::from_millis(1500) {
-            println!("a resigns");
-            a.resign();
-        }
-        if b.is_leader() {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
-    }));
-    println!("\nb leads, after {polls} polls");
     Ok(())
 }

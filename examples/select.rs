@@ -1,87 +1,135 @@
-//! A node in a `select!` loop, together with messages, commands, and work that only the leader does. Three nodes run in memory,
-//! each in its own loop, all in one task. `cargo run --example select`.
+//! Three nodes over TCP, each in one `select!` loop with tokio-stream. They lose their leader, and it reconnects.
+//! `cargo run --example select`.
+//!
+//! This program manages its sockets itself: a `StreamMap` reads them, `timeout` finds dead ones, and a `Router` writes to them.
+//! `Router::from_connections` does the same for you, and the guide's page on composing has that shorter program.
 
+mod three_nodes;
+
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
-use futures::channel::mpsc;
-use futures::{Sink, SinkExt, StreamExt, future};
+use futures::stream::{self, FuturesUnordered};
+use futures::{FutureExt, SinkExt};
+use streamraft::codec::{Frame, FrameCodec, Hello};
 use streamraft::transport::Router;
-use streamraft::{Command, Config, Message, MsgRouter, NodeId, TinyRaft};
-use tokio::time::{interval, sleep};
+use streamraft::{Message, MsgRouter, NodeId};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{interval, sleep, timeout};
+use tokio_stream::wrappers::IntervalStream;
+use tokio_stream::{Stream, StreamExt, StreamMap, StreamNotifyClose};
+use tokio_util::codec::Framed;
 
-type Failure = Box<dyn std::error::Error>;
+use three_nodes::{CLUSTER, Failure, Setup};
 
-/// Runs one node until it receives a stop command.
-async fn run(
-    mut node: TinyRaft,
-    mut router: Router<NodeId, impl Sink<Message> + Unpin>,
-    mut inbox: mpsc::Receiver<(NodeId, Message)>,
-    mut commands: mpsc::Receiver<Command>,
-) -> Result<(), Failure> {
-    let me = node.node_id().clone();
-    let mut tick = interval(Duration::from_millis(200));
+/// How long a peer may be silent.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+type Connection = (NodeId, Framed<TcpStream, FrameCodec>);
+
+/// The events of this program beside those of the node and the sockets.
+enum Chore {
+    KeepAlive,
+    Stop,
+}
+
+/// Runs one node until it is stopped.
+async fn run(setup: Setup) -> Result<(), Failure> {
+    let Setup {
+        me,
+        addresses,
+        mut node,
+        states,
+        stop,
+    } = setup;
+    let hello = Hello::new(CLUSTER, me.clone());
+    let mut accepted = pin!(accept(&hello, TcpListener::bind(addresses[&me]).await?));
+    // Of each pair of nodes, the one with the smaller id dials.
+    let greater = addresses.iter().filter(|(peer, _)| **peer > me);
+    let mut dials: FuturesUnordered<_> = greater.map(|(_, at)| dial(&hello, *at)).collect();
+    let (mut readers, mut writers) = (StreamMap::new(), Router::new());
+    let ticks = IntervalStream::new(interval(IDLE_TIMEOUT / 3)).map(|_| Chore::KeepAlive);
+    let mut chores = ticks.merge(stop.into_stream().map(|_| Chore::Stop));
     loop {
+        let mut connected = None;
         tokio::select! {
-            item = node.next() => {
-                let Some(item) = item else { return Ok(()) };
-                if let MsgRouter::ToSelf(state) = &item {
-                    let (role, term) = (state.node_type(), state.term());
-                    let leader = state.leader().map_or("nobody", NodeId::as_str);
-                    let lease = if state.lease().is_some() { ", with a lease" } else { "" };
-                    println!("{me} is {role} in term {term}: {leader} leads{lease}");
+            item = node.next() => match item.transpose()? {
+                Some(MsgRouter::ToSelf(state)) => drop(states.send_replace(state)),
+                // A router never waits, so a slow peer delays nobody.
+                Some(MsgRouter::ToNode(to, message)) => writers.send(MsgRouter::ToNode(to, Frame::Message(message))).await?,
+                Some(_) => {}
+                None => break,
+            },
+            Some((peer, frame)) = readers.next() => match frame {
+                Some(Ok(Ok(Frame::Message(message)))) => node.get_mut().on_receive(peer, message),
+                Some(Ok(Ok(_keep_alive))) => {}
+                // The connection was closed, has timed out, or has failed.
+                None | Some(Err(_) | Ok(Err(_))) => {
+                    println!("  {me} has lost {peer}");
+                    readers.remove(&peer);
+                    writers.remove(&peer);
+                    if peer > me {
+                        dials.push(dial(&hello, addresses[&peer]));
+                    }
+                    node.get_mut().on_receive(peer, Message::disconnected(false));
                 }
-                let Ok(()) = router.send(item).await; // never waits
-            }
-            Some((from, message)) = inbox.next() => node.on_receive(from, message),
-            Some(command) = commands.next() => {
-                if let Err(error) = node.send(command.into()).await {
-                    println!("{me} refuses: {error}");
-                }
-            }
-            (peer, _) = router.failed() => println!("{me} has lost {peer}"),
-            _ = tick.tick() => {
-                // Check here, not in a precondition of the branch. `select!` evaluates preconditions before it waits, and the
-                // lease can end during the wait.
-                if node.is_leader() {
-                    println!("{me} works, with token {}", node.state().term());
-                }
-            }
+            },
+            Some(chore) = chores.next() => match chore {
+                // Two followers have no messages for each other. Without keep-alives, their healthy connection would time out.
+                Chore::KeepAlive => for peer in readers.keys().cloned().collect::<Vec<_>>() {
+                    writers.send(MsgRouter::ToNode(peer, Frame::KeepAlive)).await?;
+                },
+                Chore::Stop => node.get_mut().stop(),
+            },
+            // Sends what a full socket did not take. The reader of a failed socket notices the failure, too.
+            _ = writers.failed() => {}
+            Some(connection) = accepted.next() => connected = Some(connection),
+            Some(connection) = dials.next() => connected = Some(connection),
+        }
+        // A hello is only a claim. Outside a trusted network, take the id from a TLS certificate.
+        if let Some((peer, socket)) = connected.filter(|(peer, _)| addresses.contains_key(peer)) {
+            let (writer, reader) = futures::StreamExt::split(socket);
+            writers.insert(peer.clone(), writer);
+            readers.insert(
+                peer,
+                Box::pin(StreamNotifyClose::new(reader.timeout(IDLE_TIMEOUT))),
+            );
         }
     }
+    // Sends the handover if it still waits.
+    let _ = timeout(IDLE_TIMEOUT, writers.close()).await;
+    Ok(())
+}
+
+/// Exchanges hellos. `None`: the other side is no node of this cluster, or is too slow.
+async fn greet(hello: &Hello, socket: TcpStream) -> Option<Connection> {
+    socket.set_nodelay(true).ok()?;
+    let greeted = timeout(IDLE_TIMEOUT, hello.handshake(socket)).await;
+    let (peer, framed) = greeted.ok()?.ok()?;
+    Some((peer, framed.map_codec(FrameCodec::new)))
+}
+
+/// Tries until the peer answers.
+async fn dial(hello: &Hello, address: SocketAddr) -> Connection {
+    loop {
+        if let Ok(Ok(socket)) = timeout(IDLE_TIMEOUT, TcpStream::connect(address)).await
+            && let Some(connection) = greet(hello, socket).await
+        {
+            return connection;
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// The connections that other nodes dial. Several handshakes run at a time, so a silent client delays nobody.
+fn accept(hello: &Hello, listener: TcpListener) -> impl Stream<Item = Connection> {
+    let sockets = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
+    let greetings = sockets.map(move |socket| async move { greet(hello, socket.ok()?.0).await });
+    futures::StreamExt::buffer_unordered(greetings, 16).filter_map(|greeted| greeted)
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Failure> {
-    let ids = ["a", "b", "c"];
-    let (to_inbox, inboxes): (Vec<_>, Vec<_>) = ids.map(|_| mpsc::channel(8)).into_iter().unzip();
-    let (mut orders, commands): (Vec<_>, Vec<_>) =
-        ids.map(|_| mpsc::channel(8)).into_iter().unzip();
-
-    let mut nodes = Vec::new();
-    for ((id, inbox), commands) in ids.into_iter().zip(inboxes).zip(commands) {
-        let node = TinyRaft::new(Config::new(id, ids)?)?;
-        let mut router = Router::new();
-        for (peer, to_peer) in ids.iter().zip(&to_inbox).filter(|(peer, _)| **peer != id) {
-            let me = node.node_id().clone();
-            // Attach the sender's id to each message. In a service, the authenticated connection provides it.
-            let signed = to_peer.clone().with(move |message| {
-                future::ready(Ok::<_, mpsc::SendError>((me.clone(), message)))
-            });
-            router.insert(NodeId::new(peer)?, signed);
-        }
-        nodes.push(run(node, router, inbox, commands));
-    }
-
-    let story = async {
-        for (wait, command) in [(1700, Command::Resign), (700, Command::Stop)] {
-            sleep(Duration::from_millis(wait)).await;
-            println!("-- all nodes receive the command {command:?}");
-            for order in &mut orders {
-                order.send(command.clone()).await?;
-            }
-        }
-        Ok(())
-    };
-    tokio::try_join!(future::try_join_all(nodes), story)?;
-    Ok(())
+    three_nodes::play(run).await
 }

@@ -13,6 +13,7 @@ Options:
       --nodes <NUMBER>               How many nodes there are at first, 1 to 9 [default: 3]
       --for <DURATION>               How long to watch the cluster at the end, such as 3s or 500ms [default: 1s]
       --election-timeout <DURATION>  How long a leader may be silent before another is elected [default: 300ms]
+  -v, --verbose                      Also print each change of a node's state, with its term
   -h, --help                         Print help
 ";
 
@@ -20,6 +21,7 @@ pub(crate) struct Args {
     pub(crate) nodes: u8,
     pub(crate) watch: Duration,
     pub(crate) election_timeout: Duration,
+    pub(crate) is_verbose: bool,
 }
 
 impl Args {
@@ -29,6 +31,7 @@ impl Args {
             nodes: 3,
             watch: Duration::from_secs(1),
             election_timeout: Duration::from_millis(300),
+            is_verbose: false,
         };
         let mut given = lexopt::Parser::from_env();
         while let Some(arg) = given.next()? {
@@ -36,6 +39,7 @@ impl Args {
                 Arg::Long("nodes") => args.nodes = given.value()?.parse_with(nodes)?,
                 Arg::Long("for") => args.watch = duration(&mut given)?,
                 Arg::Long("election-timeout") => args.election_timeout = duration(&mut given)?,
+                Arg::Short('v') | Arg::Long("verbose") => args.is_verbose = true,
                 Arg::Short('h') | Arg::Long("help") => return Ok(None),
                 _ => return Err(arg.unexpected()),
             }

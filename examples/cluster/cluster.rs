@@ -44,17 +44,20 @@ pub(crate) struct Cluster {
     disks: BTreeMap<NodeId, MemoryStore>,
     /// The nodes that nobody polls, as after a power failure.
     silent: BTreeMap<NodeId, Member>,
+    /// Whether changes of state are printed, and the last line for each node.
+    is_verbose: bool,
     shown: BTreeMap<NodeId, String>,
 }
 
 impl Cluster {
-    pub(crate) fn new(election_timeout: Duration) -> Self {
+    pub(crate) fn new(election_timeout: Duration, is_verbose: bool) -> Self {
         Self {
             started: Instant::now(),
             election_timeout,
             members: BTreeMap::new(),
             disks: BTreeMap::new(),
             silent: BTreeMap::new(),
+            is_verbose,
             shown: BTreeMap::new(),
         }
     }
@@ -225,16 +228,6 @@ impl Cluster {
         voters.all(agrees).then_some(leader)
     }
 
-    /// Begins a paragraph of the story.
-    pub(crate) fn say(&self, text: &str) {
-        print("");
-        self.add(text);
-    }
-
-    pub(crate) fn add(&self, text: &str) {
-        print(&format!("{}  {text}", self.clock()));
-    }
-
     fn clock(&self) -> String {
         format!("{:>7.1} ms", millis(self.started.elapsed()))
     }
@@ -252,7 +245,7 @@ impl Cluster {
             state.term(),
             list(state.voters())
         );
-        if self.shown.get(&id) != Some(&line) {
+        if self.is_verbose && self.shown.get(&id) != Some(&line) {
             print(&format!("{}    {id}  {line}", self.clock()));
             self.shown.insert(id, line);
         }

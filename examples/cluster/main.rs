@@ -1,8 +1,8 @@
 //! A cluster on loopback TCP in one program and one task: `cargo run --example cluster`.
 //!
 //! The nodes elect a leader and lose it in four ways: a redeployment, a panic, a killed process, and a silent failure. Then the
-//! cluster adds a node, removes one, and transfers leadership. The program prints what happens and how long it took. No task is
-//! spawned: the main task polls all nodes.
+//! cluster adds a node, removes one, and transfers leadership. The program prints one row per event, with how long it took.
+//! `--verbose` adds every change of a node's state. No task is spawned: the main task polls all nodes.
 //!
 //! `cluster.rs` has the code that a program needs around its nodes. `story.rs` has the events of this demonstration.
 
@@ -22,7 +22,7 @@ use story::Story;
 type Failure = Box<dyn std::error::Error>;
 
 async fn run(args: &Args) -> Result<(), Failure> {
-    let mut story = Story::new(args.nodes, args.election_timeout)?;
+    let mut story = Story::new(args)?;
     story.elect().await?;
     for end in [End::Redeployed, End::Panicked, End::Killed, End::Silent] {
         let lost = story.lose(end).await?;
@@ -33,7 +33,6 @@ async fn run(args: &Args) -> Result<(), Failure> {
     story.transfer(&new).await?;
     story.resign().await?;
     story.watch(args.watch).await?;
-    story.summary();
     Ok(())
 }
 

@@ -5,34 +5,25 @@ use std::time::{Duration, Instant};
 use streamraft::{Config, NodeId, NodeState, NodeType};
 
 use crate::Failure;
+use crate::args::Args;
 use crate::cluster::{Cluster, End, list, millis, print};
 
 /// The longest pause between two events. It lets a reader follow. Without it, every event would come right after a heartbeat.
 const LONGEST_BREATH: Duration = Duration::from_millis(500);
 
-/// A row of the table at the end.
-struct Event {
-    what: String,
-    leader: String,
-    term: u64,
-    took: Duration,
-}
-
 pub(crate) struct Story {
     cluster: Cluster,
     /// The first nodes.
     nodes: Vec<NodeId>,
-    events: Vec<Event>,
 }
 
 impl Story {
-    pub(crate) fn new(nodes: u8, election_timeout: Duration) -> Result<Self, Failure> {
-        let names = ('a'..).take(usize::from(nodes));
+    pub(crate) fn new(args: &Args) -> Result<Self, Failure> {
+        let names = ('a'..).take(usize::from(args.nodes));
         let nodes = names.map(|name| NodeId::new(name.to_string()));
         Ok(Self {
-            cluster: Cluster::new(election_timeout),
+            cluster: Cluster::new(args.election_timeout, args.is_verbose),
             nodes: nodes.collect::<Result<_, _>>()?,
-            events: Vec::new(),
         })
     }
 
@@ -48,26 +39,26 @@ impl Story {
             self.cluster.election_timeout(),
             self.cluster.heartbeat_interval()
         ));
-        self.cluster.say(&format!("{} start", list(&self.nodes)));
-        self.agreed("first election", since, |_| true).await
+        print("ms: the time until all voters followed a leader with a lease\n");
+        print_row("event", "leader", "ms");
+        let what = format!("{} start, and elect a leader", list(&self.nodes));
+        self.agreed(&what, since, |_| true).await
     }
 
     /// Ends the leader. The rest elect another, if they are a quorum.
     pub(crate) async fn lose(&mut self, end: End) -> Result<NodeId, Failure> {
         let (old, _) = self.leader().await?;
-        let (event, what) = match end {
-            End::Redeployed => ("redeployed", "restarts for a new version"),
-            End::Panicked => ("panicked", "panics"),
-            End::Killed => ("killed", "is killed, and the system closes its sockets"),
-            End::Silent => ("silent", "falls silent, as after a power failure"),
+        let what = match end {
+            End::Redeployed => format!("{old} stops for a new version"),
+            End::Panicked => format!("{old} panics"),
+            End::Killed => format!("{old} is killed, and the system closes its sockets"),
+            End::Silent => format!("{old} falls silent, as after a power failure"),
         };
-        self.cluster.say(&format!("{old} {what}"));
         let since = Instant::now();
         self.cluster.end(&old, end).await?;
         let (alive, all) = (self.nodes.len() - 1, self.nodes.len());
         if alive > all / 2 {
-            self.agreed(&format!("{old} {event}"), since, |_| true)
-                .await?;
+            self.agreed(&what, since, |_| true).await?;
             return Ok(old);
         }
         self.cluster
@@ -76,21 +67,20 @@ impl Story {
         if self.cluster.leader().is_some() {
             return Err("there is a leader without a quorum".into());
         }
-        self.cluster.say(&format!(
-            "nobody leads, as expected: {alive} of {all} nodes are not a quorum"
+        print_row(&what, "none", "-");
+        print(&format!(
+            "  as expected: {alive} of {all} nodes are not a quorum"
         ));
         Ok(old)
     }
 
     /// Restarts a node that has ended.
     pub(crate) async fn bring_back(&mut self, old: &NodeId) -> Result<(), Failure> {
-        self.cluster.say(&format!(
-            "{old} starts again, with the term and the vote that it has saved"
-        ));
+        let what = format!("{old} starts again, with its saved term and vote");
         let since = Instant::now();
         let config = Config::with_id(old.clone(), self.nodes.clone())?;
         self.cluster.start(config)?;
-        self.agreed(&format!("{old} back"), since, |_| true).await
+        self.agreed(&what, since, |_| true).await
     }
 
     /// Adds a new node to the cluster.
@@ -98,16 +88,13 @@ impl Story {
         let letter = char::from(b'a' + u8::try_from(self.nodes.len())?);
         let new = NodeId::new(letter.to_string())?;
         let (leader, mut voters) = self.leader().await?;
-        self.cluster.say(&format!(
-            "{new} starts outside the cluster, and {leader} adds it"
-        ));
+        let what = format!("{new} starts outside the cluster, and {leader} adds it");
         let since = Instant::now();
         self.cluster.start(Config::join(new.clone()))?;
         voters.push(new.clone());
         self.cluster.node(&leader)?.set_nodes(voters.clone())?;
         let arrived = |leader: &NodeState| leader.voters() == voters;
-        self.agreed(&format!("{new} joined"), since, arrived)
-            .await?;
+        self.agreed(&what, since, arrived).await?;
         Ok(new)
     }
 
@@ -116,13 +103,12 @@ impl Story {
         let (leader, mut voters) = self.leader().await?;
         let follower = self.nodes.iter().find(|id| **id != leader);
         let leaver = follower.unwrap_or(&leader).clone();
-        self.cluster.say(&format!("{leader} removes {leaver}"));
+        let what = format!("{leader} removes {leaver}");
         let since = Instant::now();
         voters.retain(|id| *id != leaver);
         self.cluster.node(&leader)?.set_nodes(voters.clone())?;
         let arrived = |leader: &NodeState| leader.voters() == voters;
-        self.agreed(&format!("{leaver} left"), since, arrived)
-            .await?;
+        self.agreed(&what, since, arrived).await?;
 
         // Stop the node only when it knows that it was removed.
         let knows = |cluster: &Cluster| {
@@ -138,56 +124,39 @@ impl Story {
         let (leader, voters) = self.leader().await?;
         let others = || voters.iter().filter(|id| **id != leader);
         let Some(to) = others().find(|id| *id == new).or(others().next()) else {
-            self.cluster.say(&format!(
+            print(&format!(
                 "{leader} is alone: there is no one to hand over to"
             ));
             return Ok(());
         };
-        self.cluster.say(&format!("{leader} hands over to {to}"));
+        let what = format!("{leader} hands over to {to}");
         let since = Instant::now();
         self.cluster.node(&leader)?.transfer(to.clone())?;
         let taken = |leader: &NodeState| leader.leader() == Some(to);
-        self.agreed(&format!("{leader} to {to}"), since, taken)
-            .await
+        self.agreed(&what, since, taken).await
     }
 
     /// The leader resigns, and hands leadership over to the best successor.
     pub(crate) async fn resign(&mut self) -> Result<(), Failure> {
         let (leader, _) = self.leader().await?;
-        self.cluster.say(&format!("{leader} resigns"));
+        let what = format!("{leader} resigns");
         let since = Instant::now();
         self.cluster.node(&leader)?.resign();
-        self.agreed(&format!("{leader} resigned"), since, |_| true)
-            .await
+        self.agreed(&what, since, |_| true).await
     }
 
     /// Watches the cluster for this time. A healthy cluster keeps its leader.
     pub(crate) async fn watch(&mut self, time: Duration) -> Result<(), Failure> {
         let before = self.leader().await?;
-        self.cluster.say(&format!("nothing happens for {time:?}"));
+        print(&format!("\nnothing happens for {time:?}"));
         self.cluster.watch(time).await?;
         if self.leader().await? != before {
-            self.cluster.say(
-                "the leader has changed although nothing happened: is this machine very busy?",
-            );
+            print("the leader has changed although nothing happened: is this machine very busy?");
         }
         Ok(())
     }
 
-    pub(crate) fn summary(&self) {
-        print("\ntime until all voters followed a leader with a lease:\n");
-        print(&format!(
-            "{:<16}{:<8}{:>12}{:>9}",
-            "event", "leader", "term", "ms"
-        ));
-        for event in &self.events {
-            let ms = millis(event.took);
-            let (what, leader, term) = (&event.what, &event.leader, event.term);
-            print(&format!("{what:<16}{leader:<8}{term:>12}{ms:>9.1}"));
-        }
-    }
-
-    /// Waits until all voters follow a leader that `wanted` accepts, and records how long that took.
+    /// Waits until all voters follow a leader that `wanted` accepts, and prints how long that took.
     async fn agreed(
         &mut self,
         what: &str,
@@ -196,21 +165,11 @@ impl Story {
     ) -> Result<(), Failure> {
         let found = |cluster: &Cluster| {
             let leader = cluster.agreed_leader().filter(|leader| wanted(leader))?;
-            Some((leader.leader()?.to_string(), leader.term()))
+            Some(leader.leader()?.to_string())
         };
         let waiting = format!("a leader that all know ({what})");
-        let (leader, term) = self.cluster.until(&waiting, found).await?;
-        let took = since.elapsed();
-        self.cluster.add(&format!(
-            "{what}: {leader} leads in term {term}, after {:.1} ms",
-            millis(took)
-        ));
-        self.events.push(Event {
-            what: what.to_owned(),
-            leader,
-            term,
-            took,
-        });
+        let leader = self.cluster.until(&waiting, found).await?;
+        print_row(what, &leader, &format!("{:.1}", millis(since.elapsed())));
         Ok(())
     }
 
@@ -224,4 +183,8 @@ impl Story {
         };
         self.cluster.until("a leader that all know", found).await
     }
+}
+
+fn print_row(event: &str, leader: &str, ms: &str) {
+    print(&format!("{event:<50}{leader:<7}{ms:>7}"));
 }

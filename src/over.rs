@@ -371,6 +371,8 @@ where
                 return Poll::Ready(Some(item));
             }
         }
+        // Under a flood of requests the node always has another reply, so its burst would never end, and nothing would be flushed.
+        self.project().outgoing.burst = false;
         cx.waker().wake_by_ref();
         Poll::Pending
     }

@@ -1,4 +1,4 @@
-//! A node over a transport in memory, on virtual time. The transport can be blocked, broken, endless or closed.
+//! A node over a transport in memory, on virtual time. The transport can be blocked, broken or closed.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -34,8 +34,6 @@ struct Line {
     /// The transport accepts no messages.
     stuck: bool,
     broken: Option<Broken>,
-    /// The transport always has another message.
-    endless: bool,
     over: bool,
     told: bool,
     /// The tasks that wait to receive or to send.
@@ -78,10 +76,6 @@ impl Stream for Port {
             }
             if let Some(letter) = line.inbox.pop_front() {
                 return Poll::Ready(Some(Ok(letter)));
-            }
-            if line.endless {
-                let stranger = crate::one::One::new(3).ack(0);
-                return Poll::Ready(Some(Ok((2, stranger))));
             }
             if line.over {
                 line.told = true;
@@ -254,20 +248,6 @@ async fn a_stopped_node_hands_over_and_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopped_node_waits_for_a_blocked_transport() {
-    let lines = Lines::default();
-    let mut nodes = three(&lines);
-    run(&mut nodes, ms(100)).await;
-    with(&lines, 1, |line| line.stuck = true);
-    nodes[0].get_mut().stop();
-    run(&mut nodes, ms(20)).await;
-    assert!(!nodes[0].is_terminated(), "it has something to say");
-    with(&lines, 1, |line| line.stuck = false);
-    run(&mut nodes, ms(1)).await;
-    assert!(nodes[0].is_terminated());
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_leader_with_a_blocked_transport_is_replaced_and_catches_up() {
     let lines = Lines::default();
     let mut nodes = three(&lines);
@@ -398,23 +378,6 @@ async fn a_full_store_is_reported_and_a_damaged_store_ends_the_node() {
     let failed = |item: &&<Node as Stream>::Item| matches!(item, Err(OverError::Node(_)));
     assert_eq!(items.iter().filter(failed).count(), 1, "{items:?}");
     assert!(node.is_terminated());
-}
-
-#[test]
-fn endless_incoming_messages_let_other_tasks_run() {
-    let lines = Lines::default();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()
-        .unwrap();
-    let _guard = runtime.enter();
-    let mut node = node(1, 3, &lines);
-    assert!(matches!(poll(&mut node), Poll::Ready(Some(Ok(_)))));
-    with(&lines, 1, |line| line.endless = true);
-    let (waker, wakes) = new_count_waker();
-    let mut polls = (0..9).map(|_| node.poll_next_unpin(&mut Context::from_waker(&waker)));
-    assert!(polls.any(|polled| polled.is_pending()));
-    assert!(wakes.get() > 0, "it goes on");
 }
 
 #[tokio::test(start_paused = true)]

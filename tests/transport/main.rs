@@ -1,8 +1,10 @@
 //! Tests of everything that carries messages or stores votes: codec, queues, stores and connections.
 
+mod adapter;
 mod both;
 mod codec;
 mod connections;
+mod contract;
 mod durable;
 mod mesh;
 mod over;

@@ -2,7 +2,6 @@
 
 use std::hash::Hash;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use futures::stream::FusedStream;
 use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt};
@@ -10,7 +9,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use streamraft::groups::{Attachment, Elections, Groups, LinkHeartbeat, LinkMessage};
 use streamraft::{Command, Error, Inbound, Message, MsgRouter, NodeId};
-use tokio::time::{advance, timeout};
+use tokio::time::advance;
 
 use crate::cluster::ms;
 use crate::groups::hand::{
@@ -189,19 +188,4 @@ async fn groups_send_completes_on_its_first_poll() {
         "there is no await in it that a drop could hit"
     );
     assert_eq!(drain(&mut machine).len(), 2, "its state, and its vote");
-}
-
-#[tokio::test(start_paused = true)]
-async fn groups_polled_under_short_timeouts_campaign_in_time() {
-    let mut machine = empty();
-    machine.insert(7, config(1, 3)).expect("a new key");
-    let begun = tokio::time::Instant::now();
-    let item = loop {
-        if let Ok(item) = timeout(ms(7), machine.next()).await {
-            break item;
-        }
-    };
-    assert!(matches!(item, Some(MsgRouter::ToSelf((7, _)))));
-    let took = begun.elapsed();
-    assert!(took < 2 * ELECTION && took > Duration::ZERO, "{took:?}");
 }

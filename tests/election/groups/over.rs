@@ -1,4 +1,4 @@
-//! Groups over a transport that is stuck, fails or ends.
+//! Groups over a transport that works, and over one that fails.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use futures::stream::FusedStream;
 use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt};
 use streamraft::groups::Groups;
-use streamraft::{Command, Error, Message, NodeState, NodeType, OverError};
+use streamraft::{Command, Error, Message, NodeState, NodeType};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -18,7 +18,6 @@ type Letter = (u64, (u64, Message<u64>));
 struct Port {
     inbox: mpsc::Receiver<Result<Letter, &'static str>>,
     sent: mpsc::Sender<Letter>,
-    is_stuck: bool,
     /// The next message cannot be sent.
     fails: bool,
 }
@@ -35,9 +34,6 @@ impl Sink<Letter> for Port {
     type Error = &'static str;
 
     fn poll_ready(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        if self.is_stuck {
-            return Poll::Pending;
-        }
         Poll::Ready(if std::mem::take(&mut self.fails) {
             Err("no way out")
         } else {
@@ -74,7 +70,6 @@ fn machine() -> (Over, Inbox, mpsc::Receiver<Letter>) {
     let port = Port {
         inbox,
         sent,
-        is_stuck: false,
         fails: false,
     };
     (groups.over(port), inbox_sender, letters)
@@ -118,22 +113,6 @@ async fn over_yields_states_takes_commands_and_sends_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stuck_transport_stops_neither_timers_nor_states() {
-    let (mut over, _inbox, mut letters) = machine();
-    over.transport_mut().is_stuck = true;
-    shows(&mut over, 0, NodeType::Leader).await;
-    shows(&mut over, 1, NodeType::Candidate).await;
-    over.get_mut().transfer(&0, 1).unwrap_err();
-    assert!(letters.try_recv().is_err());
-    over.transport_mut().is_stuck = false;
-    let _ = timeout(2 * ELECTION, over.next()).await;
-    assert!(
-        letters.try_recv().is_ok(),
-        "what still matters is sent then"
-    );
-}
-
-#[tokio::test(start_paused = true)]
 async fn transport_errors_are_items_and_do_not_end_the_stream() {
     let (mut over, inbox, _letters) = machine();
     inbox.send(Err("no way in")).await.unwrap();
@@ -154,19 +133,4 @@ async fn transport_errors_are_items_and_do_not_end_the_stream() {
     );
     let _ = timeout(2 * ELECTION, over.next()).await;
     assert!(!over.is_terminated());
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_transport_that_ends_stops_the_groups_and_then_the_stream_ends() {
-    let (mut over, inbox, _letters) = machine();
-    shows(&mut over, 0, NodeType::Leader).await;
-    drop(inbox);
-    let mut items = Vec::new();
-    while let Some(item) = timeout(10 * ELECTION, over.next()).await.expect("it ends") {
-        items.push(item);
-    }
-    assert!(items.contains(&Err(OverError::Ended)));
-    let resigned = |item: &Result<(u64, NodeState<u64>), _>| matches!(item, Ok((0, state)) if state.node_type() == NodeType::Follower);
-    assert!(items.iter().any(resigned), "its leadership is over first");
-    assert!(over.is_terminated());
 }

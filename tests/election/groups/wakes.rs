@@ -92,16 +92,6 @@ async fn every_input_to_groups_wakes_the_task_that_polled_last() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_groups_timer_wakes_only_the_task_that_polled_last() {
-    let mut machine = busy();
-    let (old, new) = (Task::new(), Task::new());
-    old.wait_for(&mut machine);
-    new.wait_for(&mut machine);
-    advance(3 * ELECTION).await;
-    assert_eq!((old.wakes(), new.wakes()), (0, 1));
-}
-
-#[tokio::test(start_paused = true)]
 async fn repeated_polls_of_groups_keep_no_extra_wakers() {
     let mut machine = busy();
     let task = Task::new();

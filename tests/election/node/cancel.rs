@@ -6,12 +6,10 @@ use std::time::Duration;
 use futures::{FutureExt, SinkExt, StreamExt};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use streamraft::{Command, Inbound, MsgRouter};
-use tokio::time::{Instant, advance, timeout};
+use streamraft::{Command, Inbound};
+use tokio::time::advance;
 
-use crate::node::hand::{
-    ELECTION, Kind, Node, Output, drain, heartbeat, message, node, poll, sent,
-};
+use crate::node::hand::{Kind, Node, Output, drain, heartbeat, message, node, poll, sent};
 use crate::one::{ask_pre_vote, ask_vote_marked, heartbeat_response, pre_vote, vote};
 
 /// Takes all ready items. Each `next()` is a new future, and most of them are dropped.
@@ -93,21 +91,4 @@ async fn send_is_done_at_its_first_poll_and_not_before() {
     );
     assert_eq!(node.state().term(), 4);
     assert_eq!(drain(&mut node).len(), 2, "its state, and its vote");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_polled_under_short_timeouts_campaigns_in_time() {
-    let mut node = node(2, 3);
-    let begun = Instant::now();
-    let item = loop {
-        if let Ok(item) = timeout(Duration::from_millis(7), node.next()).await {
-            break item;
-        }
-    };
-    assert!(matches!(item, Some(MsgRouter::ToSelf(_))));
-    assert!(
-        begun.elapsed() < 2 * ELECTION,
-        "the timer goes on while no future waits: {:?}",
-        begun.elapsed()
-    );
 }

@@ -1,17 +1,15 @@
-//! A node can run in one task, in two halves on two tasks, in a `LocalSet` or in a `select!`. It starts no task of its own.
+//! A node can run on several threads, in two halves on two threads, or in the `select!` of futures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
 use streamraft::{Command, Inbound, Message, MsgRouter, NodeState, NodeType};
-use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use crate::node::hand::{ELECTION, Node, config, node, shown, start};
-use crate::node::world::World;
 
 type Letter = (u64, Message<u64>);
 type State = (u64, NodeState<u64>);
@@ -98,15 +96,6 @@ async fn elected(states: &mut UnboundedReceiver<State>) {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn nodes_elect_a_leader_on_one_thread() {
-    let (seats, mut states) = seats();
-    for seat in seats {
-        tokio::spawn(seat.whole());
-    }
-    elected(&mut states).await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn nodes_elect_a_leader_on_several_threads() {
     let (seats, mut states) = seats();
@@ -116,7 +105,8 @@ async fn nodes_elect_a_leader_on_several_threads() {
     elected(&mut states).await;
 }
 
-async fn elect_in_halves() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn the_two_halves_of_a_node_work_on_two_threads() {
     let (seats, mut states) = seats();
     for ReplicaId {
         node,
@@ -139,16 +129,6 @@ async fn elect_in_halves() {
         }));
     }
     elected(&mut states).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_two_halves_of_a_node_work_on_two_tasks() {
-    elect_in_halves().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
-async fn the_two_halves_of_a_node_work_on_two_threads() {
-    elect_in_halves().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -187,17 +167,4 @@ async fn a_select_over_a_fused_node_completes_when_it_ends() {
         }
     }
     assert_eq!(polled, 2, "it leads, and it does not any more");
-}
-
-#[tokio::test(start_paused = true)]
-async fn running_nodes_spawn_no_tasks() {
-    let alive = || Handle::current().metrics().num_alive_tasks();
-    let before = alive();
-    let mut world = World::new(5, |config| config);
-    let leader = world.elect().await;
-    world.run(5 * ELECTION).await;
-    assert_eq!(alive(), before);
-    world.nodes.get_mut(&leader).expect("it leads").stop();
-    world.elect().await;
-    assert_eq!(alive(), before);
 }

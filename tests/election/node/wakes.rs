@@ -96,16 +96,6 @@ async fn input_wakes_only_the_newest_waker() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_timer_wakes_only_the_newest_waker() {
-    let mut node = follower();
-    let (old, new) = (Task::new(), Task::new());
-    old.wait_for(&mut node);
-    new.wait_for(&mut node);
-    advance(3 * ELECTION).await;
-    assert_eq!((old.wakes(), new.wakes()), (0, 1));
-}
-
-#[tokio::test(start_paused = true)]
 async fn repeated_polls_store_no_additional_wakers() {
     let mut node = follower();
     let task = Task::new();
@@ -160,18 +150,6 @@ async fn no_waker_is_kept_after_the_end() {
     // A poll after the end keeps no waker either.
     task.wait_for(&mut node);
     task.wakes();
-    assert_eq!(task.kept(), 0);
-    advance(10 * ELECTION).await;
-    assert_eq!(task.wakes(), 0, "nothing is left that could wake it");
-}
-
-#[tokio::test(start_paused = true)]
-async fn no_waker_is_kept_after_a_drop() {
-    let mut node = follower();
-    let task = Task::new();
-    task.wait_for(&mut node);
-    assert!(task.kept() > 0);
-    drop(node);
     assert_eq!(task.kept(), 0);
     advance(10 * ELECTION).await;
     assert_eq!(task.wakes(), 0, "nothing is left that could wake it");

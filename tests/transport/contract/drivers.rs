@@ -1,0 +1,187 @@
+//! The ways to poll a node together with its transport, written as the guide shows them.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::prelude::*;
+use futures::stream::FusedStream;
+use streamraft::transport::Adapter;
+use streamraft::{Inbound, MsgRouter, Over, OverError};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::kinds::{Id, Kind, Message, State};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Driver {
+    /// Two `forward`s in one task.
+    Forward,
+    /// The halves of `split` in two tasks, so that a wake of the wrong half is noticed.
+    ForwardInTwoTasks,
+    Select,
+    Over,
+}
+
+pub(super) trait Transport<I, M>:
+    Stream<Item = Result<(I, M), String>> + Sink<(I, M), Error = String> + Send + Unpin
+{
+}
+
+impl<I, M, T> Transport<I, M> for T where
+    T: Stream<Item = Result<(I, M), String>> + Sink<(I, M), Error = String> + Send + Unpin
+{
+}
+
+/// One type for all transports, so that the drivers are compiled once per kind of node.
+pub(super) type AnyTransport<K> = Box<dyn Transport<Id<K>, Message<K>>>;
+
+/// A node that is being driven.
+pub(super) struct Running {
+    /// Ends after the node.
+    pub(super) task: JoinHandle<()>,
+    /// The fencing token in the last state that the node's stream has returned.
+    pub(super) token: watch::Receiver<Option<u64>>,
+    pub(super) stop: Option<oneshot::Sender<()>>,
+}
+
+/// What a driver does beside polling.
+struct Owner {
+    token: watch::Sender<Option<u64>>,
+    /// How often another event interrupts the wait, and so drops the futures of `next`.
+    interruption: Duration,
+}
+
+impl Owner {
+    fn see<K: Kind>(&self, state: &State<K>) {
+        self.token.send_replace(K::token(state));
+    }
+}
+
+impl Driver {
+    pub(super) const ALL: [Self; 4] = [
+        Self::Forward,
+        Self::ForwardInTwoTasks,
+        Self::Select,
+        Self::Over,
+    ];
+
+    pub(super) fn start<K: Kind>(
+        self,
+        node: K::Node,
+        transport: AnyTransport<K>,
+        interruption: Duration,
+    ) -> Running {
+        let ((stop, stopped), (sender, token)) = (oneshot::channel(), watch::channel(None));
+        let owner = Owner {
+            token: sender,
+            interruption,
+        };
+        let task = match self {
+            Self::Forward | Self::ForwardInTwoTasks => {
+                tokio::spawn(forward::<K>(self, node, transport, owner, stopped))
+            }
+            Self::Select => tokio::spawn(select::<K>(node, transport, owner, stopped)),
+            Self::Over => tokio::spawn(over::<K>(node, transport, owner, stopped)),
+        };
+        Running {
+            task,
+            token,
+            stop: Some(stop),
+        }
+    }
+}
+
+async fn forward<K: Kind>(
+    driver: Driver,
+    node: K::Node,
+    transport: AnyTransport<K>,
+    owner: Owner,
+    mut stop: oneshot::Receiver<()>,
+) {
+    let (to_peers, mut from_peers) = Adapter::new(&node, transport).split();
+    let (to_node, from_node) = node.split();
+    // Like `stream::select`, but ends with the transport.
+    let inputs = stream::poll_fn(move |cx| {
+        if !future::FusedFuture::is_terminated(&stop) && stop.poll_unpin(cx).is_ready() {
+            return K::stop()
+                .map(|command| Ok(Inbound::FromSelf(command)))
+                .into();
+        }
+        from_peers.poll_next_unpin(cx)
+    });
+    let mut incoming = inputs.forward(to_node).map(drop).boxed();
+    if driver == Driver::ForwardInTwoTasks {
+        incoming = tokio::spawn(incoming).map(Result::unwrap).boxed();
+    }
+    let outputs = from_node.map(K::output).inspect_ok(|item| {
+        if let MsgRouter::ToSelf(state) = item {
+            owner.see::<K>(state);
+        }
+    });
+    let mut both = pin!(future::try_join(
+        outputs.forward(to_peers),
+        incoming.map(Ok)
+    ));
+    loop {
+        tokio::select! {
+            ended = &mut both => break ended.map(drop).unwrap(),
+            () = sleep(owner.interruption) => {}
+        }
+    }
+}
+
+async fn select<K: Kind>(
+    mut node: K::Node,
+    transport: AnyTransport<K>,
+    owner: Owner,
+    stop: oneshot::Receiver<()>,
+) {
+    let mut peers = Adapter::new(&node, transport);
+    let mut stop = stop.into_stream();
+    loop {
+        tokio::select! {
+            item = node.next() => {
+                let Some(item) = item else { break };
+                let item = K::output(item).unwrap();
+                if let MsgRouter::ToSelf(state) = &item {
+                    owner.see::<K>(state);
+                }
+                peers.send(item).await.unwrap();
+            }
+            input = peers.next(), if !peers.is_terminated() => match input {
+                Some(input) => drop(node.send(input.unwrap()).await),
+                None => node.close().await.unwrap(),
+            },
+            Some(_) = stop.next() => node.close().await.unwrap(),
+            () = sleep(owner.interruption) => {}
+        }
+    }
+    peers.close().await.unwrap();
+    assert!(peers.next().await.is_none() && peers.is_terminated() && node.is_terminated());
+}
+
+async fn over<K: Kind>(
+    node: K::Node,
+    transport: AnyTransport<K>,
+    owner: Owner,
+    stop: oneshot::Receiver<()>,
+) {
+    let mut over = Over::new(node, transport);
+    let mut stop = stop.into_stream();
+    loop {
+        tokio::select! {
+            item = over.next() => match item {
+                Some(Ok(state)) => owner.see::<K>(&state),
+                Some(Err(OverError::Node(error))) => panic!("{error}"),
+                Some(Err(_)) => {}
+                None => break,
+            },
+            Some(_) = stop.next() => over.close().await.unwrap(),
+            () = sleep(owner.interruption) => {}
+        }
+    }
+    assert!(over.next().await.is_none() && over.is_terminated());
+    over.transport_mut().close().await.unwrap();
+}

@@ -1,0 +1,144 @@
+//! The kinds of nodes, as the checklist sees them.
+
+use std::convert::Infallible;
+use std::fmt::{Debug, Display};
+
+use futures::Stream;
+use futures::stream::FusedStream;
+use streamraft::codec::Wire;
+use streamraft::groups::Groups;
+use streamraft::raft::{LogLimits, MemoryLog, Raft};
+use streamraft::store::{Durable, MemoryStore};
+use streamraft::{Command, Config, MsgRouter, Node, NodeState, TinyRaft};
+
+pub(super) type Id<K> = <<K as Kind>::Node as Node>::Id;
+pub(super) type Message<K> = <<K as Kind>::Node as Node>::Message;
+pub(super) type State<K> = <<K as Kind>::Node as Node>::State;
+pub(super) type Output<K> =
+    Result<MsgRouter<Id<K>, Message<K>, State<K>>, <<K as Kind>::Node as Node>::Failure>;
+
+pub(super) trait Kind: Sized + 'static {
+    type Node: Node<
+            Message: Wire<Key: Send> + Clone + Send + Unpin,
+            State: Send + Unpin,
+            Command: Send + Unpin,
+            Failure: Debug + Display + Send + Unpin,
+        > + FusedStream<Item: Send>
+        + Send
+        + Unpin;
+
+    /// The three nodes of a new cluster.
+    fn cluster() -> [(Id<Self>, Self::Node); 3];
+
+    /// What a user writes before `forward`: `Ok` for a node that cannot fail, and otherwise nothing.
+    fn output(item: <Self::Node as Stream>::Item) -> Output<Self>;
+
+    /// The command that ends the node. `None`: only closing its sink does.
+    fn stop() -> Option<<Self::Node as Node>::Command>;
+
+    /// The fencing token, if this state has a lease.
+    fn token(state: &State<Self>) -> Option<u64>;
+}
+
+fn three<N>(node: impl Fn(Config<u64>) -> N) -> [(u64, N); 3] {
+    [1, 2, 3].map(|id| (id, node(Config::with_id(id, [1, 2, 3]).unwrap().seed(id))))
+}
+
+fn token(state: &NodeState<u64>) -> Option<u64> {
+    state.lease().map(|_| state.term())
+}
+
+pub(super) struct Plain;
+
+impl Kind for Plain {
+    type Node = TinyRaft<u64>;
+
+    fn cluster() -> [(u64, Self::Node); 3] {
+        three(|config| TinyRaft::new(config).unwrap())
+    }
+
+    fn output(item: MsgRouter<u64>) -> Result<MsgRouter<u64>, Infallible> {
+        Ok(item)
+    }
+
+    fn stop() -> Option<Command<u64>> {
+        Some(Command::Stop)
+    }
+
+    fn token(state: &NodeState<u64>) -> Option<u64> {
+        token(state)
+    }
+}
+
+pub(super) struct WithStore;
+
+impl Kind for WithStore {
+    type Node = Durable<TinyRaft<u64>, MemoryStore<u64>>;
+
+    fn cluster() -> [(u64, Self::Node); 3] {
+        three(|config| {
+            let node = TinyRaft::new(config.restore(None)).unwrap();
+            node.durable(MemoryStore::new())
+        })
+    }
+
+    fn output(item: Output<Self>) -> Output<Self> {
+        item
+    }
+
+    fn stop() -> Option<Command<u64>> {
+        Some(Command::Stop)
+    }
+
+    fn token(state: &NodeState<u64>) -> Option<u64> {
+        token(state)
+    }
+}
+
+pub(super) struct Grouped;
+
+impl Kind for Grouped {
+    type Node = Groups<u8, u64>;
+
+    fn cluster() -> [(u64, Self::Node); 3] {
+        three(|config| {
+            let mut groups = Groups::new(&config).unwrap();
+            groups.insert(7, config).unwrap();
+            groups
+        })
+    }
+
+    fn output(item: <Self::Node as Stream>::Item) -> Output<Self> {
+        Ok(item)
+    }
+
+    fn stop() -> Option<(u8, Command<u64>)> {
+        None
+    }
+
+    fn token((_, state): &(u8, NodeState<u64>)) -> Option<u64> {
+        token(state)
+    }
+}
+
+pub(super) struct WithLog;
+
+impl Kind for WithLog {
+    type Node = Raft<MemoryLog<u64>, u64>;
+
+    fn cluster() -> [(u64, Self::Node); 3] {
+        three(|config| Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap())
+    }
+
+    fn output(item: Output<Self>) -> Output<Self> {
+        item
+    }
+
+    fn stop() -> Option<Command<u64>> {
+        Some(Command::Stop)
+    }
+
+    fn token(state: &NodeState<u64>) -> Option<u64> {
+        token(state)
+    }
+}

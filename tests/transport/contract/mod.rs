@@ -1,0 +1,74 @@
+//! One `Stream` and `Sink` checklist for every kind of node. Each check in `driven` runs with every [`drivers::Driver`].
+//!
+//! A new kind of node needs an implementation of [`kinds::Kind`], and a line at the end of this file.
+
+mod alone;
+mod driven;
+mod drivers;
+mod kinds;
+mod network;
+
+/// Runs a check on virtual time.
+fn run<T>(check: impl Future<Output = T>) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(check)
+}
+
+macro_rules! checklist {
+    ($module:ident, $kind:ident) => {
+        checklist!(
+            $module,
+            $kind,
+            alone: [
+                input_and_the_timer_wake_only_the_task_that_polled_last,
+                send_and_close_complete_at_their_first_poll,
+                the_stream_is_fused_and_the_sink_refuses_input_after_the_end,
+                no_waker_is_kept_after_a_drop
+            ],
+            driven: [
+                a_leader_stays_without_a_hidden_task_or_a_busy_loop,
+                dropped_futures_lose_no_message,
+                a_stopping_leader_hands_over_and_closes_its_transport,
+                a_stopping_leader_waits_for_a_full_transport,
+                timers_run_while_the_transport_is_full,
+                errors_of_the_transport_end_nothing,
+                a_transport_that_ends_stops_the_node,
+                a_flood_of_messages_starves_neither_replies_nor_other_tasks,
+                a_stream_of_connections_carries_a_failover_and_a_reconnect
+            ]
+        );
+    };
+    ($module:ident, $kind:ident, alone: [$($alone:ident),*], driven: [$($driven:ident),*]) => {
+        mod $module {
+            use super::drivers::Driver;
+            use super::kinds::$kind;
+            use super::{alone, driven, run};
+
+            $(#[test]
+            fn $alone() {
+                run(alone::$alone::<$kind>());
+            })*
+
+            $(#[test]
+            fn $driven() {
+                for driver in Driver::ALL {
+                    println!("{driver:?}");
+                    run(driven::$driven::<$kind>(driver));
+                }
+            })*
+
+            #[test]
+            fn memory_is_bounded_while_the_transport_is_full() {
+                for driver in Driver::ALL {
+                    driven::memory_is_bounded_while_the_transport_is_full::<$kind>(driver);
+                }
+            }
+        }
+    };
+}
+
+checklist!(plain, Plain);
+checklist!(durable, WithStore);
+checklist!(groups, Grouped);
+checklist!(log, WithLog);

@@ -28,7 +28,33 @@
 //! ```
 //!
 //! The settings come from the environment. The replicas share a [register](guide::registers), or have a
-//! [list of each other](guide::production) and a disk. [Compose](guide::compose) puts a replica together from its parts.
+//! [list of each other](guide::production) and a disk.
+//!
+//! # A node and two `forward`s
+//!
+//! To choose the parts yourself, create a node such as [`TinyRaft`]: a `Stream` of [`MsgRouter`] and a `Sink` of [`Inbound`]. An
+//! [`Adapter`](transport::Adapter) turns a transport into its counterpart. [Compose](guide::compose) adds your own sockets, `select!`, and
+//! embedding in a `Stream`.
+//!
+//! ```
+//! # #[cfg(feature = "tcp")] mod example {
+//! use futures::prelude::*;
+//! use std::{error::Error, net::SocketAddr};
+//! use streamraft::{Config, TinyRaft, transport::Adapter, transport::Mesh};
+//!
+//! async fn run(me: SocketAddr, nodes: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
+//!     let node = TinyRaft::new(Config::with_id(me, nodes.to_vec())?)?;
+//!     let peers = nodes.iter().map(|&id| (id, id)); // each id is also the address
+//!     let mesh = Mesh::builder("orders", me).listen(me).peers(peers);
+//!     let (to_peers, from_peers) = Adapter::new(&node, mesh.build()?).split();
+//!     let (to_node, from_node) = node.split(); // Sink<Inbound>, Stream<Item = MsgRouter>
+//!     let from_node = from_node.inspect(|item| println!("{item:?}"));
+//!     let outgoing = from_node.map(Ok).forward(to_peers);
+//!     let _ = tokio::try_join!(outgoing, from_peers.forward(to_node).map(Ok))?;
+//!     Ok(())
+//! }
+//! # }
+//! ```
 //!
 //! # In a test
 //!
@@ -83,7 +109,8 @@
 //! |---|---|
 //! | run a service | [`Replica`], with its settings in [`ReplicaConfig`] |
 //! | run a node | [`TinyRaft`], its settings in [`Config`], what it shows in [`NodeState`] |
-//! | connect nodes | [`transport`]: `Mesh` over TCP, TLS and Unix sockets, or a transport of your own with [`Over`] |
+//! | connect nodes | [`transport`]: `Mesh` over TCP, TLS and Unix sockets, or your own connections |
+//! | poll a node with its transport | [`Adapter`](transport::Adapter) for `forward` and `select!`, or [`Over`] for a stream of states |
 //! | keep votes on disk | [`store`]: `FileStore`, or a [`VoteStore`](store::VoteStore) of your own |
 //! | do work on the leader only | [`Leadership`] |
 //! | run work at given times, or a child process | `Schedule`, and `Program` (feature `process`) |

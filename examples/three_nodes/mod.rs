@@ -2,12 +2,12 @@
 //! reconnects, and then its successor stops gracefully. Each node is one task here, and would be one process in a service.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use example_support::reserved_port::ReservedPort;
 use streamraft::store::{Durable, MemoryStore};
 use streamraft::{Config, NodeId, NodeState, TinyRaft};
+use tokio::net::TcpSocket;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
@@ -39,19 +39,19 @@ where
     F: Future<Output = Result<(), Failure>> + Send + 'static,
 {
     // The ports and the disks outlive the nodes. In a service, the disks are `FileStore`s.
-    let mut machines = BTreeMap::new();
+    let (mut addresses, mut disks, mut ports) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for name in ["a", "b", "c"] {
-        machines.insert(
-            NodeId::new(name)?,
-            (ReservedPort::new()?, MemoryStore::new()),
-        );
+        // A socket that is bound and never listens keeps the port free for its node.
+        let port = TcpSocket::new_v4()?;
+        port.set_reuseaddr(true)?;
+        port.bind((Ipv4Addr::UNSPECIFIED, 0).into())?;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port.local_addr()?.port()));
+        addresses.insert(NodeId::new(name)?, address);
+        disks.insert(NodeId::new(name)?, MemoryStore::new());
+        ports.push(port);
     }
-    let addresses = machines
-        .iter()
-        .map(|(id, (port, _))| (id.clone(), port.address()));
-    let addresses: BTreeMap<_, _> = addresses.collect();
     let start = |me: &NodeId| {
-        let disk = machines[me].1.clone();
+        let disk = disks[me].clone();
         let config = Config::with_id(me.clone(), addresses.keys().cloned())?.cluster(CLUSTER);
         let node = TinyRaft::new(config.restore(disk.saved()))?.durable(disk);
         let (shown, states) = watch::channel(node.state().clone());

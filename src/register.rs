@@ -32,6 +32,24 @@
 //!
 //! A dropped operation may still be carried out, in each of the ready registers.
 //!
+//! # Rotate credentials
+//!
+//! Put the address into a file, and set `ORDERS_REGISTER_FILE` in place of `ORDERS_REGISTER`, or call [`Opened::from_file`]. The file is
+//! read again for each new connection to Postgres, and for each request to an object store.
+//!
+//! - **Only credentials may change:** the user, the password, `sslcert` and `sslkey`, or the keys and tokens of an object store. Any
+//!   other change fails operations until it is undone, because replicas that used two registers would have two leaders.
+//! - **While the file is missing or empty**, the last credentials stay in use.
+//! - **A changed Postgres user must find the same row**, so grant it the rights first. It never creates a row or a table. If the row is
+//!   deleted after such a change, restart the replicas.
+//! - **For IAM tokens** and other short-lived Postgres passwords, pass an async callback to `Opened::with_password`.
+//! - **Renewed files** in `sslcert`, `sslkey`, `sslrootcert` and `AWS_CA_BUNDLE` are picked up without any setting.
+//!
+//! A register never shares the application's connection pool, where slow queries could cost the leader its lease.
+//!
+//! Errors, log lines and `Debug` output never show a password. If a malformed address may have moved a part of one into the host or the
+//! database name, that part appears as `***`. Serialized settings do contain the address, so that they can be read again.
+//!
 //! # Postgres
 //!
 //! All services of a database share the table `streamraft_registers`, with a row for each. The first replica creates the table, in the
@@ -39,18 +57,41 @@
 //! administrator.
 //!
 //! - **Connect to the primary.** A standby is refused. The standby that takes over after a failover must be a synchronous one. Each
-//!   write asks for `synchronous_commit`, whatever the server's default is.
-//! - **Never drop or rename the table while replicas run.** A replica that starts then creates it again, which says that nobody leads.
-//!   Delete the row instead.
-//! - **Each replica keeps one connection open**, and a few more while operations hang. It sends a TCP keepalive every 30 s
-//!   (`keepalives_idle`). A connection that the server has closed or a NAT has forgotten is replaced within the next operation.
+//!   write asks for `synchronous_commit`, whatever the server's default is. A commit that is cancelled while it waits for the standby
+//!   counts as failed, and its writer does not read it back until the standby has it.
+//! - **Exclude the table from migration tools** that drop unknown tables. If it is dropped anyway, a starting replica sees by their
+//!   connections that others still run, and waits 30 s. It cannot see them while they are disconnected, or once a transaction pooler has
+//!   closed the server connections that they used. It then leads at once, beside the old leader. To reset a service, delete its row.
+//! - **Only the leader and its up to three standbys keep a connection**, and a few more while operations hang. Other replicas close
+//!   theirs a second after each use. An open connection sends a TCP keepalive every 30 s (`keepalives_idle`). If the server has closed it
+//!   or a NAT has forgotten it, the next operation replaces it.
 //! - **The pooler `pgbouncer`** may stand in between, also with `pool_mode = transaction`, because each operation is one transaction.
 //! - **The password** can be in the address or in `PGPASSWORD`. Other variables and `~/.postgresql` are not read.
+//! - **The row holds the secrets** by which replicas admit each other. They are sent as parameters, so the server does not log them with
+//!   a failed statement. If it logs successful or slow statements, set `log_parameter_max_length = 0` for the role, and leave
+//!   `log_parameter_max_length_on_error` at 0.
+//! - **On Supabase**, create a private schema and name it: `?schema=streamraft`. The Data API can expose tables in `public`, and with
+//!   them those secrets.
 //! - **TLS** follows `sslmode` in the address, as in `psql`. Only `sslmode=verify-full` protects against somebody between the replica
 //!   and the database. `sslrootcert=/path/ca.pem` names the CA or a self-signed certificate. By default, the CAs of the system count.
+//!   `sslrootcert=system` means `verify-full`, unless `sslmode` is `disable`. `sslnegotiation=direct` needs Postgres 17.
 //!   `sslcert` and `sslkey` name a client's certificate. Unlike `psql`, a replica never tries again without TLS after a refusal.
 //! - **Options of other tools** for pools and time-outs are ignored, such as `pgbouncer` and `connection_limit`. `ssl=true` means
 //!   `sslmode=verify-full`.
+//!
+//! ## Hosts and forms of the address
+//!
+//! | address | meaning |
+//! |---|---|
+//! | `postgres://orders@h1,h2:5433/orders` | the primary among these hosts, which must belong to one cluster |
+//! | `postgres://orders@db/orders?port=5433&hostaddr=10.0.0.5` | as in `psql`: connects to `10.0.0.5:5433`, and TLS verifies the name `db` |
+//! | `host=db dbname=orders user=orders` | libpq's keywords |
+//! | `jdbc:postgresql://db/orders?user=orders`, `postgresql+asyncpg://orders@db/orders` | the same as `postgres://` |
+//! | `postgres://orders@h1/orders?host=h2` | `h1`, and `h2` only if `h1` refuses. `psql` would use `h2`, so the log warns |
+//!
+//! Hosts, and the IP addresses of each name, are tried 250 ms apart, beginning with the one that worked last. While one is silent, those
+//! that have refused are retried twice a second, so a promoted standby is found at once. `connect_timeout` limits each attempt, in
+//! seconds. Its default is 6 s if there are several candidates. An operation takes at most 10 s.
 //!
 //! ## Several schemas or roles
 //!
@@ -88,6 +129,10 @@
 //! - **The client** follows `timeout` (10 s by default), `connect_timeout`, `read_timeout`, `pool_idle_timeout`, `pool_max_idle_per_host`,
 //!   `proxy_url`, `proxy_excludes`, `proxy_ca_certificate`, `disable_system_certificates` and `user_agent`. It logs a warning for an
 //!   option that it cannot follow, such as those for HTTP/2.
+//! - **A name with several IP addresses** is tried like those of Postgres, until one accepts a TCP connection.
+//! - **Use a bucket without versioning**, or expire old versions by a lifecycle rule. The leader's renewals create 8,640 versions a day,
+//!   and some `MinIO` releases refuse writes once an object has 10,000.
+//! - **Cloudflare R2** allows one write per second to an object. A replica retries a refused write, so starts and failovers take longer.
 //! - **Other stores that speak S3** must support conditional writes. [`check`] shows whether one does.
 //! - **In `MinIO`, do not delete the object while replicas run.** Its release of January 2025 ignores the version if there is no
 //!   object. So a replica without a lease reads before it writes. A deletion while an outdated write is on its way can still cause
@@ -126,12 +171,16 @@ mod hex;
 mod http;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
+mod mask;
 #[cfg(feature = "object-store")]
 mod object;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "codec")]
 pub(crate) mod probe;
+#[cfg(any(feature = "postgres", feature = "object-store", feature = "kubernetes"))]
+mod race;
+mod source;
 #[cfg(any(feature = "postgres", feature = "object-store", feature = "kubernetes"))]
 mod tls;
 

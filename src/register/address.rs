@@ -1,6 +1,8 @@
 //! [`open`]: a register from one line of text.
 
+use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::file::File;
 #[cfg(feature = "kubernetes")]
@@ -9,6 +11,7 @@ use super::kubernetes::Kubernetes;
 use super::object::Object;
 #[cfg(feature = "postgres")]
 use super::postgres::Postgres;
+use super::source::Source;
 use super::{Register, RegisterError, Versioned};
 
 const EXAMPLES: &str = "write file:/tmp/orders, postgres://user@host/database, s3://bucket/orders, az://container/orders, \
@@ -32,67 +35,68 @@ const EXAMPLES: &str = "write file:/tmp/orders, postgres://user@host/database, s
 /// # Ok::<(), streamraft::register::RegisterError>(())
 /// ```
 pub fn open(address: &str, name: &str) -> Result<Opened, RegisterError> {
-    let address = tidy(address);
+    Opened::new(Arc::new(Source::fixed(address)), name)
+}
+
+fn open_kind(source: &Arc<Source>, name: &str) -> Result<Kind, RegisterError> {
+    let address = &*source.first;
     if address.starts_with(['/', '.']) {
         return open_file(address, name);
     }
-    let Some((scheme, rest)) = address.split_once(':') else {
-        // Without a scheme, this may be anything, even a password.
-        let text = format!("the address of a register begins with its kind: {EXAMPLES}");
-        return Err(RegisterError::new(text));
-    };
-    let scheme = scheme.to_ascii_lowercase();
-    match scheme.as_str() {
+    let (scheme, rest) = split_scheme(address);
+    match &*scheme {
         "file" => open_file(rest, name),
-        "postgres" | "postgresql" => open_postgres(rest, name),
-        "s3" | "s3a" | "az" | "azure" | "abfs" | "abfss" | "gs" => open_object(&scheme, rest, name),
-        "kubernetes" | "k8s" => open_kubernetes(rest, name),
+        #[cfg(feature = "postgres")]
+        "postgres" => Ok(Kind::Postgres(Box::new(Postgres::new(
+            Arc::clone(source),
+            name,
+        )?))),
+        #[cfg(not(feature = "postgres"))]
+        "postgres" => Err(lacks("postgres")),
+        #[cfg(feature = "object-store")]
+        "s3" | "az" | "gs" => Ok(Kind::Object(Object::new(Arc::clone(source), name)?)),
+        #[cfg(not(feature = "object-store"))]
+        "s3" | "az" | "gs" => Err(lacks("object-store")),
+        #[cfg(feature = "kubernetes")]
+        "kubernetes" => Ok(Kind::Kubernetes(Box::new(Kubernetes::new(rest, name)?))),
+        #[cfg(not(feature = "kubernetes"))]
+        "kubernetes" => Err(lacks("kubernetes")),
+        "mysql" | "mariadb" => Err(RegisterError::new(format!(
+            "MySQL and MariaDB need a custom register: copy the example `mysql`, or {EXAMPLES}"
+        ))),
+        // The text may be anything, even a password, so the errors do not quote it.
+        "" => Err(RegisterError::new(format!(
+            "the address of a register begins with its kind: {EXAMPLES}"
+        ))),
         _ => Err(RegisterError::new(format!(
             "there is no register of this kind: {EXAMPLES}"
         ))),
     }
 }
 
-#[cfg(feature = "postgres")]
-fn open_postgres(rest: &str, name: &str) -> Result<Opened, RegisterError> {
-    let register = Postgres::new(&format!("postgres:{rest}"), name)?;
-    Ok(Opened {
-        server: register.server(),
-        kind: Kind::Postgres(Box::new(register)),
-    })
-}
-
-#[cfg(feature = "object-store")]
-fn open_object(scheme: &str, rest: &str, name: &str) -> Result<Opened, RegisterError> {
-    let register = Object::new(&format!("{scheme}:{rest}"), name)?;
-    Ok(Opened {
-        server: Some(register.server().to_owned()),
-        kind: Kind::Object(register),
-    })
-}
-
-#[cfg(feature = "kubernetes")]
-fn open_kubernetes(rest: &str, name: &str) -> Result<Opened, RegisterError> {
-    let register = Kubernetes::new(rest, name)?;
-    Ok(Opened {
-        server: Some(register.server().to_owned()),
-        kind: Kind::Kubernetes(Box::new(register)),
-    })
-}
-
-#[cfg(not(feature = "postgres"))]
-fn open_postgres(_rest: &str, _name: &str) -> Result<Opened, RegisterError> {
-    Err(lacks("postgres"))
-}
-
-#[cfg(not(feature = "object-store"))]
-fn open_object(_scheme: &str, _rest: &str, _name: &str) -> Result<Opened, RegisterError> {
-    Err(lacks("object-store"))
-}
-
-#[cfg(not(feature = "kubernetes"))]
-fn open_kubernetes(_rest: &str, _name: &str) -> Result<Opened, RegisterError> {
-    Err(lacks("kubernetes"))
+/// The kind of an address by its usual scheme, and the text after the scheme. The kind is empty if there is no scheme.
+fn split_scheme(address: &str) -> (String, &str) {
+    // libpq's other form: `host=db dbname=orders`.
+    let keywords =
+        "host hostaddr port dbname user password sslmode application_name connect_timeout";
+    let first = address.split_once('=').map(|(name, _)| name.trim());
+    if keywords.split(' ').any(|keyword| Some(keyword) == first) {
+        return ("postgres".to_owned(), address);
+    }
+    let address = address.strip_prefix("jdbc:").unwrap_or(address);
+    let (scheme, rest) = address.split_once(':').unwrap_or(("", address));
+    let scheme = scheme.to_ascii_lowercase();
+    // SQLAlchemy adds its driver: `postgresql+asyncpg`.
+    let kind = match scheme.split('+').next().unwrap_or_default() {
+        "postgres" | "postgresql" => "postgres",
+        _ => match &*scheme {
+            "s3a" => "s3",
+            "azure" | "abfs" | "abfss" => "az",
+            "k8s" => "kubernetes",
+            other => other,
+        },
+    };
+    (kind.to_owned(), rest)
 }
 
 #[cfg(not(all(feature = "postgres", feature = "object-store", feature = "kubernetes")))]
@@ -102,12 +106,7 @@ fn lacks(feature: &str) -> RegisterError {
     ))
 }
 
-/// Without what shells, editors and `docker --env-file` leave around a value.
-fn tidy(address: &str) -> &str {
-    address.trim_matches(|c: char| c.is_whitespace() || "\"'\u{feff}".contains(c))
-}
-
-fn open_file(path: &str, name: &str) -> Result<Opened, RegisterError> {
+fn open_file(path: &str, name: &str) -> Result<Kind, RegisterError> {
     let path = match path.strip_prefix("//") {
         Some(path) if path.starts_with('/') => path,
         Some(path) => {
@@ -130,17 +129,15 @@ fn open_file(path: &str, name: &str) -> Result<Opened, RegisterError> {
     } else {
         File::new(path)?
     };
-    Ok(Opened {
-        kind: Kind::File(file),
-        server: None,
-    })
+    Ok(Kind::File(file))
 }
 
 /// A register of any kind, opened by [`open`].
-#[derive(Debug)]
 pub struct Opened {
     kind: Kind,
-    server: Option<String>,
+    source: Arc<Source>,
+    /// As `HOST:PORT`.
+    servers: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -155,16 +152,159 @@ enum Kind {
 }
 
 impl Opened {
-    /// The address of the register's server, as `HOST:PORT`. `None` for a file and for a Unix socket.
+    fn new(source: Arc<Source>, name: &str) -> Result<Self, RegisterError> {
+        let kind = open_kind(&source, name).map_err(|error| source.mask_error(&error))?;
+        let servers = match &kind {
+            Kind::File(_) => Vec::new(),
+            #[cfg(feature = "postgres")]
+            Kind::Postgres(row) => row.servers(),
+            #[cfg(feature = "object-store")]
+            Kind::Object(object) => vec![object.server()],
+            #[cfg(feature = "kubernetes")]
+            Kind::Kubernetes(lease) => vec![lease.server().to_owned()],
+        };
+        Ok(Self {
+            kind,
+            source,
+            servers,
+        })
+    }
+
+    /// Like [`open`], with the address in a file, such as a mounted secret. The file is read again for each new connection to Postgres
+    /// and for each request to another store, so [credentials can rotate](crate::register#rotate-credentials) without a restart.
+    ///
+    /// # Errors
+    /// The file cannot be read, or [`open`] would refuse its content. Later, operations fail while the file differs from its first
+    /// content in more than the credentials.
+    pub fn from_file(path: impl AsRef<Path>, name: &str) -> Result<Self, RegisterError> {
+        Self::new(Arc::new(Source::file(path.as_ref())?), name)
+    }
+
+    /// Calls `password` before each new connection to Postgres, and logs in with the result. Use it for short-lived passwords such as
+    /// IAM tokens. If the callback fails, so does the operation, and a replica retries it.
+    ///
+    /// ```
+    /// use streamraft::register::open;
+    ///
+    /// # async fn iam_token() -> std::io::Result<String> { Ok(String::new()) }
+    /// let register = open("postgres://orders@db/orders?sslmode=require", "orders")?;
+    /// let register = register.with_password(|| iam_token())?;
+    /// // Pass it to `Replica::with_register`.
+    /// # Ok::<(), streamraft::register::RegisterError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The register is not in Postgres.
+    #[cfg(feature = "postgres")]
+    pub fn with_password<F, E>(
+        mut self,
+        password: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Result<Self, RegisterError>
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        let Kind::Postgres(row) = &mut self.kind else {
+            let text =
+                "only a register in Postgres has a password: remove the call of `with_password`";
+            return Err(RegisterError::new(text));
+        };
+        row.password = Some(Arc::new(move || {
+            let password = password();
+            Box::pin(async move { password.await.map_err(Into::into) })
+        }));
+        Ok(self)
+    }
+
+    /// The address of the register's server, as `HOST:PORT`: the first one if there are several. `None` for a file and for a Unix socket.
     #[must_use]
     pub fn server(&self) -> Option<&str> {
-        self.server.as_deref()
+        self.servers.first().map(String::as_str)
+    }
+
+    /// Closes the connection to Postgres unless an operation is using it. The next operation opens a new one. A replica calls this
+    /// when it is neither the leader nor a standby. The HTTP client of the other stores closes idle connections by itself.
+    pub fn close_idle_connections(&self) {
+        #[cfg(feature = "postgres")]
+        if let Kind::Postgres(row) = &self.kind {
+            row.close_idle_connection();
+        }
+    }
+
+    /// Runs an operation. Its error may quote a malformed address, so it is masked.
+    async fn run<T>(
+        &self,
+        operation: impl Future<Output = Result<T, RegisterError>>,
+    ) -> Result<T, RegisterError> {
+        // The other kinds have credentials, and check their file when they renew them.
+        let is_fixed = match self.kind {
+            Kind::File(_) => true,
+            #[cfg(feature = "kubernetes")]
+            Kind::Kubernetes(_) => true,
+            #[cfg(any(feature = "postgres", feature = "object-store"))]
+            _ => false,
+        };
+        if is_fixed && (self.source.reread()).is_some_and(|it| it != self.source.first) {
+            return Err(self.source.moved());
+        }
+        let done = operation.await;
+        done.map_err(|error| self.source.mask_error(&error))
     }
 
     /// Whether the register is a file, which serves only to try something out on one machine.
     #[must_use]
     pub const fn is_trial(&self) -> bool {
         matches!(self.kind, Kind::File(_))
+    }
+}
+
+/// What a replica needs to know.
+#[cfg(feature = "tcp")]
+impl Opened {
+    /// All servers, as `HOST:PORT`. A malformed address can put a part of its password there, so do not log them.
+    pub(crate) fn servers(&self) -> &[String] {
+        &self.servers
+    }
+
+    /// The servers as a text for the log.
+    pub(crate) fn describe_servers(&self) -> Option<String> {
+        self.server()?;
+        Some(self.source.mask(&self.servers.join(" or ")))
+    }
+
+    /// Whether a connection stays open until [`close_idle_connections`](Self::close_idle_connections).
+    pub(crate) fn keeps_connection(&self) -> bool {
+        match self.kind {
+            #[cfg(feature = "postgres")]
+            Kind::Postgres(_) => true,
+            _ => false,
+        }
+    }
+
+    /// The register that this address gives under another name. `None`: the place does not depend on the name, or cannot have this one.
+    pub(crate) fn renamed(&self, name: &str) -> Option<Self> {
+        let mut other = Self::new(Arc::clone(&self.source), name).ok()?;
+        let is_elsewhere = match (&self.kind, &mut other.kind) {
+            (Kind::File(own), Kind::File(other)) => own.path != other.path,
+            #[cfg(feature = "postgres")]
+            (Kind::Postgres(own), Kind::Postgres(other)) => {
+                other.password.clone_from(&own.password);
+                own.name != other.name
+            }
+            #[cfg(feature = "object-store")]
+            (Kind::Object(own), Kind::Object(other)) => own.place() != other.place(),
+            // The name of a Lease can hold neither quotes nor spaces.
+            #[cfg(any(feature = "postgres", feature = "object-store", feature = "kubernetes"))]
+            _ => false,
+        };
+        is_elsewhere.then_some(other)
+    }
+}
+
+impl fmt::Debug for Opened {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = self.source.mask(&format!("{:?}", self.kind));
+        write!(f, "Opened({kind})")
     }
 }
 
@@ -179,7 +319,7 @@ pub(crate) async fn swap_or_restore<R: Register>(
     if let Some(opened) = (register as &(dyn std::any::Any + Send + Sync)).downcast_ref::<Opened>()
         && let Kind::Object(object) = &opened.kind
     {
-        return Ok(object.put(before, value).await?);
+        return Ok(opened.run(object.put(before, value)).await?);
     }
     register.swap(before, value).await.map_err(Into::into)
 }
@@ -193,7 +333,7 @@ pub(crate) async fn read_shared<R: Register>(
     if let Some(opened) = (register as &(dyn std::any::Any + Send + Sync)).downcast_ref::<Opened>()
         && let Kind::Kubernetes(lease) = &opened.kind
     {
-        return Ok(lease.read_shared().await?);
+        return Ok(opened.run(lease.read_shared()).await?);
     }
     let found = register.read().await.map_err(Into::into)?;
     Ok(found.map(|found| (found, super::Others::default())))
@@ -204,13 +344,13 @@ impl Register for Opened {
 
     async fn read(&self) -> Result<Option<Versioned>, RegisterError> {
         match &self.kind {
-            Kind::File(file) => file.read().await,
+            Kind::File(file) => self.run(file.read()).await,
             #[cfg(feature = "postgres")]
-            Kind::Postgres(row) => row.read().await,
+            Kind::Postgres(row) => self.run(row.read()).await,
             #[cfg(feature = "object-store")]
-            Kind::Object(object) => object.read().await,
+            Kind::Object(object) => self.run(object.read()).await,
             #[cfg(feature = "kubernetes")]
-            Kind::Kubernetes(lease) => lease.read().await,
+            Kind::Kubernetes(lease) => self.run(lease.read()).await,
         }
     }
 
@@ -220,13 +360,13 @@ impl Register for Opened {
         value: Vec<u8>,
     ) -> Result<Option<String>, RegisterError> {
         match &self.kind {
-            Kind::File(file) => file.swap(before, value).await,
+            Kind::File(file) => self.run(file.swap(before, value)).await,
             #[cfg(feature = "postgres")]
-            Kind::Postgres(row) => row.swap(before, value).await,
+            Kind::Postgres(row) => self.run(row.swap(before, value)).await,
             #[cfg(feature = "object-store")]
-            Kind::Object(object) => object.swap(before, value).await,
+            Kind::Object(object) => self.run(object.swap(before, value)).await,
             #[cfg(feature = "kubernetes")]
-            Kind::Kubernetes(lease) => lease.swap(before, value).await,
+            Kind::Kubernetes(lease) => self.run(lease.swap(before, value)).await,
         }
     }
 }

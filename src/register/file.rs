@@ -29,7 +29,7 @@ const ATTEMPTS: u32 = 400;
 /// A register in a file.
 #[derive(Debug)]
 pub(super) struct File {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     reads: Lane,
     writes: Lane,
     /// How many attempts in a row have found the file locked. Those of dropped writes count, so that a caller with a short time-out

@@ -1,31 +1,48 @@
 //! The client for registers that speak HTTP.
 
+mod resolver;
+
 use std::error::Error;
 #[cfg(feature = "kubernetes")]
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_rustls::rustls::ClientConfig;
 
+pub(super) use self::resolver::Resolver;
 #[cfg(feature = "kubernetes")]
 use super::{RegisterError, tls};
+
+/// The characters at which the host of a URL ends.
+const HOST_ENDS: [char; 4] = ['/', '?', '#', '\\'];
 
 /// A request fails after this time.
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// A client that trusts the CAs in this PEM file, or else those of the system.
 #[cfg(feature = "kubernetes")]
-pub(super) fn client(roots: Option<&Path>) -> Result<reqwest::Client, RegisterError> {
+pub(super) fn client(roots: Option<&Path>, server: &str) -> Result<reqwest::Client, RegisterError> {
     let tls = tls::client(tls::roots(roots)?)?;
     let failed = |error| RegisterError::new(format!("HTTP: {error}"));
-    builder(tls).build().map_err(failed)
+    let resolver = Arc::<Resolver>::default();
+    resolver.expect(server);
+    builder(tls, resolver).build().map_err(failed)
 }
 
-pub(super) fn builder(tls: ClientConfig) -> reqwest::ClientBuilder {
+pub(super) fn builder(tls: ClientConfig, resolver: Arc<Resolver>) -> reqwest::ClientBuilder {
     reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
+        .dns_resolver(resolver)
         .user_agent("streamraft")
         .timeout(LIMIT)
+}
+
+/// Whether a password has ended the host of this URL early. A client would then look up a part of that password, and trace it.
+pub(super) fn is_torn(url: &str) -> bool {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let parts = rest.split_once(HOST_ENDS);
+    parts.is_some_and(|(_, after)| after.contains('@'))
 }
 
 /// `HOST:PORT` of a URL or of a host.
@@ -35,7 +52,7 @@ pub(super) fn authority(url: &str) -> String {
         Some((_, rest)) => ("443", rest),
         None => ("443", url),
     };
-    let host = rest.split(['/', '?']).next().unwrap_or(rest);
+    let host = rest.split(HOST_ENDS).next().unwrap_or(rest);
     let host = host.rsplit('@').next().unwrap_or(host);
     // An IPv6 address has colons of its own, in brackets.
     match host.rsplit(']').next().is_some_and(|end| end.contains(':')) {

@@ -50,6 +50,10 @@ impl Kubernetes {
     /// A register in the Lease at this address, or with this name if the address is empty.
     pub(super) fn new(address: &str, name: &str) -> Result<Self, RegisterError> {
         if let Some(address) = address.strip_prefix("//") {
+            if http::is_torn(address) {
+                let text = "kubernetes: an `@` follows the host: write kubernetes://127.0.0.1:8001/default/orders, and percent-encode any password";
+                return Err(RegisterError::new(text));
+            }
             let (server, place) = address.split_once('/').unwrap_or((address, ""));
             let (namespace, lease) = split(place, name);
             let namespace = namespace.unwrap_or("default");
@@ -101,12 +105,13 @@ impl Kubernetes {
             }
         }
         let ca = account.map(|account| account.join(CA));
+        let server = http::authority(url);
         Ok(Self {
-            client: ArcSwap::from_pointee((http::client(ca.as_deref())?, Vec::new())),
+            client: ArcSwap::from_pointee((http::client(ca.as_deref(), &server)?, Vec::new())),
             leases: format!("{url}/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases"),
             namespace: namespace.to_owned(),
             name: name.to_owned(),
-            server: http::authority(url),
+            server,
             account: account.map(Path::to_owned),
             pause: ArcSwapOption::empty(),
             allowed: AtomicU8::new(0),
@@ -124,7 +129,7 @@ impl Kubernetes {
         if let Some(path) = self.account.as_ref().map(|it| it.join(CA))
             && let Ok(roots) = fs::read(&path)
             && roots != self.client.load().1
-            && let Ok(client) = http::client(Some(&path))
+            && let Ok(client) = http::client(Some(&path), &self.server)
         {
             self.client.store(Arc::new((client, roots)));
         }

@@ -4,6 +4,7 @@ mod client;
 mod clouds;
 mod errors;
 mod settings;
+mod store;
 mod trust;
 
 use std::fmt;
@@ -13,95 +14,83 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::path::Path;
-use object_store::{
-    Error, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig, UpdateVersion,
-};
+use arc_swap::ArcSwap;
+use object_store::{Error, ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
 
-use self::client::Client;
-use self::settings::{is_url, wrong};
-use super::{Register, RegisterError, Versioned, http};
+use self::store::Store;
+use super::source::Source;
+use super::{Register, RegisterError, Versioned};
 
 /// A register in an object of S3, Azure Blob Storage or Google Cloud Storage.
 pub(super) struct Object {
-    store: Arc<dyn ObjectStore>,
-    client: Client,
-    path: Path,
-    /// The address, without settings.
-    place: String,
-    server: String,
+    source: Arc<Source>,
+    name: String,
+    store: ArcSwap<Store>,
 }
 
 impl Object {
     /// A register in the object at this address, or with this name if the address names only a bucket.
-    pub(super) fn new(address: &str, name: &str) -> Result<Self, RegisterError> {
-        let (url, query) = address.split_once('?').unwrap_or((address, ""));
-        let Some((scheme, place)) = url.split_once("://") else {
-            return Err(wrong("write s3://bucket/orders"));
-        };
-        let (bucket, path) = place.split_once('/').unwrap_or((place, ""));
-        if bucket.is_empty() {
-            return Err(wrong(format!("write {scheme}://bucket/orders")));
-        }
-        if !is_url(&format!("http://host/{bucket}")) {
-            return Err(wrong(
-                "the name of a bucket has only letters, digits, `-`, `_` and `.`",
-            ));
-        }
-        let path = match path.trim_matches('/') {
-            "" => name,
-            path => path,
-        };
-        let (settings, endpoint) = match scheme {
-            "s3" | "s3a" => clouds::s3(query)?,
-            "gs" => clouds::google(query)?,
-            _ => clouds::azure(bucket, query)?,
-        };
-        settings.check_lines()?;
-        let client = Client::new(&settings, &endpoint)?;
-        // The user of a register repeats what has failed.
-        let retry = RetryConfig {
-            max_retries: 0,
-            ..RetryConfig::default()
-        };
-        // The three builders have the same methods, but no trait.
-        macro_rules! build {
-            ($builder:ty) => {{
-                let mut builder = <$builder>::new().with_url(format!("{scheme}://{bucket}"));
-                for (key, setting) in settings.iter() {
-                    if let Ok(key) = key.parse() {
-                        builder = builder.with_config(key, &setting.value);
-                    }
-                }
-                let builder = builder.with_http_connector(client.clone());
-                let store = builder.with_retry(retry).build();
-                Arc::new(store.map_err(|error| wrong(errors::cause(&error)))?)
-            }};
-        }
-        let store: Arc<dyn ObjectStore> = match scheme {
-            "s3" | "s3a" => build!(AmazonS3Builder),
-            "gs" => build!(GoogleCloudStorageBuilder),
-            _ => build!(MicrosoftAzureBuilder),
-        };
+    pub(super) fn new(source: Arc<Source>, name: &str) -> Result<Self, RegisterError> {
         Ok(Self {
-            store,
-            client,
-            path: Path::from(path),
-            place: format!("{scheme}://{bucket}/{path}"),
-            server: http::authority(&endpoint),
+            store: ArcSwap::from_pointee(Store::new(&source.first, name)?),
+            name: name.to_owned(),
+            source,
         })
     }
 
     /// `HOST:PORT` of the store.
-    pub(super) fn server(&self) -> &str {
-        &self.server
+    pub(super) fn server(&self) -> String {
+        self.store.load().server.clone()
+    }
+
+    #[cfg(feature = "tcp")]
+    pub(super) fn place(&self) -> String {
+        self.store.load().place.clone()
+    }
+
+    /// See [`Store::put`].
+    #[cfg(feature = "codec")]
+    pub(super) async fn put(
+        &self,
+        before: Option<String>,
+        value: Vec<u8>,
+    ) -> Result<Option<String>, RegisterError> {
+        self.store()?.put(before, value).await
+    }
+
+    /// The store with the credentials and CAs of this moment. Each request is signed, so each one needs them.
+    fn store(&self) -> Result<Arc<Store>, RegisterError> {
+        let old = self.store.load_full();
+        let address = self.source.reread().filter(|it| *it != old.address);
+        if address.is_none() && !old.has_new_cas() {
+            return Ok(old);
+        }
+        let new = Store::new(address.as_ref().unwrap_or(&old.address), &self.name);
+        let new = match (new, address) {
+            (Ok(new), _) if new.differs_only_in_credentials(&old) => Arc::new(new),
+            (_, None) => return Ok(old),
+            (Ok(_), Some(_)) => return Err(self.source.moved()),
+            (Err(error), Some(_)) => return Err(self.source.unusable(error)),
+        };
+        self.store.store(Arc::clone(&new));
+        Ok(new)
+    }
+}
+
+impl Store {
+    async fn get(&self) -> Result<Option<Versioned>, RegisterError> {
+        let explain = |error| self.explain(&error);
+        let found = match self.send(self.objects.get(&self.path)).await {
+            Err(error @ Error::NotFound { .. }) if !errors::is_obstacle(&error) => return Ok(None),
+            found => found.map_err(explain)?,
+        };
+        let version = version(found.meta.e_tag.clone(), found.meta.version.clone());
+        let value = found.bytes().await.map_err(explain)?.to_vec();
+        Ok(Some(Versioned { version, value }))
     }
 
     /// A swap in one request. In `MinIO`, it also writes if the object was deleted.
-    pub(super) async fn put(
+    async fn put(
         &self,
         before: Option<String>,
         value: Vec<u8>,
@@ -122,7 +111,7 @@ impl Object {
             }
         };
         let payload = PutPayload::from(value);
-        let put = self.store.put_opts(&self.path, payload, mode.into());
+        let put = self.objects.put_opts(&self.path, payload, mode.into());
         match self.send(put).await {
             Ok(put) => Ok(Some(version(put.e_tag, put.version))),
             Err(error) if errors::is_obstacle(&error) => Err(self.explain(&error)),
@@ -178,14 +167,7 @@ impl Register for Object {
     type Error = RegisterError;
 
     async fn read(&self) -> Result<Option<Versioned>, RegisterError> {
-        let explain = |error| self.explain(&error);
-        let found = match self.send(self.store.get(&self.path)).await {
-            Err(error @ Error::NotFound { .. }) if !errors::is_obstacle(&error) => return Ok(None),
-            found => found.map_err(explain)?,
-        };
-        let version = version(found.meta.e_tag.clone(), found.meta.version.clone());
-        let value = found.bytes().await.map_err(explain)?.to_vec();
-        Ok(Some(Versioned { version, value }))
+        self.store()?.get().await
     }
 
     async fn swap(
@@ -193,17 +175,20 @@ impl Register for Object {
         before: Option<String>,
         value: Vec<u8>,
     ) -> Result<Option<String>, RegisterError> {
+        let store = self.store()?;
         // MinIO ignores the condition if there is no object. After a deletion, a replica with an old version would then lead beside
         // the leader. Looking first leaves only the moment between these two requests for that.
-        if before.is_some() && self.client.may_be_minio() && self.read().await?.is_none() {
+        if before.is_some() && store.client.may_be_minio() && store.get().await?.is_none() {
             return Ok(None);
         }
-        self.put(before, value).await
+        store.put(before, value).await
     }
 }
 
 impl fmt::Debug for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Object").field(&self.place).finish()
+        f.debug_tuple("Object")
+            .field(&self.store.load().place)
+            .finish()
     }
 }

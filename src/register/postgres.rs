@@ -2,41 +2,73 @@
 
 mod certificate;
 mod connection;
+mod dial;
 mod failure;
+mod forms;
+mod hosts;
 mod settings;
 mod sslmode;
 
+use std::error::Error;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::pin::Pin;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::timeout;
 
 use self::connection::Connection;
-use self::failure::Failure;
+use self::dial::{Dial, Refusal, Server};
+use self::failure::{Failure, explain};
 use self::settings::Settings;
-use super::{Register, RegisterError, Versioned, hex, new_version};
+use super::source::Source;
+use super::{Register, RegisterError, Versioned, hex};
+use crate::clock::seed;
 
 /// An operation fails after this time.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// The server ends a statement after this time, even if nobody waits for it any more.
-const STATEMENT_LIMIT: Duration = Duration::from_secs(8);
+static OPERATION: LazyLock<String> = LazyLock::new(|| {
+    let lines = include_str!("postgres/operation.sql").lines();
+    let lines = lines.map(str::trim).filter(|line| !line.starts_with("--"));
+    Vec::from_iter(lines).join("\n")
+});
 
-/// The server waits for a lock for so long. Meanwhile each repeated try takes one more of its connections.
-const LOCK_LIMIT: Duration = Duration::from_secs(3);
+type Password = Pin<Box<dyn Future<Output = Result<String, Box<dyn Error + Send + Sync>>> + Send>>;
 
 /// A register in a row of Postgres.
 pub(super) struct Postgres {
+    source: Arc<Source>,
+    pub(super) name: String,
+    /// The beginning of each version that this value writes.
+    writer: String,
+    /// Supplies the password for each new connection, in place of the one in the address.
+    pub(super) password: Option<Arc<dyn Fn() -> Password + Send + Sync>>,
+    state: Mutex<State>,
+}
+
+/// What operations leave for later ones. It is never locked across an `await`.
+struct State {
+    /// From the newest valid address.
     settings: Arc<Settings>,
-    name: String,
-    /// This replica has seen a table. If it is gone, somebody has dropped it, and a leader may still run.
-    has_seen_table: AtomicBool,
-    /// The log has named the tables whose services are unknown.
-    has_warned: AtomicBool,
     /// A connection without a running operation.
-    idle: Mutex<Option<Connection>>,
+    idle: Option<Session>,
+    last_server: Option<Server>,
+    /// This replica has seen a table. If it is gone, somebody has dropped it, and a leader may still run.
+    has_seen_table: bool,
+    /// The log has named the tables whose services are unknown.
+    has_warned: bool,
+    /// The first user that has found the row, and the schema in which that user found it last.
+    home: Option<(String, String)>,
+    /// A version of this writer that has reached the synchronous standby, if there is one.
+    confirmed: String,
+}
+
+/// A connection, with the server and the user that it was opened for.
+struct Session {
+    connection: Connection,
+    server: String,
+    user: String,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -47,74 +79,151 @@ enum Operation<'a> {
 
 impl Postgres {
     /// A register in the row `name`. Connects at the first operation.
-    pub(super) fn new(address: &str, name: &str) -> Result<Self, RegisterError> {
-        let settings = Settings::parse(address).map_err(|text| {
+    pub(super) fn new(source: Arc<Source>, name: &str) -> Result<Self, RegisterError> {
+        let settings = Settings::parse(&source.first).map_err(|text| {
             RegisterError::new(format!("postgres: {}", failure::one_line(&text)))
         })?;
+        for warning in &settings.warnings {
+            let warning = source.mask(&failure::one_line(warning));
+            tracing::warn!("the register in Postgres: {warning}");
+        }
         Ok(Self {
-            settings: Arc::new(settings),
+            source,
             name: name.to_owned(),
-            has_seen_table: AtomicBool::new(false),
-            has_warned: AtomicBool::new(false),
-            idle: Mutex::new(None),
+            writer: format!("{:016x}", seed()),
+            password: None,
+            state: Mutex::new(State {
+                settings: Arc::new(settings),
+                idle: None,
+                last_server: None,
+                has_seen_table: false,
+                has_warned: false,
+                home: None,
+                confirmed: String::new(),
+            }),
         })
     }
 
-    /// The first server, as `HOST:PORT`.
-    pub(super) fn server(&self) -> Option<String> {
-        self.settings.server()
+    /// The servers as `HOST:PORT`, without Unix sockets. None at all if the first one is a Unix socket.
+    pub(super) fn servers(&self) -> Vec<String> {
+        let settings = self.settings();
+        let hosts = settings.hosts.iter().take_while(|host| !host.is_unix());
+        hosts.map(ToString::to_string).collect()
+    }
+
+    pub(super) fn close_idle_connection(&self) {
+        let idle = self.state().idle.take();
+        if let Some(session) = idle {
+            session.connection.close();
+        }
     }
 
     /// Returns `VALUE VERSION` for a read, and the new version for a swap. `None`: no value, or a conflict.
     async fn run(&self, operation: Operation<'_>) -> Result<Option<String>, RegisterError> {
-        let done = timeout(LIMIT, self.run_with_retry(operation)).await;
-        done.unwrap_or(Err(Failure::Silent))
-            .map_err(|failure| failure.explain(&self.settings))
+        let mut server = hosts::list(&self.settings().hosts);
+        let done = timeout(LIMIT, self.run_with_retry(operation, &mut server)).await;
+        done.unwrap_or_else(|_| Err(self.explain(&server, Failure::Silent(LIMIT))))
     }
 
-    async fn run_with_retry(&self, operation: Operation<'_>) -> Result<Option<String>, Failure> {
-        let idle = self.idle().take();
+    /// Sets `server` to the one that the operation waits for.
+    async fn run_with_retry(
+        &self,
+        operation: Operation<'_>,
+        server: &mut String,
+    ) -> Result<Option<String>, RegisterError> {
+        let idle = self.state().idle.take();
         let mut lost = None;
-        if let Some(mut connection) = idle
-            && connection.is_alive().await
+        if let Some(mut session) = idle
+            && session.connection.is_alive().await
         {
-            match self.run_on(connection, operation).await {
-                Err(failure) if failure.is_disconnect() => lost = Some(failure),
-                done => return done,
+            let all_servers = std::mem::replace(server, session.server.clone());
+            match self.run_on(session, operation).await {
+                Err(failure) if failure.is_disconnect() => {
+                    lost = Some(self.explain(server, failure))
+                }
+                done => return done.map_err(|failure| self.explain(server, failure)),
             }
+            *server = all_servers;
         }
-        let connection = Connection::open(self.settings.clone()).await?;
-        match (self.run_on(connection, operation).await?, lost) {
+        let session = self.connect().await?;
+        server.clone_from(&session.server);
+        match (self.run_on(session, operation).await, lost) {
             // The first try may have been carried out, and have caused this conflict.
-            (None, Some(failure)) if operation != Operation::Read => Err(failure),
-            (answer, _) => Ok(answer),
+            (Ok(None), Some(error)) if operation != Operation::Read => Err(error),
+            (done, _) => done.map_err(|failure| self.explain(server, failure)),
         }
+    }
+
+    /// Opens a connection with the credentials and certificates of this moment.
+    async fn connect(&self) -> Result<Session, RegisterError> {
+        let settings = self.renew_settings()?;
+        let mut config = settings.config.clone();
+        if let Some(password) = &self.password {
+            config.password(password().await.map_err(|error| {
+                let failure = Failure::Local(format!("the callback gave no password: {error}"));
+                self.explain(&hosts::list(&settings.hosts), failure)
+            })?);
+        }
+        let last = self.state().last_server.clone();
+        let dial = Dial {
+            settings: &settings,
+            config,
+            tls: settings.tls(),
+            last,
+        };
+        let connected = dial.run().await;
+        let (connection, server) = connected.map_err(|refusals| explain(&refusals, &settings))?;
+        let session = Session {
+            connection,
+            server: server.host.to_string(),
+            user: settings.config.get_user().unwrap_or_default().to_owned(),
+        };
+        self.state().last_server = Some(server);
+        Ok(session)
+    }
+
+    fn renew_settings(&self) -> Result<Arc<Settings>, RegisterError> {
+        let old = self.settings();
+        let Some(address) = self.source.reread().filter(|it| *it != old.address) else {
+            return Ok(old);
+        };
+        let new = Settings::parse(&address);
+        let new = Arc::new(new.map_err(|text| self.source.unusable(failure::one_line(&text)))?);
+        if !new.differs_only_in_credentials(&old) {
+            return Err(self.source.moved());
+        }
+        self.state().settings = Arc::clone(&new);
+        Ok(new)
     }
 
     /// Keeps the connection only after a success. After an error, a new one may reach another server or get other settings.
     async fn run_on(
         &self,
-        mut connection: Connection,
+        mut session: Session,
         operation: Operation<'_>,
     ) -> Result<Option<String>, Failure> {
-        let mut query = async || {
-            let done = connection.query(&self.sql(operation)).await;
-            if done.as_ref().err().is_none_or(Failure::shows_table) {
-                self.has_seen_table.store(true, Ordering::Relaxed);
-            }
-            done
-        };
-        let row = match query().await {
-            Err(failure) if failure.is_race() => query().await?,
+        let row = match self.transact(&mut session, operation).await {
+            Err(failure) if failure.is_race() => self.transact(&mut session, operation).await?,
             done => done?,
         };
-        *self.idle() = Some(connection);
         let column = |index: usize| {
-            row.try_get(index)
-                .map(|text| text.filter(|text| !text.is_empty()))
+            let text = row.try_get(index);
+            text.map(|text| text.filter(|text| !text.is_empty()))
         };
-        if let Some(tables) = column(1)?
-            && !self.has_warned.swap(true, Ordering::Relaxed)
+        let (answer, unknown, schema) = (column(0)?, column(1)?, column(2)?);
+        let mut state = self.state();
+        if let Some(answer) = answer {
+            let version = answer.split_once(' ').map_or(answer, |(_, it)| it);
+            version.clone_into(&mut state.confirmed);
+            if (state.home.as_ref()).is_none_or(|(user, _)| *user == session.user) {
+                state.home = schema.map(|schema| (session.user.clone(), schema.to_owned()));
+            }
+        }
+        if let Some(spare) = state.idle.replace(session) {
+            spare.connection.close();
+        }
+        if let Some(tables) = unknown
+            && !std::mem::replace(&mut state.has_warned, true)
         {
             tracing::warn!(
                 "the register in Postgres: this user cannot tell whether {tables} has a row for {:?}, too. If replicas of this \
@@ -122,56 +231,66 @@ impl Postgres {
                 self.name
             );
         }
-        Ok(column(0)?.map(str::to_owned))
+        Ok(answer.map(str::to_owned))
     }
 
-    fn idle(&self) -> MutexGuard<'_, Option<Connection>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The statements of an operation. They are one transaction, because they are sent as one message.
-    fn sql(&self, operation: Operation<'_>) -> String {
+    async fn transact(
+        &self,
+        session: &mut Session,
+        operation: Operation<'_>,
+    ) -> Result<tokio_postgres::SimpleQueryRow, Failure> {
         let (verb, before, value) = match operation {
             Operation::Read => ("read", None, &[][..]),
             Operation::Swap(None, value) => ("insert", None, value),
             Operation::Swap(before, value) => ("update", before, value),
         };
-        let is_new = before.is_none() && !self.has_seen_table.load(Ordering::Relaxed);
-        let arguments = [
+        let (is_new, confirmed, home) = {
+            let state = self.state();
+            let home = state.home.clone().filter(|(user, _)| *user != session.user);
+            let is_new = before.is_none() && !state.has_seen_table;
+            (is_new, state.confirmed.clone(), home.unwrap_or_default().1)
+        };
+        let (version, value) = (
+            format!("{}{:016x}", self.writer, seed()),
+            hex::encode(value),
+        );
+        let mut arguments = vec![
             ("streamraft.name", &*self.name),
             ("streamraft.operation", verb),
             ("streamraft.before", before.unwrap_or_default()),
-            ("streamraft.version", &new_version()),
-            ("streamraft.value", &hex::encode(value)),
-            ("streamraft.is_new", &is_new.to_string()),
+            ("streamraft.version", &version),
+            ("streamraft.value", &value),
+            ("streamraft.is_new", if is_new { "true" } else { "false" }),
+            ("streamraft.writer", &self.writer),
+            ("streamraft.confirmed", &confirmed),
+            ("streamraft.home", &home),
         ];
-        let path = self.settings.search_path.as_deref();
-        let arguments = arguments
-            .into_iter()
-            .chain(path.map(|path| ("search_path", path)));
-        let arguments = arguments
-            .map(|(name, value)| format!("set_config('{name}', {}, true) is null", text(value)));
-        let lines = include_str!("postgres/operation.sql")
-            .lines()
-            .map(str::trim);
-        // With a stricter isolation level, a statement would not see what was committed while it waited for the lock.
-        format!(
-            "set transaction isolation level read committed; set local synchronous_commit = on; \
-             set local statement_timeout = {}; set local lock_timeout = {}; select {}; {}",
-            STATEMENT_LIMIT.as_millis(),
-            LOCK_LIMIT.as_millis(),
-            Vec::from_iter(arguments).join(", "),
-            Vec::from_iter(lines.filter(|line| !line.starts_with("--"))).join("\n"),
-        )
+        let settings = self.settings();
+        arguments.extend(
+            settings
+                .search_path
+                .as_deref()
+                .map(|it| ("search_path", it)),
+        );
+        let done = session.connection.transact(&arguments, &OPERATION).await;
+        if done.as_ref().err().is_none_or(Failure::shows_table) {
+            self.state().has_seen_table = true;
+        }
+        done
     }
-}
 
-/// A text as SQL. In hexadecimal digits, no text can end the statement.
-fn text(text: &str) -> String {
-    format!(
-        "convert_from(decode('{}', 'hex'), 'UTF8')",
-        hex::encode(text.as_bytes())
-    )
+    fn explain(&self, server: &str, failure: Failure) -> RegisterError {
+        let server = server.to_owned();
+        explain(&[Refusal { server, failure }], &self.settings())
+    }
+
+    fn settings(&self) -> Arc<Settings> {
+        Arc::clone(&self.state().settings)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Register for Postgres {
@@ -198,7 +317,7 @@ impl Register for Postgres {
 impl fmt::Debug for Postgres {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Postgres")
-            .field("server", &self.server())
+            .field("servers", &self.servers())
             .field("name", &self.name)
             .finish_non_exhaustive()
     }

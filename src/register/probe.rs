@@ -77,6 +77,11 @@ impl Probe {
         self.step == Step::Passed
     }
 
+    #[cfg(feature = "tcp")]
+    pub(crate) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
     /// The rule that the register breaks, with the cure.
     pub(crate) fn broken_rule(&self) -> Option<&'static str> {
         match self.step {

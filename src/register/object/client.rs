@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use http::Uri;
 use http::header::{CONNECTION, HeaderMap, HeaderValue};
 use humantime_serde::re::humantime::parse_duration;
 use object_store::ClientOptions;
@@ -15,11 +16,12 @@ use reqwest::{ClientBuilder, Method, NoProxy, Proxy};
 use super::settings::{Settings, flag, wrong};
 use super::{errors, trust};
 use crate::register::RegisterError;
-use crate::register::http::{authority, builder, in_full};
+use crate::register::http::{Resolver, authority, builder, in_full, is_torn};
 
 #[derive(Clone, Debug)]
 pub(super) struct Client {
     http: reqwest::Client,
+    resolver: Arc<Resolver>,
     /// Empty until the store has answered.
     is_minio: Arc<OnceLock<bool>>,
 }
@@ -28,9 +30,11 @@ impl Client {
     pub(super) fn new(settings: &Settings, endpoint: &str) -> Result<Self, RegisterError> {
         let is_plain = endpoint.starts_with("http:");
         warn_of_unsupported(settings, is_plain);
-        let http = with_options(builder(trust::config(settings, is_plain)?), settings);
+        let (tls, resolver) = (trust::config(settings, is_plain)?, Arc::default());
+        let http = with_options(builder(tls, Arc::clone(&resolver)), settings);
         Ok(Self {
             http: http.build().map_err(|error| wrong(in_full(&error)))?,
+            resolver,
             is_minio: Arc::default(),
         })
     }
@@ -60,8 +64,10 @@ impl HttpService for Client {
             let close = HeaderValue::from_static("close");
             request.headers_mut().insert(CONNECTION, close);
         }
+        remove_user_info(request.uri_mut());
         // This is the store, or a server that gives out credentials.
         let server = authority(&request.uri().to_string());
+        self.resolver.expect(&server);
         let unanswered = |error| errors::unanswered(&server, &error);
         let answer = self.http.call(request).await.map_err(unanswered)?;
         if is_from_minio(answer.headers()) {
@@ -74,6 +80,16 @@ impl HttpService for Client {
         let body = body.bytes().await.map_err(unanswered)?;
         let summary = errors::summary(&server, &String::from_utf8_lossy(&body));
         Ok(HttpResponse::from_parts(head, summary.into()))
+    }
+}
+
+/// A `user:password@` in an endpoint is never sent, but the HTTP client would trace it.
+fn remove_user_info(uri: &mut Uri) {
+    let host = uri.authority().and_then(|it| it.as_str().rsplit_once('@'));
+    if let Some(Ok(host)) = host.map(|(_, host)| host.parse()) {
+        let mut parts = uri.clone().into_parts();
+        parts.authority = Some(host);
+        *uri = Uri::from_parts(parts).unwrap_or_else(|_| uri.clone());
     }
 }
 
@@ -106,7 +122,7 @@ fn with_options(mut http: ClientBuilder, settings: &Settings) -> ClientBuilder {
     if let Some(agent) = settings.get("user_agent") {
         http = http.user_agent(&agent.value);
     }
-    let proxy = |url: &str| Proxy::all(url).ok();
+    let proxy = |url: &str| Proxy::all(url).ok().filter(|_| !is_torn(url));
     if let Some(proxy) = settings.option("proxy_url", "write http://host:port", proxy) {
         let excluded = settings.get("proxy_excludes");
         let excluded = excluded.and_then(|hosts| NoProxy::from_string(&hosts.value));
@@ -121,7 +137,7 @@ fn warn_of_unsupported(settings: &Settings, is_plain: bool) {
         let is_off = flag(&setting.value) == Some(false);
         setting.ignore(match key {
             "allow_http" if is_off && is_plain => "write an endpoint with https:// instead",
-            "randomize_addresses" if !is_off => "a register tries addresses in the system's order",
+            "randomize_addresses" if !is_off => "a register prefers the address that has worked",
             "http1_only" if is_off => HTTP1,
             _ if key.starts_with("http2_") && !is_off => HTTP1,
             _ => continue,

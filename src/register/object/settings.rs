@@ -5,6 +5,8 @@ use std::str::FromStr;
 use std::{env, fmt};
 
 use crate::register::RegisterError;
+use crate::register::http::is_torn;
+use crate::register::mask::is_credential;
 
 /// These settings may have several lines. Any other one may end up in a header, where a line break makes `object_store` panic.
 const LONG: [&str; 3] = [
@@ -47,6 +49,8 @@ impl Settings {
                 }
             }
         }
+        // An unknown setting may be the rest of a secret that holds an `&`.
+        let mut may_be_secret = false;
         for setting in query.split('&').filter(|setting| !setting.is_empty()) {
             let Some((name, value)) = setting.split_once('=') else {
                 return Err(wrong("a setting has no value: write ?region=eu-central-1"));
@@ -56,8 +60,12 @@ impl Settings {
                     true => ": put the signature into AZURE_STORAGE_SAS_TOKEN",
                     false => "",
                 };
-                return Err(wrong(format!("there is no setting {name:?}{cure}")));
+                return Err(wrong(match may_be_secret {
+                    true => format!("there is no setting for a name after a credential{cure}"),
+                    false => format!("there is no setting {name:?}{cure}"),
+                }));
             };
+            may_be_secret |= is_credential(name) || value.contains("://") && !is_url(value);
             settings.set(key, name.trim(), value);
         }
         Ok(settings)
@@ -102,6 +110,23 @@ impl Settings {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &Setting)> {
         self.0.iter().map(|(key, setting)| (key.as_str(), setting))
+    }
+
+    /// The settings that say where the object is and how to reach it: all but the credentials.
+    pub(super) fn without_credentials(&self) -> Vec<(String, String)> {
+        let identities = [
+            "access_key_id",
+            "client_id",
+            "service_account",
+            "credentials",
+        ];
+        let is_identity = |key: &str| identities.iter().any(|it| key.ends_with(it));
+        let others = self
+            .iter()
+            .filter(|(key, _)| !is_credential(key) && !is_identity(key));
+        others
+            .map(|(key, it)| (key.to_owned(), it.value.clone()))
+            .collect()
     }
 
     pub(super) fn check_lines(&self) -> Result<(), RegisterError> {
@@ -153,7 +178,7 @@ impl Setting {
     /// The value, if it is a URL.
     pub(super) fn url(&self) -> Result<&str, RegisterError> {
         let value = &self.value;
-        if is_url(value) {
+        if is_url(value) && !is_torn(value) {
             return Ok(value);
         }
         let is_host = !value.contains(":/") && is_url(&format!("http://{value}"));

@@ -1,18 +1,21 @@
 //! A connection that needs no task: its user polls it.
 
 use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::task::Poll;
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures_util::future::try_join3;
 use tokio::time::{Instant, timeout};
-use tokio_postgres::config::TargetSessionAttrs;
-use tokio_postgres::{Client, Error, SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::tls::MakeTlsConnect;
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{
+    AsyncMessage, Client, Config, Error, SimpleQueryMessage, SimpleQueryRow, Socket,
+};
 use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_rustls::rustls::ClientConfig;
 
-use super::failure::{Failure, in_full};
-use super::settings::Settings;
+use super::failure::Failure;
 use crate::blocking;
 
 /// After this time without a query, a connection is tested before its use. A leader writes more often.
@@ -21,76 +24,144 @@ const STALE: Duration = Duration::from_secs(15);
 /// The test of an idle connection may take this much longer than its fastest query.
 const GRACE: Duration = Duration::from_millis(50);
 
+/// - With a stricter isolation level, a statement would not see what was committed while it waited for a lock.
+/// - The only sign of a cancelled commit is a warning, which a role's `client_min_messages` could suppress.
+/// - The timeouts end a statement that nobody waits for any more. Until then, each retry occupies one more connection of the server.
+const BEGIN: &str = "begin isolation level read committed; set local synchronous_commit = on; \
+    set local client_min_messages = warning; set local statement_timeout = 8000; set local lock_timeout = 3000";
+
+/// Fails unless the server accepts writes.
+const REQUIRE_PRIMARY: &str = "do $$ begin \
+    if pg_is_in_recovery() then \
+      raise 'this server is a standby, which can lose writes' using hint = 'give the address of the primary'; \
+    elsif current_setting('transaction_read_only')::bool then \
+      raise 'the database is read-only for this user' using hint = 'switch off default_transaction_read_only for the role, \
+        the database or the server. A provider may set it when the disk is full'; \
+    end if; end $$";
+
+type Driver =
+    tokio_postgres::Connection<Socket, <MakeRustlsConnect as MakeTlsConnect<Socket>>::Stream>;
+
 pub(super) struct Connection {
     client: Client,
     /// Carries the messages of the client.
-    driver: Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>,
+    driver: Box<Driver>,
     used_at: Instant,
     /// The time of the fastest query, up to a limit.
     fastest: Duration,
 }
 
 impl Connection {
-    /// Connects on another thread. Hashing the password takes 0.4 s in a debug build, which would cost a leader its lease.
-    pub(super) async fn open(settings: Arc<Settings>) -> Result<Self, Failure> {
-        let opened = blocking::drive("streamraft-postgres", async move {
-            Self::connect(&settings).await
-        });
-        opened
-            .await
-            .map_err(|error| Failure::Local(format!("no thread to connect with: {error}")))?
-    }
-
-    async fn connect(settings: &Settings) -> Result<Self, Failure> {
-        let tls = MakeRustlsConnect::new(settings.tls());
-        let (client, driver) = match settings.config.connect(tls.clone()).await {
-            // The operation finds out whether this is a standby or a read-only database.
-            Err(error) if in_full(&error).contains("does not allow writes") => {
-                let mut config = settings.config.clone();
-                config.target_session_attrs(TargetSessionAttrs::Any);
-                config.connect(tls).await?
-            }
-            connected => connected?,
-        };
-        Ok(Self {
+    /// Connects to the one host in `config`, which must be a primary.
+    pub(super) async fn open(config: Config, tls: ClientConfig) -> Result<Self, Failure> {
+        // Hashing the password takes 0.4 s in a debug build, which would cost a leader its lease if it ran on the caller's thread.
+        let connect = async move { config.connect(MakeRustlsConnect::new(tls)).await };
+        let connected = blocking::drive("streamraft-postgres", connect).await;
+        let no_thread = |error| Failure::Local(format!("no thread to connect with: {error}"));
+        let (client, driver) = connected.map_err(no_thread)??;
+        let mut connection = Self {
             client,
-            driver: Box::pin(driver),
+            driver: Box::new(driver),
             used_at: Instant::now(),
             fastest: GRACE * 5,
-        })
+        };
+        // A standby refuses any statement at the level `serializable`, with a less helpful error.
+        let check = format!("set transaction isolation level read committed; {REQUIRE_PRIMARY}");
+        connection.execute(&check).await?;
+        Ok(connection)
     }
 
-    /// The server may have closed an idle connection. Or a NAT has forgotten it, and drops its packets without a word.
+    /// The server may have closed an idle connection. Or a NAT has forgotten it, and silently drops its packets.
     pub(super) async fn is_alive(&mut self) -> bool {
         if self.used_at.elapsed() < STALE {
-            return poll_fn(|cx| Poll::Ready(self.driver.as_mut().poll(cx).is_pending())).await;
+            return poll_fn(|cx| Poll::Ready(self.driver.poll_message(cx).is_pending())).await;
         }
-        let answer = timeout(self.fastest + GRACE, self.query("select")).await;
-        matches!(answer, Ok(Ok(_)))
+        let answer = timeout(self.fastest + GRACE, self.execute("select")).await;
+        matches!(answer, Ok(Ok(())))
     }
 
-    /// Sends statements as one message, and returns the last row.
-    pub(super) async fn query(&mut self, sql: &str) -> Result<SimpleQueryRow, Failure> {
+    /// Runs `sql` in one transaction and one round trip, and returns the last row.
+    ///
+    /// `sql` reads its `arguments` with `current_setting`. They are bound as parameters, because the server logs the text of a
+    /// statement that fails.
+    pub(super) async fn transact(
+        &mut self,
+        arguments: &[(&str, &str)],
+        sql: &str,
+    ) -> Result<SimpleQueryRow, Failure> {
+        let setters = (1..).zip(arguments);
+        let setters =
+            setters.map(|(n, (name, _))| format!("set_config('{name}', ${n}, true) is null"));
+        let set = format!("select {}", Vec::from_iter(setters).join(", "));
+        let values = arguments.iter();
+        let values = Vec::from_iter(values.map(|(_, it)| (it as &(dyn ToSql + Sync), Type::TEXT)));
+        // All locks are taken and released within this one message, so a client that stalls cannot block the other replicas.
+        let work = format!("{REQUIRE_PRIMARY}; {sql}; commit");
         self.used_at = Instant::now();
-        let mut query = pin!(self.client.simple_query(sql));
-        let messages = poll_fn(|cx| {
-            let driver = self.driver.as_mut().poll(cx);
-            // The answer may have come just before the end of the connection.
-            match (query.as_mut().poll(cx), driver) {
-                (Poll::Ready(done), _) => Poll::Ready(done),
-                (Poll::Pending, Poll::Ready(end)) => Poll::Ready(end.map(|()| Vec::new())),
-                (Poll::Pending, Poll::Pending) => Poll::Pending,
+        let pipeline = try_join3(
+            self.client.batch_execute(BEGIN),
+            self.client.query_typed(&set, &values),
+            self.client.simple_query(&work),
+        );
+        let messages = match drive(&mut self.driver, pipeline).await {
+            Ok((_, _, messages)) => messages,
+            Err(failure) => {
+                // A pooler would have to discard a connection that is left in a failed transaction.
+                if !failure.is_disconnect() {
+                    self.execute("rollback").await?;
+                }
+                return Err(failure);
             }
+        };
+        let row = messages.into_iter().rev().find_map(|it| match it {
+            SimpleQueryMessage::Row(row) => Some(row),
+            _ => None,
         });
-        let row = messages
-            .await?
-            .into_iter()
-            .rev()
-            .find_map(|message| match message {
-                SimpleQueryMessage::Row(row) => Some(row),
-                _ => None,
-            });
-        self.fastest = self.fastest.min(self.used_at.elapsed());
         row.ok_or(Failure::Closed)
     }
+
+    /// Says goodbye if that needs no waiting. Otherwise a server or a pooler logs an unexpected end of the connection.
+    pub(super) fn close(mut self) {
+        drop(self.client);
+        let mut cx = Context::from_waker(Waker::noop());
+        let _ = self.driver.poll_message(&mut cx);
+    }
+
+    async fn execute(&mut self, sql: &str) -> Result<(), Failure> {
+        self.used_at = Instant::now();
+        drive(&mut self.driver, self.client.batch_execute(sql)).await?;
+        self.fastest = self.fastest.min(self.used_at.elapsed());
+        Ok(())
+    }
+}
+
+/// Polls a request together with the connection that carries it.
+async fn drive<T>(
+    driver: &mut Driver,
+    request: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Failure> {
+    let mut request = pin!(request);
+    poll_fn(|cx| {
+        let end = loop {
+            match driver.poll_message(cx) {
+                // If a commit that waits for the synchronous standby is cancelled, Postgres warns and then reports success. A failover
+                // would lose that write. The server may translate the warning, but not the name of the routine.
+                Poll::Ready(Some(Ok(AsyncMessage::Notice(notice))))
+                    if notice.routine() == Some("SyncRepWaitForLSN") =>
+                {
+                    return Poll::Ready(Err(Failure::Unreplicated));
+                }
+                Poll::Ready(Some(Ok(_))) => {}
+                Poll::Ready(Some(Err(error))) => break Poll::Ready(Err(error.into())),
+                Poll::Ready(None) => break Poll::Ready(Err(Failure::Closed)),
+                Poll::Pending => break Poll::Pending,
+            }
+        };
+        // The answer may have come just before the end of the connection.
+        match request.as_mut().poll(cx) {
+            Poll::Ready(done) => Poll::Ready(Ok(done?)),
+            Poll::Pending => end,
+        }
+    })
+    .await
 }

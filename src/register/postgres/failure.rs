@@ -1,11 +1,13 @@
 //! Why an operation failed, and the cure.
 
 use std::error::Error as _;
+use std::io;
+use std::time::Duration;
 
 use tokio_postgres::Error;
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
-use super::LIMIT;
+use super::dial::Refusal;
 use super::settings::Settings;
 use crate::register::RegisterError;
 
@@ -65,7 +67,10 @@ const CURES: &[(&str, &str)] = &[
 pub(super) enum Failure {
     Database(Error),
     Closed,
-    Silent,
+    Silent(Duration),
+    Dns(io::Error),
+    /// The commit was cancelled while it waited for the synchronous standby.
+    Unreplicated,
     Local(String),
 }
 
@@ -85,7 +90,21 @@ impl Failure {
 
     /// Whether the connection has ended. pgbouncer ends it with each of its errors, which have no parsed severity.
     pub(super) fn is_disconnect(&self) -> bool {
-        self.of_server().and_then(DbError::parsed_severity) != Some(Severity::Error)
+        !matches!(self, Self::Unreplicated)
+            && self.of_server().and_then(DbError::parsed_severity) != Some(Severity::Error)
+    }
+
+    /// Whether a server has answered, if only with a certificate or a request for a password.
+    pub(super) fn is_answer(&self) -> bool {
+        let Self::Database(error) = self else {
+            return false;
+        };
+        let cause = error.source().and_then(|it| it.downcast_ref::<io::Error>());
+        cause.is_none_or(|cause| cause.raw_os_error().is_none())
+    }
+
+    pub(super) const fn is_timeout(&self) -> bool {
+        matches!(self, Self::Silent(_))
     }
 
     /// Whether somebody has created or dropped a table without the lock, such as a replica of an earlier release. Nothing was written.
@@ -103,18 +122,23 @@ impl Failure {
     /// Whether the failure proves that a table exists, or has existed.
     pub(super) fn shows_table(&self) -> bool {
         self.is_race()
+            || matches!(self, Self::Unreplicated)
             || self
                 .of_server()
                 .is_some_and(|error| error.code().code() == TABLE_UNUSABLE)
     }
 
-    pub(super) fn explain(&self, settings: &Settings) -> RegisterError {
-        let text = match self {
+    fn describe(&self, settings: &Settings) -> String {
+        match self {
             Self::Closed => "the server closed the connection".to_owned(),
-            Self::Silent => format!(
-                "no answer within {LIMIT:?}: check the host, the port and the firewall. With a pooler, check that pgbouncer reaches \
+            Self::Silent(limit) => format!(
+                "no answer within {limit:?}: check the host, the port and the firewall. With a pooler, check that pgbouncer reaches \
                  Postgres and has a free connection"
             ),
+            Self::Dns(error) => format!("{error}: check the host's name, and this machine's DNS"),
+            Self::Unreplicated => "the commit was cancelled before the synchronous standby confirmed it, so a failover may lose \
+                the write: bring the standby back, or remove it from synchronous_standby_names"
+                .to_owned(),
             Self::Local(text) => text.clone(),
             Self::Database(error) => {
                 // The details of a server's error hold ids and values that change.
@@ -128,14 +152,15 @@ impl Failure {
                     None => text,
                 }
             }
-        };
-        let place = settings
-            .server()
-            .unwrap_or_else(|| "a Unix socket".to_owned());
-        RegisterError::new(one_line(&format!(
-            "the register in Postgres at {place}: {text}"
-        )))
+        }
     }
+}
+
+/// One line that names each server with its failure.
+pub(super) fn explain(refusals: &[Refusal], settings: &Settings) -> RegisterError {
+    let describe = |it: &Refusal| format!("at {}: {}", it.server, it.failure.describe(settings));
+    let text = Vec::from_iter(refusals.iter().map(describe)).join("; ");
+    RegisterError::new(one_line(&format!("the register in Postgres {text}")))
 }
 
 /// The cure for an error of Postgres. A server may translate its messages, but not the routine that has raised one.
@@ -157,7 +182,9 @@ fn cure(error: &DbError, settings: &Settings) -> Option<String> {
                 ("database", database)
             };
             let lift = run(format!("alter {kind} {name} connection limit -1"));
-            &format!("each replica keeps a connection, so raise the limit, or {lift}")
+            &format!(
+                "the leader and up to three standbys keep a connection each, so raise the limit, or {lift}"
+            )
         }
         SqlState::TOO_MANY_CONNECTIONS => "raise max_connections on the server",
         SqlState::INSUFFICIENT_PRIVILEGE if of_database => {

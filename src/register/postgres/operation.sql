@@ -6,25 +6,22 @@ declare
   operation text := current_setting('streamraft.operation');
   new_version text := current_setting('streamraft.version');
   new_value bytea := decode(current_setting('streamraft.value'), 'hex');
+  -- If the user has changed since the row was found: the schema in which the first user found it.
+  required_home text := nullif(current_setting('streamraft.home'), '');
+  -- Each connection holds a shared advisory lock on this key and the service's name.
+  presence int := hashtext('streamraft replica');
   heading text := 'streamraft services: ';
   definition text := '(name text primary key, version text not null, value bytea not null)';
   rights text := 'grant usage on schema %1$s to %2$I; grant select, insert, update on %1$s.streamraft_registers to %2$I';
   path name[] := array(select it from unnest(current_schemas(false)) it where it !~ '^pg_');
   is_locked bool := false;
-  is_first bool; has_own bool; must_list bool;
+  is_first bool; is_in_use bool; has_own bool; must_list bool;
   holders text[]; unknown text[];
   -- The schema of the chosen table, quoted.
   home text;
   target text; content text; names text; answer text; cure text; unknown_cure text;
   written int; t record;
 begin
-  if pg_is_in_recovery() then
-    raise 'this server is a standby, which can lose writes' using hint = 'give the address of the primary';
-  elsif current_setting('transaction_read_only')::bool then
-    raise 'the database is read-only for this user'
-      using hint = 'switch off default_transaction_read_only for the role, the database or the server. A provider may set it when the disk is full';
-  end if;
-
   loop
     is_first := true; has_own := false; must_list := false;
     holders := null; unknown := null; home := null; answer := null;
@@ -100,6 +97,11 @@ begin
       'rename a table that is only a copy, and give different services different names. '
       'Otherwise give all replicas one search_path, and let an administrator run: begin; %s commit',
       (select string_agg(format('delete from %s where name = %L;', it, service), ' ') from unnest(holders) it));
+  elsif required_home is not null and (holders is null or home <> required_home) then
+    -- The row may be hidden from the new user. A second row would give the service a second leader.
+    raise 'the user has changed to %, who does not find the row of the service % in %.streamraft_registers',
+      quote_ident(current_user), to_json(service), required_home using errcode = 'SR001', hint = format(
+        'if the row was deleted, restart the replicas. Otherwise let an administrator run: %s', format(rights, required_home, current_user));
   elsif holders is null and unknown is not null and not has_own then
     raise 'the service % may have a row in %, which this user cannot use', to_json(service), array_to_string(unknown, ', ')
       using errcode = 'SR001', hint = format('%s. If only other services are there, run as this user: create table %I.streamraft_registers %s',
@@ -128,7 +130,19 @@ begin
       home := quote_ident(path[1]); must_list := true;
       execute format('create table %s %s', target, definition);
       -- The creator of the database's first table knows that nobody leads yet, and says so with an empty value.
-      if is_first and current_setting('streamraft.is_new')::bool then
+      -- But a migration tool may have dropped the table under replicas that still run. Their connections show that.
+      begin
+        is_in_use := exists (select from pg_locks
+          where locktype = 'advisory' and objsubid = 2 and classid = presence::oid and objid = hashtext(service)::oid
+            and database = (select oid from pg_database where datname = current_database()));
+        -- Earlier releases take no lock, but their last statement names the service in this form.
+        is_in_use := is_in_use or exists (select from pg_stat_activity
+          where datname = current_database() and strpos(query, 'streamraft') > 0
+            and strpos(query, format('convert_from(decode(%L', encode(convert_to(service, 'UTF8'), 'hex'))) > 0);
+      exception when insufficient_privilege then
+        null;
+      end;
+      if is_first and is_in_use is not true and current_setting('streamraft.is_new')::bool then
         execute format('insert into %s values ($1, $2, '''')', target) using service, new_version;
         answer := ' ' || new_version;
       end if;
@@ -142,6 +156,13 @@ begin
     elsif answer is null then
       -- "No value" needs the right to read the table.
       execute format('select name from %s limit 0', target);
+    elsif holders is not null and current_setting('synchronous_standby_names') <> ''
+      and split_part(answer, ' ', 2) like current_setting('streamraft.writer') || '%'
+      and split_part(answer, ' ', 2) <> current_setting('streamraft.confirmed') then
+      -- This is the reader's own write, whose commit was cancelled or cut off. It is visible although the standby may lack it, and a
+      -- replica that reads its own record starts to lead. Rewriting the row makes this commit wait for the standby.
+      execute format('update %s set version = version where name = $1 returning encode(value, ''hex'') || '' '' || version', target)
+        into answer using service;
     end if;
     get diagnostics written = row_count;
   exception when insufficient_privilege then
@@ -161,7 +182,8 @@ begin
       null;
     end;
   end if;
-  perform set_config('streamraft.answer', coalesce(answer, ''), true),
+  perform pg_try_advisory_lock_shared(presence, hashtext(service));
+  perform set_config('streamraft.answer', coalesce(answer, ''), true), set_config('streamraft.home', home, true),
     set_config('streamraft.unknown', coalesce(array_to_string(unknown, ', '), ''), true);
 end $$;
-select current_setting('streamraft.answer'), current_setting('streamraft.unknown')
+select current_setting('streamraft.answer'), current_setting('streamraft.unknown'), current_setting('streamraft.home')

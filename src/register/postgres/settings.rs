@@ -4,56 +4,64 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{SslMode, SslNegotiation};
 use tokio_rustls::rustls::ClientConfig;
 
 use super::LIMIT;
 use super::failure::{in_full, quoted};
+use super::forms;
+use super::hosts::{self, Host, HostOptions};
 use super::sslmode::{Check, Tls};
+use crate::register::mask::{ends_in_option, is_credential};
 
 /// The options that tokio-postgres reads.
-const PASSED: &str = "user password dbname host hostaddr port options application_name sslnegotiation channel_binding \
+const PASSED: &str = "user password dbname options application_name sslnegotiation channel_binding \
     load_balance_hosts keepalives keepalives_idle keepalives_interval keepalives_retries";
 
 /// Options for pools, prepared statements, time-outs and formats. They change nothing for a register.
 const IGNORED: &str = "pgbouncer supa connection_limit pool pool_size pool_timeout pool_mode pool_max_conns pool_min_conns \
     pool_max_conn_lifetime pool_max_conn_idle_time pool_health_check_period max_connection_lifetime max_idle_connection_lifetime \
     statement_cache_size statement_cache_capacity prepared_statement_cache_size prepared_statements prepare_threshold \
-    default_query_exec_mode binary_parameters rewrite_batched_inserts connect_timeout login_timeout socket_timeout statement_timeout \
+    default_query_exec_mode binary_parameters rewrite_batched_inserts login_timeout socket_timeout statement_timeout \
     tcp_user_timeout tcp_keep_alive client_encoding encoding charset timezone server_version fallback_application_name sslcompression \
     sslsni uselibpqcompat";
 
-/// A follower makes no operation for days. Keepalives remind a NAT of its connection.
+/// A standby makes no operation for days. Keepalives remind a NAT of its connection.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 pub(super) struct Settings {
-    /// Has no `connect_timeout`, because the thread that connects must use no timer.
+    /// The text that these settings come from.
+    pub(super) address: String,
+    /// Has no host, because each attempt adds one. Has no `connect_timeout`, because the thread that connects must use no timer.
     pub(super) config: Config,
+    pub(super) hosts: Vec<Host>,
+    pub(super) connect_timeout: Option<Duration>,
     pub(super) search_path: Option<String>,
+    /// Where the address means something else to `psql`.
+    pub(super) warnings: Vec<String>,
     tls: Tls,
     first_tls: ClientConfig,
 }
 
 impl Settings {
     pub(super) fn parse(address: &str) -> Result<Self, String> {
-        if !address.starts_with("postgres://") {
-            return Err("write the address as postgres://user@host/database".to_owned());
-        }
-        let (base, query) = split(address);
-        if base.matches('@').count() > 1 && parse(base).map_or(true, |config| is_torn(&config)) {
+        let url = forms::without_scheme(address)?;
+        let (base, query) = split(&url);
+        let (credentials, place) = base.split_at(base.find('@').map_or(0, |at| at + 1));
+        let (authority, database) = place.split_once('/').unwrap_or((place, ""));
+        let in_url = hosts::in_url(authority);
+        if authority.contains('@') || in_url.is_err() && place.contains('@') {
             return Err("the user name or the password holds an @: write %40 instead".to_owned());
         }
-        let mut options = Options::parse(query)?;
+        let (in_url, mut options) = (in_url?, Options::parse(query)?);
+        let hosts = hosts::combine(in_url, &options.hosts)?;
         let seconds = KEEPALIVE.as_secs();
-        let mut config = parse(&format!(
-            "{base}?keepalives_idle={seconds}&keepalives_interval=5{}",
+        let mut config = format!(
+            "postgres://{credentials}/{database}?keepalives_idle={seconds}&keepalives_interval=5{}",
             options.passed
-        ))?;
-        if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
-            return Err(
-                "the address names no host: write postgres://user@host/database".to_owned(),
-            );
-        }
+        )
+        .parse::<Config>()
+        .map_err(|error| in_full(&error))?;
         if config.get_password().is_none()
             && let Ok(password) = std::env::var("PGPASSWORD")
         {
@@ -62,13 +70,27 @@ impl Settings {
         if config.get_application_name().is_none() {
             config.application_name("streamraft");
         }
-        config.target_session_attrs(TargetSessionAttrs::ReadWrite);
         config
             .tcp_user_timeout(LIMIT)
             .ssl_mode(options.resolve_tls()?);
+        options.tls.is_direct = config.get_ssl_negotiation() == SslNegotiation::Direct;
+        if options.tls.is_direct && config.get_ssl_mode() == SslMode::Prefer {
+            return Err("sslnegotiation=direct needs TLS: add &sslmode=require".to_owned());
+        }
+        if let Some(first) = hosts.iter().position(|host| host.is_fallback) {
+            let (used, other) = (hosts::list(&hosts[..first]), hosts::list(&hosts[first..]));
+            options.warnings.push(format!(
+                "the address names both {used} and, in ?host=, {other}. psql would use only the second. This replica uses the first, \
+                 and the second only if the first refuses: name one server, or list the servers of one cluster as host1,host2"
+            ));
+        }
         Ok(Self {
+            address: address.to_owned(),
             config,
+            hosts,
+            connect_timeout: options.connect_timeout,
             search_path: options.search_path,
+            warnings: options.warnings,
             first_tls: options.tls.client()?,
             tls: options.tls,
         })
@@ -81,39 +103,29 @@ impl Settings {
         renewed.unwrap_or_else(|| self.first_tls.clone())
     }
 
-    /// The first server, as `HOST:PORT`.
-    pub(super) fn server(&self) -> Option<String> {
-        let port = self.config.get_ports().first().unwrap_or(&5432);
-        let host = match self.config.get_hostaddrs() {
-            [address, ..] => address.to_string(),
-            [] => match self.config.get_hosts() {
-                [Host::Tcp(host), ..] => host.clone(),
-                _ => return None,
-            },
+    /// Whether only the user, the password and the client's certificate differ.
+    pub(super) fn differs_only_in_credentials(&self, other: &Self) -> bool {
+        let without_credentials = |settings: &Self| {
+            let (mut config, tls) = (settings.config.clone(), &settings.tls);
+            // Without a name of its own, the database has that of the user.
+            let database = settings.config.get_dbname().or(settings.config.get_user());
+            config.dbname(database.unwrap_or_default());
+            config.user("").password("");
+            let place = (settings.hosts.clone(), settings.search_path.clone());
+            let trust = (tls.check, tls.roots.clone());
+            (config, place, trust, settings.connect_timeout)
         };
-        Some(match host.contains(':') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
-        })
+        without_credentials(self) == without_credentials(other)
     }
-}
-
-fn parse(address: &str) -> Result<Config, String> {
-    address.parse().map_err(|error| in_full(&error))
-}
-
-/// Whether a part of the user name or the password was taken for the host.
-fn is_torn(config: &Config) -> bool {
-    let mut hosts = config.get_hosts().iter();
-    hosts.any(|host| matches!(host, Host::Tcp(host) if host.contains('@')))
 }
 
 /// Splits off the options. A password may hold a `?`, and an option an `@`.
 fn split(address: &str) -> (&str, &str) {
     let credentials = address.split_once('@').map_or("", |(before, _)| before);
-    let is_option = ["user=", "sslrootcert=", "sslcert=", "sslkey="]
-        .iter()
-        .any(|it| credentials.contains(it));
+    let is_option = ends_in_option(credentials)
+        || ["user=", "sslrootcert=", "sslcert=", "sslkey="]
+            .iter()
+            .any(|it| credentials.contains(it));
     let start = if is_option { 0 } else { credentials.len() };
     match address[start..].find('?') {
         Some(at) => (&address[..start + at], &address[start + at + 1..]),
@@ -130,6 +142,9 @@ fn plain(name: &str) -> String {
 struct Options {
     /// For tokio-postgres, each with a leading `&`.
     passed: String,
+    hosts: HostOptions,
+    connect_timeout: Option<Duration>,
+    warnings: Vec<String>,
     search_path: Option<String>,
     sslmode: Option<String>,
     tls: Tls,
@@ -154,7 +169,7 @@ impl Options {
                     false => format!("the option `{name}` is unknown: correct its spelling, or remove it. For a setting of the server, write options=-cNAME%3DVALUE"),
                 });
             }
-            may_be_secret |= key == "password";
+            may_be_secret |= is_credential(&key);
         }
         Ok(options)
     }
@@ -170,6 +185,15 @@ impl Options {
             return Ok(true);
         }
         match (key, &*plain(&value)) {
+            ("host", _) => self.hosts.host.push(value),
+            ("hostaddr", _) => self.hosts.hostaddr.push(value),
+            ("port", _) => self.hosts.port.push(value),
+            // As in libpq, 0 means no limit. Earlier releases accept any text here.
+            ("connecttimeout", _) => {
+                let seconds = value.trim().trim_end_matches('s').parse::<u32>().ok();
+                let seconds = seconds.map(|it| if it == 0 { u32::MAX } else { it });
+                self.connect_timeout = seconds.map(|it| Duration::from_secs(it.into()));
+            }
             ("schema", _) => self.search_path = Some(quoted(&value)),
             ("currentschema" | "searchpath", _) => self.search_path = Some(value),
             ("sslmode", _) => self.sslmode = Some(value),
@@ -213,10 +237,10 @@ impl Options {
 
     /// Decides whether TLS is used, and what it checks.
     fn resolve_tls(&mut self) -> Result<SslMode, String> {
-        // As in psql, a file alone makes the issuer count, and the system's CAs the name as well.
-        let implied = match self.tls.roots.take_if(|roots| roots == "system") {
-            Some(_) => Check::IssuerAndName,
-            None if self.tls.roots.is_some() => Check::Issuer,
+        let has_system_roots = self.tls.roots.take_if(|roots| roots == "system").is_some();
+        // As in psql, a file alone makes the issuer count.
+        let implied = match self.tls.roots {
+            Some(_) => Check::Issuer,
             None => Check::Nothing,
         };
         let sslmode = self.sslmode.as_deref().unwrap_or("prefer");
@@ -241,6 +265,14 @@ impl Options {
                 ));
             }
         };
+        if has_system_roots && mode == SslMode::Disable {
+            let warning = "sslmode=disable overrides sslrootcert=system, so the connection is not encrypted: remove one of the two";
+            self.warnings.push(warning.to_owned());
+        } else if has_system_roots {
+            // Anybody can get some certificate from a public CA, so only the name in it proves anything.
+            self.tls.check = Check::IssuerAndName;
+            return Ok(SslMode::Require);
+        }
         Ok(mode)
     }
 }

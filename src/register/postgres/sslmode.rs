@@ -38,6 +38,8 @@ pub(super) struct Tls {
     pub(super) roots: Option<String>,
     pub(super) certificate: Option<String>,
     pub(super) key: Option<String>,
+    /// `sslnegotiation=direct`
+    pub(super) is_direct: bool,
 }
 
 impl Tls {
@@ -59,6 +61,10 @@ impl Tls {
         client
             .dangerous()
             .set_certificate_verifier(Arc::new(verifier));
+        if self.is_direct {
+            // The server refuses a direct handshake that does not name its protocol.
+            client.alpn_protocols = vec![b"postgresql".to_vec()];
+        }
         if let Some(certificate) = &self.certificate {
             let identity = identity(certificate, self.key.as_deref(), &provider)?;
             client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));

@@ -1,0 +1,145 @@
+//! The servers that an address names: before the `/`, and in the options `host`, `hostaddr` and `port`.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::path::Path;
+
+use percent_encoding::percent_decode_str;
+
+const DEFAULT_PORT: u16 = 5432;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Host {
+    /// A host name, an IP address, or the directory of a Unix socket. TLS verifies this name.
+    pub(super) name: String,
+    /// `hostaddr`: replaces the look-up of the name.
+    pub(super) ip: Option<IpAddr>,
+    pub(super) port: u16,
+    /// Named by `?host=` although the URL has a host, too. `psql` would use only this one, and earlier releases try it last.
+    pub(super) is_fallback: bool,
+}
+
+impl Host {
+    pub(super) fn is_unix(&self) -> bool {
+        cfg!(unix) && self.ip.is_none() && self.name.starts_with('/')
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let host = self.ip.map_or(self.name.clone(), |ip| ip.to_string());
+        match self.port {
+            port if self.is_unix() => write!(f, "{host}/.s.PGSQL.{port}"),
+            port if host.contains(':') => write!(f, "[{host}]:{port}"),
+            port => write!(f, "{host}:{port}"),
+        }
+    }
+}
+
+/// The decoded values of the options that name servers. An option can be repeated, and can hold a list.
+#[derive(Default)]
+pub(super) struct HostOptions {
+    pub(super) host: Vec<String>,
+    pub(super) hostaddr: Vec<String>,
+    pub(super) port: Vec<String>,
+}
+
+/// A host, and its port if one is written with it.
+type Entry = (String, Option<u16>);
+
+/// The hosts of a URL's `authority`, such as `h1:5432,h2`.
+pub(super) fn in_url(authority: &str) -> Result<Vec<Entry>, String> {
+    let entries = authority.split(',').map(|entry| {
+        let (name, port) = split_port(entry)?;
+        Ok((decode(name), parse_port(&decode(port))?))
+    });
+    entries.collect()
+}
+
+/// Combines the hosts of the URL with the options. There is at least one.
+pub(super) fn combine(mut entries: Vec<Entry>, options: &HostOptions) -> Result<Vec<Host>, String> {
+    let url_port = entries.first().and_then(|(_, port)| *port);
+    entries.retain(|(name, _)| !name.is_empty());
+    let from_url = entries.len();
+    for entry in items(&options.host) {
+        // SQLAlchemy writes `host=h1:5432&host=h2:5432`.
+        let is_bare = entry.starts_with('/') || entry.matches(':').count() != 1;
+        let (name, port) = match is_bare && !entry.starts_with('[') {
+            true => (entry, ""),
+            false => split_port(entry)?,
+        };
+        entries.push((name.to_owned(), parse_port(port)?));
+    }
+    let ips = items(&options.hostaddr).map(|ip| (!ip.is_empty()).then(|| ip.parse()).transpose());
+    let ips: Vec<Option<IpAddr>> = ips
+        .collect::<Result<_, _>>()
+        .map_err(|_| "the option `hostaddr`: write an IP address, and a name in `host`")?;
+    if entries.is_empty() {
+        entries.resize(ips.len(), (String::new(), None));
+    }
+    if !ips.is_empty() && ips.len() != entries.len() {
+        return Err("the option `hostaddr`: write one IP address for each host".to_owned());
+    }
+    let ports = items(&options.port).map(parse_port);
+    let ports = ports.collect::<Result<Vec<_>, _>>()?;
+    // With both kinds of hosts, `port` belongs to those in the options, as it does in earlier releases.
+    let has_fallbacks = 0 < from_url && from_url < entries.len();
+    let first_with_port = if has_fallbacks { from_url } else { 0 };
+    if ports.len() > 1 && ports.len() != entries.len() - first_with_port {
+        return Err("the option `port`: write one port, or one for each host".to_owned());
+    }
+    let hosts = entries.into_iter().enumerate().map(|(index, entry)| {
+        let (name, own_port) = entry;
+        let ip = ips.get(index).copied().flatten();
+        let option = index.checked_sub(first_with_port);
+        let option = option.and_then(|index| *ports.get(index).or(ports.first())?);
+        let inherited = url_port.filter(|_| index >= from_url);
+        Host {
+            name: match ip {
+                Some(ip) if name.is_empty() || name.starts_with('/') => ip.to_string(),
+                _ => name,
+            },
+            ip,
+            port: option.or(own_port).or(inherited).unwrap_or(DEFAULT_PORT),
+            is_fallback: has_fallbacks && index >= from_url,
+        }
+    });
+    let hosts = Vec::from_iter(hosts.filter(|host| !host.name.is_empty()));
+    match hosts.is_empty() {
+        true => Err("the address names no host: write postgres://user@host/database".to_owned()),
+        false => Ok(hosts),
+    }
+}
+
+/// The hosts as a text for the log.
+pub(super) fn list<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> String {
+    Vec::from_iter(hosts.into_iter().map(Host::to_string)).join(" or ")
+}
+
+/// The items of comma-separated lists. The name of a socket's directory may contain a comma.
+fn items(lists: &[String]) -> impl Iterator<Item = &str> {
+    let items = lists.iter().flat_map(|list| {
+        let is_directory = list.starts_with('/') && Path::new(list).is_dir();
+        list.split(move |c| c == ',' && !is_directory)
+    });
+    items.map(str::trim)
+}
+
+fn split_port(entry: &str) -> Result<(&str, &str), String> {
+    let Some(bracketed) = entry.strip_prefix('[') else {
+        return Ok(entry.split_once(':').unwrap_or((entry, "")));
+    };
+    let parts = bracketed.split_once("]:");
+    let parts = parts.or(bracketed.strip_suffix(']').map(|name| (name, "")));
+    parts.ok_or_else(|| "write an IPv6 host as [::1] or [::1]:5432".to_owned())
+}
+
+/// The error does not quote the text, which is a password if the `@host` after it was left out.
+fn parse_port(text: &str) -> Result<Option<u16>, String> {
+    let port = (!text.is_empty()).then(|| text.parse()).transpose();
+    port.map_err(|_| "a port is not a number up to 65535: write user:password@host:5432".to_owned())
+}
+
+fn decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
+}

@@ -1,0 +1,94 @@
+//! Where the address of a register comes from: a fixed text, or a file whose credentials may change.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use super::RegisterError;
+use super::mask::mask;
+
+/// Leaves room for a cloud's service account key in the address.
+const MAX_FILE_LEN: u64 = 64 << 10;
+
+pub(super) struct Source {
+    /// The address with which the register was opened.
+    pub(super) first: String,
+    file: Option<PathBuf>,
+    /// The log has said that the file is unusable, and it has not been usable since.
+    has_warned: AtomicBool,
+}
+
+impl Source {
+    pub(super) fn fixed(address: &str) -> Self {
+        Self {
+            first: tidy(address).to_owned(),
+            file: None,
+            has_warned: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn file(path: &Path) -> Result<Self, RegisterError> {
+        let address = read(path).map_err(RegisterError::new)?;
+        Ok(Self {
+            // A later change of the working directory has no effect.
+            file: Some(std::path::absolute(path).unwrap_or_else(|_| path.to_owned())),
+            ..Self::fixed(&address)
+        })
+    }
+
+    /// The address that the file holds now. `None`: keep using the last one, because a file can be missing or empty while it is replaced.
+    pub(super) fn reread(&self) -> Option<String> {
+        let address = read(self.file.as_ref()?);
+        let has_warned = self.has_warned.swap(address.is_err(), Relaxed);
+        if let (Err(error), false) = (&address, has_warned) {
+            tracing::warn!("the register keeps its last credentials: {error}");
+        }
+        address.ok()
+    }
+
+    /// The error for a file that now names another place. Replicas notice a change at different times, so following it would split them.
+    pub(super) fn moved(&self) -> RegisterError {
+        self.unusable(
+            "more than the credentials has changed: undo the change. To move the register, stop all replicas first",
+        )
+    }
+
+    /// The error for a file whose new content cannot be used.
+    pub(super) fn unusable(&self, problem: impl std::fmt::Display) -> RegisterError {
+        let path = self.file.as_deref().unwrap_or(Path::new("")).display();
+        RegisterError::new(format!("the address in {path}: {problem}"))
+    }
+
+    pub(super) fn mask_error(&self, error: &RegisterError) -> RegisterError {
+        RegisterError::new(self.mask(&error.0))
+    }
+
+    /// `text` without any password of the first or the current address.
+    pub(super) fn mask(&self, text: &str) -> String {
+        let text = mask(&self.first, text);
+        match self.file.as_deref().map(read) {
+            Some(Ok(current)) => mask(&current, &text),
+            _ => text,
+        }
+    }
+}
+
+/// Without what shells, editors and `docker --env-file` leave around a value.
+fn tidy(address: &str) -> &str {
+    address.trim_matches(|c: char| c.is_whitespace() || "\"'\u{feff}".contains(c))
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    // The address itself may have been given in place of the path.
+    let shown = path.to_str().filter(|it| !it.contains(['@', '=', ':']));
+    let shown = shown.unwrap_or("the file");
+    let cure = "name a file that contains only the address of the register";
+    let mut text = String::new();
+    match File::open(path).and_then(|it| it.take(MAX_FILE_LEN).read_to_string(&mut text)) {
+        Err(error) => Err(format!("cannot read {shown}: {error}: {cure}")),
+        Ok(len) if len as u64 == MAX_FILE_LEN => Err(format!("{shown} is too long: {cure}")),
+        Ok(_) if tidy(&text).is_empty() => Err(format!("{shown} is empty: {cure}")),
+        Ok(_) => Ok(tidy(&text).to_owned()),
+    }
+}

@@ -96,7 +96,7 @@ impl Replica {
     /// A setting is wrong, the folder or its vote file cannot be used, or the replica cannot listen.
     pub fn new(config: ReplicaConfig) -> Result<Self, ReplicaError> {
         let config = config.tidied();
-        let register = service::span(config.cluster.trim()).in_scope(|| config.open_register());
+        let register = service::span(config.service_name()).in_scope(|| config.open_register());
         Ok(Self(match register? {
             None => Kind::Listed(Box::new(Member::new(config)?)),
             Some(register) => {

@@ -1,10 +1,156 @@
-//! Where a replica listens, and where the others reach it.
+//! Where a replica listens, and the address that it publishes for the other replicas.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 
-use super::ReplicaConfig;
-use crate::register::Opened;
+use super::config::invalid_setting;
+use super::{ReplicaConfig, ReplicaError};
+
+/// The setting `address`, corrected. What it leaves open is detected.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Advertised {
+    host: Option<String>,
+    port: Option<u16>,
+}
+
+impl Advertised {
+    /// Reads the setting, and warns of each mistake. Earlier releases start with any text, so a mistake is not an error.
+    pub(super) fn new(config: &ReplicaConfig) -> Self {
+        let Some(text) = config.address.as_deref().filter(|it| !it.is_empty()) else {
+            return Self::default();
+        };
+        let (advertised, problems) = Self::parse(text, config.listen.is_some());
+        // The address of the register may have been put here, with its password.
+        let shown = match text.contains(['@', '=']) {
+            true => String::new(),
+            false => format!("={text:?}"),
+        };
+        for problem in problems {
+            let name = config.name("address");
+            tracing::warn!("{name}{shown}: {problem}: write HOST or HOST:PORT");
+        }
+        advertised
+    }
+
+    fn parse(text: &str, has_listen: bool) -> (Self, Vec<&'static str>) {
+        let mut problems = Vec::new();
+        let after_scheme = text.split_once("://").map(|(_, rest)| rest);
+        let authority = after_scheme.unwrap_or(text).split('/').next();
+        let (host, port) = split_port(authority.unwrap_or_default());
+        let ip = host.split('%').next().unwrap_or(host).parse::<IpAddr>();
+        let is_name = |c: char| c.is_alphanumeric() || "-._".contains(c);
+        if text.contains(['@', '=']) || ip.is_err() && host != "*" && !host.chars().all(is_name) {
+            let problem = "this is not a host, so the address is detected instead";
+            return (Self::default(), vec![problem]);
+        }
+        let is_any = matches!(host, "" | "*") || ip.is_ok_and(|ip| ip.is_unspecified());
+        if is_any {
+            problems.push("it names no host that other replicas can dial, so one is detected");
+        }
+        let mut number = port.and_then(|it| it.parse().ok()).filter(|it| *it != 0);
+        if port.is_some() && number.is_none() {
+            problems.push("the port is not between 1 and 65535, so the listener's port is used");
+        }
+        if after_scheme.is_some() && !has_listen {
+            // The port of a URL is probably that of the service's own HTTP server, which must still be able to bind it.
+            number = None;
+            problems.push("replicas do not speak HTTP to each other, so only the host is used");
+        } else if text.contains('/') {
+            problems.push("only its host and its port are used");
+        }
+        let host = (!is_any).then(|| host.to_owned());
+        (Self { host, port: number }, problems)
+    }
+
+    /// The host that the other replicas dial. `servers` are those of the register, or `None` for a custom one, which may be anywhere.
+    ///
+    /// An error: no server's name resolves, or there is no route to it. Both happen while a machine boots.
+    pub(super) fn host(
+        &self,
+        config: &ReplicaConfig,
+        servers: Option<&[String]>,
+    ) -> io::Result<String> {
+        if let Some(host) = &self.host {
+            return Ok(host.clone());
+        }
+        let listen = config.listen.as_deref();
+        let listen = listen.and_then(|it| it.to_socket_addrs().ok()?.next());
+        let local = Ipv4Addr::LOCALHOST.into();
+        let ip = match (listen, servers) {
+            (Some(listen), _) if !listen.ip().is_unspecified() => listen.ip(),
+            (_, Some([])) => local,
+            (_, Some(servers)) => towards_any(servers)?,
+            (_, None) => outwards().unwrap_or(local),
+        };
+        Ok(ip.to_string())
+    }
+
+    /// Binds the listener, and returns it with the port to publish. `host` is empty while it is unknown.
+    pub(super) fn bind(
+        &self,
+        config: &ReplicaConfig,
+        host: &str,
+    ) -> Result<(TcpListener, u16), ReplicaError> {
+        let invalid = |error| {
+            let listen = config.listen.as_deref().unwrap_or("any port");
+            invalid_setting(config.name("listen"), format!("{listen}: {error}"))
+        };
+        let listener = match (&config.listen, self.port) {
+            (Some(listen), _) => TcpListener::bind(listen),
+            (None, None) => bind_for(host, 0),
+            (None, Some(port)) => bind_for(host, port).or_else(|error| {
+                let (address, listen) = (config.name("address"), config.name("listen"));
+                tracing::warn!(
+                    "{address}: cannot listen on port {port} ({error}), so a free port is used: if a proxy forwards that port, set {listen} to its target"
+                );
+                bind_for(host, 0)
+            }),
+        };
+        let listener = listener.map_err(invalid)?;
+        // With both settings, a NAT may forward one port to the other.
+        let forwarded = self.port.filter(|_| config.listen.is_some());
+        let port = forwarded.unwrap_or(listener.local_addr().map_err(invalid)?.port());
+        Ok((listener, port))
+    }
+}
+
+/// `HOST:PORT`, with brackets around an IPv6 address.
+pub(super) fn join(host: &str, port: u16) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
+fn split_port(text: &str) -> (&str, Option<&str>) {
+    if let Some((host, rest)) = text.strip_prefix('[').and_then(|it| it.split_once(']')) {
+        return (host, rest.strip_prefix(':'));
+    }
+    match text.split_once(':') {
+        None if text.parse::<u32>().is_ok() => ("", Some(text)),
+        Some((host, port)) if !port.contains(':') => (host, Some(port)),
+        _ => (text, None),
+    }
+}
+
+/// Listens in the address family by which the other replicas reach this host.
+fn bind_for(host: &str, port: u16) -> io::Result<TcpListener> {
+    let any: IpAddr = match host.parse() {
+        Ok(ip @ IpAddr::V4(_)) if ip.is_loopback() => ip,
+        Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
+        _ => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    TcpListener::bind((any, port)).or_else(|_| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))
+}
+
+/// The address of this host on the way to the first of these servers that has a route.
+fn towards_any(servers: &[String]) -> io::Result<IpAddr> {
+    let mut found = Err(io::ErrorKind::AddrNotAvailable.into());
+    for server in servers {
+        found = found.or_else(|_| towards(server));
+    }
+    found
+}
 
 /// The address of this host on the way to `server`. Nothing is sent.
 fn towards(server: &str) -> io::Result<IpAddr> {
@@ -12,7 +158,7 @@ fn towards(server: &str) -> io::Result<IpAddr> {
     for server in server.to_socket_addrs()? {
         let any: SocketAddr = match server {
             SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-            SocketAddr::V6(_) => (std::net::Ipv6Addr::UNSPECIFIED, 0).into(),
+            SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
         };
         let way = UdpSocket::bind(any).and_then(|socket| {
             socket.connect(server)?;
@@ -39,33 +185,38 @@ fn outwards() -> Option<IpAddr> {
     own.find(|ip| !ip.is_loopback())
 }
 
-/// The host that the others dial. `register`: `None` for one of the program's own, which may be anywhere.
-pub(super) fn host(config: &ReplicaConfig, register: Option<&Opened>) -> io::Result<String> {
-    if let Some(setting) = &config.address {
-        return Ok(setting.clone());
-    }
-    let listen = config.listen.as_deref();
-    let listen = listen.and_then(|it| it.trim().to_socket_addrs().ok()?.next());
-    let local = Ipv4Addr::LOCALHOST.into();
-    let ip = match (listen, register) {
-        (Some(listen), _) if !listen.ip().is_unspecified() => listen.ip(),
-        (_, Some(register)) => register.server().map_or(Ok(local), towards)?,
-        (_, None) => outwards().unwrap_or(local),
-    };
-    Ok(ip.to_string())
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Adds the port of the listener, unless the setting has one.
-pub(super) fn with_port(host: &str, listener: &TcpListener) -> io::Result<String> {
-    let host = host.trim();
-    if let Ok(ip) = host.parse::<IpAddr>() {
-        return Ok(SocketAddr::new(ip, listener.local_addr()?.port()).to_string());
+    #[test]
+    fn a_mistake_is_corrected_with_a_warning() {
+        for (text, host, port, problems) in [
+            ("10.0.0.5", Some("10.0.0.5"), None, 0),
+            (
+                "orders-0.orders:7000",
+                Some("orders-0.orders"),
+                Some(7000),
+                0,
+            ),
+            ("fd00::5", Some("fd00::5"), None, 0),
+            ("[fd00::5]", Some("fd00::5"), None, 0),
+            ("[fe80::5%2]:7000", Some("fe80::5%2"), Some(7000), 0),
+            ("http://10.0.0.5:7000/", Some("10.0.0.5"), Some(7000), 1),
+            ("10.0.0.5/24", Some("10.0.0.5"), None, 1),
+            ("10.0.0.5:70000", Some("10.0.0.5"), None, 1),
+            ("10.0.0.5:0", Some("10.0.0.5"), None, 1),
+            ("0.0.0.0", None, None, 1),
+            ("[::]:7000", None, Some(7000), 1),
+            (":7000", None, Some(7000), 1),
+            ("7000", None, Some(7000), 1),
+            ("$(POD_IP):7000", None, None, 1),
+            ("postgres://user:pass/word@db", None, None, 1),
+        ] {
+            let (found, warnings) = Advertised::parse(text, true);
+            let host = host.map(str::to_owned);
+            let expected = (Advertised { host, port }, problems);
+            assert_eq!((found, warnings.len()), expected, "{text}");
+        }
     }
-    let has_port = host
-        .rsplit_once(':')
-        .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    if has_port {
-        return Ok(host.to_owned());
-    }
-    Ok(format!("{host}:{}", listener.local_addr()?.port()))
 }

@@ -4,6 +4,7 @@ mod misspelled;
 mod open;
 mod parse;
 mod promise;
+mod register;
 mod secret;
 
 use std::env::VarError;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use super::ReplicaError;
 use open::first_label;
 pub(super) use parse::tidy;
+use register::Hidden;
 use secret::Secret;
 
 #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica/config.md"))]
@@ -26,7 +28,10 @@ pub struct ReplicaConfig {
     #[serde(default)]
     data_dir: PathBuf,
     #[serde(default)]
-    pub(crate) register: Option<String>,
+    register: Option<Hidden<String>>,
+    // Hidden, too, because the address is easily put here by mistake.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    register_file: Option<Hidden<PathBuf>>,
     #[serde(default)]
     pub(crate) address: Option<String>,
     #[serde(default)]
@@ -68,6 +73,8 @@ pub struct ReplicaConfig {
     prefix: Option<String>,
 }
 
+const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
 fn default_drain_timeout() -> Duration {
     Duration::from_secs(20)
 }
@@ -94,6 +101,7 @@ impl ReplicaConfig {
             peers: peers.into_iter().map(Into::into).collect(),
             data_dir: data_dir.into(),
             register: None,
+            register_file: None,
             address: None,
             id: None,
             listen: None,
@@ -123,7 +131,7 @@ impl ReplicaConfig {
     pub fn with_register(cluster: impl Into<String>, register: impl Into<String>) -> Self {
         let peers: [String; 0] = [];
         Self {
-            register: Some(register.into()),
+            register: Some(Hidden(register.into())),
             ..Self::new(cluster, peers, "")
         }
     }
@@ -172,8 +180,8 @@ impl ReplicaConfig {
                 parse::flag(tidy(&value)).map_err(|problem| invalid_setting(name(field), problem))
             }
         };
-        let register = get(&name("REGISTER"));
-        let (peers, data_dir) = if register.is_none() {
+        let (register, register_file) = (get(&name("REGISTER")), get(&name("REGISTER_FILE")));
+        let (peers, data_dir) = if register.is_none() && register_file.is_none() {
             let peers = format!(
                 "list all replicas as HOST:PORT, separated by commas, or set {}",
                 name("REGISTER")
@@ -195,7 +203,8 @@ impl ReplicaConfig {
             cluster: get(&name("CLUSTER")).unwrap_or_else(|| prefix.to_lowercase()),
             peers: parse::entries(&peers),
             data_dir: data_dir.into(),
-            register,
+            register: register.map(Hidden),
+            register_file: register_file.map(|file| Hidden(file.into())),
             address: get(&name("ADDRESS")).or_else(|| get("POD_IP")),
             id: get(&name("ID")).or_else(host),
             listen: get(&name("LISTEN")),
@@ -211,17 +220,12 @@ impl ReplicaConfig {
         })
     }
 
-    /// Removes spaces, quotes and byte-order marks around all values.
+    /// Removes spaces, quotes and byte-order marks around all values but `cluster`, whose untidy form may be in use.
     pub(crate) fn tidied(mut self) -> Self {
         let tidy = |text: &mut Option<String>| {
             *text = text.as_deref().map(|text| tidy(text).to_owned());
         };
-        for text in [
-            &mut self.id,
-            &mut self.service,
-            &mut self.register,
-            &mut self.address,
-        ] {
+        for text in [&mut self.id, &mut self.service, &mut self.address] {
             tidy(text);
         }
         tidy(&mut self.listen);
@@ -231,10 +235,26 @@ impl ReplicaConfig {
             .iter()
             .flat_map(|peer| parse::entries(peer))
             .collect();
+        self.register = (self.register).map(|it| Hidden(parse::tidy(&it.0).to_owned()));
+        self.register_file = self.register_file.map(|it| Hidden(tidy_path(it.0)));
         self.data_dir = tidy_path(self.data_dir);
         self.tls_dir = self.tls_dir.map(tidy_path);
         self.peers_secret_file = self.peers_secret_file.map(tidy_path);
         self
+    }
+
+    /// The name of the service, without spaces and quotes around it.
+    pub(crate) fn service_name(&self) -> &str {
+        tidy(&self.cluster)
+    }
+
+    /// The drain timeout within its limit. Earlier releases start with a longer one if there is a register, so that is not an error.
+    pub(crate) fn limited_drain_timeout(&self) -> Duration {
+        if self.drain_timeout > MAX_DRAIN_TIMEOUT {
+            let (name, value) = (self.name("drain_timeout"), self.drain_timeout);
+            tracing::warn!("{name}: {value:?}: it must be at most 1 day, so 1 day is used");
+        }
+        self.drain_timeout.min(MAX_DRAIN_TIMEOUT)
     }
 
     /// The id of this replica, as in the list. Default: the first part of the host name, which in Kubernetes is the name of the pod.
@@ -248,6 +268,8 @@ impl ReplicaConfig {
     /// With a register: the address at which the other replicas reach this one, as `HOST` or `HOST:PORT`. Default: the address by
     /// which this host reaches the register, and the port on which the replica listens. With a register of your own, it is the address
     /// on the host's default route. If [`listen`](Self::listen) names one IP address, that one counts.
+    ///
+    /// A mistake such as a URL, `0.0.0.0` or an impossible port is corrected, with a warning in the log.
     pub fn address(mut self, address: impl Into<String>) -> Self {
         self.address = Some(address.into());
         self
@@ -256,7 +278,7 @@ impl ReplicaConfig {
     /// The address on which this replica listens for the other replicas. Default: all addresses of the host, with the port from the
     /// replica's entry in the list. If that entry is a loopback address, the replica listens only there.
     ///
-    /// With a register, the default is a free port.
+    /// With a register, the default is the port in [`address`](Self::address), or else a free port.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.listen = Some(address.into());
         self
@@ -275,7 +297,7 @@ impl ReplicaConfig {
     /// everybody without a certificate. Default: none. Needs the feature `tls`.
     ///
     /// The files are `ca.pem`, `ID.pem` and `ID.key`, where `ID` is this replica's id, or with a register the name of the service.
-    /// Or they are `ca.crt`, `tls.crt` and `tls.key`. [The guide](crate::guide::security#certificates) says how to renew them.
+    /// Or they are `ca.crt`, `tls.crt` and `tls.key`. New connections use [renewed files](crate::guide::security#certificates).
     pub fn tls_dir(mut self, folder: impl Into<PathBuf>) -> Self {
         self.tls_dir = Some(folder.into());
         self

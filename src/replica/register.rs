@@ -2,20 +2,21 @@
 
 mod client;
 mod exit_proof;
+mod idle;
 mod node;
+mod startup;
 
-use std::any::Any;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use std::{fmt, io};
 
 use futures_core::Stream;
 use futures_sink::Sink;
 use tracing::Span;
 
+use super::address::Advertised;
 use super::config::invalid_setting;
 use super::handle::Shared;
 #[cfg(feature = "metrics")]
@@ -37,6 +38,7 @@ use crate::state::Stats;
 use crate::status_log::StatusLog;
 use crate::transport::{Guard, Mesh};
 use node::{MAX_FOLLOWERS, RegisterNode};
+use startup::{Plan, Startup};
 
 /// How long the record of a leader counts in a register that only serves to try something out. It has no cost, and nobody has
 /// prepared it.
@@ -46,6 +48,8 @@ type Connections = Mesh<ReplicaId, Message<ReplicaId>>;
 
 pub(super) struct RegisterBackend {
     pub(super) node: Over<RegisterNode, Connections>,
+    /// `Some` while the name or the address of this replica is provisional.
+    startup: Option<Startup>,
     leadership: Leadership,
     shared: Arc<Shared>,
     /// Whether the service says that it can work, and whether the leader's job can.
@@ -69,27 +73,17 @@ impl RegisterBackend {
             let problem = format!(
                 "there is a register, too: choose one of them, and remove {} or {}",
                 config.name("peers"),
-                config.name("register")
+                config.name(config.register_field().unwrap_or("register"))
             );
             return Err(invalid_setting(config.name("peers"), problem));
         }
         config.refuse_secret()?;
-        let cluster = config.cluster.trim();
+        let cluster = config.service_name();
         let _span = service::span(cluster).entered();
-        let opened = (&register as &dyn Any).downcast_ref::<Opened>();
-        let server = opened.and_then(Opened::server).map(ToOwned::to_owned);
-        let host = address::host(config, opened);
-        let host = host.map_err(|error| {
-            let problem = format!("the way to the register is unknown ({error}): set the address at which the others reach this replica");
-            invalid_setting(config.name("address"), problem)
-        })?;
-        let listen = config.listen.as_deref();
-        let listener = bind(listen, &host).map_err(|error| {
-            let problem = format!("{}: {error}", listen.unwrap_or("any port"));
-            invalid_setting(config.name("listen"), problem)
-        })?;
-        let problem = |error: io::Error| invalid_setting(config.name("listen"), error.to_string());
-        let address = address::with_port(&host, &listener).map_err(problem)?;
+        let advertised = Advertised::new(config);
+        let servers = startup::opened(&register).map(Opened::servers);
+        let host = advertised.host(config, servers).ok();
+        let (listener, port) = advertised.bind(config, host.as_deref().unwrap_or_default())?;
         #[cfg(feature = "tls")]
         let tls = config.load_tls(cluster)?;
         #[cfg(not(feature = "tls"))]
@@ -102,13 +96,10 @@ impl RegisterBackend {
         })?;
         let random = format!("{:08x}", seed() as u32);
         let suffix = guard.as_ref().map_or(&*random, Guard::own_suffix);
-        let me = ReplicaId {
-            id: new_id(&config.own_id()?, suffix)?,
-            address: address.into(),
-        };
+        let id = new_id(&config.printable_id()?, suffix)?;
 
         let mut settings = Settings {
-            drain_timeout: config.drain_timeout,
+            drain_timeout: config.limited_drain_timeout(),
             date: date_token(),
             can_lead: config.can_lead,
             ..Settings::default()
@@ -126,27 +117,41 @@ impl RegisterBackend {
         let promise = config.promise_up_to(settings.longest_promise(), with)?;
         let promise = promise.unwrap_or(settings.promise);
         settings.promise = settings.promise.min(promise);
-        let mut mesh = Mesh::builder(cluster, me.clone())
-            .listener(listener)
-            .service(config.service.clone().unwrap_or_default())
-            .guard(guard)
-            .for_any_distance()
-            .accept_strangers(MAX_FOLLOWERS);
-        if config.no_proxies || is_trial {
-            mesh = mesh.no_proxies();
-        }
-        #[cfg(feature = "tls")]
-        if let Some(tls) = tls {
-            // One certificate for the service: the ids are new at every start.
-            let service = cluster.to_owned();
-            mesh = mesh.tls_named(tls, move |_| service.clone());
-        }
-        let mesh = mesh.carrying::<Message<ReplicaId>>().build()?;
-        let node = RegisterNode::new(cluster, me, settings, register, server).promising(promise);
+        let own = config.clone();
+        let connect = move |cluster: &str, host: &str| {
+            let (id, address) = (id.clone(), address::join(host, port).into());
+            let listener = listener.try_clone();
+            let listener =
+                listener.map_err(|it| invalid_setting(own.name("listen"), it.to_string()))?;
+            let mut mesh = Mesh::builder(cluster, ReplicaId { id, address })
+                .listener(listener)
+                .service(own.service.clone().unwrap_or_default())
+                .guard(guard.clone())
+                .for_any_distance()
+                .accept_strangers(MAX_FOLLOWERS);
+            if own.no_proxies || is_trial {
+                mesh = mesh.no_proxies();
+            }
+            #[cfg(feature = "tls")]
+            if let Some(tls) = tls.clone() {
+                // One certificate for the service: the ids are new at every start.
+                let service = own.service_name().to_owned();
+                mesh = mesh.tls_named(tls, move |_| service.clone());
+            }
+            Ok(mesh.carrying::<Message<ReplicaId>>().build()?)
+        };
+        let plan = Plan {
+            config: config.clone(),
+            settings,
+            promise,
+            connect,
+        };
+        let ((node, mesh), startup) = plan.start(register, advertised, host)?;
         let leadership = node.leadership();
         service::set_up(&leadership, cluster);
         Ok(Self {
             node: Over::new(node, mesh),
+            startup,
             shared: Arc::new(Shared::new()),
             fitness: (true, true),
             config: config.clone(),
@@ -261,25 +266,18 @@ fn new_id(host: &NodeId, suffix: &str) -> Result<NodeId, ReplicaError> {
     Ok(NodeId::new(format!("{name}{random}"))?)
 }
 
-/// Listens where the setting says, or else on any free port of the address family by which the others reach this host.
-fn bind(listen: Option<&str>, host: &str) -> io::Result<TcpListener> {
-    if let Some(listen) = listen {
-        return TcpListener::bind(listen.trim());
-    }
-    let any: IpAddr = match host.parse() {
-        Ok(ip @ IpAddr::V4(_)) if ip.is_loopback() => ip,
-        Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
-        _ => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let any = TcpListener::bind(SocketAddr::new(any, 0));
-    any.or_else(|_| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)))
-}
-
 impl Stream for RegisterBackend {
     type Item = Result<NodeState, ReplicaError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let _span = self.start().entered();
+        if let Some(Poll::Ready(parts)) = self.startup.as_mut().map(|it| it.as_mut().poll(cx)) {
+            self.startup = None;
+            let (node, mesh) = parts?;
+            tracing::info!(address = %mesh.hello().node_id.address, "this replica joins the election");
+            self.node.get_mut().replace_election(node);
+            *self.node.transport_mut() = mesh;
+        }
         loop {
             self.share();
             let this = &mut *self;

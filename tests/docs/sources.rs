@@ -166,6 +166,8 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     sources.retain(|source| !source.ends_with("src/register/postgres.rs"));
     // The connections of a mesh share the list of certificates that were already logged.
     sources.retain(|source| !source.ends_with("src/transport/mesh/tls.rs"));
+    // They also share the certificate that was loaded last.
+    sources.retain(|source| !source.ends_with("src/transport/mesh/tls/renewal.rs"));
     // No list may grow with the messages sent. A mesh's list holds at most `max_pending` connections. `KeyedQueue`
     // holds each key of its map once. A `Queue` drops what exceeds its bounds. The lists of a log are limited in bytes.
     let bounded = [

@@ -4,7 +4,7 @@
 
 use strsim::osa_distance;
 
-const FIELDS: [&str; 15] = [
+const FIELDS: [&str; 16] = [
     "ADDRESS",
     "CAN_LEAD",
     "CLUSTER",
@@ -18,6 +18,7 @@ const FIELDS: [&str; 15] = [
     "PEERS_SECRET_FILE",
     "PROMISE",
     "REGISTER",
+    "REGISTER_FILE",
     "SERVICE",
     "TLS_DIR",
 ];
@@ -39,7 +40,10 @@ pub(super) fn warn(prefix: &str) {
 
 /// The variable of which `name` is a misspelling.
 fn intended(prefix: &str, name: &str, is_set: impl Fn(&str) -> bool) -> Option<String> {
-    let is_service = |it| is_set(&format!("{it}_PEERS")) || is_set(&format!("{it}_REGISTER"));
+    let is_service = |it| {
+        let ends = ["PEERS", "REGISTER", "REGISTER_FILE"];
+        ends.iter().any(|end| is_set(&format!("{it}_{end}")))
+    };
     // Beside ORDERS_REGISTER, ORDERS2_REGISTER belongs to a second service. Alone, it is a mistake.
     let is_read = |field: &&str| {
         let owner = name.strip_suffix(field).and_then(|it| it.strip_suffix('_'));

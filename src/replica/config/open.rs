@@ -9,7 +9,6 @@ use super::{ReplicaConfig, ReplicaError, invalid_setting, parse};
 use crate::config::{Config, ConfigError};
 use crate::id::NodeId;
 use crate::node::TinyRaft;
-use crate::register::{Opened, RegisterError, open};
 use crate::store::{Durable, FileStore, FileStoreError};
 #[cfg(feature = "tls")]
 use crate::transport::MeshTls;
@@ -86,11 +85,11 @@ impl ReplicaConfig {
 
     /// Refuses settings with a register: then there is no list.
     fn listed(self) -> Result<Self, ReplicaError> {
-        if self.register.is_none() {
+        let Some(field) = self.register_field() else {
             return Ok(self);
-        }
+        };
         let problem = "a `Member` has a list of peers: create a `Replica` from these settings, or remove this one, because a witness gets its register as an argument";
-        Err(invalid_setting(self.name("register"), problem.to_owned()))
+        Err(invalid_setting(self.name(field), problem.to_owned()))
     }
 
     /// The id of this replica as the list has it. Backend names have no case.
@@ -200,15 +199,20 @@ impl ReplicaConfig {
         Err(invalid_setting(self.name("tls_dir"), problem.to_owned()))
     }
 
-    /// The register that the settings name.
-    pub(crate) fn open_register(&self) -> Result<Option<Opened>, ReplicaError> {
-        let opened = self.register.as_deref().map(|it| open(it, &self.cluster));
-        let explain =
-            |error: RegisterError| invalid_setting(self.name("register"), error.to_string());
-        opened.transpose().map_err(explain)
+    /// The id without control characters, which could forge lines in the log of every replica. With a register, it is only a label.
+    pub(crate) fn printable_id(&self) -> Result<NodeId, ReplicaError> {
+        let id = self.own_id()?;
+        if id.as_str().contains(char::is_control) {
+            let name = self.name("id");
+            tracing::warn!(
+                "{name}={:?}: control characters are replaced by `_`",
+                id.as_str()
+            );
+        }
+        Ok(NodeId::new(id.as_str().replace(char::is_control, "_"))?)
     }
 
-    pub(crate) fn own_id(&self) -> Result<NodeId, ReplicaError> {
+    fn own_id(&self) -> Result<NodeId, ReplicaError> {
         let host = || hostname::get().ok()?.into_string().ok();
         let host = || host().map(|host| first_label(&host).to_owned());
         let Some(id) = self.id.clone().or_else(host) else {
@@ -219,8 +223,14 @@ impl ReplicaConfig {
     }
 
     fn parse_peers(&self) -> Result<Vec<Peer>, ReplicaError> {
-        let problem =
-            |text, problem| invalid_setting(self.name("peers"), format!("{text:?}: {problem}"));
+        let problem = |text: &str, problem| {
+            // The address of a register may have been put here, with its password.
+            let problem = match text.contains('@') && text.contains("://") {
+                true => format!("it holds a URL: set {} instead", self.name("register")),
+                false => format!("{text:?}: {problem}"),
+            };
+            invalid_setting(self.name("peers"), problem)
+        };
         let texts: Vec<_> = self.peers.iter().filter(|peer| !peer.is_empty()).collect();
         let parsed = texts.iter().map(|text| {
             let peer = parse::Peer::parse(text).map_err(|error| problem(text, error))?;
@@ -264,7 +274,8 @@ impl ReplicaConfig {
             ConfigError::SelfMissing { node_id } => invalid_setting(
                 self.name("peers"),
                 format!(
-                    "{node_id} is missing, the id of this replica: add it to the list, or set {} to an id from the list",
+                    "{} is missing, the id of this replica: add it to the list, or set {} to an id from the list",
+                    node_id.escape_debug(),
                     self.name("id")
                 ),
             ),
@@ -310,10 +321,13 @@ impl Peer {
 
 #[cfg(feature = "tls")]
 fn certificates(folder: &Path, me: &str) -> Result<MeshTls, MeshBuildError> {
-    let of_secret = folder.join("tls.crt");
-    if of_secret.exists() {
-        return MeshTls::from_pem_files(folder.join("ca.crt"), of_secret, folder.join("tls.key"));
-    }
-    let own = |kind| folder.join(format!("{me}.{kind}"));
-    MeshTls::from_pem_files(folder.join("ca.pem"), own("pem"), own("key"))
+    let files = match folder.join("tls.crt").exists() {
+        true => ["ca.crt", "tls.crt", "tls.key"].map(str::to_owned),
+        false => [
+            "ca.pem".to_owned(),
+            format!("{me}.pem"),
+            format!("{me}.key"),
+        ],
+    };
+    MeshTls::renewing(files.map(|file| folder.join(file)), me)
 }

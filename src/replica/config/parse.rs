@@ -37,6 +37,13 @@ pub(super) fn flag(value: &str) -> Result<bool, String> {
 pub(super) fn duration(value: &str) -> Result<Duration, String> {
     let lower = value.to_ascii_lowercase();
     let iso = lower.strip_prefix('p').map(|rest| rest.replace('t', ""));
+    let date = lower.strip_prefix('p').and_then(|it| it.split('t').next());
+    // Earlier releases start with this, and a month is beyond every limit.
+    if date.is_some_and(|date| date.contains('m')) {
+        tracing::warn!(
+            "the duration {value:?} is read with M as minutes, although ISO 8601 means months before a T: write PT1M or 1m for a minute"
+        );
+    }
     let parsed = parse_duration(iso.as_deref().unwrap_or(&lower));
     parsed.map_err(|error| {
         if value.parse::<f64>().is_ok() {

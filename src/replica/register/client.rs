@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use super::idle::IdlePolicy;
 use crate::clock::{Alarm, now, seed};
 use crate::register::probe::{BoxError, Operation, Probe};
 use crate::register::{Others, Register, read_shared, swap_or_restore};
@@ -69,6 +70,7 @@ pub(super) struct Client {
     latency: Duration,
     failures: Failures,
     probe_failures: Failures,
+    idle: Option<IdlePolicy>,
     alarm: Alarm,
 }
 
@@ -90,6 +92,7 @@ impl Client {
         Self {
             me: me.clone(),
             server,
+            idle: IdlePolicy::new(&register),
             operate: Box::new(move |action, hints| {
                 let (register, service) = (Arc::clone(&register), Arc::clone(&service));
                 Box::pin(operate(
@@ -238,6 +241,19 @@ impl Client {
         let has_passed = self.probe.as_ref().is_some_and(Probe::has_passed);
         let done = self.held.take_if(|_| has_passed);
         done.map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// Opens a connection in advance, because the leader has named this replica as its successor.
+    pub(super) fn prepare(&mut self) {
+        self.idle.iter_mut().for_each(IdlePolicy::prepare);
+    }
+
+    /// Opens or closes the connection, depending on whether this replica may need it soon.
+    pub(super) fn poll_idle(&mut self, election: &Election<ReplicaId>, cx: &mut Context<'_>) {
+        let is_busy = self.running.is_some() || self.probe.as_ref().is_some_and(Probe::is_running);
+        if let Some(idle) = &mut self.idle {
+            idle.poll(election.is_leader_or_standby(), is_busy, cx);
+        }
     }
 
     fn poll_probe(&mut self, cx: &mut Context<'_>) {

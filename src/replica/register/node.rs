@@ -1,6 +1,7 @@
 //! [`RegisterNode`]: polls an [`Election`] and its operations on the register. No rule of the protocol is here.
 
 mod log;
+mod provisional;
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -53,6 +54,8 @@ pub(crate) struct RegisterNode {
     /// When to say that this replica stops, and waits only for the register.
     stops_at: Option<Instant>,
     has_begun: bool,
+    /// `Some` while the election is provisional: the inputs that its replacement needs, too.
+    early_inputs: Option<Vec<Input<ReplicaId>>>,
     /// Until when other jobs may finish, before failed work is tried again with another token.
     finish_until: Option<Instant>,
     alarm: Alarm,
@@ -87,6 +90,7 @@ impl RegisterNode {
             complains_at: None,
             stops_at: None,
             has_begun: false,
+            early_inputs: None,
             finish_until: None,
             alarm: Alarm::default(),
             has_ended: false,
@@ -171,6 +175,10 @@ impl RegisterNode {
     }
 
     pub(crate) fn handle(&mut self, input: Input<ReplicaId>) {
+        self.remember_if_provisional(&input);
+        if matches!(&input, Input::Message(_, Message::Heir(heir)) if **heir == self.me) {
+            self.client.prepare();
+        }
         let before = self.election.newest_rank();
         self.election.handle(now(), input);
         if let Some(entry) = self.election.versioned_record()
@@ -332,6 +340,7 @@ impl Node for RegisterNode {
                 this.has_ended = true;
                 return Poll::Ready(None);
             }
+            this.client.poll_idle(&this.election, cx);
             match this.wake() {
                 None => return Poll::Pending,
                 Some(at) => ready!(this.alarm.poll(at, cx)),

@@ -5,13 +5,15 @@
 mod names;
 mod pem;
 mod refusal;
+mod renewal;
 mod verify;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -29,6 +31,7 @@ use super::pending::Progress;
 use super::sockets::Io;
 use names::CertificateNames;
 use pem::Pem;
+use renewal::Renewal;
 
 /// A certificate with fewer days left is traced as a warning.
 const EXPIRES_SOON: u64 = 14;
@@ -89,6 +92,8 @@ pub struct MeshTls {
     client: Arc<ClientConfig>,
     /// `None`: the caller's own settings, whose certificate is not known here.
     own: Option<OwnCertificate>,
+    /// The files to read again for each new connection.
+    renewal: Option<Arc<Renewal>>,
 }
 
 /// The certificate that a node shows to its peers.
@@ -132,6 +137,43 @@ impl MeshTls {
         Self::from_parts(&ca, &certificate, &Pem::new("the key", key))
     }
 
+    /// Like [`from_pem_files`](Self::from_pem_files), but new connections use renewed files if the certificate is still for `name`.
+    #[cfg_attr(not(feature = "file"), expect(dead_code, reason = "for replicas"))]
+    pub(crate) fn renewing(files: [PathBuf; 3], name: &str) -> Result<Self, MeshBuildError> {
+        let [ca, certificate, key] = &files;
+        let first = Self::from_pem_files(ca, certificate, key)?;
+        let renewal = Some(Arc::new(Renewal::new(
+            files,
+            name.to_owned(),
+            first.clone(),
+        )));
+        Ok(Self { renewal, ..first })
+    }
+
+    fn current(&self) -> Cow<'_, Self> {
+        let renewed = self.renewal.as_ref().map(|it| Cow::Owned(it.current()));
+        renewed.unwrap_or(Cow::Borrowed(self))
+    }
+
+    /// Like [`current`](Self::current), but reads the files at most once a minute, because metrics ask all the time.
+    fn recent(&self) -> Cow<'_, Self> {
+        let renewed = self.renewal.as_ref().map(|it| Cow::Owned(it.recent()));
+        renewed.unwrap_or(Cow::Borrowed(self))
+    }
+
+    /// Checks that the certificate is for this name, if the certificate is known.
+    fn check_name(&self, name: &str) -> Result<(), MeshBuildError> {
+        let Some(own) = &self.own else {
+            return Ok(());
+        };
+        let foreign = |ForeignCertificate { names, id }| MeshBuildError::ForeignId {
+            part: own.part.clone(),
+            names: names.to_string(),
+            id,
+        };
+        own.names.check(name).map_err(foreign)
+    }
+
     fn from_parts(ca: &Pem, certificate: &Pem, key: &Pem) -> Result<Self, MeshBuildError> {
         let trusted_ca = verify::TrustedCa::new(ca)?;
         let chain = trusted_ca.in_order(certificate.certificates()?, key);
@@ -171,6 +213,7 @@ impl MeshTls {
             server: Arc::new(server),
             client: Arc::new(client),
             own: None,
+            renewal: None,
         }
     }
 
@@ -243,33 +286,24 @@ impl<I> Authenticator<I> {
         if expiring.insert(whose.to_owned(), expires) != Some(expires) {
             tracing::warn!(
                 days,
-                "{whose} expires soon: create a new one, and restart the node or call Mesh::set_tls"
+                "{whose} expires soon: create a new one, and replace the files of a replica or call Mesh::set_tls"
             );
         }
     }
 
     /// How long this node's certificate is still valid.
     pub(super) fn own_expires_in(&self) -> Option<Duration> {
-        let expires = self.tls.own.as_ref()?.names.expires?;
+        let expires = self.tls.recent().own.as_ref()?.names.expires?;
         let left = expires.as_secs().saturating_sub(UnixTime::now().as_secs());
         Some(Duration::from_secs(left))
     }
 
     /// Checks that this node's certificate is for its id, if the certificate is known.
     pub(super) fn check_own(&self, id: &I) -> Result<(), MeshBuildError> {
-        let Some(own) = &self.tls.own else {
-            return Ok(());
-        };
-        self.warn_if_expiring(&own.part, &own.names);
-        own.names
-            .check(&(self.name)(id))
-            .map_err(
-                |ForeignCertificate { names, id }| MeshBuildError::ForeignId {
-                    part: own.part.clone(),
-                    names: names.to_string(),
-                    id,
-                },
-            )
+        if let Some(own) = &self.tls.own {
+            self.warn_if_expiring(&own.part, &own.names);
+        }
+        self.tls.check_name(&(self.name)(id))
     }
 
     /// Encrypts a connection that this node has dialled, and checks that the dialled peer answers.
@@ -281,7 +315,7 @@ impl<I> Authenticator<I> {
         let id = (self.name)(peer);
         let server = ServerName::try_from(id.clone());
         let server = server.unwrap_or_else(|_| ServerName::from(Ipv4Addr::UNSPECIFIED));
-        let connector = TlsConnector::from(Arc::clone(&self.tls.client));
+        let connector = TlsConnector::from(Arc::clone(&self.tls.current().client));
         let stream = connector.connect(server, io).await?;
         let names = peer_names(stream.get_ref().1.peer_certificates())?;
         names.check(&id)?;
@@ -296,7 +330,8 @@ impl<I> Authenticator<I> {
     ) -> Result<(Box<dyn Io>, CertificateNames), HandshakeError> {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), io).await?;
         progress.set_spoken();
-        let stream = begun.into_stream(Arc::clone(&self.tls.server)).await?;
+        let server = Arc::clone(&self.tls.current().server);
+        let stream = begun.into_stream(server).await?;
         let names = peer_names(stream.get_ref().1.peer_certificates())?;
         Ok((Box::new(stream), names))
     }
@@ -310,7 +345,7 @@ impl<I> Authenticator<I> {
         let id = (self.name)(claimed);
         certificate.check(&id)?;
         self.warn_if_expiring(&format!("the certificate of {id}"), certificate);
-        if let Some(own) = &self.tls.own {
+        if let Some(own) = &self.tls.recent().own {
             self.warn_if_expiring(&own.part, &own.names);
         }
         Ok(())

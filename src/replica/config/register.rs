@@ -1,0 +1,60 @@
+//! The settings that name a register. An address can hold a password, so `Debug` hides it.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ReplicaConfig, ReplicaError, invalid_setting};
+use crate::register::{Opened, open};
+
+/// A value that serde writes as it is, so that saved settings still work, and that `Debug` leaves out.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Hidden<T>(pub(super) T);
+
+impl<T> fmt::Debug for Hidden<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<hidden>")
+    }
+}
+
+impl ReplicaConfig {
+    /// A file that contains the address of the register, in place of the address itself. [`Opened::from_file`] reads it again for new
+    /// connections, so the credentials in it can rotate while the replica runs.
+    ///
+    /// ```
+    /// use streamraft::ReplicaConfig;
+    ///
+    /// let config = ReplicaConfig::new("orders", [""; 0], "").register_file("/run/secrets/database-url");
+    /// ```
+    pub fn register_file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.register_file = Some(Hidden(file.into()));
+        self
+    }
+
+    /// The setting that names a register, if there is one.
+    pub(crate) fn register_field(&self) -> Option<&'static str> {
+        let file = self.register_file.as_ref().map(|_| "register_file");
+        file.or(self.register.as_ref().map(|_| "register"))
+    }
+
+    /// The register that the settings name.
+    pub(crate) fn open_register(&self) -> Result<Option<Opened>, ReplicaError> {
+        let name = self.service_name();
+        let opened = match (&self.register, &self.register_file) {
+            (None, None) => return Ok(None),
+            (Some(Hidden(address)), None) => open(address, name).map_err(|it| it.to_string()),
+            (None, Some(Hidden(file))) => {
+                Opened::from_file(file, name).map_err(|it| it.to_string())
+            }
+            (Some(_), Some(_)) => Err(format!(
+                "{} is set, too: remove one of the two",
+                self.name("register")
+            )),
+        };
+        let setting = self.name(self.register_field().unwrap_or_default());
+        let opened = opened.map_err(|problem| invalid_setting(setting, problem))?;
+        Ok(Some(opened))
+    }
+}

@@ -1,0 +1,207 @@
+//! Starts a replica whose name or address is not known yet.
+//!
+//! Usually both are known at once. But the address depends on the route to the register, which is unknown while DNS or the network is
+//! not up. And if the name was typed with quotes or spaces, only the register can tell whether the service already runs under it.
+//!
+//! A constructor must not wait for either. So the replica begins with a placeholder register that reports the current obstacle. Its
+//! log, health checks and shutdown work as during any outage. Then it gets a new election and new connections.
+
+use std::any::Any;
+use std::pin::Pin;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::Connections;
+use super::node::RegisterNode;
+use crate::blocking;
+use crate::register::{Opened, Register, Versioned, read_shared};
+use crate::register_election::Settings;
+use crate::replica::address::Advertised;
+use crate::replica::{ReplicaConfig, ReplicaError};
+
+/// The pause between two attempts.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// A custom register may have no timeout of its own.
+const READ_TIMEOUT: Duration = Duration::from_secs(11);
+
+type Parts = (RegisterNode, Connections);
+
+/// Yields the parts that replace the provisional ones.
+pub(super) type Startup = Pin<Box<dyn Future<Output = Result<Parts, ReplicaError>> + Send>>;
+
+/// All that a node needs besides its register.
+pub(super) struct Plan<C> {
+    pub(super) config: ReplicaConfig,
+    pub(super) settings: Settings,
+    pub(super) promise: Duration,
+    /// Builds the connections from the name of the service and the host to publish.
+    pub(super) connect: C,
+}
+
+impl<C: Fn(&str, &str) -> Result<Connections, ReplicaError> + Send + 'static> Plan<C> {
+    /// `host` is `None` if it could not be detected yet.
+    pub(super) fn start<R: Register>(
+        self,
+        register: R,
+        advertised: Advertised,
+        host: Option<String>,
+    ) -> Result<(Parts, Option<Startup>), ReplicaError> {
+        let server = opened(&register).and_then(Opened::describe_servers);
+        let name = self.config.service_name().to_owned();
+        if let Some(host) = host.as_ref().filter(|_| name == self.config.cluster) {
+            return Ok((self.build(&name, host, register, server)?, None));
+        }
+        let (obstacle, placeholder) = watch::channel(None);
+        let provisional = host.as_deref().unwrap_or("unknown");
+        let placeholder = Placeholder(placeholder);
+        let (node, mesh) = self.build(&name, provisional, placeholder, server.clone())?;
+        let config = self.config.clone();
+        let startup = async move {
+            let servers = opened(&register).map(|it| it.servers().to_vec());
+            let host = match host {
+                Some(host) => host,
+                None => {
+                    retry(&obstacle, || {
+                        detect_host(&config, &advertised, servers.clone())
+                    })
+                    .await
+                }
+            };
+            if name == config.cluster {
+                return self.build(&name, &host, register, server);
+            }
+            // A program that opens the register itself has chosen the name of its place, too.
+            let as_typed = opened(&register).filter(|_| config.register_field().is_some());
+            let as_typed = as_typed.and_then(|it| it.renamed(&config.cluster));
+            let is_in_use = || is_typed_name_in_use(&config, &register, as_typed.as_ref());
+            match (retry(&obstacle, is_in_use).await, as_typed) {
+                (false, _) => self.build(&name, &host, register, server),
+                (true, Some(it)) => self.build(config.cluster.trim(), &host, it, server),
+                (true, None) => self.build(config.cluster.trim(), &host, register, server),
+            }
+        };
+        Ok(((node.provisional(), mesh), Some(Box::pin(startup))))
+    }
+
+    fn build<R: Register>(
+        &self,
+        name: &str,
+        host: &str,
+        register: R,
+        server: Option<String>,
+    ) -> Result<Parts, ReplicaError> {
+        let mesh = (self.connect)(name, host)?;
+        let me = mesh.hello().node_id.clone();
+        let node = RegisterNode::new(name, me, self.settings, register, server);
+        Ok((node.promising(self.promise), mesh))
+    }
+}
+
+pub(super) fn opened<R: Register>(register: &R) -> Option<&Opened> {
+    (register as &dyn Any).downcast_ref()
+}
+
+async fn retry<T, F>(obstacle: &watch::Sender<Option<String>>, attempt: impl Fn() -> F) -> T
+where
+    F: Future<Output = Result<T, String>>,
+{
+    loop {
+        match attempt().await {
+            Ok(done) => return done,
+            Err(error) => obstacle.send_replace(Some(error)),
+        };
+        sleep(RETRY).await;
+    }
+}
+
+async fn detect_host(
+    config: &ReplicaConfig,
+    advertised: &Advertised,
+    servers: Option<Vec<String>>,
+) -> Result<String, String> {
+    let setting = config.name("address");
+    let (config, advertised) = (config.clone(), advertised.clone());
+    let detect = move || advertised.host(&config, servers.as_deref());
+    let detected = async {
+        blocking::run("streamraft-dns", detect)?
+            .await
+            .map_err(std::io::Error::other)?
+    };
+    detected.await.map_err(|error| {
+        format!(
+            "there is no route to its server yet ({error}): check the host's name, DNS and the network. If only a proxy reaches \
+             the server, set {setting}"
+        )
+    })
+}
+
+/// Whether the service already has a value under its name as it was typed, which is how releases up to 0.1.2 took the name. They put
+/// all of it into the name of a row, file or object, and trim only whitespace for the record and the handshake.
+///
+/// `as_typed` is the place of that name, if it differs from that of `register`.
+async fn is_typed_name_in_use<R: Register>(
+    config: &ReplicaConfig,
+    register: &R,
+    as_typed: Option<&Opened>,
+) -> Result<bool, String> {
+    let (typed, name) = (&config.cluster, config.service_name());
+    // The first read in a new database creates a row, so the tidy name comes first.
+    let of_name = read(register).await?;
+    let is_in_use = match as_typed {
+        Some(as_typed) => read(as_typed).await?.is_some(),
+        None => {
+            let value = of_name.as_ref().map_or(&[][..], |it| &it.value);
+            let record = serde_json::from_slice::<serde_json::Value>(value).unwrap_or_default();
+            let service = record.get("service").and_then(|it| it.as_str());
+            typed.trim() != name && service == Some(typed.trim())
+        }
+    };
+    if is_in_use {
+        let both = match as_typed.is_some() && of_name.is_some() {
+            true => {
+                " There is also a value under the tidy name: if other replicas use it, two can lead at once."
+            }
+            false => "",
+        };
+        tracing::warn!(
+            "{} is {typed:?} instead of {name:?}. The register has a value under that untidy name, so this replica keeps using it.{both} \
+             To correct the name, stop all replicas, change the setting, and delete that value",
+            config.name("cluster")
+        );
+    }
+    Ok(is_in_use)
+}
+
+async fn read<R: Register>(register: &R) -> Result<Option<Versioned>, String> {
+    match timeout(READ_TIMEOUT, read_shared(register)).await {
+        Ok(Ok(found)) => Ok(found.map(|(found, _)| found)),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err(format!("no answer within {READ_TIMEOUT:?}")),
+    }
+}
+
+/// A register whose operations fail with the current obstacle. Without one, they never end.
+struct Placeholder(watch::Receiver<Option<String>>);
+
+impl Placeholder {
+    async fn obstacle(&self) -> String {
+        let mut obstacle = self.0.clone();
+        let found = obstacle.wait_for(Option::is_some).await;
+        found.ok().and_then(|it| it.clone()).unwrap_or_default()
+    }
+}
+
+impl Register for Placeholder {
+    type Error = String;
+
+    async fn read(&self) -> Result<Option<Versioned>, String> {
+        Err(self.obstacle().await)
+    }
+
+    async fn swap(&self, _: Option<String>, _: Vec<u8>) -> Result<Option<String>, String> {
+        Err(self.obstacle().await)
+    }
+}

@@ -13,7 +13,7 @@ use support::sample::sample;
 use tokio::time::sleep;
 
 use crate::servers::{Guarded, Kind, Server, installed};
-use crate::{client_go, leaders, refusal, rules, schedules};
+use crate::{client_go, leaders, names, refusal, rules, schedules, untidy};
 
 /// The limit of every wait. Nothing takes that long, even on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
@@ -59,6 +59,9 @@ async fn a_lease_is_a_register() {
     rules::a_late_answer_is_no_conflict(&server).await;
     leaders::the_log_names_a_server_that_hangs(&server).await;
     leaders::only_the_end_of_its_process_frees_the_place_of_a_leader(&server.address("led")).await;
+    untidy::a_name_that_is_in_use_is_kept(&server.address("untidy")).await;
+    names::a_silent_address_does_not_block_the_next(&server.address("named"), server.socket())
+        .await;
     schedules::a_crash_skips_no_time_and_repeats_at_most_the_last(&server.address("timed")).await;
     a_value_need_not_be_text(&server).await;
     kubectl_shows_the_leader_and_a_manifest_is_an_empty_value(&server).await;

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use streamraft::register::open;
 use streamraft::register_election::{Record, ReplicaId};
@@ -38,6 +38,44 @@ async fn replica() {
     replica.run(job, Replica::stop_signal()).await.unwrap();
 }
 
+/// A job that prints its token with times at which it certainly had the lease.
+pub(crate) async fn tick(replica: Replica) {
+    let job = replica.leadership().each(async |mut term| {
+        loop {
+            // Taken before the lease is checked, so that a pause of this process cannot move the time out of the term.
+            let at = UNIX_EPOCH.elapsed().unwrap().as_micros();
+            if !term.tick(Duration::from_millis(20)).await {
+                return;
+            }
+            println!("{WORKS} {at} {}", term.token().get());
+        }
+    });
+    replica.run(job, Replica::stop_signal()).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "the other tests start it as a process"]
+async fn ticking_replica() {
+    tracing_subscriber::fmt().init();
+    if let Ok(replica) = Replica::from_env("ORDERS") {
+        tick(replica).await;
+    }
+}
+
+/// Asserts that no job of these replicas has worked after a job with a greater token had begun, and that no token was shared.
+pub(crate) fn assert_one_leader_at_a_time<'a>(replicas: impl Iterator<Item = &'a Running>) {
+    let ticks = replicas.enumerate().flat_map(|(index, replica)| {
+        let ticks = replica.ticks().into_iter();
+        ticks.map(move |(at, token)| (at, token, index))
+    });
+    let mut ticks = Vec::from_iter(ticks);
+    ticks.sort_unstable();
+    for (earlier, later) in ticks.iter().zip(&ticks[1..]) {
+        let is_same = (earlier.1, earlier.2) == (later.1, later.2);
+        assert!(is_same || earlier.1 < later.1, "{earlier:?}, {later:?}");
+    }
+}
+
 pub(crate) struct Running {
     pub(crate) process: Guarded,
     folder: Folder,
@@ -67,6 +105,22 @@ impl Running {
         Self { process, folder }
     }
 
+    pub(crate) fn ticking(address: &str) -> Self {
+        Self::program(own_test(module_path!(), "ticking_replica"), address, &[])
+    }
+
+    /// The times and tokens that [`tick`] has printed.
+    pub(crate) fn ticks(&self) -> Vec<(SystemTime, u64)> {
+        let log = self.log();
+        let ticks = log.split_inclusive('\n').filter_map(|line| {
+            let (_, tick) = line.strip_suffix('\n')?.split_once(WORKS)?;
+            let (at, token) = tick.trim().split_once(' ')?;
+            let at = UNIX_EPOCH + Duration::from_micros(at.parse().ok()?);
+            Some((at, token.parse().ok()?))
+        });
+        ticks.collect()
+    }
+
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.folder.join("log")).unwrap()
     }
@@ -85,6 +139,27 @@ impl Running {
 
     pub(crate) fn has_not_worked(&self) {
         assert!(!self.log().contains(WORKS), "{}", self.log());
+    }
+}
+
+/// Waits until the register names one of these replicas as the leader, with this many standbys. Returns the leader's index.
+pub(crate) async fn settled_leader<R: Register>(
+    register: &R,
+    replicas: &[Running],
+    standbys: usize,
+) -> usize {
+    let began = Instant::now();
+    loop {
+        let found = register.read().await.ok().flatten();
+        let record = found.and_then(|it| Record::<ReplicaId>::decode(&it.value));
+        if let Some(record) = record.filter(|it| it.members.len() == standbys) {
+            let leads = |it: &Running| it.ticks().last().is_some_and(|it| it.1 >= record.token);
+            if let Some(leader) = replicas.iter().position(leads) {
+                return leader;
+            }
+        }
+        assert!(began.elapsed() < PATIENCE, "{}", replicas[0].log());
+        sleep(Duration::from_millis(50)).await;
     }
 }
 

@@ -8,13 +8,17 @@ mod deployment;
 mod kubectl;
 mod kubernetes;
 mod leaders;
+mod mysql;
+mod names;
 mod objects;
 mod postgres;
 mod replicas;
 mod rules;
 mod schedules;
+mod secrets;
 mod servers;
 mod template;
+mod untidy;
 
 use streamraft::Register;
 use streamraft::register::{Opened, open};

@@ -3,11 +3,11 @@
 mod settings;
 
 use streamraft::Register;
-use streamraft::register::{check, open};
+use streamraft::register::{Opened, check, open};
 use support::objects::{Cloud, Store};
 
 use crate::servers::{Kind, Server};
-use crate::{connect, leaders, rules, schedules};
+use crate::{connect, leaders, names, rules, schedules, untidy};
 
 // The addresses contain all credentials. Otherwise the clients would ask the machine's metadata server for its
 // identity.
@@ -28,6 +28,11 @@ async fn an_object_in_minio_is_a_register() {
     leaders::the_log_names_a_server_that_hangs(&server).await;
     leaders::only_the_end_of_its_process_frees_the_place_of_a_leader(&server.address("led")).await;
     schedules::a_crash_skips_no_time_and_repeats_at_most_the_last(&server.address("timed")).await;
+    names::a_silent_address_does_not_block_the_next(&server.address("named"), server.socket())
+        .await;
+    only_the_credentials_in_a_file_may_change(&server).await;
+    untidy::a_name_that_is_in_use_is_kept(&server.address("")).await;
+    untidy::all_spellings_share_one_leader(&server.address("tidy")).await;
     settings::the_variables_of_aws_work(&server);
     rules::a_confirmed_write_survives_a_crash(&mut server).await;
     an_error_has_a_cure_and_one_text(&mut server).await;
@@ -47,6 +52,23 @@ async fn a_blob_in_azurite_is_a_register() {
     settings::the_variables_of_azure_work(&server);
     rules::a_confirmed_write_survives_a_crash(&mut server).await;
     an_error_has_a_cure_and_one_text(&mut server).await;
+}
+
+async fn only_the_credentials_in_a_file_may_change(server: &Server) {
+    let (file, address) = (server.folder.join("address"), server.address("rotated"));
+    let write = |address: &str| std::fs::write(&file, format!("{address}\n")).unwrap();
+    write(&address.replace("hidden-secret", "expired"));
+    let register = Opened::from_file(&file, "orders").unwrap();
+    register.read().await.expect_err("a wrong key");
+    write(&address);
+    let version = register.swap(None, vec![1]).await.unwrap();
+    for (old, new) in [("rotated", "other"), ("us-east-1", "eu-west-1")] {
+        write(&address.replace(old, new));
+        let error = register.swap(None, vec![2]).await.unwrap_err().to_string();
+        assert!(error.contains("more than the credentials"), "{error}");
+    }
+    write("");
+    assert_eq!(register.read().await.unwrap().map(|it| it.version), version);
 }
 
 async fn a_refused_write_does_not_harm_the_next_request(server: &Server) {

@@ -2,6 +2,10 @@
 
 mod certificates;
 mod connections;
+mod credentials;
+mod failover;
+mod hosts;
+mod service;
 mod tables;
 mod traffic;
 
@@ -10,6 +14,7 @@ use std::time::{Duration, Instant};
 use streamraft::Register;
 use streamraft::register::{check, open};
 use support::postgres::Server;
+use support::reserved_port::ReservedPort;
 use tokio_postgres::{Client, NoTls};
 
 use crate::{connect, leaders, refusal, schedules};
@@ -17,7 +22,12 @@ use crate::{connect, leaders, refusal, schedules};
 fn address(server: &Server, user: &str) -> String {
     // A folder as the host means a Unix socket.
     let folder = server.folder.display().to_string().replace('/', "%2F");
-    format!("postgres://{user}@{folder}/postgres")
+    format!("postgres://{user}@{folder}:{}/postgres", server.port())
+}
+
+/// The options of a server that also listens on this port.
+fn listen_on(port: &ReservedPort) -> String {
+    format!("-h 127.0.0.1 -p {}", port.address().port())
 }
 
 async fn admin(server: &Server) -> Client {
@@ -149,7 +159,7 @@ async fn a_mistake_gets_one_line_with_the_cure() {
         .unwrap()
         .expect("no value");
 
-    let standby = server.standby();
+    let standby = server.standby("");
     let second = address(&standby, "test");
     assert_cure(&second, "address of the primary").await;
     let both = format!("{second}?host={}", server.folder.display());
@@ -209,6 +219,41 @@ async fn a_dropped_table_says_nothing_about_the_leader() {
     let drop = "drop table streamraft_registers";
     admin.batch_execute(drop).await.unwrap();
     assert_eq!(register.read().await.unwrap(), None);
+
+    // A replica that starts after the drop has never seen the table. It can only tell by the connections of the running ones.
+    let is_free = async |name| {
+        run(&admin, drop).await;
+        let new = open(&address(&server, "test"), name).unwrap();
+        new.read().await.unwrap().is_some()
+    };
+    assert!(!is_free("orders").await);
+    assert!(is_free("billing").await);
+    register.close_idle_connections();
+    let sessions = "pg_stat_activity where application_name = 'streamraft'";
+    until("closed", async || count(&admin, sessions).await == 0).await;
+    // How each operation of a released replica begins.
+    let released = session(&address(&server, "test")).await;
+    let statement = "select set_config('streamraft.name', convert_from(decode('6f7264657273', 'hex'), 'UTF8'), true)";
+    run(&released, statement).await;
+    assert!(!is_free("orders").await);
+    run(&released, "select").await;
+    until("closed", async || count(&admin, sessions).await == 0).await;
+    assert!(is_free("orders").await);
+}
+
+#[tokio::test]
+async fn a_failed_write_leaves_its_value_out_of_the_log_of_the_server() {
+    let server = Server::require("");
+    let register = open(&address(&server, "test"), "orders").unwrap();
+    let version = register.read().await.unwrap().unwrap().version;
+    let refuse = "create function refuse() returns trigger language plpgsql as $$ begin raise 'frozen'; end $$;
+        create trigger refuse before update on streamraft_registers execute function refuse()";
+    run(&admin(&server).await, refuse).await;
+    let swapped = register.swap(Some(version), b"hunter2".into()).await;
+    swapped.expect_err("the trigger refuses");
+    let log = server.log();
+    assert!(log.contains("frozen") && log.contains("STATEMENT"), "{log}");
+    assert!(!log.contains("hunter2") && !log.contains("68756e74657232"));
 }
 
 #[tokio::test]

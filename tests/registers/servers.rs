@@ -318,7 +318,8 @@ impl Server {
 /// A program that `tests/registers/install` has installed.
 pub(crate) fn installed(name: &str) -> Command {
     let servers = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("register-servers");
-    let paths = ["conda/bin", "npm/node_modules/.bin"].map(|bin| servers.join(bin).join(name));
+    let paths = ["conda/bin", "postgres/bin", "npm/node_modules/.bin"]
+        .map(|bin| servers.join(bin).join(name));
     let path = paths.iter().find(|path| path.exists());
     Command::new(path.unwrap_or_else(|| panic!("{name} is missing: run tests/registers/install")))
 }

@@ -17,7 +17,7 @@ fn programs() -> Option<PathBuf> {
     folders.find(|folder| folder.join("initdb").is_file())
 }
 
-/// A server that listens only on a Unix socket in a folder.
+/// A server that listens on a Unix socket in a folder, and on TCP only if its options say so.
 pub struct Server {
     programs: PathBuf,
     /// The folder with the socket and the data.
@@ -36,7 +36,11 @@ impl Server {
 
     /// Starts a server with these options. Panics if Postgres is not installed.
     pub fn require(options: &str) -> Self {
-        let programs = programs().expect(MISSING);
+        Self::with_programs(programs().expect(MISSING), options)
+    }
+
+    /// Starts a server of the Postgres whose programs are in this directory.
+    pub fn with_programs(programs: PathBuf, options: &str) -> Self {
         let server = Self {
             programs,
             folder: Folder::new(),
@@ -51,8 +55,8 @@ impl Server {
         server
     }
 
-    /// A standby of this server.
-    pub fn standby(&self) -> Self {
+    /// A standby of this server, started with these options.
+    pub fn standby(&self, options: &str) -> Self {
         let standby = Self {
             programs: self.programs.clone(),
             folder: Folder::new(),
@@ -68,10 +72,28 @@ impl Server {
             ])
             .arg("-h")
             .arg(&*self.folder)
+            .args(["-p", &self.port()])
             .arg("-D")
             .arg(standby.folder.join("data")));
-        standby.launch("");
+        standby.launch(options);
         standby
+    }
+
+    /// Makes this standby a primary. Returns at once, before it accepts writes.
+    pub fn promote(&self) {
+        let mut command = self.command("pg_ctl");
+        command.args(["promote", "--no-wait", "-D"]);
+        run(command.arg(self.folder.join("data")));
+    }
+
+    /// The server's port, which is also in the name of its Unix socket.
+    pub fn port(&self) -> String {
+        let state = fs::read_to_string(self.folder.join("data/postmaster.pid")).expect("it runs");
+        state.lines().nth(3).expect("a port").to_owned()
+    }
+
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.folder.join("log")).expect("it has started")
     }
 
     /// Postgres refuses to run as root, so the folder gets another owner.

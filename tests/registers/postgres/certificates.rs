@@ -1,15 +1,18 @@
 //! TLS, compared with `psql`.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use example_support::reserved_port::ReservedPort;
 use streamraft::Register;
 use streamraft::register::open;
+use support::folder::Folder;
 use support::postgres::Server;
 use tokio_postgres::Client;
 
-use super::{assert_cure, count, run, session, until};
+use super::{assert_cure, count, listen_on, run, session, until};
+use crate::servers::installed;
 
 const ISSUER: Option<&str> = Some("did not issue");
 const NAME: Option<&str> = Some("a name that is in the certificate");
@@ -95,16 +98,49 @@ async fn compare(server: &Server, address: &str, cure: Option<&str>) {
     }
 }
 
+fn create_certificates(server: &Server) {
+    let mut script = Command::new("sh");
+    script.args(["-c", include_str!("certificates.sh")]);
+    let made = script.current_dir(&*server.folder).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
+}
+
+#[tokio::test]
+async fn direct_tls_works_and_the_cas_of_the_system_rule_out_plain_text() {
+    // The user `postgres` may have no access to the build directory.
+    let (copy, initdb) = (Folder::new(), installed("initdb"));
+    let prefix = Path::new(initdb.get_program()).ancestors().nth(2).unwrap();
+    let mut command = Command::new("cp");
+    command
+        .arg("-a")
+        .args(["bin", "lib", "share"].map(|it| prefix.join(it)));
+    assert!(command.arg(&*copy).status().unwrap().success());
+    let reserved = ReservedPort::new().unwrap();
+    let server = Server::with_programs(copy.join("bin"), &listen_on(&reserved));
+    let address = format!("postgres://test@{}/postgres", reserved.address());
+    for mode in ["", "&sslmode=prefer"] {
+        let address = format!("{address}?sslrootcert=system{mode}");
+        assert_cure(&address, "does not support TLS").await;
+    }
+
+    let admin = session(&address).await;
+    create_certificates(&server);
+    server.take_folder();
+    present(&admin, "plain").await;
+    set(&admin, &[("ssl", "on")]).await;
+    let direct = format!("{address}?sslnegotiation=direct");
+    compare(&server, &format!("{direct}&sslmode=require"), None).await;
+    let error = open(&direct, "orders").unwrap_err().to_string();
+    assert!(error.contains("sslmode=require"), "{error}");
+}
+
 #[tokio::test]
 async fn tls_checks_what_psql_checks() {
     let reserved = ReservedPort::new().unwrap();
     let port = reserved.address().port();
     let server = Server::require(&format!("-c listen_addresses=127.0.0.1 -p {port}"));
     let admin = session(&format!("postgres://test@127.0.0.1:{port}/postgres")).await;
-    let mut script = Command::new("sh");
-    script.args(["-c", include_str!("certificates.sh")]);
-    let made = script.current_dir(&*server.folder).output().unwrap();
-    assert!(made.status.success(), "{made:?}");
+    create_certificates(&server);
     let rules = "hostssl all test all trust\nhostssl all holder all cert";
     fs::write(server.folder.join("data/pg_hba.conf"), rules).unwrap();
     server.take_folder();
@@ -121,6 +157,11 @@ async fn tls_checks_what_psql_checks() {
         }
         compare(&server, &address, cure).await;
     }
+
+    // The system does not trust this CA, so a check of any kind fails.
+    present(&admin, "modern").await;
+    let system = format!("postgres://test@localhost:{port}/postgres?sslrootcert=system");
+    assert_cure(&system, "the system does not trust").await;
 
     // A client's certificate stands in for the password.
     present(&admin, "plain").await;

@@ -70,6 +70,30 @@ fn certificates() -> Folder {
     folder
 }
 
+#[tokio::test]
+async fn a_running_replica_uses_renewed_certificates() {
+    let server = Server::require("");
+    let (address, old, new) = (address(&server, "test"), certificates(), certificates());
+    let start = |tls: &Folder| {
+        Running::with_variables(&address, &[("ORDERS_TLS_DIR", tls.display().to_string())])
+    };
+    let leader = start(&old);
+    leader.says(WORKS).await;
+    let renew = |file| fs::copy(new.join(file), old.join(file)).unwrap();
+    renew("tls.key");
+    // The newcomer has another CA, so it connects only after the leader has loaded all three files.
+    let _newcomer = start(&new);
+    leader.says("still use the previous certificate").await;
+    renew("tls.crt");
+    renew("ca.crt");
+    let register = open(&address, "orders").unwrap();
+    until("the newcomer is a standby", async || {
+        let value = register.read().await.unwrap().unwrap().value;
+        Record::<ReplicaId>::decode(&value).is_some_and(|it| it.members.len() == 1)
+    })
+    .await;
+}
+
 /// Runs three replicas, stops the leader, and kills the next one. Returns the traffic, the logs, and values of the register.
 async fn run(address: &str, tls: Option<&Folder>) -> (Vec<Vec<u8>>, String, BTreeSet<Vec<u8>>) {
     let register = open(address, "orders").unwrap();

@@ -1,0 +1,105 @@
+//! The example `mysql` on a real MariaDB.
+
+#[path = "../../examples/mysql/register.rs"]
+mod register;
+
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, fs};
+
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
+use streamraft::register::check;
+use streamraft::{Register, Replica, ReplicaConfig};
+use support::PATIENCE;
+use support::folder::Folder;
+use support::postgres::is_root;
+use support::program::own_test;
+use support::reserved_port::ReservedPort;
+use tokio::time::sleep;
+
+use self::register::MySql;
+use crate::leaders::{Running, assert_one_leader_at_a_time, settled_leader, tick};
+use crate::servers::Guarded;
+
+const SOURCE: &str = include_str!("../../examples/mysql/register.rs");
+
+#[tokio::test]
+#[ignore = "the other test starts it as a process"]
+async fn replica() {
+    if let Ok(url) = env::var("ORDERS_REGISTER") {
+        let config = ReplicaConfig::new("orders", [""; 0], "").listen("127.0.0.1:0");
+        let register = MySql::new(&url, "orders").unwrap();
+        tick(Replica::with_register(&config, register).unwrap()).await;
+    }
+}
+
+/// Starts the server, with defaults that a register must not rely on, and waits until it answers.
+async fn launch(folder: &Folder, port: &ReservedPort) -> (Guarded, Conn) {
+    let mut command = Command::new("mariadbd");
+    command.env("PATH", env::var("PATH").unwrap() + ":/usr/sbin");
+    command.args([
+        "--no-defaults",
+        "--skip-grant-tables",
+        "--skip-name-resolve",
+    ]);
+    command.args(["--autocommit=0", "--transaction-isolation=READ-UNCOMMITTED"]);
+    command.args(["--bind-address=127.0.0.1", "--innodb-log-file-size=8M"]);
+    command.args(["--socket=socket", "--log-error=log.err"]);
+    command.arg(format!("--datadir={}", folder.display()));
+    command.arg(format!("--port={}", port.address().port()));
+    command.args(is_root().then_some("--user=root"));
+    let server = Guarded::start(command.stderr(Stdio::null()));
+    let (url, began) = (format!("mysql://root@{}", port.address()), Instant::now());
+    loop {
+        if let Ok(admin) = Conn::from_url(&url).await {
+            return (server, admin);
+        }
+        let log = || fs::read_to_string(folder.join("log.err"));
+        assert!(began.elapsed() < PATIENCE, "{:?}", log());
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_row_in_mariadb_is_a_register_and_survives_crashes_of_leader_and_server() {
+    assert!(SOURCE.lines().count() <= 80);
+    let (folder, port) = (Folder::new(), ReservedPort::new().unwrap());
+    let mut install = Command::new("mariadb-install-db");
+    install.args(["--no-defaults", "--innodb-log-file-size=8M"]);
+    let installed = install
+        .arg(format!("--datadir={}", folder.display()))
+        .output();
+    let installed = installed.expect("`apt-get install mariadb-server` installs it");
+    assert!(installed.status.success(), "{installed:?}");
+    let (mut server, mut admin) = launch(&folder, &port).await;
+    let table = SOURCE.lines().find(|line| line.contains("create table"));
+    let table = table.unwrap().trim_start_matches("//!");
+    let create = format!("create database shop; use shop; {table}");
+    admin.query_drop(create).await.unwrap();
+    let url = format!("mysql://root@{}/shop", port.address());
+    let registers = [(); 3].map(|()| MySql::new(&url, "orders").unwrap());
+    let delete = async || {
+        let mut admin = Conn::from_url(&url).await.unwrap();
+        let sql = "delete from streamraft_registers; commit";
+        admin.query_drop(sql).await.unwrap();
+    };
+    check(&registers, delete).await.unwrap();
+
+    registers[0].swap(None, Vec::new()).await.unwrap().unwrap();
+    let start = || Running::program(own_test(module_path!(), "replica"), &url, &[]);
+    let (mut replicas, mut killed) = (vec![start(), start(), start()], Vec::new());
+    for standbys in [2, 1] {
+        let leader = replicas.remove(settled_leader(&registers[0], &replicas, standbys).await);
+        if standbys == 1 {
+            drop(server);
+            leader.process.signal("KILL");
+            (server, _) = launch(&folder, &port).await;
+        } else {
+            leader.process.signal("KILL");
+        }
+        killed.push(leader);
+    }
+    settled_leader(&registers[0], &replicas, 0).await;
+    assert_one_leader_at_a_time(replicas.iter().chain(&killed));
+}

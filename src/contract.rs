@@ -10,7 +10,7 @@ use crate::id::Id;
 use crate::message::{Inbound, Message, MessageKind, MsgRouter, Payload};
 
 /// A node that [`Over`](crate::Over) and an [`Adapter`](crate::transport::Adapter) can connect to a transport:
-/// a [`TinyRaft`](crate::TinyRaft), a [`Durable`](crate::store::Durable) node, `Groups`, a
+/// a [`TinyRaft`](crate::TinyRaft), a [`Durable`](crate::store::Durable) node, a `RegisterNode`, `Groups`, a
 /// `Raft`, or a wrapper of your own around any of them.
 ///
 /// A wrapper (one that counts, filters or injects faults) forwards every call to the node that it wraps.

@@ -108,7 +108,7 @@
 //! | you want to | look at |
 //! |---|---|
 //! | run a service | [`Replica`], with its settings in [`ReplicaConfig`] |
-//! | run a node | [`TinyRaft`], its settings in [`Config`], what it shows in [`NodeState`] |
+//! | run a node | [`TinyRaft`], its settings in [`Config`], what it shows in [`NodeState`]; with a register, [`RegisterNode`] |
 //! | connect nodes | [`transport`]: `Mesh` over TCP, TLS and Unix sockets, or your own connections |
 //! | poll a node with its transport | [`Adapter`](transport::Adapter) for `forward` and `select!`, or [`Over`] for a stream of states |
 //! | keep votes on disk | [`store`]: `FileStore`, or a [`VoteStore`](store::VoteStore) of your own |
@@ -200,7 +200,10 @@ pub use program::Program;
 #[cfg(feature = "file")]
 pub use register::{Register, Versioned};
 #[cfg(all(feature = "tcp", feature = "file"))]
-pub use replica::{Replica, ReplicaConfig, ReplicaError, ReplicaHandle, Schedule, Shares};
+pub use replica::{
+    RegisterMessage, RegisterNode, Replica, ReplicaConfig, ReplicaError, ReplicaHandle, Schedule,
+    Shares,
+};
 // The names of earlier releases. A type alias would break `use MemberError::Setting`.
 #[cfg(all(feature = "tcp", feature = "file"))]
 #[doc(hidden)]

@@ -1,5 +1,6 @@
 //! The messages between nodes, and the inputs and outputs of one node.
 
+mod contacts;
 mod link;
 mod payload;
 
@@ -7,6 +8,7 @@ use crate::id::NodeId;
 use crate::membership::{MembershipVersion, SharedMembership};
 use crate::state::NodeState;
 
+pub use contacts::Contacts;
 #[cfg(not(feature = "groups"))]
 use link::LinkMessage;
 #[cfg(feature = "groups")]

@@ -17,14 +17,14 @@ pub(crate) enum NoLeader {
     RegisterIsSilent,
     RegisterWasEmpty(Duration),
     ForeignHolder(String, Duration),
-    MembersAreSilent,
+    StandbysAreSilent,
     LeaderDoesNotWrite(String),
     LeaderIsSilent {
         id: String,
         address: String,
         lifetime: Duration,
         is_loopback: bool,
-        most_followers: usize,
+        max_followers: usize,
     },
 
     // With a list of voters.
@@ -68,7 +68,7 @@ impl fmt::Display for NoLeader {
                 "{holder} holds the Lease, which is normal during a move from another library: waiting until it releases it or is \
                  silent for {lifetime:?}; if it belongs to another service, choose another name for the Lease"
             ),
-            Self::MembersAreSilent => {
+            Self::StandbysAreSilent => {
                 f.write_str("this replica waits for answers of those that may take over from it")
             }
             Self::LeaderDoesNotWrite(leader) => write!(
@@ -80,7 +80,7 @@ impl fmt::Display for NoLeader {
                 address,
                 lifetime,
                 is_loopback,
-                most_followers,
+                max_followers,
             } => {
                 write!(
                     f,
@@ -91,7 +91,7 @@ impl fmt::Display for NoLeader {
                 }
                 write!(
                     f,
-                    "runs, this replica cannot reach that address, or {most_followers} others follow it already"
+                    "runs, this replica cannot reach that address, or {max_followers} others follow it already"
                 )
             }
             Self::FoundersAreSilent(silent) => write!(
@@ -124,7 +124,7 @@ impl fmt::Display for NoLeader {
                 all,
                 has_log,
             } => {
-                let cure = if *has_log {
+                let remedy = if *has_log {
                     "call `force_nodes` on this node"
                 } else {
                     "start this node on an empty disk, too: then the nodes found a new cluster"
@@ -132,7 +132,7 @@ impl fmt::Display for NoLeader {
                 write!(
                     f,
                     "these voters lost their disks, and with them their votes: {lost}. {quorum} of {all} voters must have theirs. \
-                     Bring the disks back. If they are lost forever, {cure}"
+                     Bring the disks back. If they are lost forever, {remedy}"
                 )
             }
             Self::NoVote { waits_for } => {

@@ -258,17 +258,25 @@ impl Others {
 /// and the cure. It never holds a password.
 ///
 /// A failed write may still have been carried out.
-pub struct RegisterError(String);
+pub struct RegisterError {
+    /// The words before `detail`. A log line that has already named the register leaves them out.
+    subject: &'static str,
+    pub(crate) detail: String,
+}
 
 impl RegisterError {
-    fn new(text: impl Into<String>) -> Self {
-        Self(text.into())
+    pub(crate) fn new(text: impl Into<String>) -> Self {
+        Self::about("", text.into())
+    }
+
+    const fn about(subject: &'static str, detail: String) -> Self {
+        Self { subject, detail }
     }
 }
 
 impl fmt::Display for RegisterError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        write!(f, "{}{}", self.subject, self.detail)
     }
 }
 

@@ -2,13 +2,13 @@
 //!
 //! All that they share is a [`Register`](crate::Register): one small value that names the leader and the standbys that may take over.
 //! The replicas find each other through it, and then exchange heartbeats directly. This module is the protocol, without a clock, I/O
-//! or randomness. [`Replica`](crate::Replica) runs it for a service.
+//! or randomness. [`RegisterNode`](crate::RegisterNode) polls it, and [`Replica`](crate::Replica) runs it for a service.
 //! [The contributor's page](crate::guide::contributing::register_election) explains the protocol, and why two leases never overlap.
 
 mod adaptive_lease;
 mod claims;
 #[cfg(all(feature = "tcp", feature = "file"))]
-pub(crate) mod codec;
+mod codec;
 mod election;
 mod follower;
 mod foreign_holder;

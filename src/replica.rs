@@ -1,4 +1,9 @@
-//! One replica of a service, with whatever it has: a list of peers and a disk, or a register that all replicas share.
+//! One replica of a service, which elects its leader through a register, or among a static peer list.
+//!
+//! ```text
+//!   Replica ──▶ Service ──▶ PeersBackend:     TinyRaft, vote file, witness, mesh
+//!                       └─▶ RegisterBackend:  RegisterNode, mesh
+//! ```
 
 mod address;
 mod config;
@@ -8,6 +13,7 @@ mod member;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod once;
+mod peers;
 mod register;
 mod run;
 mod schedule;
@@ -16,8 +22,6 @@ mod shares;
 mod signals;
 mod watermark;
 
-use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::SystemTime;
@@ -25,20 +29,22 @@ use std::time::SystemTime;
 use futures_core::Stream;
 use futures_sink::Sink;
 
+use crate::config::Config;
 use crate::error::Error;
 use crate::leadership::Leadership;
 use crate::message::Command;
 use crate::register::Register;
 use crate::state::NodeState;
-use config::{invalid_setting, tidy};
+use config::invalid_setting;
+use peers::PeersBackend;
 use register::RegisterBackend;
-use run::run;
-use service::Backend;
+use service::Service;
 
 pub use config::ReplicaConfig;
 pub use error::ReplicaError;
 pub use handle::ReplicaHandle;
 pub use member::Member;
+pub use register::{RegisterMessage, RegisterNode};
 pub use schedule::Schedule;
 pub use shares::Shares;
 
@@ -64,8 +70,10 @@ pub use shares::Shares;
 /// - **Settings** come from the environment, or from a [`ReplicaConfig`]. They choose how the replicas elect their leader:
 ///   - **With a register**, such as a Kubernetes Lease or a row in Postgres, there may be up to 1,000 replicas, with any names and
 ///     without a disk. They find each other through the register.
-///   - **With a list of peers**, the replica is a [`Member`]. It keeps its vote in a folder, and needs nothing else.
-/// - **Deployments.** A stopping replica lets its job finish, hands over to another one, and then ends.
+///   - **With a static peer list**, the replicas vote among themselves. Each keeps its vote in a directory, and needs nothing else. To
+///     add, remove or replace a replica, edit the list and restart the replicas one after the other.
+/// - **Deployments.** A stopping replica lets its job finish, hands over to another one, and then exits.
+/// - **Metrics** go to the `metrics` facade with the feature `metrics`.
 /// - **Health.** A [handle](Self::handle) says whether the replica is alive and where the leader is, and takes the result of a health
 ///   check.
 ///
@@ -74,18 +82,13 @@ pub use shares::Shares;
 /// [`run`](Self::run) polls it for you. Dropping it stops the node, and a leader hands over.
 #[derive(Debug)]
 #[must_use = "a replica does nothing unless it is polled"]
-pub struct Replica(Kind);
-
-enum Kind {
-    Listed(Box<Member>),
-    RegisterBackend(Box<RegisterBackend>),
-}
+pub struct Replica(Box<Service>);
 
 impl Replica {
     /// Creates a replica from environment variables. Their names begin with `prefix`; see [`ReplicaConfig::from_env`].
     ///
     /// # Errors
-    /// A variable is missing or wrong, the folder or its vote file cannot be used, or the replica cannot listen.
+    /// A variable is missing or wrong, the directory or its vote file cannot be used, or the replica cannot listen.
     pub fn from_env(prefix: &str) -> Result<Self, ReplicaError> {
         Self::new(ReplicaConfig::from_env(prefix)?)
     }
@@ -93,25 +96,31 @@ impl Replica {
     /// Creates a replica with these settings. Blocks while it reads the vote file and binds the listener. Needs no runtime.
     ///
     /// # Errors
-    /// A setting is wrong, the folder or its vote file cannot be used, or the replica cannot listen.
+    /// A setting is wrong, the directory or its vote file cannot be used, or the replica cannot listen.
     pub fn new(config: ReplicaConfig) -> Result<Self, ReplicaError> {
         let config = config.tidied();
         let register = service::span(config.service_name()).in_scope(|| config.open_register());
-        Ok(Self(match register? {
-            None => Kind::Listed(Box::new(Member::new(config)?)),
-            Some(register) => {
-                let is_trial = register.is_trial();
-                Kind::RegisterBackend(Box::new(RegisterBackend::new(&config, register, is_trial)?))
-            }
-        }))
+        let Some(register) = register? else {
+            return Self::tuned(config, |election| election);
+        };
+        let is_trial = register.is_trial();
+        Ok(Self(RegisterBackend::open(&config, register, is_trial)?))
     }
 
-    /// Creates a replica with a register of your own. Every replica of the service needs the same one.
+    /// Creates a replica with a custom register. Every replica of the service needs the same one.
     ///
-    /// The settings name no register: `ReplicaConfig::new("orders", [""; 0], "")`. Set [`address`](ReplicaConfig::address) unless the
-    /// others reach this replica at the address of its default route.
+    /// ```
+    /// use streamraft::{Register, Replica, ReplicaConfig, ReplicaError};
     ///
-    /// A register that accepts a write which it must refuse is named in the log, and the replica never leads.
+    /// fn replica(register: impl Register) -> Result<Replica, ReplicaError> {
+    ///     let config = ReplicaConfig::named_from_env("ORDERS")?; // or ReplicaConfig::named("orders")
+    ///     Replica::with_register(&config, register)
+    /// }
+    /// ```
+    ///
+    /// Set [`address`](ReplicaConfig::address) unless the other replicas reach this one at the address of its default route.
+    ///
+    /// If the register accepts a write that it must refuse, the log says so, and the replica never leads.
     ///
     /// # Errors
     /// A setting is wrong, or the replica cannot listen.
@@ -119,14 +128,51 @@ impl Replica {
         config: &ReplicaConfig,
         register: R,
     ) -> Result<Self, ReplicaError> {
-        let config = config.clone().tidied();
-        let anchored = RegisterBackend::new(&config, register, false)?;
-        Ok(Self(Kind::RegisterBackend(Box::new(anchored))))
+        // Released programs rely on the usual lifetime and limits here, even for a `file:` register.
+        Ok(Self(RegisterBackend::open(config, register, false)?))
+    }
+
+    /// Creates a replica with a static peer list, and lets you change the [`Config`] of its election. `tune` gets that `Config` with all
+    /// settings of the replica, and returns the changed one.
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    /// use streamraft::{Replica, ReplicaConfig};
+    ///
+    /// let config = ReplicaConfig::from_env("ORDERS")?;
+    /// let replica = Replica::tuned(config, |election| election.lease_duration(Duration::from_secs(1)))?;
+    /// # Ok::<(), streamraft::ReplicaError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// A setting is wrong or names a register, the directory or its vote file cannot be used, or the replica cannot listen.
+    pub fn tuned(
+        config: ReplicaConfig,
+        tune: impl FnOnce(Config) -> Config,
+    ) -> Result<Self, ReplicaError> {
+        Ok(Self(PeersBackend::open(config, tune)?))
+    }
+
+    /// Creates one of two replicas in a static peer list, with a [witness](crate::Witnessed) as the third vote. Either replica can then
+    /// continue without the other.
+    ///
+    /// Give both replicas the same register. Use `tune` to set a [`lease_duration`](Config::lease_duration) of at least four times the
+    /// register's slowest answer; see [`tuned`](Self::tuned).
+    ///
+    /// # Errors
+    /// A setting is wrong or names a register, the directory or its vote file cannot be used, or the replica cannot listen.
+    pub fn with_witness<R: Register>(
+        config: ReplicaConfig,
+        register: R,
+        tune: impl FnOnce(Config) -> Config,
+    ) -> Result<Self, ReplicaError> {
+        let service = PeersBackend::open_with_witness(config, register, tune)?;
+        Ok(Self(service))
     }
 
     /// A view of this replica's leadership. [`each`](Leadership::each) runs your job in every leadership.
     pub fn leadership(&self) -> Leadership {
-        self.host().leadership().clone()
+        self.0.leadership.clone()
     }
 
     /// Divides the work of the service into this many shares, for all replicas to do their part. Each share has one owner at a time.
@@ -149,9 +195,11 @@ impl Replica {
     /// [The guide](crate::guide::shares) says when shares move, and how to change their number.
     ///
     /// # Errors
-    /// There is no register, the number is 0 or above 10,000, or the replica has begun.
+    /// There is no register, the number is 0 or above 10,000, or the replica has been polled already.
     pub fn shares(&mut self, count: u32) -> Result<Shares, ReplicaError> {
-        self.anchored("shares", "divide their work")?.shares(count)
+        let backend = self.register_backend("shares", "divide their work")?;
+        let shares = backend.node.get_mut().shares(count)?;
+        Ok(backend.shares.insert(shares).clone())
     }
 
     /// Creates a schedule: work that the leader runs at given times. The register remembers the last one under `name`.
@@ -167,66 +215,34 @@ impl Replica {
         name: &str,
         calendar: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
     ) -> Result<Schedule, ReplicaError> {
-        let anchored = self.anchored("schedule", "remember its last run")?;
-        let memory = anchored.remember(tidy(name))?;
-        Ok(Schedule::new(self.leadership(), memory, calendar))
+        let backend = self.register_backend("schedule", "remember its last run")?;
+        backend.node.get_mut().schedule(name, calendar)
     }
 
-    /// The replica, for a task that needs a register.
-    fn anchored(&mut self, name: &str, task: &str) -> Result<&mut RegisterBackend, ReplicaError> {
-        match &mut self.0 {
-            Kind::Listed(_) => Err(invalid_setting(
-                name.to_owned(),
-                format!(
-                    "replicas with a list of peers cannot {task}: set a register instead of the list"
-                ),
-            )),
-            Kind::RegisterBackend(anchored) => Ok(anchored),
-        }
+    /// The backend for a `task` that needs a register. Without one, the error blames the setting `name`.
+    fn register_backend(
+        &mut self,
+        name: &str,
+        task: &str,
+    ) -> Result<&mut RegisterBackend, ReplicaError> {
+        self.0.backend.as_register().ok_or_else(|| {
+            let problem = format!(
+                "replicas with a list of peers cannot {task}: set a register instead of the list"
+            );
+            invalid_setting(name.to_owned(), problem)
+        })
     }
 
-    /// Returns a handle for the routes of your service, such as a health check.
+    /// Returns a handle for the endpoints of your service, such as a health check.
     #[must_use]
     pub fn handle(&self) -> ReplicaHandle {
-        match &self.0 {
-            Kind::Listed(member) => member.handle(),
-            Kind::RegisterBackend(anchored) => anchored.handle(),
-        }
+        self.0.handle()
     }
 
     /// The last state of the node.
     #[must_use]
     pub fn state(&self) -> &NodeState {
-        self.host().state()
-    }
-
-    /// Waits for SIGTERM or Ctrl-C; see [`Member::stop_signal`].
-    pub async fn stop_signal() {
-        Member::stop_signal().await;
-    }
-
-    /// Runs the replica and its job until `shutdown` resolves; see [`Member::run`].
-    ///
-    /// # Errors
-    /// The vote cannot be saved. End the process, and let the platform restart it.
-    pub async fn run(self, job: impl Future, shutdown: impl Future) -> Result<(), ReplicaError> {
-        match self.0 {
-            Kind::Listed(member) => run(*member, job, shutdown).await,
-            Kind::RegisterBackend(anchored) => run(*anchored, job, shutdown).await,
-        }
-    }
-
-    fn host(&self) -> &dyn Backend {
-        match &self.0 {
-            Kind::Listed(member) => &**member,
-            Kind::RegisterBackend(anchored) => &**anchored,
-        }
-    }
-}
-
-impl From<Member> for Replica {
-    fn from(member: Member) -> Self {
-        Self(Kind::Listed(Box::new(member)))
+        self.0.backend.state()
     }
 }
 
@@ -234,10 +250,7 @@ impl Stream for Replica {
     type Item = Result<NodeState, ReplicaError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        match &mut self.0 {
-            Kind::Listed(member) => Pin::new(member).poll_next(cx),
-            Kind::RegisterBackend(anchored) => Pin::new(anchored).poll_next(cx),
-        }
+        self.0.poll_next(cx)
     }
 }
 
@@ -249,10 +262,7 @@ impl Sink<Command> for Replica {
     /// # Errors
     /// [`Error::Stopped`] after the node was stopped, or its vote could not be saved.
     fn poll_ready(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        match &mut self.0 {
-            Kind::Listed(member) => Pin::new(member).poll_ready(cx),
-            Kind::RegisterBackend(anchored) => Pin::new(&mut anchored.node).poll_ready(cx),
-        }
+        self.0.backend.poll_ready(cx)
     }
 
     /// Hands the command to the node, which acts on it at once.
@@ -261,10 +271,7 @@ impl Sink<Command> for Replica {
     /// A command that cannot be carried out, or any command after the node was stopped. Nothing has changed. With a register, a
     /// command that names other replicas is [`Error::NoList`].
     fn start_send(mut self: Pin<&mut Self>, command: Command) -> Result<(), Error> {
-        match &mut self.0 {
-            Kind::Listed(member) => Pin::new(member).start_send(command),
-            Kind::RegisterBackend(anchored) => Pin::new(&mut anchored.node).start_send(command),
-        }
+        self.0.backend.start_send(command)
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
@@ -273,19 +280,8 @@ impl Sink<Command> for Replica {
 
     /// Stops the replica. A leader's job can finish, and another replica takes over. This method is ready at once, so keep
     /// polling the stream until it ends.
-    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        match &mut self.0 {
-            Kind::Listed(member) => Pin::new(member).poll_close(cx),
-            Kind::RegisterBackend(anchored) => Pin::new(&mut anchored.node).poll_close(cx),
-        }
-    }
-}
-
-impl fmt::Debug for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Listed(member) => member.fmt(f),
-            Self::RegisterBackend(anchored) => anchored.fmt(f),
-        }
+    fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        self.0.backend.stop();
+        Poll::Ready(Ok(()))
     }
 }

@@ -1,4 +1,4 @@
-//! Tells the operator who leads, why the voters change, and now and then what a node without a leader waits for.
+//! Tells the operator who leads, why the voters change, and periodically what a node without a leader waits for.
 
 use std::sync::Arc;
 use std::task::Context;
@@ -10,43 +10,43 @@ use crate::membership::SharedMembership;
 use crate::no_leader::NoLeader;
 use crate::state::NodeState;
 
-/// An election is over by then, unless something is wrong.
-const FIRST: Duration = Duration::from_millis(1_500);
+/// How long a node may be without a leader before the first warning. A healthy election is over by then.
+const DEFAULT_GRACE: Duration = Duration::from_millis(1_500);
 
 /// The longest pause between two lines.
 const MAX_PAUSE: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
 pub(crate) struct StatusLog<I = NodeId> {
-    /// How long it may take until somebody leads.
-    patience: Duration,
-    /// The leader and its term, as said last.
+    /// The time without a leader before the first warning.
+    grace: Duration,
+    /// The leader and its term, as logged last.
     leader: Option<(I, u64)>,
-    /// The membership whose voters were said last.
+    /// The membership whose voters were logged last.
     membership: Option<SharedMembership<I>>,
-    /// Since when the node knows no leader, and when it says so next.
-    since: Option<(Instant, Instant)>,
+    /// Since when the node has had no leader, and when the next warning is due.
+    leaderless: Option<(Instant, Instant)>,
     alarm: Alarm,
 }
 
 impl<I: Id> Default for StatusLog<I> {
     fn default() -> Self {
-        Self::with_patience(FIRST)
+        Self::with_grace(DEFAULT_GRACE)
     }
 }
 
 impl<I: Id> StatusLog<I> {
-    pub(crate) fn with_patience(patience: Duration) -> Self {
+    pub(crate) fn with_grace(grace: Duration) -> Self {
         Self {
-            patience,
+            grace,
             leader: None,
             membership: None,
-            since: None,
+            leaderless: None,
             alarm: Alarm::default(),
         }
     }
 
-    /// Wakes the task of `cx` for the next line. `explain` says what the node waits for, if that is known.
+    /// Calls [`update`](Self::update), and wakes the task of `cx` for the next line.
     pub(crate) fn poll(
         &mut self,
         state: &NodeState<I>,
@@ -54,37 +54,45 @@ impl<I: Id> StatusLog<I> {
         cx: &mut Context<'_>,
         explain: impl Fn() -> Option<NoLeader>,
     ) {
-        self.compare_voters(state.hard_state().membership());
-        if let Some(leader) = state.leader() {
-            self.since = None;
-            self.name(leader, state.term(), me);
-            return;
-        }
-        if self.leader.take_if(|(said, _)| said == me).is_some() {
-            tracing::info!("this replica no longer leads");
-        }
-        loop {
-            let now = now();
-            let (since, due) = self.since.get_or_insert((now, now + self.patience));
-            if *due <= now {
-                let time = now - *since;
-                let seconds = time.as_secs_f32();
-                let reason = explain().unwrap_or(NoLeader::WaitingForOthers);
-                tracing::warn!("no leader for {seconds:.0}s: {reason}");
-                // The end of the wait is news, even if the same leader is back.
-                self.leader = None;
-                *due = now + MAX_PAUSE.min(time * 4);
-            }
-            if self.alarm.poll(*due, cx).is_pending() {
-                return;
-            }
-        }
+        while let Some(due) = self.update(state, me, &explain)
+            && self.alarm.poll(due, cx).is_ready()
+        {}
     }
 
-    /// Says who has got a vote or lost it, and why.
-    fn compare_voters(&mut self, membership: &SharedMembership<I>) {
-        let said = self.membership.as_ref();
-        if said.is_some_and(|said| Arc::ptr_eq(said, membership)) {
+    /// Logs what has changed, and returns when the next warning is due. `explain` says what the node waits for, if that is known.
+    pub(crate) fn update(
+        &mut self,
+        state: &NodeState<I>,
+        me: &I,
+        explain: impl Fn() -> Option<NoLeader>,
+    ) -> Option<Instant> {
+        self.log_voters(state.hard_state().membership());
+        if let Some(leader) = state.leader() {
+            self.leaderless = None;
+            self.log_leader(leader, state.term(), me);
+            return None;
+        }
+        if self.leader.take_if(|(logged, _)| logged == me).is_some() {
+            tracing::info!("this replica no longer leads");
+        }
+        let now = now();
+        let (since, due) = self.leaderless.get_or_insert((now, now + self.grace));
+        if *due <= now {
+            let time = now - *since;
+            let seconds = time.as_secs_f32();
+            let reason = explain().unwrap_or(NoLeader::WaitingForOthers);
+            tracing::warn!("no leader for {seconds:.0}s: {reason}");
+            // After a warning, the operator needs to see the recovery, even if the same leader returns.
+            self.leader = None;
+            *due = now + MAX_PAUSE.min(time * 4);
+        }
+        Some(*due)
+    }
+
+    /// Logs who has gained or lost a vote, and why.
+    fn log_voters(&mut self, membership: &SharedMembership<I>) {
+        let logged = self.membership.as_ref();
+        if logged.is_some_and(|logged| Arc::ptr_eq(logged, membership)) {
             return;
         }
         let before = self.membership.replace(Arc::clone(membership));
@@ -105,8 +113,8 @@ impl<I: Id> StatusLog<I> {
         }
     }
 
-    fn name(&mut self, leader: &I, term: u64, me: &I) {
-        let is_same = |(said, of): &(I, u64)| said == leader && *of == term;
+    fn log_leader(&mut self, leader: &I, term: u64, me: &I) {
+        let is_same = |(logged, of): &(I, u64)| logged == leader && *of == term;
         if self.leader.as_ref().is_some_and(is_same) {
             return;
         }
@@ -131,13 +139,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_same_leader_is_named_again_only_after_a_warning() {
-        let (mut waiting, mut cx) = (StatusLog::default(), Context::from_waker(Waker::noop()));
+        let (mut log, mut cx) = (StatusLog::default(), Context::from_waker(Waker::noop()));
         let without = NodeState::new(HardState::new(7, None, Membership::initial([1, 2])));
-        waiting.name(&2, 7, &1);
-        waiting.poll(&without, &1, &mut cx, || None);
-        assert_eq!(waiting.leader, Some((2, 7)));
-        tokio::time::advance(FIRST).await;
-        waiting.poll(&without, &1, &mut cx, || None);
-        assert_eq!(waiting.leader, None);
+        log.log_leader(&2, 7, &1);
+        log.poll(&without, &1, &mut cx, || None);
+        assert_eq!(log.leader, Some((2, 7)));
+        tokio::time::advance(DEFAULT_GRACE).await;
+        log.poll(&without, &1, &mut cx, || None);
+        assert_eq!(log.leader, None);
     }
 }

@@ -27,7 +27,7 @@ pub(crate) mod queue;
 mod router;
 mod turns;
 
-pub use crate::message::{Payload, Queueing};
+pub use crate::message::{Contacts, Payload, Queueing};
 pub use adapter::Adapter;
 pub use both::Both;
 pub use lossy::Lossy;

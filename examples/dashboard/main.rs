@@ -40,7 +40,7 @@ use example_support::process::signal;
 use futures::{Stream, StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use streamraft::Member;
+use streamraft::Replica;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::process::{Child, ChildStdin, Command};
@@ -115,7 +115,7 @@ async fn serve(address: &str) -> Result<(), Failure> {
     println!("open http://{}", listener.local_addr()?);
     tokio::select! {
         served = axum::serve(listener, router) => served?,
-        () = Member::stop_signal() => {}
+        () = Replica::stop_signal() => {}
     }
     for cluster in [listed, sharing] {
         for process in cluster.nodes.lock().await.values_mut().flatten() {

@@ -14,7 +14,7 @@ const QUEUES: u32 = 20;
 
 /// Runs a replica until it is stopped, or until nobody reads its reports.
 pub(crate) async fn run(id: u64, register: Opened) -> Result<(), Failure> {
-    let config = ReplicaConfig::new("dashboard", [""; 0], "").id(id.to_string());
+    let config = ReplicaConfig::named("dashboard").id(id.to_string());
     let mut replica = Replica::with_register(&config, register)?;
     let (leadership, queues) = (replica.leadership(), replica.shares(QUEUES)?);
     let work = queues.each(async |_queue, mut term| {

@@ -9,7 +9,7 @@ use futures::{FutureExt, StreamExt};
 use serde_json::{Value, json};
 use streamraft::raft::{DiskLog, LogLimits, LogStoreError, Raft, RaftMessage, SessionRequest};
 use streamraft::transport::Mesh;
-use streamraft::{Config, Member, NodeState, Over, OverError};
+use streamraft::{Config, NodeState, Over, OverError};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -98,7 +98,7 @@ struct Work {
 /// Polls the node until it ends. Executes orders and handles the stop signal meanwhile.
 async fn drive(mut node: Over<Node, Connections>, mut work: Work) -> Result<(), Failure> {
     let mut applying = work.applying.fuse();
-    let mut stop_asked = pin!(Member::stop_signal());
+    let mut stop_asked = pin!(streamraft::Replica::stop_signal());
     let mut end = pin!(sleep(Duration::MAX));
     let mut is_stopping = false;
     let mut shown = String::new();

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use streamraft::Member;
+use streamraft::Replica;
 
 use super::Failure;
 use check::check;
@@ -34,7 +34,7 @@ pub(crate) async fn run() -> Result<(), Failure> {
         told = timeout(PATIENCE, tell(&mut processes)) => {
             told.unwrap_or_else(|_| Err(format!("not done after {PATIENCE:?}").into()))
         }
-        () = Member::stop_signal() => Err("interrupted".into()),
+        () = Replica::stop_signal() => Err("interrupted".into()),
     };
     if told.is_err() {
         eprintln!("{}", processes.last_words());

@@ -19,7 +19,7 @@ use crate::register::MySql;
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init();
     let url = std::env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL")?;
-    let config = ReplicaConfig::new("orders", [""; 0], "");
+    let config = ReplicaConfig::named_from_env("ORDERS")?;
     let replica = Replica::with_register(&config, MySql::new(&url, "orders")?)?;
     let job = replica.leadership().each(async |mut term| {
         while term.tick(Duration::from_secs(1)).await {

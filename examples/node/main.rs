@@ -153,7 +153,7 @@ async fn run(args: &Args) -> Result<(), Failure> {
     show(started, &node, &shown)?;
 
     let mut lines = lines_of_stdin();
-    let mut stop_asked = pin!(streamraft::Member::stop_signal());
+    let mut stop_asked = pin!(streamraft::Replica::stop_signal());
     let mut stopping = false;
     loop {
         tokio::select! {

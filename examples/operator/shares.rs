@@ -21,7 +21,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let client = Client::try_default().await?;
     let register = LeaseRegister::new(Config::infer().await?, "operator")?;
     // The id is the name of the pod, and the address is that of its default route.
-    let config = ReplicaConfig::new("orders", [""; 0], "");
+    let config = ReplicaConfig::named("orders");
     let mut replica = Replica::with_register(&config, register)?;
     let job = replica.shares(3)?.each(async |share, term| {
         let labels = format!("example.org/order={share}");

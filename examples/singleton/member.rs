@@ -124,7 +124,7 @@ pub(crate) async fn run(member: Member) -> Result<(), Failure> {
     job.say(Report::Begins { term })?;
 
     let mut job = pin!(job.run(&leadership));
-    let mut stop_asked = pin!(streamraft::Member::stop_signal());
+    let mut stop_asked = pin!(streamraft::Replica::stop_signal());
     let mut stopping = false;
     loop {
         tokio::select! {

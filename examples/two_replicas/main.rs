@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use streamraft::{Member, ReplicaConfig, register};
+use streamraft::{Replica, ReplicaConfig, register};
 
 use example_support::folder::Folder;
 use example_support::process::{Output, Process};
@@ -34,15 +34,15 @@ const PATIENCE: Duration = Duration::from_secs(60);
 async fn replica(register: &str) -> Result<(), Failure> {
     let config = ReplicaConfig::from_env("DEMO")?;
     let register = register::open(register, "demo")?;
-    let member = Member::with_witness(config, register, |election| election)?;
-    let leadership = member.leadership();
+    let replica = Replica::with_witness(config, register, |election| election)?;
+    let leadership = replica.leadership();
     let view = leadership.clone();
     let job = leadership.each(async |mut term| {
         while term.tick(ROUND).await {
             println!("{}", view.state().voters().len());
         }
     });
-    Ok(member.run(job, Member::stop_signal()).await?)
+    Ok(replica.run(job, Replica::stop_signal()).await?)
 }
 
 /// One round of the job, done by one replica.

@@ -11,7 +11,7 @@ use super::CodecError;
 use super::frame::{Reader, Writer};
 use crate::id::Id;
 use crate::membership::{Membership, MembershipVersion, SharedMembership};
-use crate::message::{ClusterTag, Message, MessageKind, Payload};
+use crate::message::{ClusterTag, Contacts, Message, MessageKind, Payload};
 
 /// A message that can be sent as bytes. A `Mesh` and a [`MessageCodec`](super::MessageCodec) carry every type that
 /// implements this trait.
@@ -63,6 +63,12 @@ pub trait Wire: Payload + 'static {
     /// `exited`, the sender's process has certainly ended, too. Default: `None`, and the node is not told.
     fn disconnected(&self, exited: bool) -> Option<Self> {
         let _ = exited;
+        None
+    }
+
+    /// The instruction in a message that a node addresses to itself, for a transport whose ids have the type `I`. A `Mesh` then replaces
+    /// its peers. Default: `None`.
+    fn contacts<I: 'static>(&self) -> Option<&Contacts<I>> {
         None
     }
 

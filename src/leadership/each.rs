@@ -85,7 +85,7 @@ impl<I: Id> Leadership<I> {
     /// again first, which takes a few round trips and does not change the leader. Other jobs of the node get the new token, too:
     /// they are told to finish, as in a planned handover, and begin again.
     ///
-    /// After three failures in a row, a [`Member`](crate::Member) hands leadership over to another fit replica. It counts as fit
+    /// After three failures in a row, a [`Replica`](crate::Replica) hands leadership over to another fit replica. It counts as fit
     /// again one minute after its last failure.
     ///
     /// ```

@@ -178,7 +178,7 @@ impl<I: Id> Term<I> {
     /// - **A planned handover** waits for the work, as for any other.
     /// - **The next run** of the job on this node waits until the work has ended.
     /// - **The end of the process** does not wait for the thread, unlike for one of `tokio::task::spawn_blocking`.
-    ///   [`Member::run`](crate::Member::run) waits for it until `drain_timeout` is over.
+    ///   [`Replica::run`](crate::Replica::run) waits for it until `drain_timeout` is over.
     /// - **Dropping the returned future** tells the work to finish. If the work panics, the future does too.
     /// - **Inside a runtime**, the work can use it, for example by `Handle::current().block_on(...)`.
     ///

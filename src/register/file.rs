@@ -130,7 +130,10 @@ fn failed(path: &Path, error: &io::Error) -> RegisterError {
         ),
         _ => String::new(),
     };
-    RegisterError::new(format!("the register {}: {error}{cure}", path.display()))
+    RegisterError::about(
+        "the register ",
+        format!("{}: {error}{cure}", path.display()),
+    )
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

@@ -227,11 +227,12 @@ impl Kubernetes {
 
     fn explain(&self, text: &str, cure: &str) -> RegisterError {
         let (namespace, name) = (&self.namespace, &self.name);
-        let place = format!("the register in the Lease {namespace}/{name}");
-        RegisterError::new(match cure {
+        let place = format!("the Lease {namespace}/{name}");
+        let detail = match cure {
             "" => format!("{place}: {text}"),
             cure => format!("{place}: {cure}: {text}"),
-        })
+        };
+        RegisterError::about("the register in ", detail)
     }
 }
 

@@ -127,7 +127,7 @@ impl Store {
 
     fn explain(&self, error: &Error) -> RegisterError {
         let text = errors::explain(error);
-        RegisterError::new(format!("the register {}: {text}", self.place))
+        RegisterError::about("the register ", format!("{}: {text}", self.place))
     }
 
     /// Runs a request. `object_store` panics if a credential from a file or a server does not fit into a header, which no check at

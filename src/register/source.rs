@@ -61,7 +61,7 @@ impl Source {
     }
 
     pub(super) fn mask_error(&self, error: &RegisterError) -> RegisterError {
-        RegisterError::new(self.mask(&error.0))
+        RegisterError::about(error.subject, self.mask(&error.detail))
     }
 
     /// `text` without any password of the first or the current address.

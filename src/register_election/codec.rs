@@ -11,11 +11,12 @@ use serde_json::Value;
 use super::record::{Record, VersionedRecord};
 use super::{Kind, Message, Standing};
 use crate::codec::{CodecError, Reader, Wire, Writer};
+use crate::contract::NodeMessage;
 use crate::id::Id;
 use crate::message::{Payload, Queueing};
-use crate::over::NodeMessage;
+use crate::register::RegisterError;
 
-/// The version of the form below. A newer release that only adds fields keeps it.
+/// The version of the format below. A release that only adds fields keeps it.
 const FORM: u32 = 1;
 
 /// A record in the register. Durations are in milliseconds.
@@ -36,14 +37,14 @@ struct Stored<I> {
     more: BTreeMap<String, Value>,
 }
 
-/// The least that all forms have in common.
+/// The fields that all formats have in common.
 #[derive(Deserialize)]
 struct Head {
     form: u32,
     service: String,
 }
 
-pub(crate) fn encode<I: Clone + Serialize>(service: &str, record: &Record<I>) -> Vec<u8> {
+fn encode<I: Clone + Serialize>(service: &str, record: &Record<I>) -> Vec<u8> {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let more = record.more.iter();
     let more =
@@ -60,13 +61,13 @@ pub(crate) fn encode<I: Clone + Serialize>(service: &str, record: &Record<I>) ->
         lifetime: millis(record.lifetime),
         more: more.collect(),
     };
-    // Only maps with keys that are no text and failing implementations are errors. There are none here.
+    // serde_json fails only for a map whose keys are not strings, or for a failing `Serialize` of the id.
     serde_json::to_vec(&stored).unwrap_or_default()
 }
 
-/// Adds a last field to a record in the register: a checksum of all that is in front of it. So nobody can edit the value by hand, and
-/// make a second leader.
-pub(crate) fn seal(mut record: Vec<u8>) -> Vec<u8> {
+/// Appends a checksum of the record as its last field. Without it, an operator who sets `free` or changes the leader by hand could start a
+/// second leader while the first one still has its lease.
+fn seal(mut record: Vec<u8>) -> Vec<u8> {
     record.pop(); // the closing brace
     let end = end_of(&record);
     record.extend(end);
@@ -80,14 +81,45 @@ fn end_of(record: &[u8]) -> Vec<u8> {
     [CHECK, check.as_bytes(), b"}"].concat()
 }
 
-/// Whether this value is as it was sealed. The first records had no seal.
-fn is_whole(value: &[u8]) -> bool {
+/// Whether the checksum matches. The earliest records have none, and count as intact.
+fn is_intact(value: &[u8]) -> bool {
     let at = value.windows(CHECK.len()).rposition(|part| part == CHECK);
     let parts = at.and_then(|at| value.split_at_checked(at));
     parts.is_none_or(|(record, end)| end == end_of(record))
 }
 
+impl<I: Id + Serialize> Record<I> {
+    /// The value that a driver writes for an [`Action::Swap`](super::Action::Swap): JSON with the name of the service and a checksum.
+    #[must_use]
+    pub fn to_bytes(&self, service: &str) -> Vec<u8> {
+        seal(encode(service, self))
+    }
+}
+
 impl<I: Id + DeserializeOwned> Record<I> {
+    /// The record that a driver reports in an [`Outcome::Read`](super::Outcome::Read). It includes the secrets, so use
+    /// [`decode`](Self::decode) for a status page.
+    ///
+    /// An empty value says that nobody leads. A value that was edited by hand is logged, and yields a record with an unknown leader, which
+    /// everybody waits out. Both get the given [`lifetime`](super::Settings::lifetime).
+    ///
+    /// # Errors
+    /// The value belongs to another service or program, or only a newer release can read it. Report
+    /// [`Outcome::Unknown`](super::Outcome::Unknown), so that the election does not overwrite it.
+    pub fn from_bytes(
+        service: &str,
+        lifetime: Duration,
+        value: &[u8],
+    ) -> Result<Self, RegisterError> {
+        let record = decode(service, lifetime, value).map_err(RegisterError::new)?;
+        Ok(record.unwrap_or_else(|| {
+            tracing::warn!(
+                "the register: somebody has changed its value by hand, so nobody trusts it. The leader writes it anew, or a new one does in {lifetime:?}"
+            );
+            Self::first(false, lifetime)
+        }))
+    }
+
     /// Decodes the value of a register, for a status page or another tool. The replicas write a `Record<ReplicaId>`. The result lacks
     /// the secrets by which the replicas know each other, so it is safe to show.
     ///
@@ -106,8 +138,8 @@ impl<I: Id + DeserializeOwned> Record<I> {
 
 /// An empty value says that nobody leads yet, written by somebody who knows it. `None`: somebody has changed the record.
 ///
-/// The error says what is wrong with the value and how to mend it.
-pub(crate) fn decode<I: Id + DeserializeOwned>(
+/// The error says what is wrong with the value and how to fix it.
+fn decode<I: Id + DeserializeOwned>(
     service: &str,
     lifetime: Duration,
     value: &[u8],
@@ -132,7 +164,7 @@ pub(crate) fn decode<I: Id + DeserializeOwned>(
         return Err("a newer release has written it: update this replica, too".to_owned());
     }
     let stored = serde_json::from_slice::<Stored<I>>(value).ok();
-    let Some(stored) = stored.filter(|_| is_whole(value)) else {
+    let Some(stored) = stored.filter(|_| is_intact(value)) else {
         return Ok(None);
     };
     let record = Record {
@@ -170,9 +202,9 @@ impl<I: Clone> NodeMessage for Message<I> {
 const HEARTBEAT: u8 = 0;
 const ANSWER: u8 = 1;
 const HELLO: u8 = 2;
-const ORDER: u8 = 3;
-const REPORT: u8 = 4;
-const HEIR: u8 = 5;
+const ASSIGNMENT: u8 = 3;
+const ASSIGNMENT_ACK: u8 = 4;
+const SUCCESSOR: u8 = 5;
 
 impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
     const NAME: &'static str = "anywhere";
@@ -209,17 +241,17 @@ impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
                 to.bytes(&[HELLO]);
                 Ok(())
             }
-            Self::Order(order) => {
-                to.bytes(&[ORDER]);
-                to.value(order)
+            Self::Order(assignment) => {
+                to.bytes(&[ASSIGNMENT]);
+                to.value(assignment)
             }
             Self::Report(report) => {
-                to.bytes(&[REPORT]);
+                to.bytes(&[ASSIGNMENT_ACK]);
                 to.value(report)
             }
-            Self::Heir(heir) => {
-                to.bytes(&[HEIR]);
-                to.value(heir)
+            Self::Heir(successor) => {
+                to.bytes(&[SUCCESSOR]);
+                to.value(successor)
             }
             Self::Ended | Self::Unknown => Err(CodecError::NotSendable {
                 reason: "it is a report of the receiver's own transport",
@@ -246,9 +278,9 @@ impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
                 Self::Answer { round, standing }
             }
             HELLO => Self::Hello,
-            ORDER => Self::Order(from.value()?),
-            REPORT => Self::Report(from.value()?),
-            HEIR => Self::Heir(from.value()?),
+            ASSIGNMENT => Self::Order(from.value()?),
+            ASSIGNMENT_ACK => Self::Report(from.value()?),
+            SUCCESSOR => Self::Heir(from.value()?),
             // Only a newer release knows it.
             _ => {
                 from.rest();
@@ -261,6 +293,24 @@ impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_driver_reads_back_its_record_with_the_secrets_and_refuses_foreign_values() {
+        let lifetime = Duration::from_secs(30);
+        let read = |service, value: &[u8]| Record::<u8>::from_bytes(service, lifetime, value);
+        let mut record = Record::first(false, lifetime);
+        (record.leader, record.token) = (Some(1), 7);
+        record.more.insert("words".into(), "\"7 7 abc\"".into());
+        let value = record.to_bytes("orders");
+        assert_eq!(read("orders", &value).unwrap(), record);
+        assert!(read("orders", b"").unwrap().is_free);
+        let edited = String::from_utf8(value.clone())
+            .unwrap()
+            .replace(":7", ":8");
+        let unknown = read("orders", edited.as_bytes()).unwrap();
+        assert_eq!((unknown.leader, unknown.is_free), (None, false));
+        assert!(read("billing", &value).is_err() && read("orders", b"other").is_err());
+    }
 
     #[test]
     fn a_tool_reads_what_replicas_write_and_nothing_else() {

@@ -1,11 +1,11 @@
-//! [`ReplicaId`]: the id of a process, and where the others reach it.
+//! [`ReplicaId`]: the id of a process, and where the other replicas reach it.
 
 use std::fmt;
 use std::sync::Arc;
 
 use crate::id::NodeId;
 
-/// One process: its id, which no other process ever has, and the address at which the others reach it.
+/// One process: its id, which no other process ever has, and the address at which the other replicas reach it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 #[expect(clippy::exhaustive_structs, reason = "tools read it from the register")]
 pub struct ReplicaId {
@@ -24,7 +24,7 @@ impl ReplicaId {
 
 impl fmt::Debug for ReplicaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A stranger chooses both, and must not forge lines in the log.
+        // An unauthenticated peer chooses both parts. Without escaping, a line break in them would forge a line in the log.
         let (id, address) = (self.id.as_str(), &self.address);
         write!(f, "{}@{}", id.escape_debug(), address.escape_debug())
     }

@@ -20,7 +20,7 @@ use secret::Secret;
 #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica/config.md"))]
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-#[must_use = "settings do nothing until a member is created from them"]
+#[must_use = "settings do nothing until a replica is created from them"]
 pub struct ReplicaConfig {
     pub(crate) cluster: String,
     #[serde(default)]
@@ -41,7 +41,7 @@ pub struct ReplicaConfig {
     #[serde(default)]
     pub(crate) service: Option<String>,
     #[serde(default)]
-    tls_dir: Option<PathBuf>,
+    pub(crate) tls_dir: Option<PathBuf>,
     // Left out if unset, because earlier releases refuse fields that they do not know.
     #[serde(
         default,
@@ -129,11 +129,25 @@ impl ReplicaConfig {
     /// # Ok::<(), serde_json::Error>(())
     /// ```
     pub fn with_register(cluster: impl Into<String>, register: impl Into<String>) -> Self {
-        let peers: [String; 0] = [];
         Self {
             register: Some(Hidden(register.into())),
-            ..Self::new(cluster, peers, "")
+            ..Self::named(cluster)
         }
+    }
+
+    /// Settings that have only the name of the service. Use them if you pass the register as a value, to
+    /// [`Replica::with_register`](crate::Replica::with_register) or to a [`RegisterNode`](crate::RegisterNode).
+    pub fn named(cluster: impl Into<String>) -> Self {
+        Self::new(cluster, Vec::<String>::new(), "")
+    }
+
+    /// [`named`](Self::named) settings from the environment: like [`from_env`](Self::from_env), but no variable is required.
+    ///
+    /// # Errors
+    /// A variable is malformed.
+    pub fn named_from_env(prefix: &str) -> Result<Self, ReplicaError> {
+        misspelled::warn(prefix);
+        Self::read_variables(prefix, env_var, true)
     }
 
     /// Settings from the environment. [`ReplicaConfig`] lists the variables, for the prefix `ORDERS`.
@@ -148,13 +162,7 @@ impl ReplicaConfig {
     /// variable counts as missing, but a replica with an empty secret does not start.
     pub fn from_env(prefix: &str) -> Result<Self, ReplicaError> {
         misspelled::warn(prefix);
-        Self::from_variables(prefix, |name| match std::env::var(name) {
-            // A secret of raw bytes must be refused, and not count as missing.
-            Err(VarError::NotUnicode(bytes)) if name.contains("_PEERS_SECRET") => {
-                Some(bytes.to_string_lossy().into_owned())
-            }
-            value => value.ok(),
-        })
+        Self::from_variables(prefix, env_var)
     }
 
     /// Settings from the variables that [`ReplicaConfig`] lists. `get` returns the value of a variable, for example
@@ -165,6 +173,14 @@ impl ReplicaConfig {
     pub fn from_variables(
         prefix: &str,
         get: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, ReplicaError> {
+        Self::read_variables(prefix, get, false)
+    }
+
+    fn read_variables(
+        prefix: &str,
+        get: impl Fn(&str) -> Option<String>,
+        has_custom_register: bool,
     ) -> Result<Self, ReplicaError> {
         let name = |field: &str| format!("{prefix}_{field}");
         // A script that fails to fill in the secret leaves an empty variable. That must not admit everybody.
@@ -181,16 +197,17 @@ impl ReplicaConfig {
             }
         };
         let (register, register_file) = (get(&name("REGISTER")), get(&name("REGISTER_FILE")));
-        let (peers, data_dir) = if register.is_none() && register_file.is_none() {
-            let peers = format!(
-                "list all replicas as HOST:PORT, separated by commas, or set {}",
-                name("REGISTER")
-            );
-            let data_dir = "name a folder that survives restarts";
-            (required("PEERS", &peers)?, required("DATA_DIR", data_dir)?)
-        } else {
-            (get(&name("PEERS")).unwrap_or_default(), String::new())
-        };
+        let (peers, data_dir) =
+            if register.is_none() && register_file.is_none() && !has_custom_register {
+                let peers = format!(
+                    "list all replicas as HOST:PORT, separated by commas, or set {}",
+                    name("REGISTER")
+                );
+                let data_dir = "name a folder that survives restarts";
+                (required("PEERS", &peers)?, required("DATA_DIR", data_dir)?)
+            } else {
+                (get(&name("PEERS")).unwrap_or_default(), String::new())
+            };
         let duration = |field| {
             let value = get(&name(field)).map(|value| parse::duration(tidy(&value)));
             value
@@ -336,6 +353,16 @@ impl ReplicaConfig {
 
 pub(crate) fn invalid_setting(name: String, problem: String) -> ReplicaError {
     ReplicaError::Setting { name, problem }
+}
+
+fn env_var(name: &str) -> Option<String> {
+    match std::env::var(name) {
+        // A secret of raw bytes must be refused, and not count as missing.
+        Err(VarError::NotUnicode(bytes)) if name.contains("_PEERS_SECRET") => {
+            Some(bytes.to_string_lossy().into_owned())
+        }
+        value => value.ok(),
+    }
 }
 
 /// The path as it was typed, if it exists.

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::leadership::Leadership;
 
-/// A handle for the routes of a service. It says whether this replica is alive and where the leader is. With
+/// A handle for the endpoints of a service. It says whether this replica is alive and where the leader is. With
 /// [`set_fit`](Self::set_fit), your service says whether this replica can do the job.
 ///
 /// Made by [`Replica::handle`](crate::Replica::handle). Clone it freely.
@@ -45,7 +45,7 @@ impl ReplicaHandle {
     /// replica knows no leader, or the leader has no such setting.
     ///
     /// A replica names itself only while it [leads](Leadership::is_leader). For a moment after its election and during a handover,
-    /// it does not, and a client that was sent to it would be sent again and again.
+    /// it does not, because a client that is redirected to it would be redirected in a loop.
     #[must_use]
     pub fn leader_address(&self) -> Option<String> {
         let leader = self.shared.leader.borrow();
@@ -62,7 +62,7 @@ impl ReplicaHandle {
 
 /// The state that a replica shares with its handles.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(super) struct Shared {
     is_fit: AtomicBool,
     leader: watch::Sender<Option<Leader>>,
 }
@@ -75,7 +75,7 @@ struct Leader {
 }
 
 impl Shared {
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             is_fit: AtomicBool::new(true),
             leader: watch::Sender::new(None),
@@ -83,19 +83,21 @@ impl Shared {
     }
 
     /// Whether the service says that this replica can do its work.
-    pub(crate) fn is_fit(&self) -> bool {
+    pub(super) fn is_fit(&self) -> bool {
         self.is_fit.load(Ordering::Relaxed)
     }
 
     /// Tells the handles where clients reach the leader.
-    pub(crate) fn show_leader(&self, address: Option<&str>, is_this_replica: bool) {
-        self.leader.send_if_modified(|shown| {
-            let is_shown = |it: &Leader| {
+    pub(super) fn set_leader(&self, address: Option<&str>, is_this_replica: bool) {
+        self.leader.send_if_modified(|current| {
+            let is_same = |it: &Leader| {
                 it.is_this_replica == is_this_replica && Some(&*it.address) == address
             };
-            let has_changed = shown.as_ref().map_or(address.is_some(), |it| !is_shown(it));
+            let has_changed = current
+                .as_ref()
+                .map_or(address.is_some(), |it| !is_same(it));
             if has_changed {
-                *shown = address.map(|address| Leader {
+                *current = address.map(|address| Leader {
                     address: address.to_owned(),
                     is_this_replica,
                 });

@@ -1,4 +1,4 @@
-//! The metrics of a member, for the `metrics` facade. The guide's page "Operate a service" lists them.
+//! The metrics of a replica, for the `metrics` facade. The guide's page "Operate a service" lists them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,6 +10,7 @@ use crate::clock::now;
 use crate::id::{Id, NodeId};
 use crate::leadership::Jobs;
 use crate::message::Payload;
+use crate::register_election::{Election, ReplicaId};
 use crate::state::{NodeState, Stats};
 use crate::transport::Mesh;
 
@@ -17,11 +18,8 @@ use crate::transport::Mesh;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(crate) struct Reporter {
+pub(super) struct Reporter {
     jobs: Arc<Jobs>,
-    /// How long a lease lasts after its heartbeat was sent.
-    lease_span: Duration,
-    /// How long the next leader would wait now.
     promise: Duration,
     leader: Option<NodeId>,
     /// Since when this replica has known no leader.
@@ -29,66 +27,38 @@ pub(crate) struct Reporter {
     lease: Option<Instant>,
     /// When the gauges are set next.
     due: Instant,
-    /// The shares of this replica, and those without an owner.
-    shares: Option<(usize, Option<usize>)>,
 }
 
 impl Reporter {
-    pub(crate) fn new(lease_span: Duration, jobs: &Arc<Jobs>) -> Self {
+    pub(super) fn new(jobs: &Arc<Jobs>) -> Self {
         let now = now();
         Self {
             jobs: Arc::clone(jobs),
-            lease_span,
             promise: Duration::ZERO,
             leader: None,
             leaderless_since: Some(now),
             lease: None,
             due: now,
-            shares: None,
         }
     }
 
-    /// A lease lasts for `lease_span` of the promise.
-    pub(crate) fn set_promise(&mut self, promise: Duration, lease_span: Duration) {
-        if (self.promise, self.lease_span) != (promise, lease_span) {
-            (self.promise, self.lease_span, self.due) = (promise, lease_span, now());
-        }
-    }
-
-    /// Only the leader knows how many shares nobody owns (`free`), and which have an owner again (`gaps`): after what time, and whether
-    /// it is another replica.
-    pub(crate) fn report_shares(
-        &mut self,
-        owned: usize,
-        free: Option<usize>,
-        gaps: &[(Duration, bool)],
-    ) {
-        let has_changed = self.shares.replace((owned, free)) != Some((owned, free));
-        if has_changed {
-            gauge!("streamraft_shares_owned", self.labels()).set(owned as f64);
-            gauge!("streamraft_shares_free", self.labels()).set(free.unwrap_or(0) as f64);
-        }
-        if has_changed || !gaps.is_empty() {
-            // Even 0: a counter must be there before its first step, or no graph shows that step.
-            let moves = gaps.iter().filter(|(_, has_moved)| *has_moved).count();
-            counter!("streamraft_share_moves_total", self.labels()).increment(moves as u64);
-            let times = histogram!("streamraft_share_free_seconds", self.labels());
-            gaps.iter().for_each(|(time, _)| times.record(*time));
-        }
-    }
-
-    pub(crate) fn report<I: Id, M: Payload>(
+    /// `promise` is how long the next leader would wait now, and `lease_span` how long a lease lasts after its heartbeat was sent.
+    pub(super) fn report<I: Id, M: Payload>(
         &mut self,
         state: &NodeState,
+        (promise, lease_span): (Duration, Duration),
         stats: &Stats,
         mesh: &Mesh<I, M>,
     ) {
         let now = now();
+        if std::mem::replace(&mut self.promise, promise) != promise {
+            self.due = now;
+        }
         let has_changed = self.report_leader(state, now);
         if self.lease != state.lease() {
             self.lease = state.lease();
             // A lease ends one `lease_span` after its heartbeat was sent.
-            let sent = self.lease.and_then(|end| end.checked_sub(self.lease_span));
+            let sent = self.lease.and_then(|end| end.checked_sub(lease_span));
             if let Some(sent) = sent {
                 let round_trip = now.saturating_duration_since(sent);
                 histogram!("streamraft_heartbeat_seconds", self.labels()).record(round_trip);
@@ -177,12 +147,8 @@ impl Reporter {
         }
     }
 
-    /// Two services in one process must not overwrite each other's values.
     fn labels(&self) -> Vec<Label> {
-        vec![Label::new(
-            "service",
-            self.jobs.service.clone().unwrap_or_default(),
-        )]
+        labels(&self.jobs)
     }
 
     fn with_reason(&self, reason: &'static str) -> Vec<Label> {
@@ -190,4 +156,43 @@ impl Reporter {
         labels.push(Label::new("reason", reason));
         labels
     }
+}
+
+#[derive(Debug)]
+pub(super) struct ShareReporter {
+    labels: Vec<Label>,
+    /// How many shares this replica owns, and how many have no owner, which only the leader knows.
+    counts: Option<(usize, Option<usize>)>,
+}
+
+impl ShareReporter {
+    pub(super) fn new(jobs: &Jobs) -> Self {
+        Self {
+            labels: labels(jobs),
+            counts: None,
+        }
+    }
+
+    pub(super) fn report(&mut self, election: &mut Election<ReplicaId>) {
+        let (owned, free) = (election.shares().count(), election.free_shares());
+        let (gaps, labels) = (election.take_share_gaps(), || self.labels.clone());
+        let has_changed = self.counts.replace((owned, free)) != Some((owned, free));
+        if has_changed {
+            gauge!("streamraft_shares_owned", labels()).set(owned as f64);
+            gauge!("streamraft_shares_free", labels()).set(free.unwrap_or(0) as f64);
+        }
+        if has_changed || !gaps.is_empty() {
+            // Also adds 0, because a graph misses the first step of a counter that did not exist before.
+            let moves = gaps.iter().filter(|(_, has_moved)| *has_moved).count();
+            counter!("streamraft_share_moves_total", labels()).increment(moves as u64);
+            let times = histogram!("streamraft_share_free_seconds", labels());
+            gaps.iter().for_each(|(time, _)| times.record(*time));
+        }
+    }
+}
+
+/// Two services in one process must not overwrite each other's values.
+fn labels(jobs: &Jobs) -> Vec<Label> {
+    let service = jobs.service.clone().unwrap_or_default();
+    vec![Label::new("service", service)]
 }

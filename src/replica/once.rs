@@ -11,11 +11,11 @@ use crate::clock::date_token;
 use crate::leadership::Term;
 use crate::state::TOKENS_PER_SECOND;
 
-/// The mark of the last job that was completed: its date as a token, and in the lowest byte its status.
-const MARK: &str = "(completed)";
+/// The watermark of the last completed job: the time of completion as a token, with the status in the lowest byte.
+const COMPLETED: &str = "(completed)";
 
-/// A minute, in which the clocks of the machines may differ.
-const SKEW: u64 = 60 * TOKENS_PER_SECOND;
+/// How far the clocks of two hosts may differ.
+const MAX_CLOCK_SKEW: u64 = 60 * TOKENS_PER_SECOND;
 
 impl Replica {
     /// Runs the replica until its job is complete, here or on another replica, and returns the job's status. `None`: `shutdown` came first.
@@ -46,43 +46,44 @@ impl Replica {
     where
         W: AsyncFnMut(Term) -> Result<Option<u8>, Box<dyn Error + Send + Sync>>,
     {
-        let anchored = self.anchored("register", "tell each other that a job is complete")?;
-        let memory = &anchored.remember(MARK)?;
-        // Marks up to this one are from before this replica's start.
+        let backend =
+            self.register_backend("register", "tell each other that a job is complete")?;
+        let watermark = &backend.node.get_mut().watermark(COMPLETED)?;
+        // Watermarks up to `past` belong to jobs that completed before this replica started.
         let (at_start, date) = (OnceLock::new(), date_token());
         let past = async || {
-            let found = match memory.reached(0).await {
-                // Somebody may have deleted the value. Then its leader puts an old mark back.
-                0 => date.saturating_sub(SKEW) << 8,
+            let found = match watermark.reached(0).await {
+                // If the record was deleted, the leader writes the watermark of an earlier job back. That must not count as this job.
+                0 => date.saturating_sub(MAX_CLOCK_SKEW) << 8,
                 found => found,
             };
             *at_start.get_or_init(|| found | 0xff)
         };
-        // It outlasts a leadership, so this process does not repeat the job if the mark is late.
+        // Kept across leaderships, so that this process does not repeat the job if it loses its lease before the watermark is written.
         let mut completed = None;
         let job = self.leadership().try_each(async |mut term| {
             let past = past().await;
-            if completed.is_none() && memory.reached(0).await <= past {
+            if completed.is_none() && watermark.reached(0).await <= past {
                 let Some(status) = work(term.duplicate()).await? else {
                     return Ok(());
                 };
-                let mark = past.saturating_add(1).max(date_token() << 8);
-                completed = Some(mark | u64::from(status));
+                let value = past.saturating_add(1).max(date_token() << 8);
+                completed = Some(value | u64::from(status));
             }
-            memory.raise(completed.unwrap_or(0)).await;
+            watermark.raise(completed.unwrap_or(0)).await;
             term.ending().await;
             Ok(())
         });
         let mut shutdown = pin!(shutdown);
-        let mut complete = pin!(async { memory.reached(past().await.saturating_add(1)).await });
+        let mut complete = pin!(async { watermark.reached(past().await.saturating_add(1)).await });
         let stop = poll_fn(|cx| match complete.as_mut().poll(cx) {
             Poll::Ready(_) => Poll::Ready(()),
             Poll::Pending => shutdown.as_mut().poll(cx).map(drop),
         });
         self.run(job, stop).await?;
-        let mark = memory.get().map(|(mark, _)| mark);
-        let mark = mark.filter(|mark| at_start.get().is_some_and(|past| mark > past));
-        let status = mark.map(|mark| mark.to_le_bytes()[0]);
+        let value = watermark.get().map(|(value, _)| value);
+        let value = value.filter(|value| at_start.get().is_some_and(|past| value > past));
+        let status = value.map(|value| value.to_le_bytes()[0]);
         if status.is_some() && completed.is_none() {
             tracing::info!(status, "another replica has completed the job");
         }

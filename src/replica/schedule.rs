@@ -12,17 +12,17 @@ use super::watermark::WatermarkHandle;
 use crate::leadership::{Leadership, ManualLeadership, Outcome, Term};
 use crate::register_election::timetable::{Moment, Step, Timetable};
 
-/// A waiting schedule reads the clock so often, because somebody may set it.
-const LOOK: Duration = Duration::from_secs(1);
+/// A waiting schedule reads the wall clock at this interval, because the clock can be set while a timer runs.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A timer is never exact, so a shorter limit would skip runs on a healthy leader.
-const LEAST_DELAY: Duration = Duration::from_secs(1);
+const MIN_DELAY: Duration = Duration::from_secs(1);
 
-/// The log warns if a mark is this far ahead of the clock, in milliseconds.
-const SKEW: u64 = 60_000;
+/// The log warns if a watermark is this far ahead of the clock, in milliseconds.
+const MAX_CLOCK_SKEW: u64 = 60_000;
 
 /// The end of the year 9999, in milliseconds since 1970.
-const END: u64 = 253_402_300_799_999;
+const MAX_TIME: u64 = 253_402_300_799_999;
 
 /// Work that the leader runs at given times. The register remembers the last time that was done.
 ///
@@ -31,7 +31,7 @@ const END: u64 = 253_402_300_799_999;
 #[must_use = "a schedule does nothing unless its work runs"]
 pub struct Schedule {
     leadership: Leadership,
-    memory: WatermarkHandle,
+    watermark: WatermarkHandle,
     timetable: Timetable,
     calendar: Box<dyn Fn(SystemTime) -> Option<SystemTime> + Send + Sync>,
     clock: Box<dyn Fn() -> SystemTime + Send + Sync>,
@@ -40,12 +40,12 @@ pub struct Schedule {
 impl Schedule {
     pub(crate) fn new(
         leadership: Leadership,
-        memory: WatermarkHandle,
+        watermark: WatermarkHandle,
         calendar: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
     ) -> Self {
         Self {
             leadership,
-            memory,
+            watermark,
             timetable: Timetable::default(),
             calendar: Box::new(calendar),
             clock: Box::new(SystemTime::now),
@@ -71,7 +71,7 @@ impl Schedule {
 
     fn missed(mut self, runs_each: bool, max_delay: Duration) -> Self {
         let policy = &mut self.timetable.policy;
-        (policy.runs_each, policy.max_delay) = (runs_each, millis(max_delay.max(LEAST_DELAY)));
+        (policy.runs_each, policy.max_delay) = (runs_each, millis(max_delay.max(MIN_DELAY)));
         self
     }
 
@@ -95,15 +95,15 @@ impl Schedule {
     {
         let leadership = self.leadership.clone();
         let service = leadership.jobs().service.as_ref().map(Arc::to_string);
-        let span = tracing::error_span!("schedule", service, name = self.memory.name);
+        let span = tracing::error_span!("schedule", service, name = self.watermark.name);
         let job = leadership.each(async move |mut term| {
-            let mut told = None;
-            while let Some(time) = self.next_run(&mut term, &mut told).await {
+            let mut logged = None;
+            while let Some(time) = self.next_run(&mut term, &mut logged).await {
                 let own = term.duplicate();
                 let run = Box::pin(async { Outcome(work(to_date(time), own).await) });
                 match term.catch(run).await {
                     None => self.timetable.on_done(time),
-                    Some(error) => self.note_failure(time, &*error, term.is_ending()),
+                    Some(error) => self.on_failure(time, &*error, term.is_ending()),
                 }
                 term.await_threads().await;
             }
@@ -111,23 +111,23 @@ impl Schedule {
         tracing::Instrument::instrument(job, span).await;
     }
 
-    /// Waits until a run may begin. `None`: the leadership ends. `told`: what the log has said last.
-    async fn next_run(&mut self, term: &mut Term, told: &mut Option<Rest>) -> Option<u64> {
+    /// Waits until a run may begin. `None`: the leadership ends. `logged`: the last reason for waiting that was logged.
+    async fn next_run(&mut self, term: &mut Term, logged: &mut Option<WaitReason>) -> Option<u64> {
         loop {
             let now = Moment {
                 date: self.date(),
                 token: term.token().get(),
-                mark: self.memory.get()?,
+                mark: self.watermark.get()?,
                 is_ending: term.is_ending(),
             };
-            // The mark may be from the next leader.
+            // After the lease has ended, the watermark may already come from the next leader, and must not start a run here.
             if self.leadership.token() != Some(term.token()) {
                 term.ending().await;
                 return None;
             }
             let calendar = |after: u64| {
                 let since = (self.calendar)(to_date(after))?.duration_since(UNIX_EPOCH);
-                Some(millis(since.unwrap_or_default())).filter(|time| *time <= END)
+                Some(millis(since.unwrap_or_default())).filter(|time| *time <= MAX_TIME)
             };
             let step = self.timetable.step(now, &calendar);
             if let Some(first) = self.timetable.missed.take() {
@@ -135,22 +135,26 @@ impl Schedule {
                 tracing::warn!("the schedule skips missed times, beginning with {first}");
             }
             match step {
-                Step::Raise(time) => self.memory.raise(time).await,
+                Step::Raise(time) => self.watermark.raise(time).await,
                 Step::Run(time) => return Some(time),
                 Step::Finish => return None,
                 Step::Wait(until) => {
-                    let rest = Rest::of(now, until);
-                    if told.replace(rest) != Some(rest) {
-                        rest.tell(now.mark.0, until);
+                    let reason = WaitReason::of(now, until);
+                    if logged.replace(reason) != Some(reason) {
+                        reason.log(now.mark.0, until);
                     }
                     let left = until.map(|it| Duration::from_millis(it.saturating_sub(now.date)));
-                    let _ = timeout(left.map_or(LOOK, |it| it.min(LOOK)), term.ending()).await;
+                    let _ = timeout(
+                        left.map_or(CLOCK_CHECK_INTERVAL, |it| it.min(CLOCK_CHECK_INTERVAL)),
+                        term.ending(),
+                    )
+                    .await;
                 }
             }
         }
     }
 
-    fn note_failure(&mut self, time: u64, error: &(dyn Error + 'static), is_ending: bool) {
+    fn on_failure(&mut self, time: u64, error: &(dyn Error + 'static), is_ending: bool) {
         let next = match self.timetable.on_failed(time, self.date()) {
             Some(_) if is_ending => "the next leader tries it again".to_owned(),
             Some(pause) => format!("it is tried again in {} s", pause / 1_000),
@@ -161,29 +165,29 @@ impl Schedule {
 
     fn date(&self) -> u64 {
         let since = (self.clock)().duration_since(UNIX_EPOCH);
-        u64::try_from(since.unwrap_or_default().as_millis()).map_or(END, |it| it.min(END))
+        u64::try_from(since.unwrap_or_default().as_millis()).map_or(MAX_TIME, |it| it.min(MAX_TIME))
     }
 }
 
 /// Why a schedule waits.
 #[derive(Clone, Copy, PartialEq)]
-enum Rest {
+enum WaitReason {
     NotDue,
     ClockIsBehind,
     Ended,
 }
 
-impl Rest {
+impl WaitReason {
     fn of(now: Moment, until: Option<u64>) -> Self {
         match until {
-            _ if now.mark.0 > now.date + SKEW => Self::ClockIsBehind,
+            _ if now.mark.0 > now.date + MAX_CLOCK_SKEW => Self::ClockIsBehind,
             Some(_) => Self::NotDue,
             None => Self::Ended,
         }
     }
 
-    fn tell(self, last: u64, until: Option<u64>) {
-        let (last, next) = (text(last), text(until.unwrap_or(END)));
+    fn log(self, last: u64, until: Option<u64>) {
+        let (last, next) = (text(last), text(until.unwrap_or(MAX_TIME)));
         match self {
             Self::NotDue => tracing::info!("the next run is at {next}"),
             Self::ClockIsBehind => tracing::warn!(
@@ -202,7 +206,7 @@ fn millis(time: Duration) -> u64 {
 }
 
 fn to_date(time: u64) -> SystemTime {
-    UNIX_EPOCH + Duration::from_millis(time.min(END))
+    UNIX_EPOCH + Duration::from_millis(time.min(MAX_TIME))
 }
 
 fn text(time: u64) -> impl fmt::Display {
@@ -244,7 +248,7 @@ impl ManualLeadership {
 impl fmt::Debug for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Schedule")
-            .field("name", &self.memory.name)
+            .field("name", &self.watermark.name)
             .field("policy", &self.timetable.policy)
             .finish_non_exhaustive()
     }

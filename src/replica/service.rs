@@ -1,67 +1,177 @@
-//! [`Backend`]: the part that a `Member` and a replica with a register have in common. [`run`](super::run) and the handles use it.
+//! [`Service`]: what every replica does around its node, whichever [`Backend`] elects the leader. It passes health checks to the node,
+//! polls it, and updates the handles and the metrics.
 
+use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_core::Stream;
+use futures_sink::Sink;
 use tracing::Span;
 
-use super::ReplicaError;
+use super::handle::Shared;
+#[cfg(feature = "metrics")]
+use super::metrics::Reporter;
+use super::register::RegisterBackend;
+use super::{ReplicaError, ReplicaHandle};
+use crate::contract::Node;
+use crate::error::Error;
 use crate::id::NodeId;
 use crate::leadership::{Jobs, Leadership};
+use crate::message::Command;
+use crate::over::{Over, OverError};
 use crate::state::NodeState;
 
-/// A replica of a service: a node with its connections.
-pub(crate) trait Backend: Stream<Item = Result<NodeState, ReplicaError>> + Unpin {
+/// A node together with its connections.
+pub(super) trait Backend: Send {
+    /// The id of this replica, and its address if the replica has chosen one by itself.
+    fn identity(&self) -> (&NodeId, Option<&str>);
+
     fn state(&self) -> &NodeState;
 
-    fn leadership(&self) -> &Leadership;
-
-    /// Returns the span for the log lines of this replica. The first call logs its start.
-    fn start(&mut self) -> Span;
-
-    /// The first call lets the job finish, the second one does not.
-    fn stop(&mut self);
-
-    /// Whether a replica that stops waits for its job.
-    fn has_work(&self) -> bool {
-        self.state().is_draining()
-    }
-
-    /// How long the job may take to finish.
-    fn drain_timeout(&self) -> Duration;
+    /// The address at which clients reach the leader.
+    fn leader_address(&self) -> Option<&str>;
 
     /// How long a lease lasts after its heartbeat was sent.
     fn lease_span(&self) -> Duration;
 
+    /// Whether a stopping replica has to wait for its work.
+    fn has_work(&self) -> bool {
+        self.state().is_draining()
+    }
+
+    /// Passes on the result of the service's health check. Called before every poll, so it must act only on a change.
+    fn set_fit(&mut self, is_fit: bool);
+
+    /// The first call lets the job finish. The second call does not wait for it.
+    fn stop(&mut self);
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>>;
+
+    fn start_send(&mut self, command: Command) -> Result<(), Error>;
+
+    fn poll_state(&mut self, cx: &mut Context<'_>)
+    -> Poll<Option<Result<NodeState, ReplicaError>>>;
+
     /// Sends the last messages and closes all connections.
     fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()>;
+
+    #[cfg(feature = "metrics")]
+    fn report(&self, reporter: &mut Reporter);
+
+    fn as_register(&mut self) -> Option<&mut RegisterBackend> {
+        None
+    }
 }
 
-/// The span that names the service in the log. Its level lets it pass each filter that one of its lines passes.
-pub(crate) fn span(service: &str) -> Span {
+pub(super) struct Service<B: Backend + ?Sized = dyn Backend> {
+    pub(super) leadership: Leadership,
+    /// How long the job may take to finish.
+    pub(super) drain_timeout: Duration,
+    shared: Arc<Shared>,
+    /// `None` until the first poll.
+    span: Option<Span>,
+    #[cfg(feature = "metrics")]
+    reporter: Reporter,
+    pub(super) backend: B,
+}
+
+impl<B: Backend> Service<B> {
+    pub(super) fn new(backend: B, leadership: Leadership, drain_timeout: Duration) -> Box<Self> {
+        let jobs = leadership.jobs();
+        jobs.is_unstarted.store(true, Ordering::Relaxed);
+        tracing::info!("this replica is set up, and waits for `run`");
+        Box::new(Self {
+            #[cfg(feature = "metrics")]
+            reporter: Reporter::new(jobs),
+            leadership,
+            drain_timeout,
+            shared: Arc::new(Shared::new()),
+            span: None,
+            backend,
+        })
+    }
+}
+
+impl<B: Backend + ?Sized> Service<B> {
+    pub(super) fn handle(&self) -> ReplicaHandle {
+        ReplicaHandle::new(self.leadership.clone(), Arc::clone(&self.shared))
+    }
+
+    /// Returns the span for the log lines of this replica. The first call logs the start. The constructor cannot do that, because many
+    /// programs install their subscriber after they have created the replica.
+    pub(super) fn start(&mut self) -> Span {
+        let start = || {
+            let jobs = self.leadership.jobs();
+            jobs.is_unstarted.store(false, Ordering::Relaxed);
+            let span = span(jobs.service.as_deref().unwrap_or_default());
+            let (id, address) = self.backend.identity();
+            let address = address.map(tracing::field::display);
+            span.in_scope(|| tracing::info!(%id, address, "this replica has started"));
+            span
+        };
+        self.span.get_or_insert_with(start).clone()
+    }
+
+    pub(super) fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<NodeState, ReplicaError>>> {
+        let _span = self.start().entered();
+        let backend = &mut self.backend;
+        backend.set_fit(self.shared.is_fit());
+        let polled = backend.poll_state(cx);
+        let is_leader = backend.state().leader() == Some(backend.identity().0);
+        self.shared.set_leader(backend.leader_address(), is_leader);
+        #[cfg(feature = "metrics")]
+        backend.report(&mut self.reporter);
+        polled
+    }
+}
+
+impl<B: Backend + ?Sized> fmt::Debug for Service<B> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Service")
+            .field("state", self.backend.state())
+            .finish_non_exhaustive()
+    }
+}
+
+/// The next state of a node, or the failure of its store. An error of the transport is only logged, because the node repeats what
+/// still matters.
+pub(super) fn poll_state<N, T, R>(
+    node: &mut Over<N, T>,
+    cx: &mut Context<'_>,
+) -> Poll<Option<Result<N::State, N::Failure>>>
+where
+    N: Node<Failure: fmt::Display> + Unpin,
+    T: Stream<Item = Result<(N::Id, N::Message), R>> + Unpin,
+    T: Sink<(N::Id, N::Message), Error: fmt::Display>,
+    R: fmt::Display,
+{
+    loop {
+        match ready!(Pin::new(&mut *node).poll_next(cx)) {
+            None => return Poll::Ready(None),
+            Some(Ok(state)) => return Poll::Ready(Some(Ok(state))),
+            Some(Err(OverError::Node(error))) => return Poll::Ready(Some(Err(error))),
+            Some(Err(error)) => tracing::warn!("{error}"),
+        }
+    }
+}
+
+/// The span that names the service in the log. It has the level `ERROR`, so that every filter that shows one of its lines shows it too.
+pub(super) fn span(service: &str) -> Span {
     tracing::error_span!("replica", service)
 }
 
-/// Gives the jobs of a new replica the name of their service.
-pub(crate) fn set_up(leadership: &Leadership, service: &str) {
+/// Gives the jobs of a new node the name of their service, for the log and the metrics.
+pub(super) fn name_jobs(leadership: &Leadership, service: &str) {
     let jobs = Jobs {
         service: Some(service.into()),
-        is_unstarted: true.into(),
         ..Jobs::default()
     };
     leadership.belong_to(&Arc::new(jobs), None);
-    tracing::info!("this replica is set up, and waits for `run`");
-}
-
-/// The replica is polled for the first time. By now, the program has set up its log.
-pub(crate) fn start(leadership: &Leadership, id: &NodeId, address: Option<&str>) -> Span {
-    let jobs = leadership.jobs();
-    jobs.is_unstarted.store(false, Ordering::Relaxed);
-    let span = span(jobs.service.as_deref().unwrap_or_default());
-    let address = address.map(tracing::field::display);
-    span.in_scope(|| tracing::info!(%id, address, "this replica has started"));
-    span
 }

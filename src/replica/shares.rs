@@ -1,4 +1,4 @@
-//! [`Shares`], and how a node shows them what it owns.
+//! [`Shares`], and how a node publishes which of them it owns.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -11,10 +11,12 @@ use std::time::{Duration, Instant};
 use futures_core::Stream;
 use futures_util::stream::FuturesUnordered;
 
+use crate::clock::now;
 use crate::election::LeaseEnd;
 use crate::id::NodeId;
 use crate::leadership::{Jobs, Leadership, ManualLeadership, Publisher, Term};
 use crate::membership::Membership;
+use crate::register_election::{Election, Input, ReplicaId};
 use crate::state::{HardState, NodeState, NodeType};
 
 /// The work of a service, divided into numbered shares. Each share has one owner among all replicas, and moves when replicas come and go.
@@ -29,7 +31,7 @@ impl Shares {
     ///
     /// The `Term` is as in [`Leadership::each`], but for one share: its token fences the writes for this share, and
     /// [`tick`](Term::tick) returns `false` when the work should finish, because the share is to move. If the work returns by itself, the
-    /// share rests until it has another owner. All work runs in one task, so it must not block.
+    /// share is idle until it has another owner. All work runs in one task, so it must not block.
     ///
     /// A panic counts like an error in [`try_each`](Self::try_each), and the other shares go on.
     pub fn each<W>(&self, work: W) -> impl Future<Output = ()> + use<W>
@@ -109,26 +111,35 @@ impl ManualLeadership {
     }
 }
 
-/// The state of one share, as its views show it.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Shown {
+/// A share that this replica owns.
+#[derive(Clone, Copy)]
+struct OwnedShare {
+    number: u32,
     token: u64,
-    is_ending: bool,
+    lease_end: Instant,
+    /// The share is about to move, so its work must finish.
+    is_draining: bool,
 }
 
 /// The node's side of all views.
 #[derive(Debug)]
 pub(super) struct ShareViews {
-    /// One for each share, and what it shows. `None`: this replica does not own the share.
-    publishers: Vec<(Publisher<NodeId>, Option<Shown>)>,
+    /// One for each share, with the token and `is_draining` that it has published. `None`: this replica does not own the share.
+    publishers: Vec<(Publisher<NodeId>, Option<(u64, bool)>)>,
+    /// The revision of the election that the views show.
+    revision: u64,
     /// A job needs another token, or has seen its lease end.
     must_end: Arc<AtomicBool>,
     /// The shares whose work must finish.
-    ending: Vec<u32>,
+    draining: Vec<u32>,
     /// The shares whose work has failed lately.
     failed: BTreeSet<u32>,
-    /// The state of a replica that owns nothing.
+    /// The shares that the election was last told are unfit here.
+    pub(super) unfit: Vec<u32>,
+    /// The state of a share that this replica does not own.
     idle: NodeState,
+    #[cfg(feature = "metrics")]
+    reporter: super::metrics::ShareReporter,
 }
 
 impl ShareViews {
@@ -145,9 +156,13 @@ impl ShareViews {
         Self {
             publishers: (0..count).map(publisher).collect(),
             must_end,
-            ending: Vec::new(),
+            draining: Vec::new(),
             failed: BTreeSet::new(),
+            unfit: Vec::new(),
+            revision: 0,
             idle,
+            #[cfg(feature = "metrics")]
+            reporter: super::metrics::ShareReporter::new(jobs),
         }
     }
 
@@ -155,56 +170,84 @@ impl ShareViews {
         Shares(self.publishers.iter().map(|(it, _)| it.view()).collect())
     }
 
-    /// Whether the work on a share has done something that the node must know. Work that begins on 10,000 shares wakes the node thousands
-    /// of times, and each [`update`](Self::update) looks at all of them.
-    pub(super) fn have_news(&self) -> bool {
+    /// Publishes what this replica owns, and tells the election what the work has done. Returns `false` if neither had any news.
+    pub(super) fn sync(&mut self, election: &mut Election<ReplicaId>) -> bool {
+        // Work that starts on 10,000 shares wakes the node thousands of times, and each `update` visits every share.
+        if self.revision == election.revision() && !self.has_news_of_work() {
+            return false;
+        }
+        self.revision = election.revision();
+        let owned = election.shares();
+        let (done, spent) =
+            self.update(
+                owned.map(|(number, token, lease_end, is_draining)| OwnedShare {
+                    number,
+                    token,
+                    lease_end,
+                    is_draining,
+                }),
+            );
+        let unfit = self.find_unfit();
+        if self.unfit != unfit {
+            self.unfit.clone_from(&unfit);
+            election.handle(now(), Input::SetUnfitShares(unfit));
+        }
+        if !done.is_empty() {
+            election.handle(now(), Input::SharesDone(done));
+        }
+        if !spent.is_empty() {
+            election.handle(now(), Input::FinishShares(spent));
+        }
+        #[cfg(feature = "metrics")]
+        self.reporter.report(election);
+        true
+    }
+
+    fn has_news_of_work(&self) -> bool {
         let has_finished = |number: &u32| {
             let publisher = self.publishers.get(*number as usize);
             publisher.is_some_and(|(it, _)| !it.has_work())
         };
-        self.must_end.load(Ordering::Acquire) || self.ending.iter().any(has_finished)
+        self.must_end.load(Ordering::Acquire) || self.draining.iter().any(has_finished)
     }
 
-    /// Shows what this replica owns, in the order of the numbers: the number, the token, the end of the lease, and whether the work must
-    /// finish. Returns the shares whose work has finished, and those whose work must finish because it needs another token.
-    pub(super) fn update(
-        &mut self,
-        owned: impl Iterator<Item = (u32, u64, Instant, bool)>,
-    ) -> (Vec<(u32, u64)>, Vec<u32>) {
+    /// Publishes the shares in `owned`, which is sorted by number. Returns the shares whose work has finished, and those whose work must
+    /// finish because it needs another token.
+    fn update(&mut self, owned: impl Iterator<Item = OwnedShare>) -> (Vec<(u32, u64)>, Vec<u32>) {
         let (mut done, mut spent) = (Vec::new(), Vec::new());
         self.must_end.store(false, Ordering::Release);
-        self.ending.clear();
+        self.draining.clear();
         let mut state = self.idle.clone();
         state.node_type = NodeType::Leader;
         let mut owned = owned.peekable();
         for (number, (publisher, before)) in (0..).zip(&mut self.publishers) {
-            let Some((_, token, end, is_ending)) = owned.next_if(|it| it.0 == number) else {
+            let Some(share) = owned.next_if(|it| it.number == number) else {
                 if before.take().is_some() {
                     publisher.show(self.idle.clone(), &self.idle);
                 }
                 continue;
             };
-            (state.hard_state.term, state.lease) = (token, Some(end));
-            let shown = Shown { token, is_ending };
-            if before.replace(shown) == Some(shown) {
+            let (token, is_draining) = (share.token, share.is_draining);
+            (state.hard_state.term, state.lease) = (token, Some(share.lease_end));
+            if before.replace((token, is_draining)) == Some((token, is_draining)) {
                 publisher.update(&state);
             } else {
-                state.set_draining(is_ending);
+                state.set_draining(is_draining);
                 publisher.show(state.clone(), &state);
                 state.set_draining(false);
             }
-            if is_ending {
-                self.ending.push(number);
+            if is_draining {
+                self.draining.push(number);
             }
             let end = publisher.lease_end(&state);
             if !publisher.is_fit() {
                 self.failed.insert(number);
             }
-            let must_finish = is_ending || end == Some(LeaseEnd::Spent);
+            let must_finish = is_draining || end == Some(LeaseEnd::Spent);
             if end == Some(LeaseEnd::Expired) || must_finish && !publisher.has_work() {
                 done.push((number, token));
-            } else if must_finish && !is_ending {
-                // One job has failed. Others on the same share may finish first.
+            } else if must_finish && !is_draining {
+                // One job has failed and needs a new token. Other jobs on the same share may finish before the token changes.
                 spent.push(number);
             }
         }
@@ -212,7 +255,7 @@ impl ShareViews {
     }
 
     /// The shares whose work keeps failing here.
-    pub(super) fn unfit(&mut self) -> Vec<u32> {
+    fn find_unfit(&mut self) -> Vec<u32> {
         let publishers = &self.publishers;
         let is_unfit = |number: &u32| {
             let publisher = publishers.get(*number as usize);

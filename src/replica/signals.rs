@@ -1,4 +1,5 @@
-//! SIGTERM and Ctrl-C. Once tokio has caught a signal, it swallows that signal forever. So this file gives both their effect back.
+//! SIGTERM and Ctrl-C. Once tokio has caught a signal, it swallows that signal forever. So this file makes both terminate the
+//! process again after the last replica has stopped.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -11,26 +12,26 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Member;
+use super::Replica;
 use crate::blocking;
 
-/// Signals so close together are one. `timeout` and some process managers send them to a process, and again to its group.
-const ONE_SIGNAL: Duration = Duration::from_millis(100);
+/// Signals within this time count as one. `timeout` and some process managers send them to a process, and again to its group.
+const DUPLICATE_WINDOW: Duration = Duration::from_millis(100);
 
-/// Whether the next signal ends the process. Exists from the first call of [`Member::stop_signal`] on.
+/// Whether the next signal ends the process. Exists from the first call of [`Replica::stop_signal`] on.
 static IS_FATAL: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 
 /// The number of [`Listener`]s.
 static LISTENERS: AtomicUsize = AtomicUsize::new(0);
 
-/// A replica has run since signals last got their effect back.
+/// A replica has run since signals were last made fatal again.
 static HAS_RUN: AtomicBool = AtomicBool::new(false);
 
-impl Member {
+impl Replica {
     /// Waits for SIGTERM, which Kubernetes and systemd send to stop a process, or for Ctrl-C.
     ///
-    /// After the first call, these signals do not end the process by themselves. [`run`](Self::run) takes a second signal as the
-    /// order to end at once. When every `run` has returned and nobody waits here, the next signal ends the process, even if it hangs.
+    /// After the first call, these signals do not end the process by themselves. [`run`](Self::run) takes a second signal as a
+    /// request to return at once. When every `run` has returned and nobody waits here, the next signal ends the process, even if it hangs.
     /// A later call catches the signals again.
     pub async fn stop_signal() {
         let _listener = Listener::new();
@@ -48,7 +49,7 @@ impl Member {
             }
             // An error means that the signal cannot be observed.
             let polled = interrupt.as_mut().poll(cx).map(drop);
-            // Only now: a signal that came before tokio listens would get lost in this handler.
+            // Install our handler only after tokio's. Otherwise it would swallow a signal that arrives between the two.
             IS_FATAL.get_or_init(exit_switch);
             polled
         })
@@ -71,7 +72,7 @@ fn exit_switch() -> Arc<AtomicBool> {
     switch
 }
 
-/// Whether the program stops by [`Member::stop_signal`].
+/// Whether the program stops by [`Replica::stop_signal`].
 pub(super) fn are_caught() -> bool {
     IS_FATAL.get().is_some()
 }
@@ -80,8 +81,8 @@ pub(super) fn are_caught() -> bool {
 pub(super) async fn another_signal() {
     let first = Instant::now();
     loop {
-        Member::stop_signal().await;
-        if first.elapsed() > ONE_SIGNAL {
+        Replica::stop_signal().await;
+        if first.elapsed() > DUPLICATE_WINDOW {
             return;
         }
     }
@@ -111,9 +112,9 @@ impl Drop for Listener {
         if let Some(is_fatal) = IS_FATAL.get().filter(|_| is_last) {
             // A follower stops within a millisecond. The copy of its signal must not cut off the requests of its web server.
             let _ = blocking::run("last-signal", || {
-                blocking::pause(ONE_SIGNAL);
+                blocking::pause(DUPLICATE_WINDOW);
                 is_fatal.store(LISTENERS.load(SeqCst) == 0, SeqCst);
-                // A listener may have come between the look and the write.
+                // A listener may have been added between the load and the store.
                 is_fatal.fetch_and(LISTENERS.load(SeqCst) == 0, SeqCst);
             });
         }

@@ -7,15 +7,15 @@ use tokio::sync::{mpsc, watch};
 use crate::register_election::watermarks::{MAX_NAME_LEN, MAX_WATERMARKS, is_name};
 use crate::register_election::{Election, Input, ReplicaId};
 
-/// See [`Election::watermark`].
-type Shown = watch::Sender<Option<(u64, bool)>>;
+/// Carries the result of [`Election::watermark`].
+type Published = watch::Sender<Option<(u64, bool)>>;
 
-/// One mark, as its job sees it.
+/// One watermark, as its job sees it.
 #[derive(Debug)]
 pub(crate) struct WatermarkHandle {
     pub(super) name: String,
-    shown: Shown,
-    /// `None`: a test has no node.
+    published: Published,
+    /// `None` in a test, which has no node.
     requests: Option<mpsc::Sender<Input<ReplicaId>>>,
 }
 
@@ -23,38 +23,38 @@ impl WatermarkHandle {
     pub(super) fn without_node(name: &str) -> Self {
         Self {
             name: name.to_owned(),
-            shown: Shown::new(Some((0, false))),
+            published: Published::new(Some((0, false))),
             requests: None,
         }
     }
 
     pub(crate) fn get(&self) -> Option<(u64, bool)> {
-        *self.shown.borrow()
+        *self.published.borrow()
     }
 
-    /// Waits until the register has shown at least this value, and returns the one that it has shown.
-    pub(crate) async fn reached(&self, least: u64) -> u64 {
-        let mut shown = self.shown.subscribe();
-        let found = shown.wait_for(|it| it.is_some_and(|(value, _)| value >= least));
+    /// Waits until the register is known to hold at min this value, and returns the value that it holds.
+    pub(crate) async fn reached(&self, min: u64) -> u64 {
+        let mut published = self.published.subscribe();
+        let found = published.wait_for(|it| it.is_some_and(|(value, _)| value >= min));
         let found = found.await.ok().and_then(|it| *it);
-        found.map_or(least, |(value, _)| value)
+        found.map_or(min, |(value, _)| value)
     }
 
-    /// Waits until the register has this value, or a greater one. That needs leadership.
+    /// Waits until the register has this value, or a greater one. Only a leader can write it.
     pub(crate) async fn raise(&self, value: u64) {
         match &self.requests {
-            // An error: the node was dropped, so the job is, too.
+            // Sending fails only if the node was dropped, and then the job is about to be dropped too.
             Some(node) => drop(node.send(Input::RaiseMark(self.name.clone(), value)).await),
-            None => drop(self.shown.send_replace(Some((value, true)))),
+            None => drop(self.published.send_replace(Some((value, true)))),
         }
         self.reached(value).await;
     }
 }
 
-/// The node's side of all marks.
+/// The node's side of all watermarks.
 #[derive(Debug)]
 pub(super) struct Watermarks {
-    all: Vec<(String, Shown)>,
+    all: Vec<(String, Published)>,
     sender: mpsc::Sender<Input<ReplicaId>>,
     requests: mpsc::Receiver<Input<ReplicaId>>,
     /// The version of the record that the jobs have seen.
@@ -72,7 +72,7 @@ impl Watermarks {
         }
     }
 
-    /// The error says what is wrong with this name, and the cure.
+    /// The error says what is wrong with this name, and the remedy.
     pub(super) fn add(&mut self, name: &str) -> Result<WatermarkHandle, String> {
         if !is_name(name) {
             return Err(format!(
@@ -87,12 +87,12 @@ impl Watermarks {
                 "{name:?}: there can be {MAX_WATERMARKS}: let one do the work of several"
             ));
         }
-        let (name, shown) = (name.to_owned(), Shown::new(None));
-        self.all.push((name.clone(), shown.clone()));
+        let (name, published) = (name.to_owned(), Published::new(None));
+        self.all.push((name.clone(), published.clone()));
         self.version = None;
         Ok(WatermarkHandle {
             name,
-            shown,
+            published,
             requests: Some(self.sender.clone()),
         })
     }
@@ -104,15 +104,15 @@ impl Watermarks {
         }
     }
 
-    /// Call it before the views show a lease, so that no job begins with an old mark.
-    pub(super) fn show(&mut self, election: &Election<ReplicaId>) {
+    /// Passes the watermarks of a new record to the jobs.
+    pub(super) fn publish(&mut self, election: &Election<ReplicaId>) {
         let Some(known) = election.versioned_record() else {
             return;
         };
         if self.version.replace(known.version.clone()).as_ref() != Some(&known.version) {
-            for (name, shown) in &self.all {
-                let mark = election.watermark(name);
-                shown.send_if_modified(|before| std::mem::replace(before, mark) != mark);
+            for (name, published) in &self.all {
+                let value = election.watermark(name);
+                published.send_if_modified(|before| std::mem::replace(before, value) != value);
             }
         }
     }

@@ -14,6 +14,7 @@ mod addr;
 mod backoff;
 mod builder;
 mod connection;
+mod contacts;
 mod contest;
 mod context;
 mod error;
@@ -176,6 +177,8 @@ pub struct Mesh<I = NodeId, M: Payload = Message<I>> {
     sockets: Sockets,
     acceptor: Acceptor<I, M>,
     peers: MeshPeers<I, M>,
+    /// Peers that the node no longer lists in its contacts. Each is removed when its connection ends.
+    former_contacts: Vec<I>,
     /// The cluster of this node, as far as its messages have named it.
     cluster_id: Option<u32>,
     stats: MeshStats,
@@ -217,6 +220,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
             settings: Arc::new(settings),
             sockets,
             peers: MeshPeers::new(),
+            former_contacts: Vec::new(),
             cluster_id: None,
             stats: MeshStats::default(),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
@@ -298,6 +302,9 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
 
     /// Accepts, dials, sends and receives, until there is an item.
     fn poll_round(&mut self, cx: &mut Context<'_>) -> Poll<MeshItem<I, M>> {
+        if !self.former_contacts.is_empty() {
+            self.remove_former_contacts();
+        }
         let now = now();
         let Self {
             settings, peers, ..
@@ -457,10 +464,16 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
     }
 
     /// Queues the message for its peer. If the receiver is neither a peer nor connected, the message is dropped and
-    /// counted.
+    /// counted. [Contacts](Wire::contacts) that the node addresses to itself replace the peers.
     fn start_send(self: Pin<&mut Self>, item: (I, M)) -> Result<(), Infallible> {
         let this = self.get_mut();
         let (to, message) = item;
+        if let Some(contacts) = message.contacts()
+            && to == this.settings.hello.node_id
+        {
+            this.set_contacts(contacts);
+            return Ok(());
+        }
         this.cluster_id = message.cluster_id().or(this.cluster_id);
         match this.peers.get_mut(&to) {
             Some(peer) if this.state == MeshState::Open => peer.put(message),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use streamraft::{Member, ReplicaConfig, register};
+use streamraft::{Replica, ReplicaConfig, register};
 use support::folder::Folder;
 use support::reserved_port::ReservedPort;
 use tokio::time::timeout;
@@ -18,8 +18,8 @@ async fn a_witness_is_no_missing_connection() {
     let address = format!("file:{}/witness/register", folder.display());
     let register = register::open(&address, "demo").unwrap();
     let (log, _guard) = support::traces::listen(tracing::Level::WARN);
-    let member = Member::with_witness(config.can_lead(false), register, |it| it).unwrap();
-    let _ = timeout(Duration::from_secs(10), member.count()).await;
+    let replica = Replica::with_witness(config.can_lead(false), register, |it| it).unwrap();
+    let _ = timeout(Duration::from_secs(10), replica.count()).await;
     let lines = log.lines();
     let names_only_b = |line: &String| line.ends_with("no connection with b");
     assert!(lines.iter().any(names_only_b), "{lines:?}");
@@ -31,6 +31,6 @@ fn a_register_in_the_settings_of_a_witness_is_refused_with_the_cure() {
     let address = format!("file:{}/register", folder.display());
     let register = register::open(&address, "demo").unwrap();
     let config = ReplicaConfig::with_register("demo", address);
-    let error = Member::with_witness(config, register, |it| it).unwrap_err();
+    let error = Replica::with_witness(config, register, |it| it).unwrap_err();
     assert!(error.to_string().contains("remove this"), "{error}");
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use serde_json::Value;
 use streamraft::register_election::{Record, ReplicaId};
-use streamraft::{Member, Replica, ReplicaConfig, ReplicaError};
+use streamraft::{Replica, ReplicaConfig, ReplicaError};
 use support::PATIENCE;
 use support::folder::Folder;
 use support::process::{Output, Process};
@@ -214,7 +214,7 @@ async fn an_id_keeps_the_name_of_a_pod_or_its_end() {
     let pod = "orders-7c9f8d6b54-x2x9z";
     let longest = format!("{pod:a>63}");
     for (name, kept) in [(pod, pod), (&longest, &longest[17..])] {
-        let settings = ReplicaConfig::new("orders", [""; 0], "").address("127.0.0.1");
+        let settings = ReplicaConfig::named("orders").address("127.0.0.1");
         let row = Row::new(Vec::new());
         let mut replica = Replica::with_register(&settings.id(name), row.clone()).unwrap();
         while replica.try_next().await.unwrap().unwrap().lease().is_none() {}
@@ -429,7 +429,7 @@ fn settings_with_a_register_are_taken_as_typed_or_refused_with_the_cure() {
             assert!(error.to_string().contains(part), "{error} lacks {part:?}");
         }
     }
-    let error = Member::new(settings(&[register]).unwrap()).unwrap_err();
+    let error = Replica::tuned(settings(&[register]).unwrap(), |it| it).unwrap_err();
     assert!(error.to_string().contains("`Replica`"), "{error}");
 
     let typed = format!(" \"{}\" ", register.1);

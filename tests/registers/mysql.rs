@@ -28,7 +28,7 @@ const SOURCE: &str = include_str!("../../examples/mysql/register.rs");
 #[ignore = "the other test starts it as a process"]
 async fn replica() {
     if let Ok(url) = env::var("ORDERS_REGISTER") {
-        let config = ReplicaConfig::new("orders", [""; 0], "").listen("127.0.0.1:0");
+        let config = ReplicaConfig::named("orders").listen("127.0.0.1:0");
         let register = MySql::new(&url, "orders").unwrap();
         tick(Replica::with_register(&config, register).unwrap()).await;
     }

@@ -9,4 +9,5 @@ mod durable;
 mod mesh;
 mod over;
 mod payloads;
+mod register_node;
 mod router;

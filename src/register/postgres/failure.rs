@@ -160,7 +160,7 @@ impl Failure {
 pub(super) fn explain(refusals: &[Refusal], settings: &Settings) -> RegisterError {
     let describe = |it: &Refusal| format!("at {}: {}", it.server, it.failure.describe(settings));
     let text = Vec::from_iter(refusals.iter().map(describe)).join("; ");
-    RegisterError::new(one_line(&format!("the register in Postgres {text}")))
+    RegisterError::about("the register in ", one_line(&format!("Postgres {text}")))
 }
 
 /// The cure for an error of Postgres. A server may translate its messages, but not the routine that has raised one.

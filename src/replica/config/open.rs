@@ -8,6 +8,7 @@ use super::default_drain_timeout;
 use super::{ReplicaConfig, ReplicaError, invalid_setting, parse};
 use crate::config::{Config, ConfigError};
 use crate::id::NodeId;
+use crate::membership::Membership;
 use crate::node::TinyRaft;
 use crate::store::{Durable, FileStore, FileStoreError};
 #[cfg(feature = "tls")]
@@ -88,11 +89,11 @@ impl ReplicaConfig {
         let Some(field) = self.register_field() else {
             return Ok(self);
         };
-        let problem = "a `Member` has a list of peers: create a `Replica` from these settings, or remove this one, because a witness gets its register as an argument";
+        let problem = "this constructor needs a list of peers: create the `Replica` with `new`, or remove this setting, because a witness gets its register as an argument";
         Err(invalid_setting(self.name(field), problem.to_owned()))
     }
 
-    /// The id of this replica as the list has it. Backend names have no case.
+    /// The id of this replica as the list has it. Host names ignore case.
     fn listed_id(&self, peers: &[Peer]) -> Result<NodeId, ReplicaError> {
         if peers.is_empty() {
             let problem = format!(
@@ -267,9 +268,8 @@ impl ReplicaConfig {
         Ok(self.data_dir.join(name))
     }
 
-    /// Names the member's setting that caused this error.
+    /// Names the replica's setting that caused this error.
     fn explain(&self, error: ConfigError) -> ReplicaError {
-        let text = error.to_string();
         match &error {
             ConfigError::SelfMissing { node_id } => invalid_setting(
                 self.name("peers"),
@@ -283,10 +283,14 @@ impl ReplicaConfig {
                 self.name("peers"),
                 format!("two replicas have the id {node}: write ID=HOST:PORT to tell them apart"),
             ),
-            _ => match text.strip_prefix("nodes: ") {
-                Some(problem) => invalid_setting(self.name("peers"), problem.to_owned()),
-                None => error.into(),
-            },
+            ConfigError::TooManyNodes { count } => invalid_setting(
+                self.name("peers"),
+                format!(
+                    "{count} nodes: there must be at most {}",
+                    Membership::<NodeId>::MAX_NODES
+                ),
+            ),
+            _ => error.into(),
         }
     }
 }

@@ -26,7 +26,7 @@ impl ReplicaConfig {
     /// ```
     /// use streamraft::ReplicaConfig;
     ///
-    /// let config = ReplicaConfig::new("orders", [""; 0], "").register_file("/run/secrets/database-url");
+    /// let config = ReplicaConfig::named("orders").register_file("/run/secrets/database-url");
     /// ```
     pub fn register_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.register_file = Some(Hidden(file.into()));

@@ -1,5 +1,7 @@
 //! [`Client`]: carries out the operations of an election on its register, and tells the operator what goes wrong there.
 
+use std::error::Error;
+use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -7,29 +9,39 @@ use std::time::{Duration, Instant};
 use super::idle::IdlePolicy;
 use crate::clock::{Alarm, now, seed};
 use crate::register::probe::{BoxError, Operation, Probe};
-use crate::register::{Others, Register, read_shared, swap_or_restore};
+use crate::register::{Others, Register, RegisterError, read_shared, swap_or_restore};
 use crate::register_election::record::Rank;
 use crate::register_election::{
-    Action, Election, Outcome, Record, ReplicaId, Settings, VersionedRecord, codec,
+    Action, Election, Outcome, Record, ReplicaId, Settings, VersionedRecord,
 };
 
-/// A register that usually answers within this time gets another try beside one that hangs for so long.
-const QUICK: Duration = Duration::from_secs(1);
+/// If a register usually answers within this time, an operation that hangs for as long gets a second attempt beside it.
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
-/// A register that has not answered for so long is down, and not only slow.
-const SLOWEST: Duration = Duration::from_secs(8);
+/// A register that has not answered for this long is down, and not only slow.
+const MAX_LATENCY: Duration = Duration::from_secs(8);
 
-/// A write that begins within this time after a read follows from it.
-const JUST: Duration = Duration::from_millis(10);
+/// For this long, the result of a read counts as the register's current version.
+const FRESH_READ: Duration = Duration::from_millis(10);
 
-const REFUSES: &str = "it refuses writes from the very version that it shows: look for a lock on the value, or for a cache in between";
+/// The register refuses a write from the version that it returns for reads.
+#[derive(Debug)]
+struct RefusesOwnVersion;
+
+impl fmt::Display for RefusesOwnVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("it refuses writes from the very version that it shows: look for a lock on the value, or for a cache in between")
+    }
+}
+
+impl Error for RefusesOwnVersion {}
 
 /// The circumstances of a write.
 #[derive(Clone, Copy, Default)]
 struct Hints {
-    /// The register has refused this version before. So a conflict counts only if it has another one.
+    /// The register has refused this version before. So another refusal is a conflict only if the version has really changed.
     was_refused: bool,
-    /// Nobody else can have led since this version: the replica has a lease, or has just read it.
+    /// No other replica can have led since this version, because this one has a lease or has just read the version.
     is_current: bool,
 }
 
@@ -40,23 +52,23 @@ struct Running {
     action: Action<ReplicaId>,
     began: Instant,
     first: Operation<Outcome<ReplicaId>>,
-    /// The newest try beside the first one, and when the next begins.
+    /// The newest attempt that runs beside the first one, and when the next attempt starts.
     second: Option<Operation<Outcome<ReplicaId>>>,
-    repeats_at: Option<Instant>,
+    hedge_at: Option<Instant>,
 }
 
-/// One replica's way to its register.
+/// One replica's access to its register. It runs one operation of the election at a time.
 pub(super) struct Client {
     me: ReplicaId,
     /// The register's server, as `HOST:PORT`.
     server: Option<String>,
     operate: Operate,
     running: Option<Running>,
-    /// An outcome that makes this replica the leader. It waits until the register has passed the probe.
+    /// An outcome that makes this replica the leader. The election gets it only after the register has passed the probe.
     held: Option<(u64, Outcome<ReplicaId>)>,
-    /// The write that has this outcome, until the election repeats it.
+    /// The write that led to `held`, so that a retry of it is recognized.
     written: Option<Action<ReplicaId>>,
-    /// `None`: this replica never leads, so it may have no right to write.
+    /// `None` if this replica never leads. Its credentials may then be read-only.
     probe: Option<Probe>,
     /// The last record that the probe was told of.
     seen: Option<(Rank, Arc<str>)>,
@@ -66,7 +78,7 @@ pub(super) struct Client {
     read: Option<(Arc<str>, Instant)>,
     /// How long the last read took.
     read_time: Duration,
-    /// How long the last answer took that did not end an outage.
+    /// The duration of the last successful operation. The first one after an outage does not count, because it may have waited.
     latency: Duration,
     failures: Failures,
     probe_failures: Failures,
@@ -85,8 +97,8 @@ impl Client {
         let (service, register) = (Arc::<str>::from(service), Arc::new(register));
         let (name, lifetime) = (Arc::clone(&service), settings.lifetime);
         let blank = move || {
-            let record = Record::<ReplicaId>::first(false, lifetime).salted(seed());
-            codec::seal(codec::encode(&name, &record))
+            let record = Record::<ReplicaId>::first(false, lifetime);
+            record.salted(seed()).to_bytes(&name)
         };
         let probe = Probe::new(Arc::clone(&register), blank);
         Self {
@@ -119,20 +131,25 @@ impl Client {
         }
     }
 
-    /// The rule that the register breaks, with the cure.
+    /// The rule that the register breaks, with the remedy.
     pub(super) fn broken_rule(&self) -> Option<&'static str> {
         self.probe.as_ref()?.broken_rule()
     }
 
     /// The register's current problem, for the log.
     pub(super) fn problem(&self) -> Option<String> {
-        let hangs = self.running.as_ref().filter(|it| it.began + QUICK <= now());
+        let hangs = self
+            .running
+            .as_ref()
+            .filter(|it| it.began + HEDGE_DELAY <= now());
         let reason = self.broken_rule().or(self.failures.reason());
         let reason = reason.or(self.probe_failures.reason());
-        reason.map(Into::into).or(hangs.map(|_| self.silence()))
+        reason
+            .map(Into::into)
+            .or(hangs.map(|_| self.timeout_reason()))
     }
 
-    fn silence(&self) -> String {
+    fn timeout_reason(&self) -> String {
         let server = self.server.as_deref().unwrap_or("it");
         format!(
             "{server} does not answer in time: check its address, its load, and the network on the way to it"
@@ -146,7 +163,7 @@ impl Client {
         action: Action<ReplicaId>,
         election: &Election<ReplicaId>,
     ) {
-        // A write to MinIO can be two requests. If it began anew at each repeat, it would never end on a slow server.
+        // A write to MinIO can take two requests. If each retry of the election restarted it, it would never complete on a slow server.
         if let Some(running) = &mut self.running
             && matches!(action, Action::Swap(..))
             && running.action == action
@@ -157,9 +174,10 @@ impl Client {
         }
         let lost = self.running.take();
         if let Some(lost) = &lost {
-            self.failures.add(lost.began, &self.silence());
+            self.failures.add(lost.began, &self.timeout_reason());
         }
-        // On a slow register, a write and the probe take longer than the election waits. Its next try would only find a conflict.
+        // On a slow register, a write and the probe take longer than the election waits. The write has succeeded, so sending
+        // it again would only cause a conflict.
         if let Some((_, outcome)) = self.held.take()
             && self.written.take().as_ref() == Some(&action)
         {
@@ -172,7 +190,7 @@ impl Client {
         };
         let has_lease = election.lease().is_some_and(|(_, end)| now() < end);
         let has_read = self.read.take().is_some_and(|(version, at)| {
-            now() < at + JUST
+            now() < at + FRESH_READ
                 && matches!(&action, Action::Swap(Some(before), _) if *before == version)
         });
         let hints = Hints {
@@ -183,24 +201,26 @@ impl Client {
             (Action::Swap(..), Some(rule)) => Box::pin(async move { Err(rule.into()) }),
             _ => (self.operate)(action.clone(), hints),
         };
-        // A request that was sent during an outage may hang on after its end. But it cannot be given up early, because the register may
-        // be slow by then.
+        // A request that was sent during an outage may still hang when the register is back. Cancelling it early would starve a register
+        // that is merely slow, so further attempts run beside it.
         let began = now();
-        let down_at = self.failures.since.map(|since| since + SLOWEST);
-        let repeats_at = down_at
-            .filter(|_| lost.is_some() && election.is_leader_or_standby() && self.latency < QUICK);
+        let down_at = self.failures.since.map(|since| since + MAX_LATENCY);
+        let hedge_at = down_at.filter(|_| {
+            lost.is_some() && election.is_leader_or_standby() && self.latency < HEDGE_DELAY
+        });
         self.running = Some(Running {
             number,
             action,
             began,
             first,
             second: None,
-            repeats_at: repeats_at.map(|at| at.max(began + QUICK)),
+            hedge_at: hedge_at.map(|at| at.max(began + HEDGE_DELAY)),
         });
     }
 
-    /// The leader says that the register holds this. So a follower finishes its probe long before it takes over.
-    pub(super) fn on_heard(&mut self, entry: &VersionedRecord<ReplicaId>) {
+    /// A heartbeat has brought a newer record. The probe needs an outdated version, so this lets a follower finish the probe long before
+    /// it takes over.
+    pub(super) fn on_heartbeat(&mut self, entry: &VersionedRecord<ReplicaId>) {
         let rank = entry.record.rank();
         let is_news = self.seen.as_ref().is_some_and(|(seen, _)| *seen < rank);
         if let Some(version) = entry.version.as_ref().filter(|_| is_news) {
@@ -219,10 +239,10 @@ impl Client {
     /// Ready: the number of an operation that has ended, and its outcome.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(u64, Outcome<ReplicaId>)> {
         self.poll_probe(cx);
-        if let Poll::Ready(done) = self.poll_tries(cx)
+        if let Poll::Ready(done) = self.poll_attempts(cx)
             && let Some(running) = self.running.take()
         {
-            let outcome = self.count(&running, done);
+            let outcome = self.record_outcome(&running, done);
             let value = match (&running.action, &outcome) {
                 (Action::Swap(_, record), Outcome::Swapped(version)) => Some((version, record)),
                 (_, Outcome::Read(Some(it))) => it.version.as_ref().zip(Some(&it.record)),
@@ -262,13 +282,16 @@ impl Client {
         };
         match (probe.poll(cx), probe.broken_rule()) {
             (Poll::Ready(_), Some(rule)) => tracing::error!("the register: {rule}"),
-            (Poll::Ready(error), None) => self.probe_failures.add(now(), &error.to_string()),
+            (Poll::Ready(error), None) => self.probe_failures.add(now(), &describe(&error)),
             (Poll::Pending, _) if probe.has_passed() => self.probe_failures = Failures::default(),
             (Poll::Pending, _) => {}
         }
     }
 
-    fn poll_tries(&mut self, cx: &mut Context<'_>) -> Poll<Result<Outcome<ReplicaId>, BoxError>> {
+    fn poll_attempts(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Outcome<ReplicaId>, BoxError>> {
         let Some(running) = &mut self.running else {
             return Poll::Pending;
         };
@@ -278,10 +301,10 @@ impl Client {
                     return Poll::Ready(done);
                 }
             }
-            match running.repeats_at {
+            match running.hedge_at {
                 Some(at) if at <= now() => {
                     running.second = Some((self.operate)(running.action.clone(), Hints::default()));
-                    running.repeats_at = Some(now() + QUICK);
+                    running.hedge_at = Some(now() + HEDGE_DELAY);
                 }
                 Some(at) if self.alarm.poll(at, cx).is_ready() => {}
                 _ => return Poll::Pending,
@@ -289,8 +312,8 @@ impl Client {
         }
     }
 
-    /// Notes how an operation has ended. An error says nothing about its effect.
-    fn count(
+    /// Records how an operation has ended. After an error, the write may still have taken effect, so the outcome is unknown.
+    fn record_outcome(
         &mut self,
         running: &Running,
         done: Result<Outcome<ReplicaId>, BoxError>,
@@ -298,17 +321,17 @@ impl Client {
         if let Action::Swap(before, _) = &running.action {
             let is_refused = match &done {
                 Ok(outcome) => matches!(outcome, Outcome::Conflict),
-                Err(error) => error.to_string() == REFUSES,
+                Err(error) => error.is::<RefusesOwnVersion>(),
             };
             self.refused = is_refused.then(|| before.clone());
         }
         if let Ok(Outcome::Read(found)) = &done {
             let took = now() - running.began;
-            // If this process stood still, the answer may be old.
-            let is_prompt = took < self.read_time * 2 + JUST;
+            // If this process stalled during the read, the answer may be outdated by now.
+            let is_prompt = took < self.read_time * 2 + FRESH_READ;
             let version = found.as_ref().and_then(|it| it.version.clone());
             self.read = version.filter(|_| is_prompt).zip(Some(now()));
-            self.read_time = took.min(SLOWEST);
+            self.read_time = took.min(MAX_LATENCY);
         }
         match done {
             Ok(outcome) => {
@@ -320,11 +343,17 @@ impl Client {
                 outcome
             }
             Err(error) => {
-                self.failures.add(running.began, &error.to_string());
+                self.failures.add(running.began, &describe(&error));
                 Outcome::Unknown
             }
         }
     }
+}
+
+/// The text of an error, for a line that begins with "the register: ".
+pub(super) fn describe(error: &BoxError) -> String {
+    let ready = error.downcast_ref::<RegisterError>();
+    ready.map_or_else(|| error.to_string(), |error| error.detail.clone())
 }
 
 /// Operations that have failed in a row.
@@ -333,7 +362,7 @@ struct Failures {
     /// When the first one began.
     since: Option<Instant>,
     times: u64,
-    /// How often the reason was another one than before. Some hold a time or the id of a request, and never repeat.
+    /// How often the reason has changed. Some reasons contain a time or a request id, and would flood the log if each were new.
     changes: u64,
     reason: String,
 }
@@ -341,9 +370,6 @@ struct Failures {
 impl Failures {
     /// Logs the first failures and the first reasons, and then ever fewer.
     fn add(&mut self, began: Instant, reason: &str) {
-        // The errors of the ready registers begin as the line in the log does.
-        let reason = reason.trim_start_matches("the register in ");
-        let reason = reason.trim_start_matches("the register ");
         self.since.get_or_insert(began);
         let is_other = self.reason != reason;
         self.times += 1;
@@ -359,21 +385,16 @@ impl Failures {
     }
 }
 
-/// The record that a value stands for, beside the traces of other programs.
+/// Decodes a value, and adds what client-go programs have written into the same Lease.
 fn interpret(
     service: &str,
     me: &ReplicaId,
     lifetime: Duration,
     value: &[u8],
     others: Others,
-) -> Result<Record<ReplicaId>, String> {
-    let mut record = codec::decode(service, lifetime, value)?.unwrap_or_else(|| {
-        tracing::warn!(
-            "the register: somebody has changed its value by hand, so nobody trusts it. The leader writes it anew, or a new one does in {lifetime:?}"
-        );
-        Record::first(false, lifetime)
-    });
-    // A leader must recognize its own write.
+) -> Result<Record<ReplicaId>, RegisterError> {
+    let mut record = Record::from_bytes(service, lifetime, value)?;
+    // A record in which this replica leads stays unchanged, or the replica would not recognize its own write.
     if others.have_written && record.leader.as_ref() != Some(me) {
         record = record.shared();
     }
@@ -410,7 +431,7 @@ async fn operate<R: Register>(
             }))))
         }
         Action::Swap(before, record) => {
-            let value = codec::seal(codec::encode(&service, &record));
+            let value = record.to_bytes(&service);
             let before = before.map(|before| before.to_string());
             let swapped = match hints.is_current {
                 true => swap_or_restore(&*register, before.clone(), value).await?,
@@ -422,11 +443,11 @@ async fn operate<R: Register>(
             if let Some(version) = swapped {
                 return Ok(Outcome::Swapped(version.into()));
             }
-            // Otherwise the replica would read and write in turn, as fast as the register answers, without a word.
+            // A register that refuses its own version would make the replica read and write in a tight loop, with nothing in the log.
             if hints.was_refused {
                 let found = read_shared(&*register).await?;
                 if found.map(|(found, _)| found.version) == before {
-                    return Err(REFUSES.into());
+                    return Err(RefusesOwnVersion.into());
                 }
             }
             Ok(Outcome::Conflict)

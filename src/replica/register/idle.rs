@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
-use super::startup::opened;
+use super::open::as_opened;
 use crate::clock::{Alarm, now};
 use crate::register::{Opened, Register};
 
@@ -32,7 +32,7 @@ enum State {
 impl IdlePolicy {
     /// `None`: this register keeps no connection open.
     pub(super) fn new<R: Register>(register: &Arc<R>) -> Option<Self> {
-        opened(&**register).filter(|it| it.keeps_connection())?;
+        as_opened(&**register).filter(|it| it.keeps_connection())?;
         let register: Arc<dyn std::any::Any + Send + Sync> = register.clone();
         Some(Self {
             register: register.downcast().ok()?,

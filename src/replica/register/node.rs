@@ -1,351 +1,313 @@
-//! [`RegisterNode`]: polls an [`Election`] and its operations on the register. No rule of the protocol is here.
+//! [`RegisterNode`] and its interface. `drive` polls the election and the register. No rule of the protocol is in either file.
 
+mod drive;
 mod log;
 mod provisional;
 
 use std::convert::Infallible;
+use std::fmt;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant, SystemTime};
 
+use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 
+use super::RegisterMessage;
 use super::client::Client;
-use super::exit_proof;
-use crate::clock::{Alarm, date_token, now, seed};
-use crate::election::LeaseEnd;
+use super::exit_proof::ExitWatch;
+use crate::clock::{Alarm, date_token, now};
+use crate::contract::Node;
 use crate::error::Error;
 use crate::id::NodeId;
 use crate::leadership::{Leadership, LeadershipTracker};
-use crate::membership::Membership;
-use crate::message::{Command, Inbound, MsgRouter};
-use crate::over::Node;
+use crate::message::{Command, Contacts, Inbound, MsgRouter};
+use crate::over::Over;
 use crate::register::Register;
-use crate::register_election::{Election, Input, Message, Outcome, Output, ReplicaId, Settings};
-use crate::replica::shares::{ShareViews, Shares};
+use crate::register_election::shares::MAX_SHARES;
+use crate::register_election::{Election, Input, ReplicaId, Settings};
+use crate::replica::config::{invalid_setting, tidy};
+use crate::replica::shares::ShareViews;
 use crate::replica::watermark::{WatermarkHandle, Watermarks};
-use crate::state::{HardState, NodeState, NodeType};
+use crate::replica::{ReplicaConfig, ReplicaError, Schedule, Shares, service};
+use crate::state::NodeState;
+use log::NodeLog;
 
-/// How many replicas can follow a leader, beside its members.
-pub(crate) const MAX_FOLLOWERS: usize = 1_000;
+/// The lifetime of the record in a `file:` register. Nobody prepares such a register, so the first start waits for one lifetime, and
+/// frequent writes to it cost nothing.
+const TRIAL_LIFETIME: Duration = Duration::from_secs(2);
 
-/// A replica whose election is anchored in a register.
-pub(crate) struct RegisterNode {
+type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
+
+/// One node of an election through a [`Register`]: a `Stream` of [`MsgRouter`] and a `Sink` of [`Inbound`], like a
+/// [`TinyRaft`](crate::TinyRaft).
+///
+/// The node reads and writes the register while its stream is polled. It spawns no task, and leaves the connections with other nodes to
+/// a transport. A [`Replica`](crate::Replica) is this node [over](Self::over) its [mesh](Self::with_mesh). The
+/// [guide](crate::guide::compose#the-register-node) drives it with `forward`, and over your own sockets.
+///
+/// ```no_run
+/// use streamraft::{RegisterNode, Replica, ReplicaConfig, register};
+///
+/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// let register = register::open("file:/tmp/orders", "orders")?;
+/// let (node, mesh) = RegisterNode::with_mesh(&ReplicaConfig::named("orders"), register)?;
+/// let job = node.leadership().each(async |term| println!("token {}", term.token()));
+/// let (Ok(()), ()) = tokio::join!(node.over(mesh).run(Replica::stop_signal()), job);
+/// # Ok(()) }
+/// ```
+///
+/// # What your own transport must guarantee
+///
+/// The node believes the id in [`Inbound::FromNode`]. A sender that can use another node's id can answer heartbeats in its name, so
+/// that two leases overlap. A sender that can invent an id can become a standby, and then keep the service without a leader. So:
+///
+/// 1. **Admit only the nodes of this service.** Use certificates, a private network, or a challenge that proves one of the
+///    [secrets](Contacts::secrets) in the register. A [`Hello`](crate::codec::Hello) alone is only a claim.
+/// 2. **Report the sender's own [id](Self::node_id), unchanged.** Take it from the peer's handshake, and never from the address that you
+///    have dialled. After a restart, another process with another id answers at the same address.
+/// 3. **Report [`Message::Ended`](crate::register_election::Message::Ended) only for a process that has certainly exited.** A closed
+///    connection proves nothing: report [`RegisterMessage::Disconnected`] for it, or nothing.
+///
+/// Messages may be lost, duplicated, delayed and reordered. A node that cannot reach the leader is safe, but it takes over only after the
+/// leader's record has expired.
+///
+/// # Polling
+///
+/// - **Order.** A new state comes first, then new [contacts](RegisterMessage::Contacts), then the messages for other nodes. The state's
+///   term is the fencing token, and it has no voters.
+/// - **Wakes.** Input, the timer and the register wake the task that polled the stream last. Polling needs a tokio runtime with time
+///   enabled, and whatever the register needs.
+/// - **The sink** is always ready. It takes the commands `Stop`, `Resign`, `SetFit` and `SetPriority`, and refuses the others with
+///   [`Error::NoList`]. After the stream has ended, it returns [`Error::Stopped`].
+/// - **Closing** the sink [stops](Self::stop) the node. Keep polling the stream until it ends.
+/// - **Errors** of the register are logged, and the node keeps trying. It also logs why it has no leader.
+/// - **Cancel safety.** `next()`, `send()` and `close()` can be dropped at any await point.
+#[must_use = "a node does nothing unless it is polled"]
+pub struct RegisterNode {
     election: Election<ReplicaId>,
     me: ReplicaId,
-    client: Client,
-    state: NodeState,
-    /// The owner has not seen the state yet.
-    has_news: bool,
-    tracker: LeadershipTracker<NodeId>,
+    config: ReplicaConfig,
     settings: Settings,
+    client: Client,
+    exit_watch: ExitWatch,
+    state: NodeState,
+    /// The stream has not returned `state` yet.
+    has_new_state: bool,
+    /// The last contacts that the stream has returned.
+    contacts: Contacts<ReplicaId>,
+    tracker: LeadershipTracker<NodeId>,
+    leadership: Leadership,
+    /// The last value that the election was given.
+    is_job_fit: bool,
     shares: Option<ShareViews>,
     watermarks: Watermarks,
-    /// Up to which call of the election the views show everything, and the metrics.
-    shown: u64,
-    #[cfg(feature = "metrics")]
-    counted: u64,
-    /// The shares whose work keeps failing here.
-    unfit: Vec<u32>,
-    /// How many shares this replica owns, and when to say so.
-    owned: (usize, Option<Instant>),
-    /// When to say why this replica gets no shares.
-    complains_at: Option<Instant>,
-    /// When to say that this replica stops, and waits only for the register.
-    stops_at: Option<Instant>,
-    has_begun: bool,
+    /// A job has failed and needs a new token. The other jobs of this leadership may finish until then.
+    finish_until: Option<Instant>,
     /// `Some` while the election is provisional: the inputs that its replacement needs, too.
     early_inputs: Option<Vec<Input<ReplicaId>>>,
-    /// Until when other jobs may finish, before failed work is tried again with another token.
-    finish_until: Option<Instant>,
+    log: NodeLog,
     alarm: Alarm,
+    has_started: bool,
     has_ended: bool,
 }
 
 impl RegisterNode {
-    pub(crate) fn new<R: Register>(
-        service: &str,
+    pub(super) fn from_parts<R: Register>(
+        config: &ReplicaConfig,
+        name: &str,
         me: ReplicaId,
-        settings: Settings,
         register: R,
         server: Option<String>,
-    ) -> Self {
+        is_trial: bool,
+    ) -> Result<Self, ReplicaError> {
+        let mut settings = Settings {
+            drain_timeout: config.drain_timeout,
+            date: date_token(),
+            can_lead: config.can_lead,
+            ..Settings::default()
+        };
+        let (kind, log) = if is_trial {
+            settings.lifetime = TRIAL_LIFETIME;
+            ("a `file:` register", NodeLog::new(Some(TRIAL_LIFETIME * 2)))
+        } else {
+            ("a register", NodeLog::new(None))
+        };
+        let min_promise = config.promise_up_to(settings.longest_promise(), kind)?;
+        let min_promise = min_promise.unwrap_or(settings.promise);
+        // `Settings::promise` also sets the heartbeat interval, which a longer promise must not slow down.
+        settings.promise = settings.promise.min(min_promise);
         let mut election = Election::new(me.clone(), settings, now());
-        election.set_exit_proof(exit_proof::here().map(|here| here.mark(&me)));
-        Self {
-            state: shown(&election, false),
+        election.set_min_promise(min_promise);
+
+        let state = drive::node_state(&election, false);
+        let tracker = LeadershipTracker::new(settings.promise, None);
+        let leadership = tracker.view(&state);
+        service::name_jobs(&leadership, config.service_name());
+        Ok(Self {
+            client: Client::new(name, me.clone(), &settings, register, server),
+            exit_watch: ExitWatch::new(&me, &mut election),
             election,
-            client: Client::new(service, me.clone(), &settings, register, server),
             me,
-            has_news: true,
-            tracker: LeadershipTracker::new(settings.promise, None),
+            config: config.clone(),
             settings,
+            state,
+            has_new_state: true,
+            contacts: Contacts::default(),
+            tracker,
+            leadership,
+            is_job_fit: true,
             shares: None,
             watermarks: Watermarks::new(),
-            shown: 0,
-            #[cfg(feature = "metrics")]
-            counted: 0,
-            unfit: Vec::new(),
-            owned: (0, None),
-            complains_at: None,
-            stops_at: None,
-            has_begun: false,
-            early_inputs: None,
             finish_until: None,
+            early_inputs: None,
+            log,
             alarm: Alarm::default(),
+            has_started: false,
             has_ended: false,
-        }
+        })
     }
 
-    /// Sets the least promise, without slowing down the heartbeats.
-    pub(crate) fn promising(mut self, least: Duration) -> Self {
-        self.election.set_min_promise(least);
-        self
+    /// The id of this node, which is new at every start, and its address. Your transport sends it to each peer.
+    #[must_use]
+    pub const fn node_id(&self) -> &ReplicaId {
+        &self.me
     }
 
-    pub(crate) fn promise(&self) -> Duration {
-        self.election.promise()
-    }
-
-    pub(crate) fn state(&self) -> &NodeState {
+    /// The last state of the node.
+    #[must_use]
+    pub const fn state(&self) -> &NodeState {
         &self.state
     }
 
-    pub(crate) fn leadership(&self) -> Leadership {
-        self.tracker.view(&self.state)
+    /// Whether this node leads and its lease has not ended.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.state.leads_at(now())
     }
 
-    /// Divides the work. `None`: it is too late, because this replica has already begun.
-    pub(crate) fn share(&mut self, count: u32) -> Option<Shares> {
-        if self.shares.is_none() && !self.has_begun {
-            self.settings.shares = count;
-            self.election.set_shares(count);
-            let views = ShareViews::new(
-                count,
-                self.me.id.clone(),
-                self.settings.hold,
-                self.leadership().jobs(),
-            );
-            self.shares = Some(views);
-        }
-        let shares = self.shares.as_ref()?;
-        (self.settings.shares == count).then(|| shares.shares())
-    }
-
-    /// Lets the register remember a number under this name. The error says what is wrong with the name.
-    pub(crate) fn remember(&mut self, name: &str) -> Result<WatermarkHandle, String> {
-        let memory = self.watermarks.add(name)?;
-        self.handle(Input::RaiseMark(name.to_owned(), 0));
-        Ok(memory)
-    }
-
-    /// Whether this replica owns shares.
-    pub(crate) fn has_shares(&self) -> bool {
-        self.election.shares().next().is_some()
-    }
-
-    /// How many shares this replica owns, and for the leader, how many nobody owns. `None`: there is nothing new, or the work is not
-    /// divided.
-    #[cfg(feature = "metrics")]
-    pub(crate) fn count_shares(&mut self) -> Option<(usize, Option<usize>)> {
-        self.shares.as_ref()?;
-        let calls = self.election.revision();
-        let has_news = std::mem::replace(&mut self.counted, calls) != calls;
-        has_news.then(|| (self.election.shares().count(), self.election.free_shares()))
-    }
-
-    /// For the leader: how long shares had no owner that have one again, and whether that is another replica.
-    #[cfg(feature = "metrics")]
-    pub(crate) fn take_share_gaps(&mut self) -> Vec<(Duration, bool)> {
-        self.election.take_share_gaps()
-    }
-
-    /// The leader, if this replica leads or hears it.
-    pub(crate) fn leader(&self) -> Option<&ReplicaId> {
+    /// The id and the address of the leader: this node while it has a lease, or another node whose heartbeats arrive.
+    #[must_use]
+    pub fn leader(&self) -> Option<&ReplicaId> {
         self.election.leader()
     }
 
-    /// The replicas that this one must dial.
-    pub(crate) fn peers(&self) -> impl Iterator<Item = &ReplicaId> {
-        self.election.contacts()
+    /// How long the standbys currently wait for a silent leader; see [`ReplicaConfig::promise`].
+    #[must_use]
+    pub fn promise(&self) -> Duration {
+        self.election.promise()
     }
 
-    pub(crate) fn secrets(&self) -> &[u128] {
-        self.election.secrets()
+    /// A view of this node's leadership. [`each`](Leadership::each) runs your job in every leadership.
+    pub fn leadership(&self) -> Leadership {
+        self.leadership.clone()
     }
 
-    pub(crate) fn handle(&mut self, input: Input<ReplicaId>) {
-        self.remember_if_provisional(&input);
-        if matches!(&input, Input::Message(_, Message::Heir(heir)) if **heir == self.me) {
-            self.client.prepare();
+    /// Divides the work of the service into this many shares; see [`Replica::shares`](crate::Replica::shares).
+    ///
+    /// # Errors
+    /// The number is 0 or above 10,000, or the node has been polled already.
+    pub fn shares(&mut self, count: u32) -> Result<Shares, ReplicaError> {
+        let divided = Settings {
+            shares: count,
+            ..self.settings
+        };
+        self.config
+            .promise_up_to(divided.longest_promise(), "shares")?;
+        let refused = |problem: &str| invalid_setting("shares".to_owned(), problem.to_owned());
+        if !(1..=MAX_SHARES).contains(&count) {
+            return Err(refused(&format!(
+                "there can be 1 to {MAX_SHARES}, and not {count}: let each share stand for many keys"
+            )));
         }
-        let before = self.election.newest_rank();
-        self.election.handle(now(), input);
-        if let Some(entry) = self.election.versioned_record()
-            && self.election.newest_rank() != before
-        {
-            self.client.on_heard(entry);
+        if self.shares.is_none() && !self.has_started {
+            self.settings = divided;
+            self.election.set_shares(count);
+            let (me, jobs) = (self.me.id.clone(), self.leadership.jobs());
+            self.shares = Some(ShareViews::new(count, me, divided.hold, jobs));
         }
-        self.look();
-        self.alarm.wake();
-    }
-
-    /// Shows what has changed.
-    fn look(&mut self) {
-        self.watermarks.show(&self.election);
-        if let Some(views) = &mut self.shares
-            && (self.shown != self.election.revision() || views.have_news())
-        {
-            self.shown = self.election.revision();
-            let (done, spent) = views.update(self.election.shares());
-            let unfit = views.unfit();
-            if self.unfit != unfit {
-                self.unfit.clone_from(&unfit);
-                self.election.handle(now(), Input::SetUnfitShares(unfit));
-            }
-            if !done.is_empty() {
-                self.election.handle(now(), Input::SharesDone(done));
-            }
-            if !spent.is_empty() {
-                self.election.handle(now(), Input::FinishShares(spent));
-            }
-            self.tell();
-            self.complain();
-        }
-        if self.election.is_draining() && !self.tracker.has_work() {
-            self.election.handle(now(), Input::WorkDone);
-        }
-        let is_draining = self.election.is_draining() || self.finish_until.is_some();
-        let now = shown(&self.election, is_draining);
-        let mut before = std::mem::replace(&mut self.state, now);
-        // A lease that goes on is no news.
-        if before.lease.is_some() && self.state.lease.is_some() {
-            before.lease = self.state.lease;
-        }
-        self.has_news |= self.state != before;
-        self.tracker.update(&self.state);
-        self.tell_stop();
-    }
-
-    /// When to act next.
-    fn wake(&self) -> Option<Instant> {
-        let at = self.election.poll_timeout();
-        at.into_iter().chain(self.stops_at).min()
-    }
-
-    /// Ends a lease that must end, as its views know. The next one has another token, and begins at once.
-    fn end_lease(&mut self) {
-        let why = self.tracker.lease_end(&self.state);
-        if why == Some(LeaseEnd::Spent) && self.tracker.has_work() {
-            let time = now();
-            let until = *self
-                .finish_until
-                .get_or_insert(time + self.settings.drain_timeout);
-            if time < until {
-                return;
-            }
-        }
-        self.finish_until = None;
-        if why.is_some() {
-            self.election.handle(now(), Input::LeaseSeenToEnd);
+        match &self.shares {
+            Some(views) if self.settings.shares == count => Ok(views.shares()),
+            _ => Err(refused(
+                "ask for them once, before you poll or run the replica",
+            )),
         }
     }
 
-    fn on_done(&mut self, number: u64, outcome: Outcome<ReplicaId>) {
-        self.election.set_date(now(), date_token());
-        let random = u128::from(seed()) << 64 | u128::from(seed());
-        self.election.set_next_secret(random);
-        self.election.handle(now(), Input::Done(number, outcome));
-        self.check_place();
-        self.look();
+    /// Creates a schedule: work that the leader runs at given times; see [`Replica::schedule`](crate::Replica::schedule).
+    ///
+    /// # Errors
+    /// The name is malformed or in use, or this node has 100 schedules.
+    pub fn schedule(
+        &mut self,
+        name: &str,
+        calendar: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
+    ) -> Result<Schedule, ReplicaError> {
+        let watermark = self.watermark(tidy(name))?;
+        Ok(Schedule::new(self.leadership(), watermark, calendar))
     }
 
-    /// Asks the kernel whether the leader's process has ended, if it ran in the same place. Then no promise has to run out.
-    pub(crate) fn check_place(&mut self) {
-        if let Some((here, record)) = exit_proof::here().zip(self.election.record())
-            && !record.leader.iter().any(|id| self.election.has_exited(id))
-            && let Some(leader) = here.ended(&self.me, record)
-        {
-            self.handle(Input::Message(leader.clone(), Message::Ended));
+    /// Lets the register store a growing number under this name.
+    pub(in crate::replica) fn watermark(
+        &mut self,
+        name: &str,
+    ) -> Result<WatermarkHandle, ReplicaError> {
+        let added = self.watermarks.add(name);
+        let watermark = added.map_err(|problem| invalid_setting("schedule".to_owned(), problem))?;
+        self.handle(Input::RaiseMark(name.to_owned(), 0));
+        Ok(watermark)
+    }
+
+    /// Says whether this node can do its work. An unfit node hands leadership and shares over to a fit one, if there is any.
+    pub fn set_fit(&mut self, is_fit: bool) {
+        self.handle(Input::SetFit(is_fit));
+    }
+
+    /// Lets the work finish for up to [`drain_timeout`](ReplicaConfig::drain_timeout), hands over, and ends the stream. A second call
+    /// does not wait for the work.
+    pub fn stop(&mut self) {
+        if !self.has_ended {
+            self.handle(Input::Stop);
         }
+    }
+
+    /// Connects the node with a transport. The result is a stream of the node's states.
+    pub fn over<T, R>(self, transport: T) -> Over<Self, T>
+    where
+        T: Stream<Item = Result<(ReplicaId, RegisterMessage), R>>,
+        T: Sink<(ReplicaId, RegisterMessage)>,
+    {
+        Over::new(self, transport)
     }
 }
 
-/// What the owner sees has the form of a Raft node's state: the token is its term, and it has no voters.
-fn shown(election: &Election<ReplicaId>, is_draining: bool) -> NodeState {
-    let hard_state = HardState::new(election.token(), None, Membership::initial([]));
-    let mut state = NodeState::new(hard_state);
-    state.lease = election.lease().map(|(_, end)| end);
-    state.lease_ms = u32::try_from(election.promise().as_millis()).unwrap_or(u32::MAX);
-    state.leader = election.leader().map(|seat| seat.id.clone());
-    state.set_draining(is_draining);
-    if election.leads() {
-        state.node_type = NodeType::Leader;
-        state.set_followers(election.followers().map(|it| it.id.clone()).collect());
+impl Stream for RegisterNode {
+    type Item = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Output>> {
+        self.get_mut().drive(cx)
     }
-    state
+}
+
+impl FusedStream for RegisterNode {
+    /// True after the stream has returned `None`.
+    fn is_terminated(&self) -> bool {
+        self.has_ended
+    }
 }
 
 impl Node for RegisterNode {
     type Id = ReplicaId;
-    type Message = Message<ReplicaId>;
+    type Message = RegisterMessage;
     type State = NodeState;
-    type Command = Command;
+    type Command = Command<ReplicaId>;
     type Failure = Infallible;
 
     fn poll_output(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<MsgRouter<ReplicaId, Message<ReplicaId>, NodeState>, Infallible>>> {
-        let this = &mut *self;
-        if this.has_ended {
-            return Poll::Ready(None);
-        }
-        this.has_begun = true;
-        this.alarm.register(cx);
-        this.tracker.confirm(&this.state);
-        this.end_lease();
-        while let Some(request) = this.watermarks.poll_request(cx) {
-            this.election.handle(now(), request);
-        }
-        this.look();
-        loop {
-            let done = this.client.poll(cx);
-            if this.client.broken_rule().is_some() {
-                this.election.give_up_leading();
-            }
-            if let Poll::Ready((number, outcome)) = done {
-                this.on_done(number, outcome);
-            }
-            let time = now();
-            if this.wake().is_some_and(|at| at <= time) {
-                this.election.handle_timeout(time);
-                this.look();
-            }
-            if std::mem::take(&mut this.has_news) {
-                this.tracker.emit(&this.state);
-                return Poll::Ready(Some(Ok(MsgRouter::ToSelf(this.state.clone()))));
-            }
-            match this.election.poll_output() {
-                Some(Output::Send(to, message)) => {
-                    return Poll::Ready(Some(Ok(MsgRouter::ToNode(to, message))));
-                }
-                Some(Output::Operate(number, action)) => {
-                    this.client.begin(number, action, &this.election);
-                    continue;
-                }
-                None => {}
-            }
-            if this.election.is_done() {
-                this.has_ended = true;
-                return Poll::Ready(None);
-            }
-            this.client.poll_idle(&this.election, cx);
-            match this.wake() {
-                None => return Poll::Pending,
-                Some(at) => ready!(this.alarm.poll(at, cx)),
-            }
-        }
+    ) -> Poll<Option<Result<Output, Infallible>>> {
+        self.poll_next(cx).map(|output| output.map(Ok))
     }
 
     fn state(&self) -> Option<&NodeState> {
@@ -353,33 +315,28 @@ impl Node for RegisterNode {
     }
 }
 
-impl Sink<Inbound<ReplicaId, Message<ReplicaId>, Command>> for RegisterNode {
+impl Sink<Inbound<ReplicaId, RegisterMessage>> for RegisterNode {
     type Error = Error;
 
     fn poll_ready(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        Poll::Ready(if self.has_ended {
-            Err(Error::Stopped)
-        } else {
-            Ok(())
-        })
+        Poll::Ready((!self.has_ended).then_some(()).ok_or(Error::Stopped))
     }
 
     fn start_send(
         mut self: Pin<&mut Self>,
-        input: Inbound<ReplicaId, Message<ReplicaId>, Command>,
+        input: Inbound<ReplicaId, RegisterMessage>,
     ) -> Result<(), Error> {
         if self.has_ended {
             return Err(Error::Stopped);
         }
-        let input = match input {
-            Inbound::FromNode(from, message) => Input::Message(from, message),
-            Inbound::FromSelf(Command::Stop) => Input::Stop,
-            Inbound::FromSelf(Command::Resign) => Input::Resign,
-            Inbound::FromSelf(Command::SetFit(is_fit)) => Input::SetFit(is_fit),
-            Inbound::FromSelf(Command::SetPriority(priority)) => Input::SetPriority(priority),
+        match input {
+            Inbound::FromNode(from, message) => self.receive(from, message),
+            Inbound::FromSelf(Command::Stop) => self.stop(),
+            Inbound::FromSelf(Command::Resign) => self.handle(Input::Resign),
+            Inbound::FromSelf(Command::SetFit(is_fit)) => self.set_fit(is_fit),
+            Inbound::FromSelf(Command::SetPriority(it)) => self.handle(Input::SetPriority(it)),
             Inbound::FromSelf(_) => return Err(Error::NoList),
-        };
-        self.handle(input);
+        }
         Ok(())
     }
 
@@ -388,8 +345,17 @@ impl Sink<Inbound<ReplicaId, Message<ReplicaId>, Command>> for RegisterNode {
     }
 
     fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        self.handle(Input::Stop);
+        self.stop();
         Poll::Ready(Ok(()))
+    }
+}
+
+impl fmt::Debug for RegisterNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RegisterNode")
+            .field("node_id", &self.me)
+            .field("state", &self.state)
+            .finish_non_exhaustive()
     }
 }
 

@@ -6,18 +6,16 @@
 //! A constructor must not wait for either. So the replica begins with a placeholder register that reports the current obstacle. Its
 //! log, health checks and shutdown work as during any outage. Then it gets a new election and new connections.
 
-use std::any::Any;
 use std::pin::Pin;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::Connections;
-use super::node::RegisterNode;
+use super::client::describe;
+use super::open::{Parts, Plan, as_opened, describe_servers};
 use crate::blocking;
 use crate::register::{Opened, Register, Versioned, read_shared};
-use crate::register_election::Settings;
 use crate::replica::address::Advertised;
 use crate::replica::{ReplicaConfig, ReplicaError};
 
@@ -27,29 +25,18 @@ const RETRY: Duration = Duration::from_secs(1);
 /// A custom register may have no timeout of its own.
 const READ_TIMEOUT: Duration = Duration::from_secs(11);
 
-type Parts = (RegisterNode, Connections);
-
 /// Yields the parts that replace the provisional ones.
 pub(super) type Startup = Pin<Box<dyn Future<Output = Result<Parts, ReplicaError>> + Send>>;
 
-/// All that a node needs besides its register.
-pub(super) struct Plan<C> {
-    pub(super) config: ReplicaConfig,
-    pub(super) settings: Settings,
-    pub(super) promise: Duration,
-    /// Builds the connections from the name of the service and the host to publish.
-    pub(super) connect: C,
-}
-
-impl<C: Fn(&str, &str) -> Result<Connections, ReplicaError> + Send + 'static> Plan<C> {
-    /// `host` is `None` if it could not be detected yet.
+impl Plan {
     pub(super) fn start<R: Register>(
         self,
         register: R,
-        advertised: Advertised,
-        host: Option<String>,
     ) -> Result<(Parts, Option<Startup>), ReplicaError> {
-        let server = opened(&register).and_then(Opened::describe_servers);
+        let (server, host) = (
+            describe_servers(&register),
+            self.host.as_ref().ok().cloned(),
+        );
         let name = self.config.service_name().to_owned();
         if let Some(host) = host.as_ref().filter(|_| name == self.config.cluster) {
             return Ok((self.build(&name, host, register, server)?, None));
@@ -58,9 +45,9 @@ impl<C: Fn(&str, &str) -> Result<Connections, ReplicaError> + Send + 'static> Pl
         let provisional = host.as_deref().unwrap_or("unknown");
         let placeholder = Placeholder(placeholder);
         let (node, mesh) = self.build(&name, provisional, placeholder, server.clone())?;
-        let config = self.config.clone();
+        let (config, advertised) = (self.config.clone(), self.advertised.clone());
         let startup = async move {
-            let servers = opened(&register).map(|it| it.servers().to_vec());
+            let servers = as_opened(&register).map(|it| it.servers().to_vec());
             let host = match host {
                 Some(host) => host,
                 None => {
@@ -74,7 +61,7 @@ impl<C: Fn(&str, &str) -> Result<Connections, ReplicaError> + Send + 'static> Pl
                 return self.build(&name, &host, register, server);
             }
             // A program that opens the register itself has chosen the name of its place, too.
-            let as_typed = opened(&register).filter(|_| config.register_field().is_some());
+            let as_typed = as_opened(&register).filter(|_| config.register_field().is_some());
             let as_typed = as_typed.and_then(|it| it.renamed(&config.cluster));
             let is_in_use = || is_typed_name_in_use(&config, &register, as_typed.as_ref());
             match (retry(&obstacle, is_in_use).await, as_typed) {
@@ -85,23 +72,6 @@ impl<C: Fn(&str, &str) -> Result<Connections, ReplicaError> + Send + 'static> Pl
         };
         Ok(((node.provisional(), mesh), Some(Box::pin(startup))))
     }
-
-    fn build<R: Register>(
-        &self,
-        name: &str,
-        host: &str,
-        register: R,
-        server: Option<String>,
-    ) -> Result<Parts, ReplicaError> {
-        let mesh = (self.connect)(name, host)?;
-        let me = mesh.hello().node_id.clone();
-        let node = RegisterNode::new(name, me, self.settings, register, server);
-        Ok((node.promising(self.promise), mesh))
-    }
-}
-
-pub(super) fn opened<R: Register>(register: &R) -> Option<&Opened> {
-    (register as &dyn Any).downcast_ref()
 }
 
 async fn retry<T, F>(obstacle: &watch::Sender<Option<String>>, attempt: impl Fn() -> F) -> T
@@ -178,7 +148,7 @@ async fn is_typed_name_in_use<R: Register>(
 async fn read<R: Register>(register: &R) -> Result<Option<Versioned>, String> {
     match timeout(READ_TIMEOUT, read_shared(register)).await {
         Ok(Ok(found)) => Ok(found.map(|(found, _)| found)),
-        Ok(Err(error)) => Err(error.to_string()),
+        Ok(Err(error)) => Err(describe(&error)),
         Err(_) => Err(format!("no answer within {READ_TIMEOUT:?}")),
     }
 }

@@ -32,11 +32,11 @@ use crate::clock::seed;
 use crate::codec::{CodecError, Wire};
 use crate::id::Id;
 
-/// The length of a suffix that is a fingerprint. These are 95 bits, which leave 46 bytes of an id for the name of a pod.
-const KEYED: usize = 16;
+/// The length of a suffix that is a fingerprint. It holds 95 bits, and leaves 46 bytes of an id for the name of a pod.
+const KEYED_SUFFIX_LEN: usize = 16;
 
 /// The length of the suffix in a build without rustls.
-const PLAIN: usize = 12;
+const PLAIN_SUFFIX_LEN: usize = 12;
 
 #[derive(Clone)]
 pub(crate) struct Guard<I> {
@@ -55,7 +55,7 @@ impl<I> Guard<I> {
         let guard = {
             let key = Key::new().map_err(io::Error::other)?;
             Self {
-                own_suffix: base62(key.fingerprint, KEYED),
+                own_suffix: base62(key.fingerprint, KEYED_SUFFIX_LEN),
                 key: Some(key),
                 ..guard
             }
@@ -66,7 +66,7 @@ impl<I> Guard<I> {
     fn without_key(suffix_of: fn(&I) -> &str) -> Self {
         Self {
             suffix_of,
-            own_suffix: base62(seed().into(), PLAIN),
+            own_suffix: base62(seed().into(), PLAIN_SUFFIX_LEN),
             secrets: Vec::new(),
             #[cfg(feature = "__rustls")]
             key: None,
@@ -81,11 +81,12 @@ impl<I> Guard<I> {
     /// The fingerprint of the key that this peer must sign with. `None`: the connection with it is plain text.
     fn fingerprint_of<'a>(&self, peer: &'a I) -> Option<&'a str> {
         let suffix = (self.suffix_of)(peer);
-        (suffix.len() == KEYED && self.own_suffix.len() == KEYED).then_some(suffix)
+        (suffix.len() == KEYED_SUFFIX_LEN && self.own_suffix.len() == KEYED_SUFFIX_LEN)
+            .then_some(suffix)
     }
 
     fn check_key(&self, peer: &I, found: Option<u128>) -> Result<(), HandshakeError> {
-        let found = found.map(|bits| base62(bits, KEYED));
+        let found = found.map(|bits| base62(bits, KEYED_SUFFIX_LEN));
         let has_key = self.fingerprint_of(peer) == found.as_deref();
         has_key.then_some(()).ok_or(HandshakeError::Unproven {
             problem: "it is another process than its id says",
@@ -119,19 +120,20 @@ impl<I> Guard<I> {
 }
 
 impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
-    /// The passes for a connection between these two. `is_reply`: those of the side that was dialled.
-    fn passes(&self, dialling: &I, dialled: &I, is_reply: bool) -> Vec<u64> {
+    /// One MAC per secret for a connection between these two. With `is_reply`, the MACs are those of the side that was dialled, so
+    /// that an attacker cannot answer a hello by echoing it.
+    fn macs(&self, dialling: &I, dialled: &I, is_reply: bool) -> Vec<u64> {
         let text = postcard::to_extend(&(dialling, dialled, is_reply), Vec::new());
-        let passes = text.map(|text| {
+        let macs = text.map(|text| {
             self.secrets
                 .iter()
                 .map(|secret| mac(*secret, &text))
                 .collect()
         });
-        passes.unwrap_or_default()
+        macs.unwrap_or_default()
     }
 
-    /// Encrypts a connection if both sides have a key, and exchanges hellos and passes.
+    /// Encrypts a connection if both sides have a key, and exchanges hellos and MACs.
     pub(super) async fn open<M: Wire>(
         &self,
         io: Box<dyn Io>,
@@ -143,18 +145,18 @@ impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
         let (peer, agreement, connection) = if let Side::Dialling(dialled) = side {
             self.check_key(dialled, fingerprint)?;
             let mut hello = settings.hello.clone();
-            hello.passes = self.passes(me, dialled, false);
+            hello.passes = self.macs(me, dialled, false);
             let (peer, agreement, connection) = hello.exchange(io).await.map_err(explain_close)?;
-            // The caller refuses any other id, and says who has answered.
+            // Another process may have taken over the address. The caller refuses it, with an error that names both ids.
             if peer == *dialled {
-                check_passes(&agreement.passes, &self.passes(me, &peer, true))?;
+                check_macs(&agreement.passes, &self.macs(me, &peer, true))?;
             }
             (peer, agreement, connection)
         } else {
             let admit = |peer: &I, shown: &[u64]| {
                 self.check_key(peer, fingerprint)?;
-                check_passes(shown, &self.passes(peer, me, false))?;
-                Ok::<_, HandshakeError>(self.passes(peer, me, true))
+                check_macs(shown, &self.macs(peer, me, false))?;
+                Ok::<_, HandshakeError>(self.macs(peer, me, true))
             };
             settings.hello.answer(io, admit).await?
         };
@@ -168,8 +170,8 @@ const NO_COMMON_SECRET: HandshakeError = HandshakeError::Unproven {
     needs_owner: false,
 };
 
-fn check_passes(shown: &[u64], valid: &[u64]) -> Result<(), HandshakeError> {
-    if shown.iter().any(|pass| valid.contains(pass)) {
+fn check_macs(shown: &[u64], valid: &[u64]) -> Result<(), HandshakeError> {
+    if shown.iter().any(|mac| valid.contains(mac)) {
         Ok(())
     } else if shown.is_empty() || valid.is_empty() {
         Err(NO_COMMON_SECRET)
@@ -200,7 +202,7 @@ impl<I, M> MeshBuilder<I, M> {
 
 impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
     /// Replaces the secrets. If none of them stays, they may have leaked, so all peers that they have admitted are removed.
-    pub(crate) fn set_secrets(&mut self, secrets: &[u128]) {
+    pub(super) fn set_secrets(&mut self, secrets: &[u128]) {
         let guard = self.settings.guard.as_ref();
         let Some(guard) = guard.filter(|guard| guard.secrets != secrets) else {
             return;
@@ -216,7 +218,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
     }
 
     /// Whether connections need a secret, and the mesh has none yet.
-    pub(crate) fn lacks_secret(&self) -> bool {
+    pub(super) fn lacks_secret(&self) -> bool {
         let guard = self.settings.guard.as_ref();
         guard.is_some_and(|guard| guard.secrets.is_empty())
     }

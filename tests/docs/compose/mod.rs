@@ -4,6 +4,12 @@ mod embed;
 mod mesh;
 #[cfg(unix)]
 mod processes;
+#[cfg(unix)]
+mod register;
+#[cfg(unix)]
+mod register_mesh;
+#[cfg(unix)]
+mod register_sockets;
 mod select;
 mod sockets;
 
@@ -39,9 +45,17 @@ fn program(name: &str) -> String {
 #[test]
 fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     let guide = snippets("src/guide/compose.md", "rust");
-    for name in ["mesh", "sockets", "select", "embed"] {
+    for name in [
+        "mesh",
+        "sockets",
+        "select",
+        "embed",
+        "register_mesh",
+        "register_sockets",
+    ] {
         assert!(guide.contains(&program(name)), "{name}");
     }
+    assert!(read("examples/register_node.rs").ends_with(&(program("register_mesh") + "\n")));
     assert!(snippets("README.md", "rust").contains(&program("mesh")));
 }
 

@@ -18,7 +18,7 @@ use tracing::Level;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn replica(service: &str, row: &Row) -> Replica {
-    let settings = ReplicaConfig::new(service, [""; 0], "").address("127.0.0.1");
+    let settings = ReplicaConfig::named(service).address("127.0.0.1");
     Replica::with_register(&settings, row.clone()).expect("good settings")
 }
 

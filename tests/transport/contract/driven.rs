@@ -8,7 +8,7 @@ use streamraft::codec::{FrameCodec, MessageCodec};
 use streamraft::transport::Router;
 use tokio::runtime::Handle;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 use tokio_util::codec::Framed;
 
 use super::drivers::{AnyTransport, Driver, Running};
@@ -117,7 +117,7 @@ pub(super) async fn a_stopping_leader_hands_over_and_closes_its_transport<K: Kin
     // These messages reach a stopped node, which ends the incoming `forward` with an error.
     ports[leader].line(|line| line.flood = 3);
     cluster.stop(leader);
-    cluster.leader_after(token, HANDOVER).await;
+    cluster.leader_after(token, K::NOTICE + HANDOVER).await;
     cluster.ended(leader).await;
     assert!(ports[leader].line(|line| line.is_closed));
 }
@@ -127,7 +127,7 @@ pub(super) async fn a_stopping_leader_waits_for_a_full_transport<K: Kind>(driver
     let (leader, token) = cluster.leader().unwrap();
     ports[leader].set(|line| line.is_full = true);
     cluster.stop(leader);
-    sleep(HANDOVER).await;
+    sleep(K::NOTICE + HANDOVER).await;
     assert!(cluster.token(leader).is_none() && !cluster.0[leader].task.is_finished());
     ports[leader].set(|line| line.is_full = false);
     cluster.leader_after(token, HANDOVER).await;
@@ -137,12 +137,15 @@ pub(super) async fn a_stopping_leader_waits_for_a_full_transport<K: Kind>(driver
 pub(super) async fn timers_run_while_the_transport_is_full<K: Kind>(driver: Driver) {
     let (cluster, ports) = Cluster::start::<K>(driver, NEVER).await;
     let (leader, token) = cluster.leader().unwrap();
-    // Nobody can send, so only a timer can end the leadership.
+    let mut states = cluster.0[leader].token.clone();
+    states.mark_unchanged();
+    // Nobody can send, so only a timer can end the leadership, or make the leader drop its followers.
     ports
         .iter()
         .for_each(|port| port.set(|line| line.is_full = true));
     sleep(5 * SECOND).await;
-    assert_ne!(cluster.token(leader), Some(token));
+    assert!(states.has_changed().unwrap());
+    assert_eq!(cluster.token(leader) == Some(token), K::LEADS_ALONE);
 
     let sent = || ports[leader].line(|line| line.sent);
     let before = sent();
@@ -155,7 +158,8 @@ pub(super) async fn timers_run_while_the_transport_is_full<K: Kind>(driver: Driv
     ports
         .iter()
         .for_each(|port| port.set(|line| line.is_full = false));
-    cluster.leader_after(token, MINUTE).await;
+    let outdated = token - u64::from(K::LEADS_ALONE);
+    cluster.leader_after(outdated, MINUTE).await;
 }
 
 pub(super) fn memory_is_bounded_while_the_transport_is_full<K: Kind>(driver: Driver) {
@@ -164,7 +168,7 @@ pub(super) fn memory_is_bounded_while_the_transport_is_full<K: Kind>(driver: Dri
             let (cluster, ports) = Cluster::start::<K>(driver, NEVER).await;
             let follower = (cluster.leader().unwrap().0 + 1) % 3;
             ports[follower].set(|line| line.is_full = true);
-            sleep(time).await;
+            sleep(K::WARM_UP + time).await;
         };
         allocation_counter::measure(|| super::run(check)).bytes_max
     };
@@ -191,7 +195,7 @@ pub(super) async fn a_transport_that_ends_stops_the_node<K: Kind>(driver: Driver
     let (leader, token) = cluster.leader().unwrap();
     ports[leader].set(|line| line.has_ended = true);
     cluster.ended(leader).await;
-    cluster.leader_after(token, HANDOVER).await;
+    cluster.leader_after(token, K::NOTICE + HANDOVER).await;
 }
 
 pub(super) async fn a_flood_of_messages_starves_neither_replies_nor_other_tasks<K: Kind>(
@@ -200,6 +204,8 @@ pub(super) async fn a_flood_of_messages_starves_neither_replies_nor_other_tasks<
     let (cluster, ports) = Cluster::start::<K>(driver, NEVER).await;
     let follower = &ports[(cluster.leader().unwrap().0 + 1) % 3];
     follower.set(|line| (line.flood, line.sent) = (50_000, 0));
+    // A register node does not answer a repeated heartbeat, so a new one must arrive during the flood.
+    advance(Duration::from_millis(100)).await;
     while follower.line(|line| line.sent == 0 && line.flood > 0) {
         yield_now().await;
     }
@@ -241,14 +247,19 @@ pub(super) async fn a_stream_of_connections_carries_a_failover_and_a_reconnect<K
             relay.abort();
         }
     }
-    let (successor, _) = cluster.leader_after(token, SECOND).await;
-    assert_ne!(successor, leader);
+    if K::LEADS_ALONE {
+        sleep(10 * SECOND).await;
+        assert_eq!(cluster.leader().unwrap().0, leader);
+    } else {
+        let (successor, _) = cluster.leader_after(token, SECOND).await;
+        assert_ne!(successor, leader);
+    }
 
     // With one of the other two nodes stopped, a new leader needs the node that has reconnected.
     let _relays = pairs.map(connect);
     sleep(10 * SECOND).await;
     let (leader, token) = cluster.leader().unwrap();
     cluster.stop(leader);
-    cluster.leader_after(token, HANDOVER).await;
+    cluster.leader_after(token, K::NOTICE + HANDOVER).await;
     cluster.ended(leader).await;
 }

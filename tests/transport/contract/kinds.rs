@@ -2,14 +2,20 @@
 
 use std::convert::Infallible;
 use std::fmt::{Debug, Display};
+use std::time::Duration;
 
 use futures::Stream;
 use futures::stream::FusedStream;
 use streamraft::codec::Wire;
 use streamraft::groups::Groups;
 use streamraft::raft::{LogLimits, MemoryLog, Raft};
+use streamraft::register_election::ReplicaId;
 use streamraft::store::{Durable, MemoryStore};
-use streamraft::{Command, Config, MsgRouter, Node, NodeState, TinyRaft};
+use streamraft::{
+    Command, Config, MsgRouter, Node, NodeState, Register, RegisterNode, ReplicaConfig, TinyRaft,
+    Versioned,
+};
+use support::row::Row;
 
 pub(super) type Id<K> = <<K as Kind>::Node as Node>::Id;
 pub(super) type Message<K> = <<K as Kind>::Node as Node>::Message;
@@ -26,6 +32,15 @@ pub(super) trait Kind: Sized + 'static {
         > + FusedStream<Item: Send>
         + Send
         + Unpin;
+
+    /// How long a stopping leader keeps working before it hands over.
+    const NOTICE: Duration = Duration::ZERO;
+
+    /// Whether a leader that loses all its followers keeps its lease.
+    const LEADS_ALONE: bool = false;
+
+    /// How long it takes until the nodes have done everything once, and so have reached their peak of memory.
+    const WARM_UP: Duration = Duration::ZERO;
 
     /// The three nodes of a new cluster.
     fn cluster() -> [(Id<Self>, Self::Node); 3];
@@ -44,7 +59,7 @@ fn three<N>(node: impl Fn(Config<u64>) -> N) -> [(u64, N); 3] {
     [1, 2, 3].map(|id| (id, node(Config::with_id(id, [1, 2, 3]).unwrap().seed(id))))
 }
 
-fn token(state: &NodeState<u64>) -> Option<u64> {
+fn token<I: streamraft::Id>(state: &NodeState<I>) -> Option<u64> {
     state.lease().map(|_| state.term())
 }
 
@@ -91,6 +106,64 @@ impl Kind for WithStore {
     }
 
     fn token(state: &NodeState<u64>) -> Option<u64> {
+        token(state)
+    }
+}
+
+/// Forgets old values, which would count as memory of the nodes.
+#[derive(Clone)]
+struct LastValue(Row);
+
+impl Register for LastValue {
+    type Error = Infallible;
+
+    async fn read(&self) -> Result<Option<Versioned>, Infallible> {
+        self.0.read().await
+    }
+
+    async fn swap(
+        &self,
+        before: Option<String>,
+        value: Vec<u8>,
+    ) -> Result<Option<String>, Infallible> {
+        let version = self.0.swap(before, value).await;
+        let mut values = self.0.0.lock().unwrap();
+        values
+            .iter_mut()
+            .rev()
+            .skip(1)
+            .for_each(|old| *old = Vec::new());
+        version
+    }
+}
+
+pub(super) struct WithRegister;
+
+impl Kind for WithRegister {
+    type Node = RegisterNode;
+
+    const NOTICE: Duration = Duration::from_millis(250);
+    const LEADS_ALONE: bool = true;
+    const WARM_UP: Duration = Duration::from_secs(30);
+
+    fn cluster() -> [(ReplicaId, RegisterNode); 3] {
+        let register = LastValue(Row::new(Vec::new()));
+        ["a", "b", "c"].map(|name| {
+            let config = ReplicaConfig::named("orders").id(name).address(name);
+            let node = RegisterNode::new(&config, register.clone()).unwrap();
+            (node.node_id().clone(), node)
+        })
+    }
+
+    fn output(item: <Self::Node as Stream>::Item) -> Output<Self> {
+        Ok(item)
+    }
+
+    fn stop() -> Option<Command<ReplicaId>> {
+        Some(Command::Stop)
+    }
+
+    fn token(state: &NodeState) -> Option<u64> {
         token(state)
     }
 }

@@ -70,5 +70,6 @@ macro_rules! checklist {
 
 checklist!(plain, Plain);
 checklist!(durable, WithStore);
+checklist!(register, WithRegister);
 checklist!(groups, Grouped);
 checklist!(log, WithLog);

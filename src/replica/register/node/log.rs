@@ -1,75 +1,81 @@
-//! The lines that a replica with a register logs while it waits.
+//! The lines that a register node logs about its leader, its shares and its shutdown.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::{MAX_FOLLOWERS, RegisterNode, ReplicaId};
+use tracing::Span;
+
+use super::{Client, Election, RegisterNode, ReplicaId};
 use crate::clock::now;
 use crate::no_leader::NoLeader;
+use crate::replica::register::open::MAX_FOLLOWERS;
+use crate::status_log::StatusLog;
 
-/// How long a replica waits for shares before it logs that. An update that changes their number takes some time.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a replica may be without shares before a warning. A rolling update that changes their number takes some time.
+const NO_SHARES_GRACE: Duration = Duration::from_secs(10);
 
-/// Shares that move one after the other are one change.
-const REST: Duration = Duration::from_millis(300);
+const NO_SHARES_REPEAT: Duration = Duration::from_secs(3_600);
+
+/// A condition is logged only if it lasts this long. Shares move one after the other, and would otherwise cause a line each.
+const SETTLE_TIME: Duration = Duration::from_millis(300);
+
+#[derive(Default)]
+pub(super) struct NodeLog {
+    status: StatusLog,
+    /// The span of the first poll. `Over` polls a leader once more when it is dropped, which happens outside the span that names the service.
+    span: Option<Span>,
+    /// How many shares this replica owns, and when to log that number.
+    owned: (usize, Option<Instant>),
+    /// When to warn that this replica gets no shares.
+    no_shares_at: Option<Instant>,
+    /// When to log that a stopping replica is waiting for the register.
+    pub(super) slow_stop_at: Option<Instant>,
+}
+
+impl NodeLog {
+    /// `grace` replaces the usual time without a leader before the first warning.
+    pub(super) fn new(grace: Option<Duration>) -> Self {
+        Self {
+            status: grace.map(StatusLog::with_grace).unwrap_or_default(),
+            ..Self::default()
+        }
+    }
+}
 
 impl RegisterNode {
-    /// Why there is no leader, as far as this replica knows.
-    pub(crate) fn explain(&self) -> NoLeader {
-        if let Some(problem) = self.client.problem() {
-            return NoLeader::RegisterFails(problem);
-        }
-        let Some(record) = self.election.followed_record() else {
-            return NoLeader::RegisterIsSilent;
-        };
-        let lifetime = record.lifetime;
-        if let Some(holder) = record.holder() {
-            return NoLeader::ForeignHolder(holder.to_owned(), lifetime);
-        }
-        match &record.leader {
-            Some(leader) if *leader == self.me => NoLeader::MembersAreSilent,
-            Some(leader) if self.election.hears_leader() => {
-                NoLeader::LeaderDoesNotWrite(leader.to_string())
-            }
-            Some(ReplicaId { id, address }) => NoLeader::LeaderIsSilent {
-                id: id.to_string(),
-                address: address.to_string(),
-                lifetime,
-                is_loopback: address
-                    .parse::<SocketAddr>()
-                    .is_ok_and(|it| it.ip().is_loopback()),
-                most_followers: MAX_FOLLOWERS,
-            },
-            None if record.is_free => NoLeader::WaitingForOthers,
-            None => NoLeader::RegisterWasEmpty(lifetime),
-        }
+    /// Logs who leads, or why nobody does. Returns when the next line is due.
+    pub(super) fn log_status(&mut self) -> Option<Instant> {
+        let _span = self.log.span.get_or_insert_with(Span::current).enter();
+        let (election, client) = (&self.election, &self.client);
+        let explain = || Some(explain(&self.me, election, client));
+        self.log.status.update(&self.state, &self.me.id, explain)
     }
 
     /// Logs once that this stopping replica only waits for the register, if that takes long.
-    pub(super) fn tell_stop(&mut self) {
+    pub(super) fn log_slow_stop(&mut self) {
         let Some(until) = self.election.leaves_by() else {
-            self.stops_at = None;
+            self.log.slow_stop_at = None;
             return;
         };
         let time = now();
-        if *self.stops_at.get_or_insert(time + REST) <= time {
+        if *self.log.slow_stop_at.get_or_insert(time + SETTLE_TIME) <= time {
             let seconds = (until - time).as_secs_f32().ceil();
             tracing::info!(
                 "stopping: waiting for the register to show that this replica leaves, at most {seconds}s"
             );
-            // It has ended by then.
-            self.stops_at = Some(until + REST);
+            // The node has ended by then, so the line is not repeated.
+            self.log.slow_stop_at = Some(until + SETTLE_TIME);
         }
     }
 
-    /// Says how many shares this replica owns, when they have come to rest.
-    pub(super) fn tell(&mut self) {
+    /// Logs how many shares this replica owns, once that number is stable.
+    pub(super) fn log_share_count(&mut self) {
         let (time, owned) = (now(), self.election.shares().count());
-        let (told, at) = self.owned;
-        if owned != told {
-            self.owned = (owned, Some(time + REST));
+        let (counted, at) = self.log.owned;
+        if owned != counted {
+            self.log.owned = (owned, Some(time + SETTLE_TIME));
         } else if at.is_some_and(|at| at <= time) {
-            self.owned.1 = None;
+            self.log.owned.1 = None;
             tracing::info!(
                 "this replica owns {owned} of {} shares",
                 self.settings.shares
@@ -77,17 +83,46 @@ impl RegisterNode {
         }
     }
 
-    /// Says once why this replica gets no shares, if that lasts.
-    pub(super) fn complain(&mut self) {
+    /// Warns if this replica has been without shares for long, and says why.
+    pub(super) fn warn_if_no_shares(&mut self) {
         let time = now();
         let Some(reason) = self.election.explain_no_shares() else {
-            self.complains_at = None;
+            self.log.no_shares_at = None;
             return;
         };
-        let at = *self.complains_at.get_or_insert(time + PATIENCE);
+        let at = *self.log.no_shares_at.get_or_insert(time + NO_SHARES_GRACE);
         if at <= time {
             tracing::warn!("{reason}");
-            self.complains_at = Some(time + PATIENCE * 360);
+            self.log.no_shares_at = Some(time + NO_SHARES_REPEAT);
         }
+    }
+}
+
+/// Why there is no leader, as far as this replica knows.
+fn explain(me: &ReplicaId, election: &Election<ReplicaId>, client: &Client) -> NoLeader {
+    if let Some(problem) = client.problem() {
+        return NoLeader::RegisterFails(problem);
+    }
+    let Some(record) = election.followed_record() else {
+        return NoLeader::RegisterIsSilent;
+    };
+    let lifetime = record.lifetime;
+    if let Some(holder) = record.holder() {
+        return NoLeader::ForeignHolder(holder.to_owned(), lifetime);
+    }
+    match &record.leader {
+        Some(leader) if leader == me => NoLeader::StandbysAreSilent,
+        Some(leader) if election.hears_leader() => NoLeader::LeaderDoesNotWrite(leader.to_string()),
+        Some(ReplicaId { id, address }) => NoLeader::LeaderIsSilent {
+            id: id.to_string(),
+            address: address.to_string(),
+            lifetime,
+            is_loopback: address
+                .parse::<SocketAddr>()
+                .is_ok_and(|it| it.ip().is_loopback()),
+            max_followers: MAX_FOLLOWERS,
+        },
+        None if record.is_free => NoLeader::WaitingForOthers,
+        None => NoLeader::RegisterWasEmpty(lifetime),
     }
 }

@@ -7,7 +7,7 @@ use crate::register_election::{Input, ReplicaId};
 
 impl RegisterNode {
     /// Makes this node remember what its owner tells it, for [`replace_election`](Self::replace_election).
-    pub(crate) fn provisional(mut self) -> Self {
+    pub(in crate::replica::register) fn provisional(mut self) -> Self {
         self.early_inputs = Some(Vec::new());
         self
     }
@@ -30,7 +30,7 @@ impl RegisterNode {
     /// Continues with the election and the register of `new`. The views that the program holds stay connected to this node.
     ///
     /// The provisional election has never read a record, so it has made no promise that could be lost.
-    pub(crate) fn replace_election(&mut self, new: Self) {
+    pub(in crate::replica::register) fn replace_election(&mut self, new: Self) {
         (self.election, self.client, self.me) = (new.election, new.client, new.me);
         if self.shares.is_some() {
             self.election.set_shares(self.settings.shares);

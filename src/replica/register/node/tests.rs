@@ -29,22 +29,15 @@ impl Register for Free {
 
 /// A replica without others, which leads soon.
 fn alone() -> RegisterNode {
-    let settings = Settings {
-        lifetime: Duration::from_secs(1),
-        ..Settings::default()
-    };
-    let me = ReplicaId {
-        id: NodeId::new("orders-1.00000001").unwrap(),
-        address: "127.0.0.1:1".into(),
-    };
-    RegisterNode::new("orders", me, settings, Free(0.into()), None)
+    let config = ReplicaConfig::named("orders").address("127.0.0.1:1");
+    RegisterNode::new(&config, Free(0.into())).unwrap()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_share_whose_work_keeps_failing_is_offered_to_others() {
     let mut node = alone();
     let work = node
-        .share(2)
+        .shares(2)
         .unwrap()
         .try_each(async |number, mut term: Term| {
             if number == 0 {
@@ -56,7 +49,7 @@ async fn a_share_whose_work_keeps_failing_is_offered_to_others() {
     let mut node = pin!(node);
     let offers = poll_fn(|cx| {
         while node.as_mut().poll_output(cx).is_ready() {}
-        match node.unfit.as_slice() {
+        match node.shares.as_ref().unwrap().unfit.as_slice() {
             [0] => Poll::Ready(()),
             _ => Poll::Pending,
         }
@@ -70,7 +63,7 @@ async fn a_share_whose_work_keeps_failing_is_offered_to_others() {
 #[tokio::test(start_paused = true)]
 async fn work_that_fails_lets_other_work_on_its_share_finish() {
     let mut node = alone();
-    let shares = node.share(1).unwrap();
+    let shares = node.shares(1).unwrap();
     let (failures, begun, ended) = (Cell::new(0), Cell::new(0), Cell::new(0));
     let failing = shares.try_each(async |_, _| {
         sleep(Duration::from_millis(100)).await;

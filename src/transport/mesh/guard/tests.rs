@@ -16,7 +16,7 @@ type Node = MeshBuilder<ReplicaId, Message>;
 const NO_KEY: &str = "another process than its id says";
 const NO_SECRET: &str = "has not read the same register";
 
-/// A node without a guard: an earlier release, or a stranger.
+/// A node without a guard: an earlier release, or an attacker.
 fn unguarded(suffix: &str) -> Node {
     let id = format!("a.{suffix}").parse().unwrap();
     let address = "a:1".into();
@@ -40,14 +40,14 @@ fn id(node: &Node) -> ReplicaId {
     node.settings.hello.node_id.clone()
 }
 
-/// A stranger that sends the id of this node, and these passes.
-fn posing_as(node: &Node, passes: &[u64]) -> Node {
-    let mut stranger = unguarded(id(node).suffix());
-    stranger.settings.hello.passes = passes.to_vec();
-    stranger
+/// An attacker that sends the id of this node, and these MACs.
+fn posing_as(node: &Node, macs: &[u64]) -> Node {
+    let mut attacker = unguarded(id(node).suffix());
+    attacker.settings.hello.passes = macs.to_vec();
+    attacker
 }
 
-/// Whether the connection is encrypted, and the passes of the peer.
+/// Whether the connection is encrypted, and the MACs of the peer.
 type Opened = Result<(bool, Vec<u64>), HandshakeError>;
 
 async fn open(node: &Node, io: impl Io, side: Side<ReplicaId>) -> Opened {
@@ -133,7 +133,7 @@ async fn a_secret_is_no_substitute_for_the_key_of_an_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stranger_at_the_address_of_a_dead_replica_gets_a_useless_pass() {
+async fn an_attacker_at_the_address_of_a_dead_replica_gets_a_useless_mac() {
     for (node, dead) in [
         (plain(&[1]), plain(&[1])),
         (plain(&[1]), keyed(&[1])),
@@ -141,19 +141,19 @@ async fn a_stranger_at_the_address_of_a_dead_replica_gets_a_useless_pass() {
     ] {
         let (near, far) = meet(&node, &posing_as(&dead, &[])).await;
         refused(near, NO_SECRET);
-        let (_, pass) = far.unwrap();
-        let (as_node, as_dead) = (posing_as(&node, &pass), posing_as(&dead, &pass));
+        let (_, stolen) = far.unwrap();
+        let (as_node, as_dead) = (posing_as(&node, &stolen), posing_as(&dead, &stolen));
         meet(&as_node, &dead).await.1.unwrap();
         let third = plain(&[1]);
-        let as_third = posing_as(&third, &pass);
-        for (stranger, to) in [
+        let as_third = posing_as(&third, &stolen);
+        for (attacker, to) in [
             (&as_dead, &node),
             (&as_node, &third),
             (&as_dead, &third),
             (&as_third, &dead),
         ] {
-            refused(meet(to, stranger).await.0, NO_SECRET);
-            let (near, far) = meet(stranger, to).await;
+            refused(meet(to, attacker).await.0, NO_SECRET);
+            let (near, far) = meet(attacker, to).await;
             refused(far, NO_SECRET);
             assert!(near.is_err(), "a refused peer gets no hello");
         }
@@ -193,13 +193,13 @@ async fn peers_stay_until_all_secrets_are_replaced() {
 
 /// Replicas of all releases must agree on these bytes.
 #[tokio::test(start_paused = true)]
-async fn hellos_and_passes_keep_their_format() {
+async fn hellos_and_macs_keep_their_format() {
     const SECRET: u128 = 0x0f0e_0d0c_0b0a_0908_0706_0504_0302_0100;
     const HELLO: &[u8] = b"\0\0\0\x33\xf5srn\x10\x06orders\x0ea.111111111111\x03a:1\x08anywhere\x04\x01\xca\xda\x8f\x85\xc1\xbd\xbe\xb4\x31";
     const REPLY: &[u8] = b"\0\0\0\x34\xf5srn\x10\x06orders\x0ea.222222222222\x03a:1\x08anywhere\x04\x01\xdf\xa3\xb7\xfc\xdd\x83\xdb\xa2\xf2\x01";
     // The first test vector of SipHash-2-4.
     assert_eq!(mac(SECRET, b""), 0x726f_db47_dd0e_0e31);
-    assert_eq!(base62(SECRET, KEYED), "q5mtI4q5BELXiFnj");
+    assert_eq!(base62(SECRET, KEYED_SUFFIX_LEN), "q5mtI4q5BELXiFnj");
     let [one, other] = ["111111111111", "222222222222"]
         .map(|suffix| unguarded(suffix).guard(plain(&[SECRET]).settings.guard));
     for (node, side, gets, sends) in [

@@ -1,0 +1,38 @@
+//! [`Contacts`]: a node's instruction to its own transport.
+
+use std::fmt;
+use std::sync::Arc;
+
+/// Whom a transport must dial, and which secrets it may accept. A node that discovers its peers at run time, such as a `RegisterNode`,
+/// hands a new value to its transport after every change. A `Mesh` follows it by itself.
+///
+/// `Debug` does not show the secrets.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Contacts<I> {
+    /// The peers to dial, and to redial while they are listed, each with its address.
+    ///
+    /// Also accept connections from other peers, and do not close a connection because its peer has left this list. The list of a
+    /// leader, for example, has only a few of its followers.
+    pub peers: Vec<(I, Arc<str>)>,
+    /// A peer that proves one of these secrets belongs to the service. Never send a secret itself. If a new list has nothing in common
+    /// with the previous one, close the connections that the previous one has admitted.
+    pub secrets: Vec<u128>,
+}
+
+impl<I> Default for Contacts<I> {
+    fn default() -> Self {
+        Self {
+            peers: Vec::new(),
+            secrets: Vec::new(),
+        }
+    }
+}
+
+impl<I: fmt::Debug> fmt::Debug for Contacts<I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Contacts")
+            .field("peers", &self.peers)
+            .finish_non_exhaustive()
+    }
+}

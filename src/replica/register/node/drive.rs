@@ -1,0 +1,209 @@
+//! The poll loop of a [`RegisterNode`]: it gives the election the time, the register's answers and the news of the jobs, and publishes
+//! the result.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use super::{RegisterMessage, RegisterNode};
+use crate::clock::{date_token, now, seed};
+use crate::election::LeaseEnd;
+use crate::membership::Membership;
+use crate::message::MsgRouter;
+use crate::register_election::{Election, Input, Message, Outcome, Output, ReplicaId};
+use crate::state::{HardState, NodeState, NodeType};
+
+impl RegisterNode {
+    pub(super) fn drive(&mut self, cx: &mut Context<'_>) -> Poll<Option<super::Output>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        self.has_started = true;
+        self.alarm.register(cx);
+        self.tracker.confirm(&self.state);
+        self.take_news_of_jobs(cx);
+        self.publish_state();
+        loop {
+            self.poll_register(cx);
+            self.check_leader_exit();
+            let time = now();
+            if self.election_deadline().is_some_and(|at| at <= time) {
+                self.election.handle_timeout(time);
+                self.publish_state();
+            }
+            if std::mem::take(&mut self.has_new_state) {
+                self.tracker.emit(&self.state);
+                return Poll::Ready(Some(MsgRouter::ToSelf(self.state.clone())));
+            }
+            let next_log_line = self.log_status();
+            // A transport drops messages for a peer that it does not know, so the contacts must come before them.
+            if self.update_contacts() {
+                let contacts = RegisterMessage::Contacts(self.contacts.clone());
+                return Poll::Ready(Some(MsgRouter::ToNode(self.me.clone(), contacts)));
+            }
+            match self.election.poll_output() {
+                Some(Output::Send(to, message)) => {
+                    let message = RegisterMessage::Election(message);
+                    return Poll::Ready(Some(MsgRouter::ToNode(to, message)));
+                }
+                Some(Output::Operate(number, action)) => {
+                    self.client.begin(number, action, &self.election);
+                    continue;
+                }
+                None => {}
+            }
+            if self.election.is_done() {
+                self.has_ended = true;
+                return Poll::Ready(None);
+            }
+            self.client.poll_idle(&self.election, cx);
+            let recheck_at = self.exit_watch.deadline();
+            let deadlines = [self.election_deadline(), next_log_line, recheck_at];
+            match deadlines.into_iter().flatten().min() {
+                None => return Poll::Pending,
+                Some(at) => ready!(self.alarm.poll(at, cx)),
+            }
+        }
+    }
+
+    pub(super) fn receive(&mut self, from: ReplicaId, message: RegisterMessage) {
+        match message {
+            RegisterMessage::Election(message) => {
+                self.exit_watch.on_message(&from, &self.election);
+                self.handle(Input::Message(from, message));
+            }
+            RegisterMessage::Disconnected => {
+                self.exit_watch.on_disconnect(&from);
+                self.alarm.wake();
+            }
+            // A transport that delivers by id, such as a message broker, returns the node's own instruction to it.
+            RegisterMessage::Contacts(_) => {}
+        }
+    }
+
+    pub(super) fn handle(&mut self, input: Input<ReplicaId>) {
+        self.remember_if_provisional(&input);
+        if matches!(&input, Input::Message(_, Message::Heir(successor)) if **successor == self.me) {
+            self.client.prepare();
+        }
+        let before = self.election.newest_rank();
+        self.election.handle(now(), input);
+        if let Some(record) = self.election.versioned_record()
+            && self.election.newest_rank() != before
+        {
+            self.client.on_heartbeat(record);
+        }
+        self.publish_state();
+        self.alarm.wake();
+    }
+
+    fn election_deadline(&self) -> Option<Instant> {
+        let at = self.election.poll_timeout();
+        at.into_iter().chain(self.log.slow_stop_at).min()
+    }
+
+    fn take_news_of_jobs(&mut self, cx: &mut Context<'_>) {
+        let is_fit = self.leadership.is_fit();
+        if std::mem::replace(&mut self.is_job_fit, is_fit) != is_fit {
+            self.handle(Input::SetJobFit(is_fit));
+        }
+        self.end_unusable_lease();
+        while let Some(request) = self.watermarks.poll_request(cx) {
+            self.election.handle(now(), request);
+        }
+    }
+
+    /// Ends the lease if a view has seen it expire, or a failed job needs a new token. The next lease begins at once.
+    fn end_unusable_lease(&mut self) {
+        let reason = self.tracker.lease_end(&self.state);
+        if reason == Some(LeaseEnd::Spent) && self.tracker.has_work() {
+            let time = now();
+            let until = time + self.settings.drain_timeout;
+            if time < *self.finish_until.get_or_insert(until) {
+                return;
+            }
+        }
+        self.finish_until = None;
+        if reason.is_some() {
+            self.election.handle(now(), Input::LeaseSeenToEnd);
+        }
+    }
+
+    fn poll_register(&mut self, cx: &mut Context<'_>) {
+        let done = self.client.poll(cx);
+        if self.client.broken_rule().is_some() {
+            self.election.give_up_leading();
+        }
+        if let Poll::Ready((number, outcome)) = done {
+            self.on_outcome(number, outcome);
+        }
+    }
+
+    fn on_outcome(&mut self, number: u64, outcome: Outcome<ReplicaId>) {
+        self.election.set_date(now(), date_token());
+        let random = u128::from(seed()) << 64 | u128::from(seed());
+        self.election.set_next_secret(random);
+        self.election.handle(now(), Input::Done(number, outcome));
+        self.exit_watch.check_again();
+        self.publish_state();
+    }
+
+    /// If the leader ran on this host and its process has exited, nobody has to wait for a promise to expire.
+    fn check_leader_exit(&mut self) {
+        if let Some(leader) = self.exit_watch.exited_leader(&self.me, &self.election) {
+            self.handle(Input::Message(leader, Message::Ended));
+        }
+    }
+
+    /// Returns whether the contacts have changed.
+    fn update_contacts(&mut self) -> bool {
+        let (contacts, election) = (&mut self.contacts, &self.election);
+        let listed = contacts.peers.iter().map(|(id, _)| id);
+        if listed.eq(election.contacts()) && contacts.secrets == election.secrets() {
+            return false;
+        }
+        let with_address = |id: &ReplicaId| (id.clone(), Arc::clone(&id.address));
+        contacts.peers = election.contacts().map(with_address).collect();
+        contacts.secrets = election.secrets().to_vec();
+        true
+    }
+
+    /// Brings the state and all views up to date. Watermarks come first, so that no job starts with an outdated one.
+    fn publish_state(&mut self) {
+        self.watermarks.publish(&self.election);
+        if let Some(views) = &mut self.shares
+            && views.sync(&mut self.election)
+        {
+            self.log_share_count();
+            self.warn_if_no_shares();
+        }
+        if self.election.is_draining() && !self.tracker.has_work() {
+            self.election.handle(now(), Input::WorkDone);
+        }
+        let is_draining = self.election.is_draining() || self.finish_until.is_some();
+        let state = node_state(&self.election, is_draining);
+        let mut before = std::mem::replace(&mut self.state, state);
+        // Every heartbeat extends the lease. That alone is no new state for the stream.
+        if before.lease.is_some() && self.state.lease.is_some() {
+            before.lease = self.state.lease;
+        }
+        self.has_new_state |= self.state != before;
+        self.tracker.update(&self.state);
+        self.log_slow_stop();
+    }
+}
+
+/// The election in the form of a Raft node's state: the token is its term, and it has no voters.
+pub(super) fn node_state(election: &Election<ReplicaId>, is_draining: bool) -> NodeState {
+    let hard_state = HardState::new(election.token(), None, Membership::initial([]));
+    let mut state = NodeState::new(hard_state);
+    state.lease = election.lease().map(|(_, end)| end);
+    state.lease_ms = u32::try_from(election.promise().as_millis()).unwrap_or(u32::MAX);
+    state.leader = election.leader().map(|leader| leader.id.clone());
+    state.set_draining(is_draining);
+    if election.leads() {
+        state.node_type = NodeType::Leader;
+        state.set_followers(election.followers().map(|it| it.id.clone()).collect());
+    }
+    state
+}

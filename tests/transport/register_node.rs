@@ -1,0 +1,165 @@
+//! What a `RegisterNode` offers beyond the contract of all nodes: contacts, shares, schedules and its settings.
+
+use std::cell::Cell;
+use std::task::Poll;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures::prelude::*;
+use streamraft::codec::MessageCodec;
+use streamraft::register_election::{Message, ReplicaId};
+use streamraft::transport::{Contacts, Mesh};
+use streamraft::{
+    Command, Error, MsgRouter, RegisterMessage, RegisterNode, Replica, ReplicaConfig,
+};
+use support::PATIENCE;
+use support::row::Row;
+use tokio::time::{Instant, timeout};
+use tokio_util::codec::Encoder;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn node(name: &str, register: &Row) -> RegisterNode {
+    let config = ReplicaConfig::named("orders").id(name).address(name);
+    RegisterNode::new(&config, register.clone()).unwrap()
+}
+
+/// Polls the node for a second, and returns its messages.
+async fn messages(node: &mut RegisterNode) -> Vec<(ReplicaId, RegisterMessage)> {
+    let messages = node.filter_map(async |item| match item {
+        MsgRouter::ToNode(to, message) => Some((to, message)),
+        _ => None,
+    });
+    let second = tokio::time::sleep(SECOND);
+    messages.take_until(second).collect().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_contacts_name_the_leader_and_its_secret_before_any_message_leaves() {
+    let register = Row::new(Vec::new());
+    let (mut a, mut b) = (node("a", &register), node("b", &register));
+    let of_a = messages(&mut a).await;
+    assert!(a.is_leader());
+    let [(_, RegisterMessage::Contacts(of_a))] = &of_a[..] else {
+        panic!("{of_a:?}");
+    };
+    let of_b = messages(&mut b).await;
+    let [(to, first @ RegisterMessage::Contacts(contacts)), rest @ ..] = &of_b[..] else {
+        panic!("{of_b:?}");
+    };
+    assert_eq!(to, b.node_id());
+    assert_eq!(contacts.peers, [(a.node_id().clone(), "a".into())]);
+    assert_eq!(
+        (contacts.secrets.len(), &contacts.secrets),
+        (1, &of_a.secrets)
+    );
+    let hello = (
+        a.node_id().clone(),
+        RegisterMessage::Election(Message::Hello),
+    );
+    assert!(
+        !rest.is_empty() && rest.iter().all(|it| *it == hello),
+        "{rest:?}"
+    );
+
+    // A program that prints or sends every item must not leak the secret.
+    assert!(!format!("{first:?}").contains(&contacts.secrets[0].to_string()));
+    let mut bytes = bytes::BytesMut::new();
+    assert!(
+        MessageCodec::<RegisterMessage>::default()
+            .encode(first.clone(), &mut bytes)
+            .is_err()
+    );
+    assert!(bytes.is_empty());
+}
+
+#[tokio::test]
+async fn any_mesh_dials_the_contacts_and_keeps_a_former_one_until_it_disconnects() {
+    let id = |name: &str| ReplicaId {
+        id: name.parse().unwrap(),
+        address: name.into(),
+    };
+    let mesh = |name| Mesh::builder("orders", id(name)).carrying::<RegisterMessage>();
+    let mut here = mesh("a").build().unwrap();
+    let mut there = Some(mesh("b").listen("127.0.0.1:0").build().unwrap());
+    let address = there.as_ref().unwrap().local_addr().unwrap().to_string();
+    let mut contacts = Contacts::default();
+    contacts.peers.push((id("b"), address.into()));
+
+    let message = RegisterMessage::Contacts(contacts);
+    here.send((id("c"), message.clone())).await.unwrap();
+    assert_eq!(here.peers().count(), 0, "it was addressed to another node");
+    here.send((id("a"), message)).await.unwrap();
+    for count in [1, 0] {
+        let reached = future::poll_fn(|cx| {
+            for mesh in there.iter_mut().chain([&mut here]) {
+                while mesh.poll_next_unpin(cx).is_ready() {}
+            }
+            match (here.connected().count(), here.peers().count()) == (count, count) {
+                true => Poll::Ready(()),
+                false => Poll::Pending,
+            }
+        });
+        timeout(PATIENCE, reached).await.unwrap();
+        let none = RegisterMessage::Contacts(Contacts::default());
+        here.send((id("a"), none)).await.unwrap();
+        assert_eq!(here.connected().count(), count);
+        there = None;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shares_and_schedules_run_while_only_the_stream_is_polled() {
+    let mut node = node("a", &Row::new(Vec::new()));
+    let shares = node.shares(3).unwrap();
+    let (start, runs) = (Instant::now(), Cell::new(0));
+    let schedule = node.schedule("minutely", |after| Some(after + 60 * SECOND));
+    let schedule = schedule
+        .unwrap()
+        .clock(move || UNIX_EPOCH + start.elapsed());
+    let job = schedule.run(async |_, _| {
+        runs.set(runs.get() + 1);
+        Ok(())
+    });
+    let both = future::join(node.by_ref().count(), job);
+    assert!(timeout(200 * SECOND, both).await.is_err());
+    assert_eq!((shares.owned(), runs.get()), (vec![0, 1, 2], 3));
+    assert!(node.shares(4).unwrap_err().to_string().contains("once"));
+    assert_eq!(
+        node.send(Command::MarkAlive.into()).await,
+        Err(Error::NoList)
+    );
+}
+
+#[test]
+fn a_node_for_a_custom_transport_refuses_settings_that_it_cannot_follow() {
+    let named = || ReplicaConfig::named("orders").id("a");
+    for (config, start) in [
+        (named(), "address: it is not set"),
+        (named().address(" \"\" "), "address: it is not set"),
+        (
+            named().address("a").tls_dir("/certs"),
+            "tls_dir: only a mesh",
+        ),
+        (named().address("a").peers_secret("x"), "peers_secret: "),
+        (
+            ReplicaConfig::new("orders", ["a:1"], ""),
+            "peers: there is a register",
+        ),
+    ] {
+        let error = RegisterNode::new(&config, Row::new(Vec::new())).unwrap_err();
+        assert!(error.to_string().starts_with(start), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_replica_with_a_custom_register_needs_no_environment_variable() {
+    assert!(ReplicaConfig::from_env("STREAMRAFT_UNSET").is_err());
+    let config = ReplicaConfig::named_from_env("STREAMRAFT_UNSET").unwrap();
+    let config = config.address("127.0.0.1");
+    let register = Row::new(Vec::new());
+    let replica = Replica::with_register(&config, register.clone()).unwrap();
+    let leads = replica.try_any(async |state| state.lease().is_some());
+    assert!(timeout(PATIENCE, leads).await.unwrap().unwrap());
+    let record = register.0.lock().unwrap().pop().unwrap();
+    assert!(String::from_utf8_lossy(&record).contains("\"service\":\"streamraft_unset\""));
+}

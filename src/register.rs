@@ -63,8 +63,9 @@
 //!   connections that others still run, and waits 30 s. It cannot see them while they are disconnected, or once a transaction pooler has
 //!   closed the server connections that they used. It then leads at once, beside the old leader. To reset a service, delete its row.
 //! - **Only the leader and its up to three standbys keep a connection**, and a few more while operations hang. Other replicas close
-//!   theirs a second after each use. An open connection sends a TCP keepalive every 30 s (`keepalives_idle`). If the server has closed it
-//!   or a NAT has forgotten it, the next operation replaces it.
+//!   theirs a second after each use. A successor that is no standby connects while the leader stops, so a login that takes more than
+//!   250 ms delays a planned handover. An open connection sends a TCP keepalive every 30 s (`keepalives_idle`). If the server has
+//!   closed it or a NAT has forgotten it, the next operation replaces it.
 //! - **The pooler `pgbouncer`** may stand in between, also with `pool_mode = transaction`, because each operation is one transaction.
 //! - **The password** can be in the address or in `PGPASSWORD`. Other variables and `~/.postgresql` are not read.
 //! - **The row holds the secrets** by which replicas admit each other. They are sent as parameters, so the server does not log them with

@@ -1,4 +1,4 @@
-//! A register in a row of MySQL or MariaDB. Copy this file, and create the table once:
+//! A register in a row of `MySQL` or `MariaDB`. Copy this file, and create the table once:
 //!
 //! ```sql
 //! create table streamraft_registers (name varbinary(255) primary key, version varbinary(32) not null, value mediumblob not null) engine = InnoDB;

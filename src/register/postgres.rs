@@ -139,7 +139,7 @@ impl Postgres {
             let all_servers = std::mem::replace(server, session.server.clone());
             match self.run_on(session, operation).await {
                 Err(failure) if failure.is_disconnect() => {
-                    lost = Some(self.explain(server, failure))
+                    lost = Some(self.explain(server, failure));
                 }
                 done => return done.map_err(|failure| self.explain(server, failure)),
             }

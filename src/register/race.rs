@@ -17,17 +17,20 @@ const STAGGER: Duration = Duration::from_millis(250);
 /// The pause before a failed candidate is tried again.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Tries the candidates `0..count` in order, and returns the first success, or the last error of each candidate once all have failed.
+/// Tries the candidates in order, and returns the first success, or the last error of each candidate once all have failed.
 ///
 /// A candidate starts when the previous one has failed or has had its head start. While any candidate still hangs, the failed ones are
 /// retried: during a failover, the old primary is silent, and the standby refuses until it is promoted.
-pub(super) async fn race<T, E, F>(count: usize, attempt: impl Fn(usize) -> F) -> Result<T, Vec<E>>
+pub(super) async fn race<C: Copy, T, E, F>(
+    targets: &[C],
+    attempt: impl Fn(C) -> F,
+) -> Result<T, Vec<E>>
 where
     F: Future<Output = Result<T, E>>,
 {
     let start = Instant::now();
     let starts = std::iter::successors(Some(start), |at| Some(*at + STAGGER));
-    let mut candidates = Vec::from_iter(starts.take(count).map(|at| Candidate {
+    let mut candidates = Vec::from_iter(starts.take(targets.len()).map(|at| Candidate {
         state: State::<F>::Waiting(at),
         error: None,
     }));
@@ -36,10 +39,10 @@ where
         loop {
             let now = Instant::now();
             let mut earlier_have_failed = true;
-            for (index, candidate) in candidates.iter_mut().enumerate() {
+            for (target, candidate) in targets.iter().zip(&mut candidates) {
                 let is_next = earlier_have_failed && candidate.error.is_none();
                 if candidate.due_at().is_some_and(|at| is_next || at <= now) {
-                    candidate.state = State::Running(Box::pin(attempt(index)));
+                    candidate.state = State::Running(Box::pin(attempt(*target)));
                 }
                 if let State::Running(running) = &mut candidate.state {
                     match running.as_mut().poll(cx) {
@@ -104,8 +107,9 @@ pub(super) async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
 
 /// Moves the first item that `is_preferred` accepts to the front. The other items keep their order.
 pub(super) fn prefer<T>(items: &mut [T], is_preferred: impl Fn(&T) -> bool) {
-    if let Some(index) = items.iter().position(is_preferred) {
-        items[..=index].rotate_right(1);
+    let index = items.iter().position(is_preferred);
+    if let Some(up_to_it) = index.and_then(|index| items.get_mut(..=index)) {
+        up_to_it.rotate_right(1);
     }
 }
 
@@ -122,7 +126,7 @@ mod tests {
             sleep(Duration::from_millis(takes)).await;
             if is_up { Ok(index) } else { Err(index) }
         };
-        let done = race(candidates.len(), attempt).await;
+        let done = race(&Vec::from_iter(0..candidates.len()), attempt).await;
         (done, began.elapsed().as_millis())
     }
 

@@ -1,4 +1,4 @@
-//! The example `mysql` on a real MariaDB.
+//! The example `mysql` on a real `MariaDB`.
 
 #[path = "../../examples/mysql/register.rs"]
 mod register;

@@ -253,7 +253,10 @@ async fn a_failed_write_leaves_its_value_out_of_the_log_of_the_server() {
     swapped.expect_err("the trigger refuses");
     let log = server.log();
     assert!(log.contains("frozen") && log.contains("STATEMENT"), "{log}");
-    assert!(!log.contains("hunter2") && !log.contains("68756e74657232"));
+    // As text, in hexadecimal digits, and those digits in hexadecimal digits.
+    for form in ["hunter2", "68756e74657232", "3638373536653734363537323332"] {
+        assert!(!log.contains(form), "{form}");
+    }
 }
 
 #[tokio::test]

@@ -39,12 +39,11 @@ impl Resolve for Resolver {
             if port.is_some() && addresses.len() > 1 {
                 let known = last.load_full();
                 prefer(&mut addresses, |it| Some(it) == known.as_deref());
-                let connect = |index: usize| {
-                    let address = addresses[index];
-                    async move { TcpStream::connect(address).await.map(|_| address) }
+                let connect = |address: SocketAddr| async move {
+                    TcpStream::connect(address).await.map(|_| address)
                 };
                 // If all refuse, the client finds that out again, and reports it.
-                if let Ok(found) = race(addresses.len(), connect).await {
+                if let Ok(found) = race(&addresses, connect).await {
                     last.store(Some(Arc::new(found)));
                     prefer(&mut addresses, |it| *it == found);
                 }

@@ -52,7 +52,7 @@ impl Dial<'_> {
             let mut hosts = Vec::from_iter(hosts.filter(|host| host.is_fallback == is_fallback));
             self.balance(&mut hosts);
             prefer(&mut hosts, |host| self.last_at(host).is_some());
-            match race(hosts.len(), |index| self.try_host(hosts[index])).await {
+            match race(&hosts, |host| self.try_host(host)).await {
                 Ok(found) => return Ok(found),
                 Err(failed) => refusals.extend(failed),
             }
@@ -81,7 +81,7 @@ impl Dial<'_> {
         let last = self.last_at(host).and_then(|server| server.ip);
         prefer(&mut addresses, |address| Some(address.ip()) == last);
         let has_several = addresses.len() > 1;
-        let try_address = async |address: SocketAddr| {
+        let try_address = |address: SocketAddr| async move {
             // Only the name can carry the zone of a link-local address.
             let ip = Some(address.ip()).filter(|_| !host.name.contains('%'));
             let connected = self.limit(has_choice || has_several, self.connect(host, ip));
@@ -93,7 +93,7 @@ impl Dial<'_> {
                 false => refusal(failure),
             })
         };
-        let connected = race(addresses.len(), |index| try_address(addresses[index])).await;
+        let connected = race(&addresses, try_address).await;
         connected.map_err(|refusals| {
             let clearest = refusals.into_iter().min_by_key(Refusal::order);
             clearest.unwrap_or_else(|| refusal(Failure::Dns(std::io::ErrorKind::NotFound.into())))

@@ -25,7 +25,11 @@ async fn reader() {
         return;
     };
     tracing_subscriber::fmt().init();
-    match open(&address, "orders") {
+    let opened = open(&address, "orders");
+    if let (Ok(new), Ok(bundle)) = (env::var("RENEWED_CA"), env::var("AWS_CA_BUNDLE")) {
+        fs::copy(new, bundle).unwrap();
+    }
+    match opened {
         Ok(register) => match register.read().await {
             Ok(_) => println!("read from {}", register.server().unwrap()),
             Err(error) => println!("{error}"),
@@ -222,5 +226,14 @@ pub(super) fn certificates_are_checked_as_the_settings_say(minio: &mut Server) {
         }
         expect(&address, "", "invalid peer certificate");
         expect(&address, &bundle, result);
+        // The CA arrives only after the register was opened.
+        let (late, ca) = (certs.join("late"), certs.join("ca"));
+        fs::write(&late, "").unwrap();
+        let renewed = format!(
+            "AWS_CA_BUNDLE={}|RENEWED_CA={}",
+            late.display(),
+            ca.display()
+        );
+        expect(&address, &renewed, result);
     }
 }

@@ -1,14 +1,17 @@
 //! Settings as env files and people pass them on: the name of the service, and the address of a replica.
 
 use std::net::TcpListener;
+use std::time::Duration;
 
 use streamraft::register::open;
 use streamraft::register_election::{Record, ReplicaId};
 use streamraft::{Register, Replica, ReplicaConfig};
+use support::PATIENCE;
 use support::folder::Folder;
 use support::program::own_test;
 use support::reserved_port::ReservedPort;
 use support::traces::listen;
+use tokio::time::timeout;
 use tracing::Level;
 
 use crate::leaders::{Running, prepare, settled_leader};
@@ -125,4 +128,30 @@ fn a_doubtful_duration_gets_a_warning_and_still_starts() {
             "{value}"
         );
     }
+}
+
+/// The election is replaced once the name is settled. What the program has asked for before must carry over.
+#[tokio::test]
+async fn shares_and_schedules_work_under_an_untidy_name() {
+    let folder = Folder::new();
+    let address = folder.display().to_string();
+    prepare(&address).await;
+    let mut replica = Replica::new(ReplicaConfig::with_register("\"orders\"", address)).unwrap();
+    let (done, mut seen) = tokio::sync::watch::channel([false; 2]);
+    let shares = replica.shares(1).unwrap().each(async |_, mut term| {
+        done.send_modify(|[share, _]| *share = true);
+        term.ending().await;
+    });
+    let calendar = |after| Some(after + Duration::from_secs(1));
+    let schedule = replica.schedule("report", calendar).unwrap();
+    let schedule = schedule.run(async |_, _| {
+        done.send_modify(|[_, schedule]| *schedule = true);
+        Ok(())
+    });
+    let jobs = async { tokio::join!(shares, schedule).0 };
+    let both = async {
+        let both = seen.wait_for(|it| *it == [true; 2]);
+        timeout(PATIENCE, both).await.unwrap().unwrap();
+    };
+    replica.run(jobs, both).await.unwrap();
 }

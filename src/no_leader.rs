@@ -69,7 +69,7 @@ impl fmt::Display for NoLeader {
                  silent for {lifetime:?}; if it belongs to another service, choose another name for the Lease"
             ),
             Self::StandbysAreSilent => {
-                f.write_str("this replica waits for answers of those that may take over from it")
+                f.write_str("this replica waits for answers from its standbys")
             }
             Self::LeaderDoesNotWrite(leader) => write!(
                 f,

@@ -101,7 +101,7 @@ impl<I: Id + DeserializeOwned> Record<I> {
     /// [`decode`](Self::decode) for a status page.
     ///
     /// An empty value says that nobody leads. A value that was edited by hand is logged, and yields a record with an unknown leader, which
-    /// everybody waits out. Both get the given [`lifetime`](super::Settings::lifetime).
+    /// everybody waits out. Both get the given [`lifetime`](field@super::Settings::lifetime).
     ///
     /// # Errors
     /// The value belongs to another service or program, or only a newer release can read it. Report

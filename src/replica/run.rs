@@ -42,7 +42,7 @@ impl Replica {
         let mut job = pin!(Some(async {
             job.await;
             span.in_scope(|| {
-                tracing::warn!("the job has returned: this replica goes on without it")
+                tracing::warn!("the job has returned: this replica continues without it");
             });
             let _returned = jobs.count_returned();
             pending::<()>().await;
@@ -64,14 +64,14 @@ impl Replica {
                 job.set(None);
                 panic = Some(payload);
                 let _span = span.enter();
-                tracing::error!("the job has panicked: this replica hands over, and ends");
+                tracing::error!("the job has panicked: this replica hands over, and stops");
                 // The second call skips the wait for other work, such as the threads of the job.
                 self.0.backend.stop();
                 self.0.backend.stop();
                 stop = Some(Stop::within(Duration::ZERO));
             } else {
                 span.in_scope(|| {
-                    warn_if_stalled(&mut stalls, now() - began, self.0.backend.lease_span())
+                    warn_if_stalled(&mut stalls, now() - began, self.0.backend.lease_span());
                 });
             }
             let drive = poll_fn(|cx| {

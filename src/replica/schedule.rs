@@ -191,7 +191,7 @@ impl WaitReason {
         match self {
             Self::NotDue => tracing::info!("the next run is at {next}"),
             Self::ClockIsBehind => tracing::warn!(
-                "the schedule rests until after its last run, at {last}: correct the clock here, or rename the schedule if a clock was ahead then"
+                "the schedule is idle until after its last run, at {last}: correct the clock here, or rename the schedule if a clock was ahead then"
             ),
             Self::Ended => {
                 tracing::warn!("the schedule has ended: its calendar gives no time after {last}");

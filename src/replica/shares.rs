@@ -112,7 +112,7 @@ impl ManualLeadership {
 }
 
 /// A share that this replica owns.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 struct OwnedShare {
     number: u32,
     token: u64,
@@ -124,8 +124,8 @@ struct OwnedShare {
 /// The node's side of all views.
 #[derive(Debug)]
 pub(super) struct ShareViews {
-    /// One for each share, with the token and `is_draining` that it has published. `None`: this replica does not own the share.
-    publishers: Vec<(Publisher<NodeId>, Option<(u64, bool)>)>,
+    /// One for each share, with what it has published last. `None`: this replica does not own the share.
+    publishers: Vec<(Publisher<NodeId>, Option<OwnedShare>)>,
     /// The revision of the election that the views show.
     revision: u64,
     /// A job needs another token, or has seen its lease end.
@@ -229,7 +229,8 @@ impl ShareViews {
             };
             let (token, is_draining) = (share.token, share.is_draining);
             (state.hard_state.term, state.lease) = (token, Some(share.lease_end));
-            if before.replace((token, is_draining)) == Some((token, is_draining)) {
+            let before = before.replace(share);
+            if before.is_some_and(|it| it.token == token && it.is_draining == is_draining) {
                 publisher.update(&state);
             } else {
                 state.set_draining(is_draining);

@@ -29,6 +29,7 @@ mod peek;
 mod peer;
 mod peers;
 mod pending;
+mod ready;
 mod route;
 mod secret;
 mod sockets;
@@ -336,7 +337,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
     /// Ready: the timer has fired.
     fn poll_alarm(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let accepting = self.acceptor.deadline();
-        let peers = self.peers.deadline(&self.settings);
+        let peers = self.peers.deadline();
         let notices = self.notices.deadline();
         self.due = accepting.into_iter().chain(peers).chain(notices).min();
         match self.due {
@@ -475,12 +476,9 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
             return Ok(());
         }
         this.cluster_id = message.cluster_id().or(this.cluster_id);
-        match this.peers.get_mut(&to) {
-            Some(peer) if this.state == MeshState::Open => peer.put(message),
-            _ => {
-                this.stats.unroutable += 1;
-                tracing::trace!(peer = ?to, "dropped a message to an unknown node");
-            }
+        if this.state != MeshState::Open || !this.peers.put(&to, message) {
+            this.stats.unroutable += 1;
+            tracing::trace!(peer = ?to, "dropped a message to an unknown node");
         }
         Ok(())
     }

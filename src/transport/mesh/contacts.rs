@@ -34,7 +34,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
     pub(super) fn remove_former_contacts(&mut self) {
         let peers = &mut self.peers;
         self.former_contacts.retain(|id| {
-            let is_connected = peers.get_mut(id).is_some_and(|it| it.is_connected());
+            let is_connected = peers.get(id).is_some_and(|it| it.is_connected());
             if !is_connected {
                 peers.remove(id);
             }

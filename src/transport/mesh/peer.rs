@@ -103,8 +103,8 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
     }
 
     /// Sends what the connection takes.
-    pub(super) fn send_waiting(&mut self, cx: &mut Context<'_>) {
-        let _ = Pin::new(&mut self.sink).poll_waiting(cx);
+    pub(super) fn send_waiting(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        Pin::new(&mut self.sink).poll_waiting(cx).map(drop)
     }
 
     /// Sends what waits, and closes the connection if there is one.
@@ -122,7 +122,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
         cx: &mut Context<'_>,
     ) -> Poll<Result<M, MeshError<I>>> {
         loop {
-            self.send_waiting(cx);
+            let _ = self.send_waiting(cx);
             if let Some(report) = self.report.take() {
                 return Poll::Ready(Ok(report));
             }

@@ -16,6 +16,7 @@ pub(crate) enum NoLeader {
     RegisterFails(String),
     RegisterIsSilent,
     RegisterWasEmpty(Duration),
+    RegisterIsACopy(String, Duration),
     ForeignHolder(String, Duration),
     StandbysAreSilent,
     LeaderDoesNotWrite(String),
@@ -61,7 +62,11 @@ impl fmt::Display for NoLeader {
             Self::RegisterIsSilent => f.write_str("the register has not answered yet"),
             Self::RegisterWasEmpty(lifetime) => write!(
                 f,
-                "the register was empty, so somebody may still lead: waiting for {lifetime:?} in all, which is normal at the first start"
+                "the register was empty, so somebody may still lead: waiting for its lifetime of {lifetime:?} in all, which is normal at the first start"
+            ),
+            Self::RegisterIsACopy(leader, lifetime) => write!(
+                f,
+                "the register names {leader}, but lacks its writes, so it is probably a copy: electing a leader here after {lifetime:?} in all"
             ),
             Self::ForeignHolder(holder, lifetime) => write!(
                 f,

@@ -6,6 +6,7 @@
 //! [The contributor's page](crate::guide::contributing::register_election) explains the protocol, and why two leases never overlap.
 
 mod adaptive_lease;
+mod admission;
 mod claims;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod codec;
@@ -15,6 +16,7 @@ mod foreign_holder;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod id;
 mod leader;
+mod lifetimes;
 mod not_before;
 mod peers;
 pub(crate) mod record;
@@ -23,9 +25,11 @@ mod secrets;
 mod settings;
 pub(crate) mod shares;
 mod shutdown;
+mod standbys;
 #[cfg(any(feature = "sim", all(feature = "tcp", feature = "file")))]
 pub(crate) mod timetable;
 pub(crate) mod watermarks;
+mod write_check;
 
 use std::sync::Arc;
 
@@ -69,6 +73,15 @@ pub enum Message<I> {
     Unknown,
     /// From a leader that hands over: its successor, so that the followers find the next leader without reading the register.
     Heir(Arc<I>),
+    /// To the leader: the [machine](Election::set_machine) on which the sender runs.
+    Machine(u64),
+    /// From a new replica that has read the record with this token and number: asks the leader to write a newer one. Reading that
+    /// one shows that both use the same register.
+    RequestWrite(u64, u64),
+    /// From a leader that cannot reach the register: asks a standby to show that it can write.
+    CheckRegister,
+    /// Answers [`CheckRegister`](Self::CheckRegister) with the round of heartbeats in which the sender's last write succeeded.
+    RegisterChecked(Option<u64>),
 }
 
 /// How well a replica can lead.
@@ -104,6 +117,10 @@ pub enum Kind {
     Report,
     Other,
     Heir,
+    Machine,
+    RequestWrite,
+    CheckRegister,
+    RegisterChecked,
 }
 
 impl<I> Message<I> {
@@ -115,6 +132,10 @@ impl<I> Message<I> {
             Self::Order(_) => Kind::Order,
             Self::Report(_) => Kind::Report,
             Self::Heir(_) => Kind::Heir,
+            Self::Machine(_) => Kind::Machine,
+            Self::RequestWrite(..) => Kind::RequestWrite,
+            Self::CheckRegister => Kind::CheckRegister,
+            Self::RegisterChecked(_) => Kind::RegisterChecked,
             Self::Ended | Self::Unknown => Kind::Other,
         }
     }

@@ -46,6 +46,19 @@ impl<I: Id> StatusLog<I> {
         }
     }
 
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn grace(&self) -> Duration {
+        self.grace
+    }
+
+    /// There is a sign of a leader that this node does not hear. It counts until then.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn postpone_warning(&mut self, until: Instant) {
+        if let Some((_, due)) = &mut self.leaderless {
+            *due = until.max(*due);
+        }
+    }
+
     /// Calls [`update`](Self::update), and wakes the task of `cx` for the next line.
     pub(crate) fn poll(
         &mut self,

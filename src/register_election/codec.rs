@@ -205,6 +205,10 @@ const HELLO: u8 = 2;
 const ASSIGNMENT: u8 = 3;
 const ASSIGNMENT_ACK: u8 = 4;
 const SUCCESSOR: u8 = 5;
+const MACHINE: u8 = 6;
+const REQUEST_WRITE: u8 = 7;
+const CHECK_REGISTER: u8 = 8;
+const REGISTER_CHECKED: u8 = 9;
 
 impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
     const NAME: &'static str = "anywhere";
@@ -253,6 +257,10 @@ impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
                 to.bytes(&[SUCCESSOR]);
                 to.value(successor)
             }
+            Self::Machine(machine) => to.value(&(MACHINE, machine)),
+            Self::RequestWrite(token, number) => to.value(&(REQUEST_WRITE, token, number)),
+            Self::CheckRegister => to.value(&CHECK_REGISTER),
+            Self::RegisterChecked(round) => to.value(&(REGISTER_CHECKED, round)),
             Self::Ended | Self::Unknown => Err(CodecError::NotSendable {
                 reason: "it is a report of the receiver's own transport",
             }),
@@ -281,6 +289,10 @@ impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
             ASSIGNMENT => Self::Order(from.value()?),
             ASSIGNMENT_ACK => Self::Report(from.value()?),
             SUCCESSOR => Self::Heir(from.value()?),
+            MACHINE => Self::Machine(from.value()?),
+            REQUEST_WRITE => Self::RequestWrite(from.value()?, from.value()?),
+            CHECK_REGISTER => Self::CheckRegister,
+            REGISTER_CHECKED => Self::RegisterChecked(from.value()?),
             // Only a newer release knows it.
             _ => {
                 from.rest();

@@ -7,6 +7,7 @@
 mod driver_hooks;
 mod follow;
 mod lead;
+mod lost_register;
 mod operations;
 mod receive;
 mod sharing;
@@ -15,9 +16,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::adaptive_lease::AdaptiveLease;
+use super::admission::Admission;
 use super::claims::Claims;
 use super::follower::Follower;
 use super::leader::Leader;
+use super::lifetimes::Lifetimes;
 use super::peers::Peers;
 use super::record::{MAX_DURATION, Record};
 use super::register_state::RegisterState;
@@ -26,6 +29,7 @@ use super::settings::Settings;
 use super::shares::ShareState;
 use super::shutdown::Shutdown;
 use super::watermarks::Watermarks;
+use super::write_check::WriteCheck;
 use super::{Input, Kind, Message, Output, Standing};
 use crate::election::timestamp::{MILLISECOND, Nanos, Timestamp, nanos};
 use crate::id::Id;
@@ -41,6 +45,9 @@ pub struct Election<I> {
     origin: Instant,
     fitness: Fitness,
     register: RegisterState<I>,
+    lifetimes: Lifetimes,
+    admission: Admission,
+    write_check: WriteCheck,
     follower: Follower<I>,
     claims: Claims<I>,
     leader: Leader,
@@ -53,6 +60,7 @@ pub struct Election<I> {
     shares: Option<ShareState<I>>,
     /// Goes into the records in which this replica leads, so that others on its host can prove that it has exited.
     exit_proof: Option<String>,
+    machine: Option<u64>,
     /// Counts the calls that can change anything.
     revision: u64,
     called_at: Option<Timestamp>,
@@ -90,6 +98,9 @@ impl<I: Id> Election<I> {
                 priority: 0,
             },
             register: RegisterState::new(&settings),
+            lifetimes: Lifetimes::new(settings.lifetime),
+            admission: Admission::new(),
+            write_check: WriteCheck::default(),
             follower: Follower::new(),
             claims: Claims::new(start),
             leader: Leader::default(),
@@ -99,6 +110,7 @@ impl<I: Id> Election<I> {
             watermarks: Watermarks::default(),
             shares: (settings.shares > 0).then(|| ShareState::new(settings.shares, start)),
             exit_proof: None,
+            machine: None,
             revision: 0,
             called_at: None,
             outbox: BTreeMap::new(),
@@ -107,6 +119,9 @@ impl<I: Id> Election<I> {
 
     /// Handles an input that has arrived by `now`.
     pub fn handle(&mut self, now: Instant, input: Input<I>) {
+        if self.absorb(Timestamp::new(now, self.origin), &input) {
+            return;
+        }
         let now = self.expire_leases(now);
         match (input, &mut self.shares) {
             (Input::Message(from, message), _) => self.receive(now, from, message),
@@ -161,12 +176,28 @@ impl<I: Id> Election<I> {
         self.settings.set_date(date, age);
     }
 
-    /// Makes this replica, as leader, ask for a promise of at least `min`. Unlike a longer [`Settings::promise`], this slows down neither
+    /// Makes this replica, as leader, ask for a promise of at least `min`. Unlike a longer [`Settings::promise`](field@Settings::promise), this slows down neither
     /// heartbeats nor handovers. The value is rounded down to whole milliseconds, and limited as that setting describes.
     pub fn set_min_promise(&mut self, min: Duration) {
         let min = nanos(min.min(self.settings.longest_promise()).min(MAX_DURATION));
         self.adaptive_lease
             .set_min_promise(min / MILLISECOND * MILLISECOND);
+    }
+
+    /// Sets how long the records of this replica count, in whole milliseconds up to a day. A leader keeps its lease for about that long
+    /// without the register. In return, the next leader waits that long if the register is empty, or if all standbys die with the leader.
+    ///
+    /// Call it before the first input. Unlike a longer [`Settings::lifetime`](field@Settings::lifetime), it slows down no renewal, retry or read. On a Lease that other
+    /// programs use, it has no effect on the record.
+    pub fn set_lifetime(&mut self, lifetime: Duration) {
+        let lifetime = Duration::from_millis(nanos(lifetime.min(MAX_DURATION)) / MILLISECOND);
+        self.lifetimes.configure(lifetime);
+        self.settings.lifetime = self.settings.lifetime.min(lifetime);
+    }
+
+    /// Sets a number that is equal for all replicas on one machine. A leader prefers standbys on other machines.
+    pub fn set_machine(&mut self, machine: u64) {
+        self.machine = Some(machine);
     }
 
     /// Sets the secret that this replica adds to the record if it takes over. Pass a new random one before each [`Input::Done`].
@@ -193,6 +224,17 @@ impl<I: Id> Election<I> {
     #[must_use]
     pub fn lease(&self) -> Option<(u64, Instant)> {
         Some((self.token(), self.leader.lease()?.instant(self.origin)))
+    }
+
+    /// When the lease ends unless the register answers again. `None`: this replica has no lease, or its last operation has succeeded.
+    #[must_use]
+    pub fn outage_deadline(&self) -> Option<Instant> {
+        let is_at_risk = self.leader.has_lease() && self.register.is_failing();
+        Some(
+            self.record_deadline()
+                .filter(|_| is_at_risk)?
+                .instant(self.origin),
+        )
     }
 
     /// The last known value of the register.
@@ -228,7 +270,10 @@ impl<I: Id> Election<I> {
 
     /// The replicas that the transport must dial: the leader and those that may succeed it.
     pub fn contacts(&self) -> impl Iterator<Item = &I> {
-        let record = self.followed().into_iter();
+        let record = self
+            .followed()
+            .filter(|_| !self.admission.has_diverged())
+            .into_iter();
         let named = record.flat_map(|(it, _)| it.leader.iter().chain(&it.members));
         // The handshakes of many followers would delay the successor's write. So they dial it only after the leader has left.
         let now = self.called_at.unwrap_or(self.start());
@@ -247,7 +292,7 @@ impl<I: Id> Election<I> {
             .map_or(confirmed, |record| record.token)
     }
 
-    /// How long the next leader would wait if the current one fell silent now. This is longer than [`Settings::promise`] on a slow
+    /// How long the next leader would wait if the current one fell silent now. This is longer than [`Settings::promise`](field@Settings::promise) on a slow
     /// network, and for a while after replicas have stalled.
     #[must_use]
     pub fn promise(&self) -> Duration {
@@ -378,9 +423,14 @@ impl<I: Id> Election<I> {
         self.claims.claimed_since().or(self.register.record_since())
     }
 
+    /// Whether this replica may be given the lead or shares.
+    pub(crate) fn is_available(&self) -> bool {
+        self.settings.can_lead && !self.shutdown.is_requested() && self.admission.may_work()
+    }
+
     fn standing(&self, now: Timestamp) -> Standing {
         Standing {
-            is_leaving: self.shutdown.is_requested() || !self.settings.can_lead,
+            is_leaving: !self.is_available(),
             is_fit: self.fitness.is_fit_to_lead(),
             priority: self.fitness.priority,
             age: self.age(now) / MILLISECOND,

@@ -149,6 +149,11 @@ impl<I: Id> Follower<I> {
         self.last_heartbeat.as_ref()
     }
 
+    pub(super) fn newest_round(&self) -> (u64, u64) {
+        self.newest_round
+    }
+
+    #[cfg(all(feature = "tcp", feature = "file"))]
     pub(super) fn has_heard(&self, token: u64) -> bool {
         self.newest_round.0 == token
     }

@@ -1,5 +1,6 @@
 //! Programs that elect their leader on the same Lease by the rules of client-go. Their leader appears as a record of an unknown leader.
 
+#[cfg(any(feature = "sim", all(feature = "tcp", feature = "file")))]
 use std::time::Duration;
 
 use super::record::Record;
@@ -50,12 +51,9 @@ impl<I: Id> Record<I> {
         }
     }
 
-    /// The lifetime of the next leader's records. Old releases of client-go wait for their own 15 s, whatever the Lease says (case 14).
-    pub(super) fn next_lifetime(&self, setting: Duration) -> Duration {
-        match self.more.contains_key(OTHERS) {
-            true => setting / 2,
-            false => setting,
-        }
+    /// Whether another program has used the register.
+    pub(super) fn is_shared(&self) -> bool {
+        self.more.contains_key(OTHERS)
     }
 }
 

@@ -16,10 +16,13 @@ pub(super) struct Leader {
     handover: Option<Timestamp>,
     /// After a handover that nobody completed, the next one waits, because each attempt interrupts the work.
     handover_backoff: NotBefore,
+    lease_ended_at: Option<Timestamp>,
+    /// A new replica waits for the next write (case 21).
+    is_write_requested: bool,
 }
 
 impl Leader {
-    /// The register holds a record with another token, whoever leads under it. The backoff outlasts a token.
+    /// The register holds a newer record that does not continue this replica's leadership. Only the backoff outlasts that.
     pub(super) fn reset(&mut self) {
         *self = Self {
             handover_backoff: self.handover_backoff,
@@ -29,6 +32,11 @@ impl Leader {
 
     pub(super) fn on_write_confirmed(&mut self, first_sent_at: Timestamp) {
         self.renewed_at = Some(first_sent_at);
+        self.is_write_requested = false;
+    }
+
+    pub(super) fn request_write(&mut self) {
+        self.is_write_requested = true;
     }
 
     /// A lease never gets shorter, because the work already relies on it.
@@ -41,6 +49,7 @@ impl Leader {
         let had_lease = self.lease.take().is_some();
         if had_lease {
             self.lapses += 1;
+            self.lease_ended_at = Some(now);
             self.handover = self.handover.map(|_| now);
         }
         had_lease
@@ -66,6 +75,16 @@ impl Leader {
         self.lease.is_some()
     }
 
+    pub(super) fn without_lease_since(&self) -> Option<Timestamp> {
+        self.lease_ended_at
+            .or(self.renewed_at)
+            .filter(|_| self.lease.is_none())
+    }
+
+    pub(super) fn is_write_requested(&self) -> bool {
+        self.is_write_requested
+    }
+
     pub(super) fn renewed_at(&self) -> Option<Timestamp> {
         self.renewed_at
     }
@@ -78,7 +97,7 @@ impl Leader {
         self.lapses < TOKENS_PER_RECORD
     }
 
-    /// When the work must have drained. `None`: there is no handover.
+    /// When the work must have drained, which is when the lease ended if it has. `None`: there is no handover.
     pub(super) fn drain_deadline(&self) -> Option<Timestamp> {
         self.handover
     }

@@ -6,6 +6,7 @@ use std::mem;
 
 use super::Standing;
 use super::settings::{MAX_MISSED_HEARTBEATS, Settings};
+use super::write_check::WriteEvidence;
 use crate::election::timestamp::{Nanos, Timestamp};
 use crate::id::Id;
 
@@ -44,6 +45,8 @@ pub(super) struct Peer {
     standing: Standing,
     /// Its process exited while its promise ran, so it can never take over (case 7).
     is_dead: bool,
+    machine: Option<u64>,
+    write_evidence: WriteEvidence,
     answers: u64,
     rtt: Nanos,
     /// The minimum of the current window of samples. It replaces `rtt` when the window is full.
@@ -61,6 +64,8 @@ impl Peer {
             answering_since,
             standing,
             is_dead: false,
+            machine: None,
+            write_evidence: WriteEvidence::default(),
             answers: 0,
             rtt: 0,
             next_rtt: Nanos::MAX,
@@ -87,6 +92,14 @@ impl Peer {
         self.standing
     }
 
+    pub(super) fn machine(&self) -> Option<u64> {
+        self.machine
+    }
+
+    pub(super) fn write_evidence(&self) -> WriteEvidence {
+        self.write_evidence
+    }
+
     pub(super) fn rtt(&self) -> Nanos {
         self.rtt
     }
@@ -105,9 +118,19 @@ impl Peer {
 }
 
 /// The best of these peers to lead next. A deployment stops the oldest replicas first, so the youngest wins a tie.
-pub(super) fn successor<I>(live: &[(I, Peer)]) -> Option<&(I, Peer)> {
+/// `preference` outweighs all else.
+pub(super) fn successor<I, K: Ord>(
+    live: &[(I, Peer)],
+    preference: impl Fn(&I, &Peer) -> K,
+) -> Option<&(I, Peer)> {
     let answering = live.iter().filter(|(_, it)| it.answering_since.is_some());
-    answering.max_by_key(|(_, it)| (it.standing.merit(), Reverse(it.standing.age)))
+    answering.max_by_key(|(id, it)| {
+        (
+            preference(id, it),
+            it.standing.merit(),
+            Reverse(it.standing.age),
+        )
+    })
 }
 
 #[derive(Clone, Debug)]
@@ -127,7 +150,7 @@ impl<I: Id> Peers<I> {
         }
     }
 
-    /// A record with another token has come, and names these standbys. `own_write` is when this replica first sent that record.
+    /// A newer record, which does not continue this replica's leadership, names these standbys. `own_write` is when this replica first sent that record.
     ///
     /// A standby can learn of the new leader only after that write was sent, and then waits for a whole promise. So the write counts
     /// like a heartbeat that all standbys have answered (case 2).
@@ -189,8 +212,29 @@ impl<I: Id> Peers<I> {
         measured
     }
 
+    pub(super) fn set_machine(&mut self, id: &I, machine: u64) {
+        if let Some(peer) = self.by_id.get_mut(id) {
+            peer.machine = Some(machine);
+        }
+    }
+
+    /// The peer's last write succeeded in this round. The leader's own operations have failed since `failing_since`.
+    pub(super) fn on_register_checked(
+        &mut self,
+        id: &I,
+        round: Option<u64>,
+        failing_since: Timestamp,
+    ) {
+        let written_at = round
+            .and_then(|round| self.heartbeat(round))
+            .map(|it| it.sent_at);
+        if let Some(peer) = self.by_id.get_mut(id) {
+            peer.write_evidence.on_reply(failing_since, written_at);
+        }
+    }
+
     /// The peer's process has certainly exited. If its promise had run out, it may have sent a takeover before it died, and that write
-    /// can still arrive. So only a peer that dies within its promise stops limiting the lease (case 7).
+    /// can still arrive. So a peer stops limiting the lease only if this leader learns of its exit while the promise still runs (case 7).
     pub(super) fn on_exited(&mut self, now: Timestamp, settings: &Settings, id: &I) {
         if let Some(peer) = self.by_id.get_mut(id) {
             peer.standing.is_leaving = true;

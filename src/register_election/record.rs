@@ -21,7 +21,7 @@ pub(crate) const PLACE: &str = "place";
 /// The field of [`Record::more`] in which each write differs from all others.
 const SALT: &str = "salt";
 
-pub(super) fn hash(value: impl Hash) -> u64 {
+pub(crate) fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()

@@ -35,6 +35,8 @@ pub(super) enum Observed<I> {
     RolledBack(Arc<VersionedRecord<I>>),
     /// The pending write took effect.
     Written(Arc<VersionedRecord<I>>),
+    /// A write that left the leader unchanged took effect. The next read shows its version.
+    Rewritten,
 }
 
 #[derive(Clone, Debug)]
@@ -77,13 +79,13 @@ impl<I: Id> RegisterState<I> {
         }
     }
 
-    /// Begins an operation in place of the last one. `extra` is a lower bound for its timeout.
-    pub(super) fn begin(&mut self, now: Timestamp, action: Action<I>, extra: Nanos) {
+    /// Begins an operation in place of the last one.
+    pub(super) fn begin(&mut self, now: Timestamp, action: Action<I>, min_timeout: Nanos) {
         self.number += 1;
         self.output = Some(action);
         self.in_flight = Some(InFlight {
             began: now,
-            deadline: now + self.operation_timeout.max(extra),
+            deadline: now + self.operation_timeout.max(min_timeout),
             newest_before: self.newest,
         });
     }
@@ -147,8 +149,12 @@ impl<I: Id> RegisterState<I> {
                     record,
                 })))
             }
+            (Outcome::Swapped(_), None) => {
+                self.is_outdated = true;
+                Some(Observed::Rewritten)
+            }
             // Another write came first, perhaps the one that removed this standby (case 4).
-            (Outcome::Swapped(_) | Outcome::Conflict, _) => {
+            (Outcome::Conflict, _) => {
                 self.is_outdated = true;
                 None
             }
@@ -179,7 +185,7 @@ impl<I: Id> RegisterState<I> {
         }
     }
 
-    /// Handles a value that is older than the newest one (case 9).
+    /// Handles a value that is older than the newest one (case 9), or that another program has rewritten.
     pub(super) fn roll_back(
         &mut self,
         now: Timestamp,
@@ -286,6 +292,10 @@ impl<I: Id> RegisterState<I> {
     /// When the operation in flight times out. `None`: there is none.
     pub(super) fn operation_deadline(&self) -> Option<Timestamp> {
         self.in_flight.map(|it| it.deadline)
+    }
+
+    pub(super) fn failing_since(&self) -> Option<Timestamp> {
+        self.failures.map(|(first, _)| first)
     }
 
     pub(super) fn is_failing(&self) -> bool {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::record::Record;
 use super::settings::tokens_in;
-use crate::election::timestamp::nanos;
+use crate::election::timestamp::Nanos;
 use crate::id::Id;
 
 /// The field of [`Record::more`] with these numbers in hexadecimal digits: the token, the token that brought the first secret, and the secrets.
@@ -50,13 +50,13 @@ impl Secrets {
         self.known.is_empty() && self.next.is_some()
     }
 
-    /// Puts the secrets into a record that this replica writes.
-    pub(super) fn write<I: Id>(&self, record: Record<I>, takes_over: bool) -> Record<I> {
+    /// Puts the secrets into a record that this replica writes. With `min_age`, a new secret is added if the newest one is that old.
+    pub(super) fn write<I: Id>(&self, record: Record<I>, min_age: Option<Nanos>) -> Record<I> {
         let mut record = record.without_secrets();
         if let Some(next) = self.next {
             // In a rolling update, leaders change faster than the followers read. If each added a secret, the followers would soon know none.
-            let is_old = record.token.abs_diff(self.since) >= tokens_in(nanos(record.lifetime));
-            let new = (takes_over && is_old || self.known.is_empty()).then_some(next);
+            let is_old = |age| record.token.abs_diff(self.since) >= tokens_in(age);
+            let new = (min_age.is_some_and(is_old) || self.known.is_empty()).then_some(next);
             let since = new.map_or(self.since, |_| record.token);
             let secrets = new.iter().chain(&self.known).take(MAX_SECRETS);
             let secrets: Vec<String> = secrets.map(|secret| format!("{secret:x}")).collect();

@@ -227,6 +227,12 @@ impl<I: Id> ShareState<I> {
         }
     }
 
+    /// Records an ack. Returns `true` if it only extends the sender's lease. Recording an ack twice changes nothing.
+    pub(super) fn absorb_ack(&mut self, now: Timestamp, from: &I, ack: &AssignmentAck) -> bool {
+        self.on_ack(now, from, ack);
+        self.assignor.as_ref().is_some_and(|it| !it.has_changed)
+    }
+
     /// This process has certainly exited.
     pub(super) fn on_exited(&mut self, now: Timestamp, id: &I) {
         if let Some(assignor) = &mut self.assignor {

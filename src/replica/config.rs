@@ -1,5 +1,6 @@
 //! The settings of a [`Replica`](super::Replica).
 
+mod lifetime;
 mod misspelled;
 mod open;
 mod parse;
@@ -64,6 +65,13 @@ pub struct ReplicaConfig {
         deserialize_with = "promise::read"
     )]
     promise: Option<Duration>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "humantime_serde::serialize",
+        deserialize_with = "promise::read"
+    )]
+    lifetime: Option<Duration>,
     #[serde(default = "default_can_lead")]
     pub(crate) can_lead: bool,
     #[serde(default)]
@@ -111,6 +119,7 @@ impl ReplicaConfig {
             peers_secret_file: None,
             drain_timeout: default_drain_timeout(),
             promise: None,
+            lifetime: None,
             can_lead: true,
             no_proxies: false,
             prefix: None,
@@ -231,6 +240,7 @@ impl ReplicaConfig {
             peers_secret_file: secret_file.map(PathBuf::from),
             drain_timeout: duration("DRAIN_TIMEOUT")?.unwrap_or_else(default_drain_timeout),
             promise: duration("PROMISE")?,
+            lifetime: duration("LIFETIME")?,
             can_lead: flag("CAN_LEAD", true)?,
             no_proxies: flag("NO_PROXIES", false)?,
             prefix: Some(prefix.to_owned()),

@@ -25,6 +25,8 @@ pub(super) struct Reporter {
     /// Since when this replica has known no leader.
     leaderless_since: Option<Instant>,
     lease: Option<Instant>,
+    /// When the job stops, during an outage of the register.
+    pub(super) outage_deadline: Option<Instant>,
     /// When the gauges are set next.
     due: Instant,
 }
@@ -38,6 +40,7 @@ impl Reporter {
             leader: None,
             leaderless_since: Some(now),
             lease: None,
+            outage_deadline: None,
             due: now,
         }
     }
@@ -95,6 +98,10 @@ impl Reporter {
         let lease = state.lease().map(|end| end.saturating_duration_since(now));
         gauge!("streamraft_is_leader", self.labels()).set(u8::from(state.leads_at(now)));
         gauge!("streamraft_lease_seconds", self.labels()).set(lease.unwrap_or_default());
+        let left = self
+            .outage_deadline
+            .map(|at| at.saturating_duration_since(now));
+        gauge!("streamraft_outage_remaining_seconds", self.labels()).set(left.unwrap_or_default());
         gauge!("streamraft_term", self.labels()).set(state.term() as f64);
         gauge!("streamraft_voters", self.labels()).set(state.voters().len() as f64);
         for (reason, count) in [

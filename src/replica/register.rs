@@ -139,6 +139,7 @@ impl Backend for RegisterBackend {
 
         let promise = self.lease_span();
         let lease = promise / 100 * u32::from(100 - Settings::default().clock_drift);
+        reporter.outage_deadline = self.node.get_ref().outage_deadline();
         let mesh = self.node.transport();
         reporter.report(self.state(), (promise, lease), &Stats::NONE, mesh);
     }

@@ -4,6 +4,7 @@
 mod client_go;
 mod replica;
 pub(super) mod schedules;
+pub(super) mod staging;
 
 use std::cell::RefCell;
 use std::iter;
@@ -41,8 +42,8 @@ pub(super) struct Mail<I> {
     from: u32,
     /// `None`: whatever process runs on the machine.
     to: Option<u32>,
-    /// Two processes without a word in common cannot connect.
-    words: Vec<u128>,
+    /// Two processes without a secret in common cannot connect.
+    secrets: Vec<u128>,
     message: register_election::Message<Process<I>>,
 }
 
@@ -101,11 +102,14 @@ pub(super) fn is_held<I: Id>(world: &World<Node<I>>) -> bool {
     })
 }
 
-/// The replicas that can take part: not one that is cut off from the register for good, and has not found the leader.
+/// The replicas that can take part: not one that is cut off from the register for good, and was never admitted by the leader.
 pub(super) fn connected<I: Id>(world: &World<Node<I>>) -> impl Iterator<Item = (&I, &Replica<I>)> {
     let cut_off = cut_off(world);
     world.running().filter_map(move |(id, node)| match node {
-        Node::Replica(it) if cut_off != Some(id) || it.election.leader().is_some() => {
+        Node::Replica(it)
+            if cut_off != Some(id)
+                || it.election.leader().is_some() && it.election.is_available() =>
+        {
             Some((id, &**it))
         }
         _ => None,
@@ -210,9 +214,9 @@ impl<I: Id> Protocol for Node<I> {
         }
     }
 
-    fn poll_output(&mut self, _: Instant) -> Option<Output<I, Letter<I>, Stored<I>>> {
+    fn poll_output(&mut self, now: Instant) -> Option<Output<I, Letter<I>, Stored<I>>> {
         match self {
-            Self::Replica(replica) => replica.poll_output(),
+            Self::Replica(replica) => replica.poll_output(now),
             Self::Register(place) => place.register.poll_output(),
         }
     }
@@ -256,7 +260,7 @@ impl<I: Id> Protocol for Node<I> {
         Some(Letter::Peer(Mail {
             from: replica.me.1,
             to: None,
-            words: Vec::new(),
+            secrets: Vec::new(),
             message: register_election::Message::Ended,
         }))
     }
@@ -282,7 +286,7 @@ impl<I: Id> Cluster<Election<I>> {
     /// `settings` tells those of each machine. The simulator adds the date of the run to theirs. Random runs also cut the register off, for one
     /// machine even for good. They slow it down, lose its answers, let it fail before or after it has written, delete its value, and put
     /// a backup back. Now and then, a program
-    /// with the rules of client-go competes for the register. Most processes have three schedules, and some have a longer minimum promise.
+    /// with the rules of client-go competes for the register. Replicas whose register is a copy try to join. Most processes have three schedules, and some have a longer minimum promise.
     pub fn register_elections(
         machines: impl IntoIterator<Item = I>,
         register: I,

@@ -20,7 +20,9 @@ fn cited(text: &str) -> Vec<usize> {
 fn function(place: &str) -> String {
     let (file, name) = place.split_once("::").expect("a file and a function");
     let source = read(file);
-    let found = source.rfind(&format!("fn {name}("));
+    let found = ["(", "<"]
+        .iter()
+        .find_map(|next| source.rfind(&format!("fn {name}{next}")));
     let at = found.unwrap_or_else(|| panic!("there is no {place}"));
     let start = source[..at].rfind("\n\n").unwrap_or(0);
     let end = source[at..]

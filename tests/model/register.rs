@@ -36,6 +36,8 @@ struct Bounds {
     has_watermark: bool,
     /// The minimum promise of each replica, in milliseconds.
     min_promises: &'static [u64],
+    /// The lifetime of each replica's records in seconds, if it differs from `lifetime`.
+    lifetimes: &'static [u64],
 }
 
 impl Model for Bounds {
@@ -63,7 +65,9 @@ impl Model for Bounds {
         if let Some((_, event)) = next {
             actions.push(None);
             let is_operation = matches!(event, Event::Operation(..));
-            let fits = |fault: &&Fault| (**fault == Fault::Delete) == is_operation;
+            let fits = |fault: &&Fault| {
+                [Fault::Delete, Fault::LoseRegister].contains(fault) == is_operation
+            };
             actions.extend(self.begins.iter().filter(fits).copied().map(Some));
             if self.begins.is_empty() || !world.history.is_empty() {
                 actions.extend(World::faults(&event).into_iter().map(Some));
@@ -83,7 +87,8 @@ impl Model for Bounds {
         }
         if world.faults == 0 {
             // No further fault can happen, so there is only one way to continue.
-            let lifetime = u64::from(self.begins == [Fault::Delete]) * self.lifetime * 1_000 * MS;
+            let lifetime = self.lifetimes.iter().fold(self.lifetime, |a, b| a.max(*b));
+            let lifetime = u64::from(self.begins == [Fault::Delete]) * lifetime * 1_000 * MS;
             world.run(at + 3 * LONG + lifetime);
         }
         Some(world)
@@ -120,6 +125,7 @@ fn two() -> Bounds {
         begins: &[],
         has_watermark: false,
         min_promises: &[],
+        lifetimes: &[],
     }
 }
 
@@ -205,6 +211,49 @@ fn leases_do_not_overlap_if_only_one_replica_has_a_longer_minimum_promise() {
             ..two()
         });
     }
+}
+
+#[test]
+fn leases_do_not_overlap_after_a_deletion_if_the_replicas_have_different_lifetimes() {
+    for lifetimes in [&[4, 2], &[2, 4]] {
+        check(Bounds {
+            name: "register-lifetimes",
+            first: 700 * MS,
+            next: if is_large() { two().next } else { LONG / 4 },
+            lifetime: 2,
+            lifetimes,
+            rates: if is_large() { two().rates } else { &[100] },
+            begins: &[Fault::Delete],
+            ..two()
+        });
+    }
+}
+
+/// The second fault can hit every step of the standby's writes and of the handover.
+#[test]
+fn leases_do_not_overlap_if_only_the_leader_loses_the_register() {
+    check(Bounds {
+        name: "register-one-sided",
+        first: 700 * MS,
+        next: 3 * LONG,
+        lifetime: 2,
+        lifetimes: &[6, 6],
+        rates: if is_large() { two().rates } else { &[100] },
+        begins: &[Fault::LoseRegister],
+        ..two()
+    });
+}
+
+#[test]
+fn a_replica_with_a_copy_of_the_register_never_becomes_a_standby_or_a_successor() {
+    check(Bounds {
+        name: "register-copied",
+        first: if is_large() { two().first } else { 20 * MS },
+        next: if is_large() { two().next } else { LONG / 2 },
+        rates: &[100],
+        begins: &[Fault::Copy],
+        ..two()
+    });
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod leaders;
 mod mysql;
 mod names;
 mod objects;
+mod outage;
 mod postgres;
 mod replicas;
 mod rules;

@@ -192,6 +192,19 @@ fn the_encoding_of_messages_between_replicas_never_changes() {
             },
         ),
         ("anywhere_hello", register_election::Message::Hello),
+        ("anywhere_machine", register_election::Message::Machine(300)),
+        (
+            "anywhere_request_write",
+            register_election::Message::RequestWrite(300, 2),
+        ),
+        (
+            "anywhere_check_register",
+            register_election::Message::CheckRegister,
+        ),
+        (
+            "anywhere_register_checked",
+            register_election::Message::RegisterChecked(Some(300)),
+        ),
     ] {
         assert_sample(&format!("payloads/{name}.hex"), &encoded(message.clone()));
         assert_eq!(

@@ -1,7 +1,7 @@
 //! What the crate's own driver reads and sets, beside the public interface of [`Election`].
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Election;
 use crate::id::Id;
@@ -10,8 +10,8 @@ use crate::register_election::shares::ShareState;
 use crate::register_election::{Record, VersionedRecord};
 
 impl<I: Id> Election<I> {
-    pub(crate) fn set_exit_proof(&mut self, field: Option<String>) {
-        self.exit_proof = field;
+    pub(crate) fn set_exit_proof(&mut self, field: String) {
+        self.exit_proof = Some(field);
     }
 
     /// Divides the work. Only before the first input.
@@ -44,6 +44,16 @@ impl<I: Id> Election<I> {
         Some(self.followed()?.0)
     }
 
+    /// Whether the register lacks the writes of the leader that its record names.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.admission.has_diverged()
+    }
+
+    /// How long this replica waits for a record that does not change.
+    pub(crate) fn time_to_expire(&self, record: &Record<I>) -> Duration {
+        self.lifetime_of(record)
+    }
+
     pub(crate) fn has_exited(&self, id: &I) -> bool {
         self.follower.has_exited(id)
     }
@@ -59,10 +69,14 @@ impl<I: Id> Election<I> {
         )
     }
 
+    /// Whether the leader of the record has ever sent this replica a heartbeat.
+    pub(crate) fn has_heard_leader(&self) -> bool {
+        self.follower.has_heard(self.register.newest_token())
+    }
+
     /// Whether the leader of the record has sent a heartbeat within its promise. It may have no lease.
     pub(crate) fn hears_leader(&self) -> bool {
         let now = self.called_at.unwrap_or(self.start());
-        self.follower.has_heard(self.register.newest_token())
-            && !self.follower.promise().has_passed(now)
+        self.has_heard_leader() && !self.follower.promise().has_passed(now)
     }
 }

@@ -1,5 +1,7 @@
 //! The follower's rules: it looks for the leader, and takes over when that is safe.
 
+use std::time::Duration;
+
 use super::Election;
 use crate::election::timestamp::{Timestamp, nanos};
 use crate::id::Id;
@@ -48,7 +50,10 @@ impl<I: Id> Election<I> {
             return self.begin_operation(now, Action::Swap(known.version.clone(), record));
         }
         if !self.settings.can_lead || !takeover.at.has_passed(now) {
-            return self.poll_for_leader(now);
+            if !self.check_register(now) {
+                self.poll_for_leader(now);
+            }
+            return;
         }
         // A standby with a pending write answers no heartbeat. If the register were down, the write would stay pending, and a leader that
         // comes back would get no lease. So a read must first show that the register answers.
@@ -71,13 +76,10 @@ impl<I: Id> Election<I> {
         // A restored backup may list this replica as a standby, or a leader that has exited, while a newer leader runs (case 9).
         let is_current = record.rank() >= newest;
         let has_exited = record.leader.iter().any(|id| follower.has_exited(id));
-        let is_successor = follower.is_released(record);
-        let is_vacant = record.is_free || has_exited || is_successor;
+        let is_released = follower.is_released(record);
+        let is_vacant = record.is_free || has_exited || is_released;
         let is_standby = is_current && record.members.contains(&self.me);
-        // A backup of a shared Lease can have a shorter lifetime than the record that the newer leader relies on (case 9).
-        let lost_lifetime = (record.token < newest.0).then_some(self.settings.lifetime);
-        let expires =
-            NotBefore::at(since + nanos(record.lifetime.max(lost_lifetime.unwrap_or_default())));
+        let expires = NotBefore::at(since + nanos(self.lifetime_of(record)));
         let (mut at, right) = if is_current && is_vacant && self.claims.claimed().is_none() {
             (NotBefore::ANY_TIME, Right::Vacant)
         } else if is_standby && follower.promise() < expires {
@@ -86,12 +88,12 @@ impl<I: Id> Election<I> {
             (expires, Right::RecordExpired)
         };
         // All followers learn of a proven exit at the same moment. Only the standbys write at once, so that the register is not overrun.
+        // The leader's own replacement on its machine waits, too. Otherwise a crash loop would keep the job there, beside healthy standbys.
         let has_standbys = record.members.iter().any(|id| !follower.has_exited(id));
-        let is_spare =
-            has_exited && has_standbys && !is_standby && follower.has_heard(record.token);
-        // Better candidates get a head start. The leader chose its successor as the best one, so if that is unfit, all others are, too.
+        let is_spare = has_exited && has_standbys && !is_standby;
+        // Better candidates get a head start. After a release they have had it, because the leader tells the best one first.
         if self.shutdown.is_requested()
-            || (is_spare || !self.fitness.is_fit_to_lead()) && !is_successor
+            || (is_spare || !self.fitness.is_fit_to_lead()) && !is_released
         {
             at = NotBefore(
                 at.0.or(follower.promise().0)
@@ -99,6 +101,16 @@ impl<I: Id> Election<I> {
             );
         }
         Some(Takeover { at, right })
+    }
+
+    /// How long this record must stay unchanged. If the register has lost a record, the leader of that one may rely on a longer lifetime
+    /// (cases 8 and 9).
+    pub(super) fn lifetime_of(&self, record: &Record<I>) -> Duration {
+        let is_first = record.token == 0 && record.holder().is_none();
+        match is_first || record.token < self.register.newest_token() {
+            true => record.lifetime.max(self.lifetimes.longest()),
+            false => record.lifetime,
+        }
     }
 
     fn take_over(&mut self, now: Timestamp, record: &Record<I>, right: Right) {
@@ -149,7 +161,9 @@ impl<I: Id> Election<I> {
             }
             self.register.delay_poll(NotBefore::at(now + pause));
             self.begin_operation(now, Action::Read);
-        } else if self.claims.read_due_at().is_some_and(|at| at <= now) {
+        } else if self.admission.must_read()
+            || self.claims.read_due_at().is_some_and(|at| at <= now)
+        {
             self.begin_operation(now, Action::Read);
         }
     }

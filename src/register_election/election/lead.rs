@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Election;
-use crate::election::timestamp::{Timestamp, nanos};
+use crate::election::timestamp::{Nanos, Timestamp, nanos};
 use crate::id::Id;
 use crate::register_election::not_before::NotBefore;
 use crate::register_election::peers::{self, Peer, RTT_SAMPLES};
 use crate::register_election::settings::MAX_MISSED_HEARTBEATS;
 use crate::register_election::shares::ShareState;
-use crate::register_election::{Action, Message, Record, VersionedRecord};
+use crate::register_election::{Action, Message, Record, VersionedRecord, standbys};
 
 impl<I: Id> Election<I> {
     pub(super) fn lead(&mut self, now: Timestamp) {
@@ -19,7 +19,15 @@ impl<I: Id> Election<I> {
         };
         let record = &value.record;
         let live = self.peers.live(now, &self.settings, self.is_leaving());
-        let successor = peers::successor(&live);
+        // While the register fails, only standbys are asked whether they reach it, so any other successor would be a guess.
+        let is_failing = self.register.is_failing();
+        let preference = |id: &I, peer: &Peer| {
+            (
+                self.can_write_instead(now, peer),
+                is_failing && record.members.contains(id),
+            )
+        };
+        let successor = peers::successor(&live, preference);
         if self.should_hand_over(now, record, successor.map(|(_, peer)| peer)) {
             self.begin_handover(now);
         }
@@ -40,7 +48,7 @@ impl<I: Id> Election<I> {
     fn extend_lease(&mut self, now: Timestamp, record: &Record<I>, chosen: &[I]) {
         // A successor may take over at once from a leader that has released its lease, so that lease must never resume (case 6).
         let may_lead = self.leader.released_at().is_none() && self.leader.has_tokens_left();
-        let Some(renewed_at) = self.leader.renewed_at().filter(|_| may_lead) else {
+        let Some(by_register) = self.record_deadline().filter(|_| may_lead) else {
             return;
         };
         // Any standby could replace this leader, so the lease ends before the earliest of their promises expires (case 1). While a write
@@ -62,7 +70,6 @@ impl<I: Id> Election<I> {
             return;
         }
         // Any other replica takes over when the record has not changed for its lifetime (case 5).
-        let by_register = renewed_at + self.settings.minus_drift(nanos(record.lifetime));
         let end = by_standbys.min(by_register);
         if end > now {
             self.leader.extend_lease(end);
@@ -97,6 +104,7 @@ impl<I: Id> Election<I> {
         let is_last = self.shutdown.is_requested() && successor.is_none();
         // Without secrets, the transport may admit replicas of 0.1.1, which do not know this message.
         let named = successor.filter(|_| self.is_leaving() && !self.secrets().is_empty());
+        let checks_standbys = self.should_check_standbys(now);
         let rtts: Vec<_> = self
             .peers
             .iter()
@@ -110,8 +118,14 @@ impl<I: Id> Election<I> {
             }
             // At first only the successor learns that the lease is over, so that nobody races it. It may have died, so later all do.
             let head_start = self.settings.promise() + successor.map_or(rtt, |(_, it)| it.rtt());
-            let is_over =
-                released_at.is_some_and(|at| is_successor || is_last || at + head_start <= now);
+            // A register that may be failing for everybody must not get a write from every follower.
+            let is_standby = value.record.members.contains(&id);
+            let may_race = is_standby || !self.register.is_failing();
+            let is_over = released_at
+                .is_some_and(|at| is_successor || is_last || may_race && at + head_start <= now);
+            if checks_standbys && is_standby {
+                self.send(id.clone(), Message::CheckRegister);
+            }
             let entry = Arc::clone(&entry);
             self.send(
                 id,
@@ -124,7 +138,7 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// The standbys that still answer, and steady peers for the free places: the nearest first, and then the youngest.
+    /// The standbys that still answer, and steady peers for the free places: on other machines first, then the nearest, then the youngest.
     fn choose_standbys(
         &mut self,
         now: Timestamp,
@@ -151,7 +165,9 @@ impl<I: Id> Election<I> {
                 it.standing().age,
             )
         });
-        chosen.truncate(settings.members);
+        let machines: Vec<_> = chosen.iter().map(|(_, it)| it.machine()).collect();
+        let spread = standbys::spread(self.machine, &machines, settings.members);
+        let mut chosen: Vec<_> = spread.into_iter().filter_map(|at| chosen.get(at)).collect();
         let measured = chosen
             .iter()
             .filter(|(_, it)| it.answers() > MAX_MISSED_HEARTBEATS);
@@ -206,17 +222,25 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// When the record must be written again: three times per lifetime, and sooner for a watermark.
+    /// When the record must be written again: three times per lifetime, however long the record counts, and sooner for a
+    /// watermark or a new replica.
     pub(super) fn next_renewal(&self) -> NotBefore {
         let Some((renewed_at, record)) = self.leader.renewed_at().zip(self.record()) else {
             return NotBefore::ANY_TIME;
         };
-        let mut interval = nanos(record.lifetime) / 3;
-        if self.leader.has_lease() && self.watermarks.has_unwritten() {
-            // All watermarks share one write per heartbeat, so a schedule that catches up cannot flood the register.
+        let mut interval = self.renewal_period(record) / 3;
+        if self.leader.is_write_requested()
+            || self.leader.has_lease() && self.watermarks.has_unwritten()
+        {
+            // They share one write per heartbeat, so neither a schedule that catches up nor a wave of starts can flood the register.
             interval = interval.min(self.settings.heartbeat());
         }
         NotBefore::at(renewed_at + interval)
+    }
+
+    /// The lifetime of this record, as far as it paces the leader.
+    pub(super) fn renewal_period(&self, record: &Record<I>) -> Nanos {
+        nanos(record.lifetime).min(self.settings.lifetime())
     }
 
     fn should_hand_over(
@@ -236,7 +260,10 @@ impl<I: Id> Election<I> {
         let is_outranked = successor.is_some_and(|it| {
             it.standing().merit() > own_merit && it.is_steady(now, &self.settings)
         });
+        let has_lost_register = successor
+            .is_some_and(|it| self.can_write_instead(now, it) || self.blocks_standbys(now, record));
         is_stopping
+            || has_lost_register
             || has_stale_token
             || is_outranked && self.leader.handover_backoff().has_passed(now)
     }

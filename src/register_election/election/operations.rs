@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::Election;
 use crate::election::timestamp::{Timestamp, nanos};
 use crate::id::Id;
+use crate::register_election::admission::Admission;
 use crate::register_election::foreign_holder::HOLDER;
 use crate::register_election::not_before::NotBefore;
 use crate::register_election::record::{PLACE, USED};
@@ -41,6 +42,9 @@ impl<I: Id> Election<I> {
     }
 
     pub(super) fn begin_operation(&mut self, now: Timestamp, action: Action<I>) {
+        if action == Action::Read {
+            self.admission.on_read_begun();
+        }
         // On an overloaded host, each operation takes longer, and a timeout would cost a new connection on top.
         self.register
             .begin(now, action, self.adaptive_lease.extra(&self.settings));
@@ -54,15 +58,12 @@ impl<I: Id> Election<I> {
         let Some(observed) = self.register.finish(now, &self.settings, outcome) else {
             return;
         };
-        if let Observed::Current(found) | Observed::RolledBack(found) = &observed
-            && found.record.holder().is_some()
-        {
-            // Another program has taken the Lease too early. If this leader put its record back, that program would keep working until
-            // its renewals time out (case 14).
-            self.end_lease(now);
+        if let Observed::Current(found) | Observed::RolledBack(found) = &observed {
+            self.on_read(now, &found.record);
         }
         match observed {
             Observed::Written(value) => self.learn(now, &value),
+            Observed::Rewritten => self.write_check.on_written(self.follower.newest_round()),
             Observed::Current(found) => {
                 self.secrets.adopt(&found.record);
                 self.learn(now, &found);
@@ -76,6 +77,20 @@ impl<I: Id> Election<I> {
         }
         if let Some(token) = read_token {
             self.verify_claim(token);
+        }
+    }
+
+    fn on_read(&mut self, now: Timestamp, record: &Record<I>) {
+        self.lifetimes.observe(record);
+        if record.holder().is_some() {
+            // Another program has taken the Lease too early. If this leader put its record back, that program would keep working until
+            // its renewals time out (case 14).
+            self.end_lease(now);
+        }
+        if self.admission.on_read(&self.me, record) {
+            self.follower.on_leader_silent();
+            let leader = self.record().and_then(|it| it.leader.as_ref());
+            tracing::warn!(node = ?self.me, ?leader, "the leader's writes do not appear in this replica's register, which is probably a copy of another service's register: ignoring that leader, and electing one here");
         }
     }
 
@@ -102,6 +117,7 @@ impl<I: Id> Election<I> {
         }
         if let Some(first_sent_at) = own_write {
             self.leader.on_write_confirmed(first_sent_at);
+            self.admission.on_own_write();
             self.verify_claim(record.token);
             self.secrets.adopt(record);
         }
@@ -125,7 +141,7 @@ impl<I: Id> Election<I> {
 
     /// Writes a record with an unknown leader. All replicas then wait on a version that never recurs, unlike "no value" (case 8).
     pub(super) fn write_first_record(&mut self, now: Timestamp, expected: Option<Arc<str>>) {
-        let record = self.salted(Record::first(false, self.settings.lifetime));
+        let record = self.salted(Record::first(false, self.lifetimes.longest()));
         self.begin_operation(now, Action::Swap(expected, record));
     }
 
@@ -157,7 +173,7 @@ impl<I: Id> Election<I> {
         let lifetime = match self.leads() {
             // The running lease could outlast a shorter lifetime (case 5).
             true => known.record.lifetime,
-            false => known.record.next_lifetime(self.settings.lifetime),
+            false => self.lifetimes.after(&known.record),
         };
         let mut more = known.record.more.clone();
         more.remove(HOLDER);
@@ -168,7 +184,7 @@ impl<I: Id> Election<I> {
         if token > known.record.used() {
             more.remove(USED);
         }
-        let record = self.salted(Record {
+        let mut record = self.salted(Record {
             number: self.register.newest().1 + 1,
             token,
             is_free: leader.is_none(),
@@ -178,7 +194,9 @@ impl<I: Id> Election<I> {
             lifetime,
             more,
         });
-        let record = self.secrets.write(record, !self.leads());
+        Admission::advertise(&mut record);
+        let min_age = (!self.leads()).then(|| self.renewal_period(&record));
+        let record = self.secrets.write(record, min_age);
         let action = self.register.propose(now, self.watermarks.write(record));
         self.begin_operation(now, action);
     }

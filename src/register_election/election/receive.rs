@@ -8,12 +8,45 @@ use crate::id::Id;
 use crate::register_election::follower::LastHeartbeat;
 use crate::register_election::not_before::NotBefore;
 use crate::register_election::record::hash;
-use crate::register_election::{Message, Record, Standing, VersionedRecord};
+use crate::register_election::{Input, Message, Record, Standing, VersionedRecord};
 
 impl<I: Id> Election<I> {
+    /// Records an answer or an ack that needs no decision before the next heartbeat, and returns `true`.
+    ///
+    /// Each decision looks at all followers. With 1,000 of them, one decision per message took seven cores.
+    pub(super) fn absorb(&mut self, now: Timestamp, input: &Input<I>) -> bool {
+        let Input::Message(from, message) = input else {
+            return false;
+        };
+        let is_standby = |record: &Record<I>| record.members.contains(from);
+        let is_ordinary = !self
+            .record()
+            .into_iter()
+            .chain(self.register.pending_write())
+            .any(is_standby);
+        let is_idle = || {
+            self.leader.has_lease()
+                && !self.is_leaving()
+                && self.next_deadline().is_some_and(|at| now < at)
+        };
+        match message {
+            Message::Answer { round, standing } if is_ordinary && is_idle() => {
+                self.on_answer(now, from, *round, *standing);
+                true
+            }
+            Message::Report(ack) if is_idle() => self
+                .shares
+                .as_mut()
+                .is_some_and(|it| it.absorb_ack(now, from, ack)),
+            _ => false,
+        }
+    }
+
     pub(super) fn receive(&mut self, now: Timestamp, from: I, message: Message<I>) {
         match message {
             _ if from == self.me => {}
+            // The sender leads the service of another register (case 21).
+            _ if self.admission.has_diverged() && !matches!(message, Message::Ended) => {}
             Message::Heartbeat { entry, .. }
                 if !entry.record.is_valid() || entry.record.leader.as_ref() != Some(&from) => {}
             Message::Heartbeat {
@@ -21,6 +54,8 @@ impl<I: Id> Election<I> {
                 entry,
                 is_over,
             } => {
+                self.lifetimes.observe(&entry.record);
+                self.admission.on_heartbeat(entry.record.rank());
                 if let Some(silence) = self
                     .follower
                     .end_silence(now, &from)
@@ -53,7 +88,24 @@ impl<I: Id> Election<I> {
                     shares.on_ack(now, &from, &ack);
                 }
             }
-            Message::Hello | Message::Heir(_) | Message::Order(_) | Message::Unknown => {}
+            Message::Machine(machine) => self.peers.set_machine(&from, machine),
+            Message::RequestWrite(token, number)
+                if self.leads() && (token, number) == self.register.newest() =>
+            {
+                self.leader.request_write()
+            }
+            Message::CheckRegister if self.is_named(&from) => self.on_check_register(now, from),
+            Message::RegisterChecked(round) => {
+                if let Some(since) = self.register.failing_since() {
+                    self.peers.on_register_checked(&from, round, since);
+                }
+            }
+            Message::Hello
+            | Message::Heir(_)
+            | Message::Order(_)
+            | Message::RequestWrite(..)
+            | Message::CheckRegister
+            | Message::Unknown => {}
         }
     }
 
@@ -65,7 +117,10 @@ impl<I: Id> Election<I> {
             return false;
         }
         if self.is_named(from) {
-            self.learn(now, value);
+            // A replica with a copy of the register must go by what that copy holds (case 21).
+            if self.admission.is_admitted() {
+                self.learn(now, value);
+            }
             // An answer would extend the lease of a leader that has been replaced, or whose token has fallen (case 12).
             if token < self.register.newest_token() {
                 self.follower.on_refused(token);
@@ -110,8 +165,16 @@ impl<I: Id> Election<I> {
             at: now,
             promise,
         };
+        let is_consecutive = self.follower.newest_round() == (token, round.wrapping_sub(1));
         if !self.follower.accept(token, round, heartbeat) {
             return;
+        }
+        // After a gap, the leader may be a new one, or may have forgotten this replica.
+        if let Some(machine) = self.machine.filter(|_| !is_consecutive) {
+            self.send(from.clone(), Message::Machine(machine));
+        }
+        if let Some((token, number)) = self.admission.awaited_write() {
+            self.send(from.clone(), Message::RequestWrite(token, number));
         }
         // A leader that cannot renew its record keeps sending heartbeats, but has no lease. It counts as silent, so this replica reads
         // the register, and reports that there is no leader.

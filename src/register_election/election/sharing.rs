@@ -85,10 +85,7 @@ impl<I: Id> Election<I> {
             let token = self.register.newest_token();
             shares.forget_false_assignments(now, &self.settings, token..=token + TOKENS_PER_RECORD);
         }
-        let is_able = self.fitness.is_fit
-            && self.settings.can_lead
-            && !self.shutdown.is_requested()
-            && !self.is_stuck();
+        let is_able = self.fitness.is_fit && self.is_available() && !self.is_stuck();
         // Without a lease, a leader may already have been replaced, so it must not extend the leases of shares (case 17).
         let lead = self.leader.lease().filter(|end| *end > now).map(|_| Lead {
             token: self.token(),

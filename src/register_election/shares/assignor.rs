@@ -457,7 +457,7 @@ mod tests {
 
     /// A process can lead for the second time, and get an ack to its first leadership late. The share has moved since.
     #[test]
-    fn a_report_to_an_earlier_leader_tells_nothing() {
+    fn an_ack_to_an_earlier_leader_tells_nothing() {
         let mut assignor = assignor();
         ack(&mut assignor, 8, 1, (1, 0), &[0]);
         ack(&mut assignor, 9, 1, (2, 0), &[0]);
@@ -466,7 +466,7 @@ mod tests {
 
     /// The assignment with the share is still under way. So the replica may take it after this ack.
     #[test]
-    fn a_report_before_the_last_order_frees_nothing() {
+    fn an_ack_before_the_last_assignment_frees_nothing() {
         let mut assignor = assignor();
         ack(&mut assignor, 9, 1, (2, 0), &[0]);
         let assignment = assignor.assignment(&9);
@@ -474,5 +474,14 @@ mod tests {
         assert_eq!(assignor.shares[0].owner, Owner::Replica(9));
         ack(&mut assignor, 9, 3, assignment.token, &[]);
         assert_eq!(assignor.shares[0].owner, Owner::Nobody);
+    }
+
+    /// The replica's first ack is delayed until after the one that shows the share.
+    #[test]
+    fn a_delayed_ack_frees_nothing() {
+        let mut assignor = assignor();
+        ack(&mut assignor, 9, 2, (2, 0), &[0]);
+        ack(&mut assignor, 9, 1, (2, 0), &[]);
+        assert_eq!(assignor.shares[0].owner, Owner::Replica(9));
     }
 }

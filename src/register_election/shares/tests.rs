@@ -4,7 +4,7 @@ use super::*;
 use crate::register_election::{Election, Input, Outcome, Record, VersionedRecord};
 
 /// Gives the replica an assignment, and returns its shares, each with whether its work must finish. The assignment confirms the ack of
-/// the time `reported`, in milliseconds.
+/// the time `last_ack`, in milliseconds.
 fn apply(
     replica: &mut Election<u8>,
     now: Instant,
@@ -24,7 +24,7 @@ fn apply(
 }
 
 #[test]
-fn late_and_repeated_orders_give_nothing_back() {
+fn late_and_repeated_assignments_give_nothing_back() {
     let start = Instant::now();
     let at = |millis| start + Duration::from_millis(millis);
     let settings = Settings {
@@ -61,10 +61,16 @@ fn late_and_repeated_orders_give_nothing_back() {
     assert_eq!(apply(&mut replica, at(2_150), (2, 4), 400, &[2]), []);
     // This assignment was under way for longer than the lease that it gives.
     assert_eq!(apply(&mut replica, at(5_000), (2, 5), 2_150, &[3]), []);
+    // This one confirms an ack that was never sent, and the next one lists a share that does not exist.
+    assert_eq!(apply(&mut replica, at(5_100), (2, 6), 9_000, &[3]), []);
+    assert_eq!(
+        apply(&mut replica, at(5_200), (2, 7), 5_000, &[3, 4]),
+        [(3, false)]
+    );
 }
 
 #[test]
-fn tokens_grow_even_if_a_leader_has_used_up_its_orders() {
+fn tokens_grow_even_if_a_leader_has_used_up_its_sequence_numbers() {
     let (origin, settings) = (Instant::now(), Settings::default());
     let mut now = Timestamp::new(origin, origin);
     let mut state = ShareState::<u8>::new(1, now);

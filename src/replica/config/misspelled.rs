@@ -4,13 +4,14 @@
 
 use strsim::osa_distance;
 
-const FIELDS: [&str; 16] = [
+const FIELDS: [&str; 17] = [
     "ADDRESS",
     "CAN_LEAD",
     "CLUSTER",
     "DATA_DIR",
     "DRAIN_TIMEOUT",
     "ID",
+    "LIFETIME",
     "LISTEN",
     "NO_PROXIES",
     "PEERS",

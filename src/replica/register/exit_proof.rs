@@ -23,9 +23,12 @@ pub(super) struct ExitWatch {
 }
 
 impl ExitWatch {
-    /// Also makes the election publish this process's socket whenever it leads.
+    /// Also makes the election publish this process's socket whenever it leads, and tells it the machine.
     pub(super) fn new(me: &ReplicaId, election: &mut Election<ReplicaId>) -> Self {
-        election.set_exit_proof(system::here().map(|here| here.field(me)));
+        if let Some(here) = system::here() {
+            election.set_exit_proof(here.field(me));
+            election.set_machine(here.machine);
+        }
         Self {
             connected: None,
             recheck_at: None,
@@ -71,6 +74,8 @@ impl ExitWatch {
 
 /// The network namespace of this process, and the name of its socket there.
 struct ExitProof {
+    /// A digest of the boot id, which all containers on one machine share.
+    machine: u64,
     namespace: String,
     socket: String,
 }
@@ -111,6 +116,7 @@ mod system {
 
     use super::{ExitProof, digest};
     use crate::clock::seed;
+    use crate::register_election::record::hash;
 
     /// The proof of this process. The socket stays open until the process exits, because the work of a dropped replica may still run.
     pub(super) fn here() -> Option<&'static ExitProof> {
@@ -127,6 +133,7 @@ mod system {
         let date = counters.lines().find(|line| line.starts_with("btime"));
         let network = fs::read_link("/proc/thread-self/ns/net").ok()?;
         let proof = ExitProof {
+            machine: hash(&boot),
             namespace: digest((boot, date, network)),
             socket: digest(seed()),
         };
@@ -176,6 +183,7 @@ mod tests {
         );
         let here = system::here().unwrap();
         let closed = |namespace: &str| ExitProof {
+            machine: 0,
             namespace: namespace.to_owned(),
             socket: "closed".to_owned(),
         };

@@ -94,6 +94,8 @@ pub struct RegisterNode {
     state: NodeState,
     /// The stream has not returned `state` yet.
     has_new_state: bool,
+    /// The revision of the election, and the drain flag, from which `state` was built.
+    state_built_from: Option<(u64, bool)>,
     /// The last contacts that the stream has returned.
     contacts: Contacts<ReplicaId>,
     tracker: LeadershipTracker<NodeId>,
@@ -127,17 +129,31 @@ impl RegisterNode {
             can_lead: config.can_lead,
             ..Settings::default()
         };
+        let lifetime = config.checked_lifetime()?;
         let (kind, log) = if is_trial {
             settings.lifetime = TRIAL_LIFETIME;
             ("a `file:` register", NodeLog::new(Some(TRIAL_LIFETIME * 2)))
         } else {
             ("a register", NodeLog::new(None))
         };
+        let (default_lifetime, lifetime) =
+            (settings.lifetime, lifetime.unwrap_or(settings.lifetime));
+        settings.lifetime = default_lifetime.min(lifetime);
+        let kind = if lifetime < default_lifetime {
+            "this lifetime"
+        } else {
+            kind
+        };
         let min_promise = config.promise_up_to(settings.longest_promise(), kind)?;
         let min_promise = min_promise.unwrap_or(settings.promise);
         // `Settings::promise` also sets the heartbeat interval, which a longer promise must not slow down.
         settings.promise = settings.promise.min(min_promise);
-        let mut election = Election::new(me.clone(), settings, now());
+        let defaults = Settings {
+            lifetime: default_lifetime,
+            ..settings
+        };
+        let mut election = Election::new(me.clone(), defaults, now());
+        election.set_lifetime(lifetime);
         election.set_min_promise(min_promise);
 
         let state = drive::node_state(&election, false);
@@ -145,7 +161,16 @@ impl RegisterNode {
         let leadership = tracker.view(&state);
         service::name_jobs(&leadership, config.service_name());
         Ok(Self {
-            client: Client::new(name, me.clone(), &settings, register, server),
+            client: Client::new(
+                name,
+                me.clone(),
+                &Settings {
+                    lifetime,
+                    ..settings
+                },
+                register,
+                server,
+            ),
             exit_watch: ExitWatch::new(&me, &mut election),
             election,
             me,
@@ -153,6 +178,7 @@ impl RegisterNode {
             settings,
             state,
             has_new_state: true,
+            state_built_from: None,
             contacts: Contacts::default(),
             tracker,
             leadership,
@@ -196,6 +222,12 @@ impl RegisterNode {
     #[must_use]
     pub fn promise(&self) -> Duration {
         self.election.promise()
+    }
+
+    /// When the job stops unless the register answers again. `None`: this node has no lease, or its last operation has succeeded.
+    #[must_use]
+    pub fn outage_deadline(&self) -> Option<Instant> {
+        self.election.outage_deadline()
     }
 
     /// A view of this node's leadership. [`each`](Leadership::each) runs your job in every leadership.

@@ -2,10 +2,12 @@
 
 use super::{Event, Invariant};
 use crate::id::Id;
-use crate::sim::register_election::Node;
+use crate::sim::register_election::{Node, staging};
 use crate::sim::world::World;
 
 /// Among replicas that share a register, it names the holder of the lease, and no later token than that of the lease.
+///
+/// No replica with a copy of the register is a standby or owns a share.
 ///
 /// Not checked after somebody has edited the register.
 #[derive(Debug)]
@@ -24,11 +26,24 @@ impl<I: Id> Invariant<Node<I>> for LeaderRegistered {
         if nodes.any(|(_, it)| matches!(it, Node::Register(place) if place.has_displaced)) {
             return Err("a replica has replaced a client-go program that still works".to_owned());
         }
+        let has_shares = |node: &Node<I>| matches!(node, Node::Replica(it) if it.staging.iter().any(|it| it.election.shares().next().is_some()));
+        if world.running().any(|(_, node)| has_shares(node)) {
+            return Err("a replica with a copy of the register owns a share".to_owned());
+        }
         let stored = world.ids().find_map(|id| world.saved(id)?.as_ref());
         let Some(stored) = stored.filter(|stored| !stored.was_edited) else {
             return Ok(());
         };
         let record = stored.content.as_ref();
+        if record
+            .iter()
+            .flat_map(|it| &it.members)
+            .any(|it| it.1 >= staging::FIRST_NUMBER)
+        {
+            return Err(format!(
+                "a replica with a copy of the register is a standby: {record:?}"
+            ));
+        }
         for (holder, state) in world.lease_holders() {
             let is_named = |leader: &(I, u32)| world.node(holder).is_some_and(|it| it.is(leader));
             let leader = record.and_then(|record| record.leader.as_ref());

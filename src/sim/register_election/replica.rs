@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::schedules::{self, Schedule};
+use super::staging::Staging;
 use super::{Letter, Mail, Process, Stored, date};
 use crate::id::Id;
 use crate::membership::Membership;
@@ -26,6 +27,7 @@ pub(in crate::sim) struct Replica<I> {
     pub(in crate::sim) schedules: Vec<Schedule>,
     /// The longest lifetime of all machines, so that their schedules agree.
     period: Duration,
+    pub(in crate::sim) staging: Option<Box<Staging<I>>>,
     started: Instant,
     /// The process has ended, and another one starts then.
     restarts_at: Option<Instant>,
@@ -42,7 +44,19 @@ impl<I: Id> Replica<I> {
         running: Rc<()>,
         now: Instant,
     ) -> Self {
-        let mut election = register_election::Election::new(me.clone(), settings, now);
+        // Some processes renew and retry twice as often as their lifetime needs, as with a long lifetime in production.
+        let is_long = me.1 % 4 == 1 && settings.lifetime >= settings.promise * 6;
+        let lifetime = settings.lifetime / if is_long { 2 } else { 1 };
+        let mut election = register_election::Election::new(
+            me.clone(),
+            Settings {
+                lifetime,
+                ..settings
+            },
+            now,
+        );
+        election.set_lifetime(settings.lifetime);
+        election.set_machine((me.1 % 3).into());
         // Some processes ask for a longer promise than their setting, as in a rolling update that changes it.
         if me.1.is_multiple_of(3) {
             election.set_min_promise(settings.promise * (2 + me.1 / 3 % 7));
@@ -61,6 +75,7 @@ impl<I: Id> Replica<I> {
             state: NodeState::new(HardState::new(0, None, Membership::none())),
             finishes: BTreeMap::new(),
             is_fit: true,
+            staging: None,
             started: now,
             restarts_at: None,
             running,
@@ -80,6 +95,9 @@ impl<I: Id> Replica<I> {
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {
+        if let Some(staging) = &mut self.staging {
+            staging.election.handle_timeout(now);
+        }
         if self.restarts_at.is_some_and(|at| at <= now) {
             let (id, start) = self.me.clone();
             let mut settings = self.settings;
@@ -109,13 +127,27 @@ impl<I: Id> Replica<I> {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let schedules = self.schedules.iter().filter_map(|it| it.wakes_at);
         let finishes = self.finishes.values().copied().chain(schedules);
-        self.restarts_at
-            .or_else(|| finishes.chain(self.election.poll_timeout()).min())
+        let own = self
+            .restarts_at
+            .or_else(|| finishes.chain(self.election.poll_timeout()).min());
+        let staging = self
+            .staging
+            .as_ref()
+            .and_then(|it| it.election.poll_timeout());
+        own.into_iter().chain(staging).min()
     }
 
     pub(super) fn receive(&mut self, now: Instant, from: &I, mail: Mail<I>) {
-        let words = self.election.secrets();
-        let is_admitted = mail.words.iter().any(|word| words.contains(word));
+        if let Some(staging) = self
+            .staging
+            .as_mut()
+            .filter(|it| mail.to == Some(it.number))
+        {
+            let input = Input::Message((from.clone(), mail.from), mail.message);
+            return staging.election.handle(now, input);
+        }
+        let secrets = self.election.secrets();
+        let is_admitted = mail.secrets.iter().any(|secret| secrets.contains(secret));
         if mail.to.is_none_or(|to| to == self.me.1 && is_admitted) {
             self.handle(now, Input::Message((from.clone(), mail.from), mail.message));
         }
@@ -150,17 +182,36 @@ impl<I: Id> Replica<I> {
         }
     }
 
-    pub(super) fn poll_output(&mut self) -> Option<Output<I, Letter<I>, Stored<I>>> {
+    pub(super) fn poll_output(&mut self, now: Instant) -> Option<Output<I, Letter<I>, Stored<I>>> {
+        if let Some(staging) = &mut self.staging
+            && let Some(((id, to), message)) = staging.poll_message(now)
+        {
+            let (from, to, secrets) = (
+                staging.number,
+                Some(to),
+                staging.election.secrets().to_vec(),
+            );
+            return Some(Output::Send(
+                id,
+                Letter::Peer(Mail {
+                    from,
+                    to,
+                    secrets,
+                    message,
+                }),
+            ));
+        }
+        self.staging.take_if(|it| it.has_left);
         let start = self.me.1;
         Some(match self.election.poll_output()? {
             register_election::Output::Send((id, to), message) => {
-                let (from, to, words) = (start, Some(to), self.election.secrets().to_vec());
+                let (from, to, secrets) = (start, Some(to), self.election.secrets().to_vec());
                 Output::Send(
                     id,
                     Letter::Peer(Mail {
                         from,
                         to,
-                        words,
+                        secrets,
                         message,
                     }),
                 )
@@ -191,6 +242,18 @@ impl<I: Id> Replica<I> {
             _ => register_election::Outcome::Unknown,
         };
         if done.number >> 32 == u64::from(self.me.1) {
+            if let register_election::Outcome::Read(Some(value)) = &outcome
+                && self.me.1 % 4 == 2
+                && self.election.record().is_none()
+                && self.staging.is_none()
+            {
+                self.staging = Some(Box::new(Staging::new(
+                    &self.me,
+                    self.settings,
+                    value.clone(),
+                    now,
+                )));
+            }
             let number = done.number & u64::from(u32::MAX);
             self.election.set_next_secret(done.number.into());
             self.handle(now, Input::Done(number, outcome));

@@ -255,3 +255,70 @@ fn an_unconfirmed_leader_gets_no_promise_beyond_the_lifetime() {
         None
     );
 }
+
+#[test]
+fn a_heartbeat_with_an_invalid_record_or_with_that_of_another_leader_is_ignored() {
+    let real = guarded(1_000, 9, &[1]);
+    let mut standby = Replica::guarding(&real);
+    for forged in [
+        record(u64::MAX, 9, &[1]),
+        record(2_000, 8, &[1]),
+        record(2_000, 9, &[9]),
+    ] {
+        let (round, entry, is_over) = (1, standby.entry(&forged), true);
+        standby.handle(Input::Message(
+            9,
+            Message::Heartbeat {
+                round,
+                entry,
+                is_over,
+            },
+        ));
+        assert_eq!(standby.election.record(), Some(&real));
+    }
+}
+
+/// Case 11. An answer would let both leaders count on this standby.
+#[test]
+fn a_standby_that_follows_a_claim_neither_answers_nor_replaces_the_old_leader() {
+    let old = guarded(1_000, 9, &[1, 2]);
+    let mut standby = Replica::guarding(&old);
+    standby.at(400);
+    assert!(
+        standby.hears(&record(1_000, 2, &[3])).is_none(),
+        "no greater token"
+    );
+    assert!(standby.hears(&record(2_000, 2, &[3])).is_some());
+    assert_eq!(standby.hears(&old), None);
+    standby.handle(Input::Message(9, Message::Ended));
+    assert_eq!(standby.writes(), None);
+}
+
+/// Case 11.
+#[test]
+fn a_claim_extends_the_lease_of_shares_for_at_most_a_lifetime() {
+    let mut world = World::with_lifetime(8, 8, ms(300_000));
+    world.kill(world.leader());
+    world.run(600);
+    let standbys = world
+        .value
+        .clone()
+        .expect("a record")
+        .record
+        .members
+        .clone();
+    let leader = world.leader();
+    let is_unsure = |id: &u8| *id != leader && !standbys.contains(id);
+    world.cut_off = world.replicas.keys().copied().filter(is_unsure).collect();
+    let owned = |world: &World| {
+        world
+            .cut_off
+            .iter()
+            .map(|id| world.loads()[id])
+            .sum::<usize>()
+    };
+    world.run(28_000);
+    assert!(owned(&world) > 0);
+    world.run(5_000);
+    assert_eq!(owned(&world), 0);
+}

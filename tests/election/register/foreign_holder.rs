@@ -87,6 +87,7 @@ fn a_lease_ends_before_the_shorter_lifetime() {
     assert_eq!(replica.lease(), Some(13_500));
 }
 
+/// Case 9.
 #[test]
 fn an_old_copy_with_a_shorter_lifetime_does_not_shorten_the_wait() {
     let mut shared = record(1_000, 8, &[]);

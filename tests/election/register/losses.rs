@@ -59,7 +59,7 @@ fn a_successor_does_not_replace_another_leader_with_the_same_token() {
     assert_eq!(successor.writes(), None);
 }
 
-/// The leader is cut off from the register, and knows nothing of the deletion.
+/// Case 9. The leader is cut off from the register, and knows nothing of the deletion.
 #[test]
 fn heartbeats_do_not_bring_back_a_record_that_the_register_has_lost() {
     let lost = record(1_000, 9, &[1]);

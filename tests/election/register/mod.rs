@@ -3,8 +3,12 @@
 
 mod adaptive_lease;
 mod claims;
+mod corners;
 mod foreign_holder;
+mod handover;
+mod lifetime;
 mod losses;
+mod newcomers;
 mod outages;
 mod random;
 mod rules;

@@ -43,8 +43,12 @@ fn while_a_change_of_the_standbys_is_undecided_the_old_and_the_new_ones_must_ans
     leader.run(0, 1_200, &[2, 3]);
     assert_eq!(leader.writes().expect("it adds 3").members, [2, 3]);
     let end = leader.lease();
-    leader.run(1_300, 1_400, &[2]);
-    assert_eq!(leader.lease(), end, "3 may be a standby already");
+    leader.run(1_300, 2_000, &[2]);
+    assert_eq!(
+        (end, leader.lease()),
+        (Some(1_650), None),
+        "3 may be a standby already"
+    );
 
     let mut leader = Replica::leading(&[2]);
     leader.run(0, 400, &[]);

@@ -26,6 +26,20 @@ pub(crate) struct World {
     /// The replicas of 0.1.1, which know no secrets and connect only with each other.
     pub(crate) legacy: BTreeSet<u8>,
     pub(crate) reads: usize,
+    /// The successful writes, and the replicas that have tried to write.
+    pub(crate) writes: usize,
+    pub(crate) writers: BTreeSet<u8>,
+    lifetime: Duration,
+    /// These replicas get no answer from the register.
+    pub(crate) cut_off: BTreeSet<u8>,
+    /// The first write of a replica that is cut off still takes effect.
+    pub(crate) loses_answers: bool,
+    pub(crate) is_read_only: bool,
+    /// These replicas use a copy of the register. Their leases and shares are not recorded.
+    pub(crate) copies: BTreeMap<u8, Option<Arc<VersionedRecord<u8>>>>,
+    /// The end of the last lease.
+    led_until: Duration,
+    pub(crate) longest_without_leader: Duration,
     /// The time for a message between two replicas.
     pub(crate) delay: Duration,
     /// The token of each lease, and when it began.
@@ -53,6 +67,10 @@ pub(crate) struct World {
 impl World {
     /// Replicas with this many shares, some time after the start.
     pub(crate) fn new(replicas: u8, shares: u32) -> Self {
+        Self::with_lifetime(replicas, shares, Settings::default().lifetime)
+    }
+
+    pub(crate) fn with_lifetime(replicas: u8, shares: u32, lifetime: Duration) -> Self {
         let record = Record {
             number: 0,
             token: 0,
@@ -60,7 +78,7 @@ impl World {
             is_free: true,
             members: Vec::new(),
             promise: Duration::ZERO,
-            lifetime: Settings::default().lifetime,
+            lifetime,
             more: BTreeMap::new(),
         };
         let version = Some("0".into());
@@ -74,6 +92,15 @@ impl World {
             versions: 0,
             legacy: BTreeSet::new(),
             reads: 0,
+            writes: 0,
+            writers: BTreeSet::new(),
+            lifetime,
+            cut_off: BTreeSet::new(),
+            loses_answers: false,
+            is_read_only: false,
+            copies: BTreeMap::new(),
+            led_until: Duration::ZERO,
+            longest_without_leader: Duration::ZERO,
             delay: ms(1),
             leases: BTreeMap::new(),
             is_away: false,
@@ -103,7 +130,8 @@ impl World {
             date: self.now.as_secs() * 512,
             ..Settings::default()
         };
-        let replica = Election::new(self.started, settings, self.start + self.now);
+        let mut replica = Election::new(self.started, settings, self.start + self.now);
+        replica.set_lifetime(self.lifetime);
         self.replicas.insert(self.started, replica);
         self.started
     }
@@ -193,28 +221,51 @@ impl World {
                 }
             }
             Event::Operation(id, number, action) => {
-                self.reads += usize::from(action == Action::Read);
-                let outcome = match action {
-                    _ if self.is_away => Outcome::Unknown,
-                    Action::Swap(before, record) => {
-                        let found = self.value.as_ref().and_then(|it| it.version.clone());
-                        if found == before {
-                            self.versions += 1;
-                            let version: Arc<str> = self.versions.to_string().into();
-                            let entry = VersionedRecord {
-                                version: Some(Arc::clone(&version)),
-                                record,
-                            };
-                            self.value = Some(Arc::new(entry));
-                            Outcome::Swapped(version)
-                        } else {
-                            Outcome::Conflict
-                        }
-                    }
-                    _ => Outcome::Read(self.value.clone()),
-                };
+                let outcome = self.operate(id, action);
                 self.put(ms(1), Event::Input(id, Input::Done(number, outcome)));
             }
+        }
+    }
+
+    fn originals(&self) -> impl Iterator<Item = (&u8, &Election<u8>)> {
+        self.replicas
+            .iter()
+            .filter(|(id, _)| !self.copies.contains_key(id))
+    }
+
+    fn operate(&mut self, id: u8, action: Action<u8>) -> Outcome<u8> {
+        let (is_cut_off, is_original) =
+            (self.cut_off.contains(&id), !self.copies.contains_key(&id));
+        let value = self.copies.get_mut(&id).unwrap_or(&mut self.value);
+        let Action::Swap(before, record) = action else {
+            self.reads += 1;
+            return if self.is_away || is_cut_off {
+                Outcome::Unknown
+            } else {
+                Outcome::Read(value.clone())
+            };
+        };
+        self.writers.insert(id);
+        if self.is_away
+            || self.is_read_only
+            || is_cut_off && !std::mem::take(&mut self.loses_answers)
+        {
+            return Outcome::Unknown;
+        }
+        if value.as_ref().and_then(|it| it.version.clone()) != before {
+            return Outcome::Conflict;
+        }
+        self.versions += 1;
+        self.writes += usize::from(is_original);
+        let version: Arc<str> = self.versions.to_string().into();
+        *value = Some(Arc::new(VersionedRecord {
+            version: Some(Arc::clone(&version)),
+            record,
+        }));
+        if is_cut_off {
+            Outcome::Unknown
+        } else {
+            Outcome::Swapped(version)
         }
     }
 
@@ -257,13 +308,20 @@ impl World {
             self.counted.0 += usize::from(has_moved);
             self.counted.1 = self.counted.1.max(gap);
         }
-        if let Some((token, _)) = self.replicas[&id].lease() {
-            let ends = self.replicas.values().filter_map(Election::lease);
+        if let Some((token, end)) = self.replicas[&id].lease()
+            && !self.copies.contains_key(&id)
+        {
+            let ends = self.originals().filter_map(|(_, it)| it.lease());
             assert!(
                 ends.filter(|(_, end)| now < *end).count() <= 1,
                 "two leases"
             );
             self.leases.entry(token).or_insert(self.now);
+            let gap = self.now.saturating_sub(self.led_until);
+            (self.longest_without_leader, self.led_until) =
+                (self.longest_without_leader.max(gap), end - self.start);
+        } else if self.originals().all(|(_, it)| it.lease().is_none()) {
+            self.led_until = self.led_until.min(self.now);
         }
         let free = self.replicas[&id].free_shares();
         self.most_free = self.most_free.max(free.unwrap_or(0));
@@ -280,7 +338,7 @@ impl World {
         }
         let now = self.start + self.now;
         let mut owners = BTreeMap::new();
-        for (id, replica) in &self.replicas {
+        for (id, replica) in self.originals() {
             for (number, token, _, _) in replica.shares().filter(|(_, _, end, _)| now < *end) {
                 let before = owners.insert(number, (*id, token));
                 assert_eq!(before, None, "the share {number} has two owners");
@@ -304,6 +362,8 @@ impl World {
     pub(crate) fn forget(&mut self) {
         (self.reads, self.moves, self.longest_gap) = (0, 0, Duration::ZERO);
         (self.counted, self.most_free) = ((0, Duration::ZERO), 0);
+        (self.writes, self.longest_without_leader) = (0, Duration::ZERO);
+        self.writers.clear();
     }
 
     /// How many shares each replica owns.

@@ -31,6 +31,10 @@ pub(super) enum Fault {
     Stop,
     /// Somebody deletes the value.
     Delete,
+    /// This operation takes effect, but neither its answer nor any later operation of the replica arrives.
+    LoseRegister,
+    /// Another replica starts, with a copy of the register and the highest priority.
+    Copy,
     /// The last replica, which can only read the register, says that it has led and hands over.
     Forge,
 }
@@ -52,6 +56,10 @@ pub(super) struct World {
     rates: Vec<u64>,
     paused_until: Vec<u64>,
     cut: Option<usize>,
+    without_register: Option<usize>,
+    /// The replica that has a copy of the register, and that copy. Its writes are lost.
+    copy: Option<(usize, Option<Arc<VersionedRecord<u8>>>)>,
+    settings: Settings,
     value: Option<Arc<VersionedRecord<u8>>>,
     pub(super) faults: u8,
     /// The next fault happens before this time.
@@ -110,6 +118,9 @@ impl World {
             rates,
             paused_until: vec![0; count],
             cut: None,
+            without_register: None,
+            copy: None,
+            settings,
             value: Some(Arc::new(VersionedRecord { version, record })),
             faults: bounds.faults,
             faults_until: 1_500 * MS + bounds.first,
@@ -121,6 +132,9 @@ impl World {
         };
         for (replica, min) in world.replicas.iter_mut().flatten().zip(bounds.min_promises) {
             replica.set_min_promise(Duration::from_millis(*min));
+        }
+        for (replica, seconds) in world.replicas.iter_mut().flatten().zip(bounds.lifetimes) {
+            replica.set_lifetime(Duration::from_secs(*seconds));
         }
         world.run(1_500 * MS);
         let standbys = world.value.as_ref().map(|it| it.record.members.len());
@@ -202,6 +216,10 @@ impl World {
         }
     }
 
+    fn has_copy(&self, id: u8) -> bool {
+        self.copy.as_ref().is_some_and(|it| it.0 == usize::from(id))
+    }
+
     fn call(&mut self, id: usize, input: Option<Input<u8>>) {
         let (now, clock) = (self.now, self.clock(id, self.now));
         let Some(replica) = &mut self.replicas[id] else {
@@ -221,6 +239,18 @@ impl World {
         for output in outputs {
             match output {
                 _ if self.cut == Some(id) => {}
+                Output::Send(_, Message::Heir(successor)) if self.has_copy(*successor) => {
+                    self.broken = Some("a replica with a copy is the successor".into());
+                }
+                Output::Operate(..) if self.without_register == Some(id) => {}
+                Output::Operate(number, action) if self.has_copy(from) => {
+                    if let (Action::Read, Some((_, copy))) = (action, self.copy.clone()) {
+                        self.post(
+                            now + 4 * MS,
+                            Event::Input(id, Input::Done(number, Outcome::Read(copy))),
+                        );
+                    }
+                }
                 Output::Send(to, message) => {
                     let input = Input::Message(from, message);
                     self.post(now + MS, Event::Input(to.into(), input));
@@ -260,6 +290,14 @@ impl World {
             (end > self.clock(id, self.now)).then_some((token, id))
         };
         let leases: Vec<_> = (0..self.replicas.len()).filter_map(lease).collect();
+        if self
+            .value
+            .iter()
+            .flat_map(|it| &it.record.members)
+            .any(|id| self.has_copy(*id))
+        {
+            self.broken = Some("a replica with a copy is a standby".into());
+        }
         if leases.len() > 1 {
             self.broken = Some(format!("two leases at {}: {leases:?}", self.now));
         }
@@ -328,7 +366,10 @@ impl World {
                 self.remove(&event);
                 self.post(at + time, event);
             }
-            Fault::LoseAnswer => {
+            Fault::LoseAnswer | Fault::LoseRegister => {
+                if fault == Fault::LoseRegister {
+                    self.without_register = Some(id);
+                }
                 self.remove(&event);
                 if let Event::Operation(_, _, action) = event {
                     self.operate(action);
@@ -337,6 +378,19 @@ impl World {
             Fault::Pause(time) => self.paused_until[id] = at + time,
             Fault::Cut => self.cut = Some(id),
             Fault::Delete => self.value = None,
+            Fault::Copy => {
+                let id = self.replicas.len();
+                self.copy = Some((id, self.value.clone()));
+                self.rates.push(100);
+                self.paused_until.push(0);
+                let replica = Election::new(
+                    u8::try_from(id).expect("few replicas"),
+                    self.settings,
+                    self.clock(id, at),
+                );
+                self.replicas.push(Some(replica));
+                self.call(id, Some(Input::SetPriority(u64::MAX)));
+            }
             Fault::Forge => self.forge(id),
             Fault::Crash => self.replicas[id] = None,
             Fault::Stop => self.call(id, Some(Input::Stop)),

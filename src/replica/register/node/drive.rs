@@ -181,6 +181,16 @@ impl RegisterNode {
             self.election.handle(now(), Input::WorkDone);
         }
         let is_draining = self.election.is_draining() || self.finish_until.is_some();
+        // A leader's state lists all its followers, so it must not be built again for each of their answers.
+        let source = Some((self.election.revision(), is_draining));
+        if std::mem::replace(&mut self.state_built_from, source) != source {
+            self.rebuild_state(is_draining);
+        }
+        self.tracker.update(&self.state);
+        self.log_slow_stop();
+    }
+
+    fn rebuild_state(&mut self, is_draining: bool) {
         let state = node_state(&self.election, is_draining);
         let mut before = std::mem::replace(&mut self.state, state);
         // Every heartbeat extends the lease. That alone is no new state for the stream.
@@ -188,8 +198,6 @@ impl RegisterNode {
             before.lease = self.state.lease;
         }
         self.has_new_state |= self.state != before;
-        self.tracker.update(&self.state);
-        self.log_slow_stop();
     }
 }
 

@@ -8,6 +8,7 @@ use tracing::Span;
 use super::{Client, Election, RegisterNode, ReplicaId};
 use crate::clock::now;
 use crate::no_leader::NoLeader;
+use crate::register_election::record::Rank;
 use crate::replica::register::open::MAX_FOLLOWERS;
 use crate::status_log::StatusLog;
 
@@ -19,6 +20,17 @@ const NO_SHARES_REPEAT: Duration = Duration::from_secs(3_600);
 /// A condition is logged only if it lasts this long. Shares move one after the other, and would otherwise cause a line each.
 const SETTLE_TIME: Duration = Duration::from_millis(300);
 
+const OUTAGE_REPEAT: Duration = Duration::from_secs(60);
+
+/// A leader that the register names, and whose heartbeats do not arrive.
+struct UnheardLeader {
+    rank: Rank,
+    since: Instant,
+    /// When this replica last read a new record. `None`: the leader was heard before, and has not written since.
+    written_at: Option<Instant>,
+    is_logged: bool,
+}
+
 #[derive(Default)]
 pub(super) struct NodeLog {
     status: StatusLog,
@@ -28,6 +40,9 @@ pub(super) struct NodeLog {
     owned: (usize, Option<Instant>),
     /// When to warn that this replica gets no shares.
     no_shares_at: Option<Instant>,
+    /// When to repeat the warning about an outage of the register.
+    outage_at: Option<Instant>,
+    unheard: Option<UnheardLeader>,
     /// When to log that a stopping replica is waiting for the register.
     pub(super) slow_stop_at: Option<Instant>,
 }
@@ -45,10 +60,75 @@ impl NodeLog {
 impl RegisterNode {
     /// Logs who leads, or why nobody does. Returns when the next line is due.
     pub(super) fn log_status(&mut self) -> Option<Instant> {
-        let _span = self.log.span.get_or_insert_with(Span::current).enter();
+        let _span = self
+            .log
+            .span
+            .get_or_insert_with(Span::current)
+            .clone()
+            .entered();
+        self.warn_of_outage();
+        self.explain_unheard_leader();
         let (election, client) = (&self.election, &self.client);
         let explain = || Some(explain(&self.me, election, client));
         self.log.status.update(&self.state, &self.me.id, explain)
+    }
+
+    fn warn_of_outage(&mut self) {
+        let Some(deadline) = self.election.outage_deadline() else {
+            self.log.outage_at = None;
+            return;
+        };
+        let time = now();
+        if *self.log.outage_at.get_or_insert(time) <= time {
+            let seconds = (deadline - time).as_secs();
+            tracing::warn!(
+                "the register is unavailable: the job stops in {seconds}s, unless the register is back or a standby can reach it by then"
+            );
+            self.log.outage_at = Some(time + OUTAGE_REPEAT);
+        }
+    }
+
+    /// A leader that keeps writing is only unreachable, which is permanent on some platforms. That gets one warning, and is not "no leader".
+    fn explain_unheard_leader(&mut self) {
+        let (election, time) = (&self.election, now());
+        let is_unheard = self.state.leader.is_none()
+            && !election.hears_leader()
+            && !election.leads()
+            && !election.has_diverged();
+        let record = election.followed_record().filter(|_| is_unheard);
+        let Some((record, leader)) = record.and_then(|it| Some((it, it.leader.as_ref()?))) else {
+            self.log.unheard = None;
+            return;
+        };
+        let unheard = self.log.unheard.get_or_insert_with(|| UnheardLeader {
+            rank: record.rank(),
+            since: time,
+            written_at: (!election.has_heard_leader()).then_some(time),
+            is_logged: false,
+        });
+        if std::mem::replace(&mut unheard.rank, record.rank()) != record.rank() {
+            unheard.written_at = Some(time);
+        }
+        let Some(written_at) = unheard.written_at else {
+            return;
+        };
+        // A running leader writes within a third of this time, and this replica reads within another sixth.
+        self.log
+            .status
+            .postpone_warning(written_at + record.lifetime.min(self.settings.lifetime) * 2 / 3);
+        if time >= unheard.since + self.log.status.grace()
+            && !std::mem::replace(&mut unheard.is_logged, true)
+        {
+            let lifetime = record.lifetime;
+            let hint = if is_loopback(&leader.address) {
+                "if it runs on another machine, it needs the setting `address`"
+            } else {
+                "open its port, or shorten the setting `lifetime`"
+            };
+            tracing::warn!(
+                "the leader {leader:?} is unreachable, so this replica gets no shares, and takes over only {lifetime:?} after its last write: {hint}"
+            );
+        }
     }
 
     /// Logs once that this stopping replica only waits for the register, if that takes long.
@@ -98,6 +178,12 @@ impl RegisterNode {
     }
 }
 
+fn is_loopback(address: &str) -> bool {
+    address
+        .parse::<SocketAddr>()
+        .is_ok_and(|it| it.ip().is_loopback())
+}
+
 /// Why there is no leader, as far as this replica knows.
 fn explain(me: &ReplicaId, election: &Election<ReplicaId>, client: &Client) -> NoLeader {
     if let Some(problem) = client.problem() {
@@ -106,20 +192,21 @@ fn explain(me: &ReplicaId, election: &Election<ReplicaId>, client: &Client) -> N
     let Some(record) = election.followed_record() else {
         return NoLeader::RegisterIsSilent;
     };
-    let lifetime = record.lifetime;
+    let lifetime = election.time_to_expire(record);
     if let Some(holder) = record.holder() {
         return NoLeader::ForeignHolder(holder.to_owned(), lifetime);
     }
     match &record.leader {
+        Some(leader) if election.has_diverged() => {
+            NoLeader::RegisterIsACopy(leader.to_string(), lifetime)
+        }
         Some(leader) if leader == me => NoLeader::StandbysAreSilent,
         Some(leader) if election.hears_leader() => NoLeader::LeaderDoesNotWrite(leader.to_string()),
         Some(ReplicaId { id, address }) => NoLeader::LeaderIsSilent {
             id: id.to_string(),
             address: address.to_string(),
             lifetime,
-            is_loopback: address
-                .parse::<SocketAddr>()
-                .is_ok_and(|it| it.ip().is_loopback()),
+            is_loopback: is_loopback(address),
             max_followers: MAX_FOLLOWERS,
         },
         None if record.is_free => NoLeader::WaitingForOthers,

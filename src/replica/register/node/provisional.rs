@@ -32,6 +32,7 @@ impl RegisterNode {
     /// The provisional election has never read a record, so it has made no promise that could be lost.
     pub(in crate::replica::register) fn replace_election(&mut self, new: Self) {
         (self.election, self.client, self.me) = (new.election, new.client, new.me);
+        self.state_built_from = None;
         if self.shares.is_some() {
             self.election.set_shares(self.settings.shares);
         }

@@ -1,0 +1,99 @@
+//! The rules for a leader that cannot reach the register, and for its standbys (case 20).
+//!
+//! A released lease never resumes, so a handover during an outage that affects everybody would stop the job. The leader therefore stays,
+//! unless a standby shows that it can write, or the leader has no lease anyway.
+
+use super::Election;
+use crate::election::timestamp::{Nanos, Timestamp, nanos};
+use crate::id::Id;
+use crate::register_election::peers::Peer;
+use crate::register_election::{Action, Message, Record};
+
+impl<I: Id> Election<I> {
+    /// How long the leader fails before it asks its standbys, and then how long one of them must keep writing. 3 s by default.
+    fn outage_grace(&self) -> Nanos {
+        self.settings.lifetime() / 10
+    }
+
+    pub(super) fn should_check_standbys(&self, now: Timestamp) -> bool {
+        let since = self.register.failing_since().filter(|_| !self.is_leaving());
+        since.is_some_and(|since| since + self.outage_grace() <= now)
+    }
+
+    /// On a standby: the leader asks whether this replica can write.
+    pub(super) fn on_check_register(&mut self, now: Timestamp, leader: I) {
+        let token = self.register.newest_token();
+        let round = self
+            .write_check
+            .on_request(token, now + self.settings.promise());
+        self.send(leader, Message::RegisterChecked(round));
+    }
+
+    /// On a standby: writes the leader's record again with the next number, if the leader has asked. Returns whether it has begun to.
+    ///
+    /// That is safe whenever the write arrives, because it changes no leader and no standby, and only restarts the lifetime (case 20).
+    pub(super) fn check_register(&mut self, now: Timestamp) -> bool {
+        let Some(known) = self.register.known().cloned() else {
+            return false;
+        };
+        let record = &known.record;
+        let is_standby =
+            record.rank() >= self.register.newest() && record.members.contains(&self.me);
+        if !is_standby
+            || !self
+                .write_check
+                .poll_write(now, record.token, self.outage_grace() / 3)
+        {
+            return false;
+        }
+        let number = record.number + 1;
+        // A record from a heartbeat lacks the secrets.
+        let copy = self.secrets.write(
+            self.salted(Record {
+                number,
+                ..record.clone()
+            }),
+            None,
+        );
+        self.begin_operation(now, Action::Swap(known.version.clone(), copy));
+        true
+    }
+
+    /// Whether this standby has just shown that it can replace this leader. Old evidence does not count, because the outage may have
+    /// spread since (case 20).
+    pub(super) fn can_write_instead(&self, now: Timestamp, peer: &Peer) -> bool {
+        let since = self
+            .register
+            .failing_since()
+            .filter(|_| peer.standing().is_fit);
+        let written_at =
+            since.and_then(|since| peer.write_evidence().sustained(since, self.outage_grace()));
+        // The standby is not asked during the handover, and must remain the successor while the work drains.
+        written_at.is_some_and(|at| self.is_leaving() || now < at + self.settings.promise() * 4)
+    }
+
+    /// Whether this leader has no lease, cannot get one without the register, and keeps others from taking over by its heartbeats.
+    pub(super) fn blocks_standbys(&self, now: Timestamp, record: &Record<I>) -> bool {
+        let Some(since) = self
+            .leader
+            .without_lease_since()
+            .filter(|_| self.register.is_failing())
+        else {
+            return false;
+        };
+        // The lease may resume when a stalled standby answers again. That is worth waiting for only if the others can say when they could lead.
+        let gives_no_evidence = |id| {
+            self.peers
+                .get(id)
+                .is_some_and(|it| !it.write_evidence().has_replied())
+        };
+        let has_waited = since + self.outage_grace() * 2 <= now;
+        let has_expired = self.record_deadline().is_some_and(|at| at <= now);
+        has_expired || has_waited && record.members.iter().any(gives_no_evidence)
+    }
+
+    /// When the lease ends unless a write succeeds first. Any other replica takes over when the record has not changed for its lifetime (case 5).
+    pub(super) fn record_deadline(&self) -> Option<Timestamp> {
+        Some(self.leader.renewed_at()? + self.settings.minus_drift(nanos(self.record()?.lifetime)))
+    }
+}

@@ -1,0 +1,113 @@
+//! Who gets the lead in a planned handover, and what happens if that replica does not take it.
+
+use super::world::World;
+use super::*;
+use crate::cluster::ms;
+
+#[test]
+fn the_lead_moves_to_a_higher_priority_and_away_from_an_unfit_replica() {
+    let inputs = [
+        (false, Input::SetPriority(1)),
+        (true, Input::SetFit(false)),
+        (true, Input::SetJobFit(false)),
+    ];
+    for (is_for_leader, input) in inputs {
+        let mut world = World::new(2, 0);
+        let other = world.another();
+        world.tell(world.victim(is_for_leader), input);
+        world.run(200);
+        assert_eq!(world.leader(), other);
+    }
+}
+
+#[test]
+fn a_standby_takes_over_if_the_successor_misses_the_handover() {
+    let mut world = World::new(2, 0);
+    let standby = world.another();
+    let successor = world.start(0);
+    world.run(500);
+    // It keeps answering until its write has timed out.
+    world.cut_off.insert(successor);
+    world.lost = (
+        Duration::MAX,
+        |it| matches!(it, Message::Answer { standing, .. } if !standing.is_fit),
+    );
+    world.tell(world.leader(), Input::Resign);
+    world.run(700);
+    assert_eq!(world.leader(), standby);
+}
+
+/// Replica 2 asks for the lead, but never takes it.
+#[test]
+fn a_failed_handover_is_undone_after_two_seconds_and_not_repeated_for_a_lifetime() {
+    let mut leader = Replica::leading(&[2]);
+    leader.value = None;
+    let (mut drains, mut reads, mut tokens) = (Vec::new(), 0, Vec::new());
+    for time in (0..40_000).step_by(50) {
+        leader.at(time);
+        let (round, _) = leader.last_heartbeat(2).expect("a heartbeat");
+        let standing = Standing {
+            is_fit: true,
+            priority: 1,
+            ..Standing::default()
+        };
+        leader.handle(Input::Message(2, Message::Answer { round, standing }));
+        if leader.election.is_draining() {
+            drains.push(time);
+            leader.handle(Input::WorkDone);
+        }
+        if leader.reads() {
+            reads += 1;
+            let record = leader.election.record().expect("it leads").clone();
+            let version = Some(leader.versions.to_string().into());
+            leader.done(Outcome::Read(Some(Arc::new(VersionedRecord {
+                version,
+                record,
+            }))));
+        }
+        if let Some(token) = leader.writes().map(|it| it.token) {
+            tokens.extend((token > leader.election.token()).then_some(time));
+            leader.swapped();
+        }
+    }
+    assert_eq!((drains, tokens), (vec![1_000, 33_000], vec![3_000, 35_000]));
+    assert_eq!(
+        reads, 40,
+        "one per heartbeat while it waits for the successor"
+    );
+}
+
+#[test]
+fn a_second_stop_ends_the_lease_without_waiting_for_the_work() {
+    let mut leader = Replica::leading(&[]);
+    leader.handle(Input::WorkDone);
+    leader.handle(Input::Stop);
+    assert!(leader.election.is_draining() && leader.writes().is_none());
+    leader.handle(Input::Stop);
+    assert!(leader.lease().is_none() && !leader.election.is_draining());
+    assert!(!leader.election.is_done(), "it has yet to free the record");
+}
+
+#[test]
+fn a_replica_that_may_not_lead_never_writes_and_never_becomes_a_standby() {
+    let can_lead = false;
+    let old = record(1_000, 9, &[]);
+    let mut replica = Replica::with(Settings {
+        can_lead,
+        ..Settings::default()
+    });
+    replica.finds(&old);
+    assert!(replica.hears(&old).expect("an answer").is_leaving);
+    replica.handle(Input::Message(9, Message::Ended));
+    replica.at(2 * LIFETIME);
+    assert_eq!(replica.writes(), None);
+}
+
+#[test]
+fn after_a_proven_exit_only_standbys_write_at_once() {
+    let mut world = World::new(12, 0);
+    world.kill_with_proof(world.leader());
+    world.run(1_000);
+    assert!(world.writers.len() <= 3, "{:?}", world.writers);
+    assert!(world.longest_without_leader <= ms(10));
+}

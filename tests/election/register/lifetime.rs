@@ -1,0 +1,214 @@
+//! A lifetime other than the default, and outages of the register that hit everybody or only the leader.
+
+use super::world::World;
+use super::*;
+use crate::cluster::ms;
+
+const MINUTES: u64 = 300_000;
+
+impl Replica {
+    fn living(millis: u64) -> Self {
+        let mut replica = Self::new();
+        replica.election.set_lifetime(ms(millis));
+        replica
+    }
+}
+
+#[test]
+fn the_job_and_all_shares_outlast_four_minutes_without_the_register() {
+    let mut world = World::with_lifetime(5, 10, ms(MINUTES));
+    world.run(30_000);
+    assert_eq!(world.writes, 3, "it still renews every 10 s");
+    world.is_away = true;
+    world.run(15_000);
+    let deadline = world.replicas[&world.leader()].outage_deadline();
+    let left = deadline.expect("it knows when the job stops") - (world.start + world.now);
+    assert!((ms(245_000)..ms(256_000)).contains(&left), "{left:?}");
+    world.run(225_000);
+    world.is_away = false;
+    world.run(2_000);
+    assert_eq!((world.leases.len(), world.longest_gap), (1, ms(0)));
+    assert_eq!(world.replicas[&world.leader()].outage_deadline(), None);
+    world.kill(world.leader());
+    world.run(510);
+    assert_eq!(world.leases.len(), 2);
+}
+
+#[test]
+fn a_long_lifetime_slows_down_no_retry_and_no_read() {
+    let reads = |lifetime| {
+        let mut world = World::with_lifetime(6, 0, ms(lifetime));
+        world.is_away = true;
+        world.kill(world.leader());
+        world.run(25_000);
+        world.reads
+    };
+    assert_eq!(reads(3_600_000), reads(LIFETIME));
+}
+
+#[test]
+fn with_a_short_lifetime_replicas_that_cannot_connect_take_over_within_seconds() {
+    let mut world = World::with_lifetime(1, 0, ms(5_000));
+    world.lost = (Duration::MAX, |_| true);
+    world.start(0);
+    world.run(20_000);
+    assert_eq!(world.leases.len(), 1);
+    world.kill(1);
+    world.run(6_000);
+    assert_eq!(world.leader(), 2);
+}
+
+/// Case 8.
+#[test]
+fn without_a_value_a_replica_waits_for_the_longest_lifetime_that_it_has_configured_or_seen() {
+    for (configured, seen) in [(MINUTES, LIFETIME), (LIFETIME, MINUTES), (5_000, MINUTES)] {
+        // Either this replica creates the first record, or one of 0.1.2 does.
+        for creates in [true, false] {
+            let mut replica = Replica::living(configured);
+            replica.finds(&Record {
+                lifetime: ms(seen),
+                ..record(1_000, 9, &[])
+            });
+            replica.value = None;
+            replica.at(PROMISE);
+            replica.done(Outcome::Read(None));
+            let mut first = replica.writes().cloned().expect("it creates the value");
+            assert_eq!(first.lifetime, ms(MINUTES));
+            first.lifetime = ms(if creates { MINUTES } else { LIFETIME });
+            replica.is_changed_to(&first);
+            replica.done(Outcome::Conflict);
+            replica.at(PROMISE + MINUTES - 1);
+            assert_eq!(replica.writes(), None);
+            replica.at(PROMISE + MINUTES);
+            assert_eq!(replica.writes().expect("it leads").lifetime, ms(configured));
+        }
+    }
+}
+
+#[test]
+fn a_new_replica_waits_for_its_own_lifetime_on_a_shorter_first_record_but_not_on_an_empty_value() {
+    let mut first = record(0, None, &[]);
+    first.more.insert("salt".into(), "\"1\"".into());
+    for (is_free, wait) in [(false, MINUTES), (true, 0)] {
+        let mut replica = Replica::living(MINUTES);
+        replica.finds(&Record {
+            is_free,
+            ..first.clone()
+        });
+        replica.at(wait.saturating_sub(1));
+        assert_eq!(replica.writes().is_some(), is_free);
+        replica.at(wait);
+        assert!(replica.writes().is_some());
+    }
+}
+
+/// Case 14.
+#[test]
+fn the_setting_does_not_count_on_a_lease_that_other_programs_use() {
+    for configured in [5_000, MINUTES] {
+        let mut shared = Record {
+            is_free: true,
+            ..record(1_000, None, &[])
+        };
+        shared.more.insert("others".into(), "true".into());
+        let mut replica = Replica::living(configured);
+        replica.finds(&shared);
+        assert_eq!(replica.writes().expect("it leads").lifetime, ms(15_000));
+    }
+}
+
+/// Case 20. The leader's writes either do not arrive, or take effect without an answer.
+#[test]
+fn a_leader_that_has_lost_the_register_hands_over_to_the_standby_that_can_write() {
+    for loses_answers in [false, true] {
+        let mut world = World::with_lifetime(6, 0, ms(MINUTES));
+        let leader = world.leader();
+        let able = world.replicas[&leader].record().expect("it leads").members[1];
+        world.cut_off = (1..=6).filter(|id| *id != able).collect();
+        world.loses_answers = loses_answers;
+        world.run(18_000);
+        assert_eq!((world.leader(), world.leases.len()), (able, 2));
+        assert!(
+            world.longest_without_leader <= ms(20),
+            "{:?}",
+            world.longest_without_leader
+        );
+    }
+}
+
+/// Case 20.
+#[test]
+fn a_leader_stays_if_no_standby_can_write() {
+    let mut world = World::with_lifetime(3, 0, ms(MINUTES));
+    world.is_read_only = true;
+    world.run(60_000);
+    // The outage ends for the standbys a moment before it ends for the leader.
+    (world.is_read_only, world.cut_off) = (false, [world.leader()].into());
+    world.run(2_000);
+    world.cut_off.clear();
+    world.run(20_000);
+    assert_eq!(
+        (world.leases.len(), world.longest_without_leader),
+        (1, ms(0))
+    );
+}
+
+#[test]
+fn a_leader_does_not_hand_over_to_an_unfit_standby_while_it_has_a_lease() {
+    let mut world = World::with_lifetime(2, 0, ms(MINUTES));
+    world.tell(world.another(), Input::SetFit(false));
+    world.cut_off.insert(world.leader());
+    world.run(60_000);
+    assert_eq!(world.leases.len(), 1);
+}
+
+/// Standbys of 0.1.2 ignore the leader's question.
+#[test]
+fn a_leader_without_a_lease_blocks_no_standby_that_gives_no_evidence() {
+    for (lifetime, kills_standby) in [(LIFETIME, false), (MINUTES, true)] {
+        let mut world = World::with_lifetime(3, 0, ms(lifetime));
+        world.lost = (Duration::MAX, |it| *it == Message::CheckRegister);
+        world.cut_off.insert(world.leader());
+        world.loses_answers = true;
+        world.run(12_000);
+        assert_eq!(world.leases.len(), 1);
+        if kills_standby {
+            world.kill(world.another());
+        }
+        world.run(16_000);
+        assert_eq!(world.leases.len(), 2);
+        let limit = ms(if kills_standby { 6_200 } else { 50 });
+        assert!(
+            world.longest_without_leader <= limit,
+            "{:?}",
+            world.longest_without_leader
+        );
+    }
+}
+
+#[test]
+fn a_standby_that_stalls_during_an_outage_ends_the_lease_only_until_it_answers_again() {
+    let mut world = World::with_lifetime(3, 0, ms(MINUTES));
+    world.is_away = true;
+    world.run(20_000);
+    let id = world.another();
+    let stalled = world.replicas.remove(&id).expect("it runs");
+    world.run(15_000);
+    world.replicas.insert(id, stalled);
+    world.run(3_000);
+    assert_eq!(world.leases.len(), 2, "the lease has resumed");
+}
+
+#[test]
+fn followers_do_not_all_write_at_once_when_the_lease_ends_in_an_outage() {
+    let mut world = World::with_lifetime(12, 0, ms(LIFETIME));
+    world.is_away = true;
+    for _ in 0..400 {
+        let before = world.writers.len();
+        world.run(100);
+        assert!(world.writers.len() <= before + 3, "{:?}", world.writers);
+    }
+    world.is_away = false;
+    world.run(1_500);
+    assert_eq!(world.leases.len(), 2);
+}

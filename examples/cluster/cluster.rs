@@ -20,7 +20,7 @@ use crate::Failure;
 const NAME: &str = "example";
 
 /// A node that runs, with its vote and its connections.
-type Member = Over<Durable<TinyRaft, MemoryStore>, Mesh>;
+type RunningNode = Over<Durable<TinyRaft, MemoryStore>, Mesh>;
 
 /// How a leader ends.
 #[derive(Clone, Copy, Debug)]
@@ -39,11 +39,11 @@ pub(crate) enum End {
 pub(crate) struct Cluster {
     started: Instant,
     election_timeout: Duration,
-    members: BTreeMap<NodeId, Member>,
+    members: BTreeMap<NodeId, RunningNode>,
     /// The disks outlive their nodes. In a real cluster, they are files.
     disks: BTreeMap<NodeId, MemoryStore>,
     /// The nodes that nobody polls, as after a power failure.
-    silent: BTreeMap<NodeId, Member>,
+    silent: BTreeMap<NodeId, RunningNode>,
     /// Whether changes of state are printed, and the last line for each node.
     is_verbose: bool,
     shown: BTreeMap<NodeId, String>,
@@ -213,7 +213,7 @@ impl Cluster {
 
     /// The current leader: an elected node that holds a lease.
     pub(crate) fn leader(&self) -> Option<&NodeState> {
-        let mut nodes = self.members.values().map(Member::get_ref);
+        let mut nodes = self.members.values().map(RunningNode::get_ref);
         let leader = nodes.find(|node| node.get_ref().is_leader())?;
         Some(leader.state())
     }
@@ -253,7 +253,7 @@ impl Cluster {
 }
 
 /// Closes a member's sockets before it can send a last message, like a killed process.
-fn kill(mut member: Member) -> Result<(), Failure> {
+fn kill(mut member: RunningNode) -> Result<(), Failure> {
     let id = member.transport().hello().node_id.clone();
     *member.transport_mut() = Mesh::builder(NAME, id).build()?;
     Ok(())

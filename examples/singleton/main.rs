@@ -53,14 +53,14 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Parser)]
 struct Arguments {
     #[command(flatten)]
-    member: Option<member::Member>,
+    member: Option<member::Options>,
     /// Check this file: each token must have one writer, and tokens must never decrease
     #[arg(long, value_name = "PATH", exclusive = true)]
     check: Option<PathBuf>,
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn run(member: member::Member) -> Result<(), Failure> {
+async fn run(member: member::Options) -> Result<(), Failure> {
     member::run(member).await
 }
 

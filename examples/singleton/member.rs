@@ -19,7 +19,7 @@ use super::report::Report;
 
 /// The settings of one member.
 #[derive(Args)]
-pub(crate) struct Member {
+pub(crate) struct Options {
     /// The node's name, unique in the cluster
     #[arg(long)]
     id: NodeId,
@@ -75,7 +75,7 @@ impl FromStr for Peer {
 /// The cluster's name. Nodes of another cluster are refused if they dial the wrong port.
 const CLUSTER: &str = "singleton";
 
-impl Member {
+impl Options {
     fn node(&self) -> Result<(TinyRaft, FileStore), Failure> {
         let path = self.data.join(format!("{}.vote", self.id));
         let (store, saved) = FileStore::open(path, self.id.clone(), CLUSTER)?;
@@ -109,7 +109,7 @@ impl Member {
 }
 
 /// Runs the node and the job, in this one task, until SIGTERM, Ctrl-C or an error.
-pub(crate) async fn run(member: Member) -> Result<(), Failure> {
+pub(crate) async fn run(member: Options) -> Result<(), Failure> {
     let (node, store) = member.node()?;
     let leadership = node.leadership();
     let term = node.state().term();

@@ -10,7 +10,7 @@ use crate::message::{Message, Payload, Queueing};
 
 /// An item on a connection between two nodes: a message, or a keep-alive.
 ///
-/// [`FrameCodec`] reads and writes frames. They implement serde's traits, so a codec of your own can carry them, too.
+/// [`FrameCodec`] reads and writes frames. They implement serde's traits if their messages do, so a codec of your own can carry them, too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Frame<M = Message> {

@@ -54,7 +54,8 @@ pin_project! {
     ///   starves neither the other `forward` nor other tasks.
     /// - **Close.** `forward` closes the sink when the node has ended. That sends the last messages, closes the transport, and then
     ///   ends the stream. A transport of your own that accepts nothing can delay the close, so use a timeout. The stream also ends if the
-    ///   transport's stream does, and `forward` then stops the node.
+    ///   transport's stream does, and `forward` then stops the node. `stream::select` hides that end for as long as its other stream
+    ///   goes on, which matters only for a transport that ends by itself. A `Mesh` never does.
     /// - **Cancel safety.** `next()`, `send()` and `close()` can be dropped at any await point.
     ///
     /// [`Over`](crate::Over) does two more things. It hands leadership over when it is dropped, whereas after dropped `forward`s the other

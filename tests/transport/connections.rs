@@ -16,6 +16,7 @@ use streamraft::{Config, MembershipVersion, MessageKind, TinyRaft};
 use support::PATIENCE;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::net::TcpStream;
+use tokio::task::coop;
 use tokio::time::{Instant, advance, timeout};
 use tokio_util::codec::{Decoder, Encoder, Framed, LengthDelimitedCodec};
 
@@ -238,6 +239,54 @@ async fn a_close_sends_what_waits_and_gives_up_on_a_peer_that_does_not_answer() 
     assert_eq!(since.elapsed().as_secs(), 2);
     let again = Pin::new(&mut transport).poll_close_unpin(&mut futures_test::task::noop_context());
     assert_eq!(again, Poll::Ready(Ok(())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_peers_with_crossing_dials_close_together_without_waiting() {
+    let ((to_a, mut a), (to_b, mut b)) = (transport(), transport());
+    let ((a1, b1), (a2, b2)) = (sockets(), sockets());
+    for (at_a, at_b) in [(a1, b2), (a2, b1)] {
+        to_a.0.unbounded_send((2, at_a)).unwrap();
+        to_b.0.unbounded_send((1, at_b)).unwrap();
+    }
+    assert!(ready(&mut a).is_none() && ready(&mut b).is_none());
+    let since = Instant::now();
+    let (Ok(()), Ok(())) = tokio::join!(a.close(), b.close());
+    assert_eq!(since.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_connection_still_delivers_what_it_has_taken() {
+    let (dialler, mut transport) = transport();
+    let mut old = dialler.connect(2);
+    assert!(ready(&mut transport).is_none());
+    // More than the socket takes, and less than the buffer of its codec.
+    for round in 0..30 {
+        transport.send((2, heartbeat(round))).await.unwrap();
+    }
+    let mut frames = arrived(&mut old);
+    assert!(frames.len() < 30);
+    let _new = dialler.connect(2);
+    for _ in 0..10 {
+        assert!(ready(&mut transport).is_none());
+        frames.extend(arrived(&mut old));
+    }
+    assert_eq!(frames.len(), 30);
+}
+
+/// A tokio socket seems empty to a task that has used up its budget.
+#[tokio::test(start_paused = true)]
+async fn a_busy_task_gets_the_last_message_of_a_peer_before_a_failed_write() {
+    let (dialler, mut transport) = transport();
+    let mut peer = dialler.connect(2);
+    assert!(ready(&mut transport).is_none());
+    peer.send(Frame::Message(heartbeat(1))).await.unwrap();
+    drop(peer);
+    transport.send((2, heartbeat(2))).await.unwrap();
+    while coop::has_budget_remaining() {
+        coop::consume_budget().await;
+    }
+    assert_eq!(next(&mut transport).await.unwrap(), (2, heartbeat(1)));
 }
 
 /// A codec that shares no code with this crate.

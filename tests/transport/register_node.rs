@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures::prelude::*;
 use streamraft::codec::MessageCodec;
 use streamraft::register_election::{Message, ReplicaId};
-use streamraft::transport::{Contacts, Mesh};
+use streamraft::transport::{Contacts, Mesh, MeshBuilder};
 use streamraft::{
     Command, Error, MsgRouter, RegisterMessage, RegisterNode, Replica, ReplicaConfig,
 };
@@ -72,13 +72,64 @@ async fn the_contacts_name_the_leader_and_its_secret_before_any_message_leaves()
     assert!(bytes.is_empty());
 }
 
-#[tokio::test]
-async fn any_mesh_dials_the_contacts_and_keeps_a_former_one_until_it_disconnects() {
-    let id = |name: &str| ReplicaId {
+fn id(name: &str) -> ReplicaId {
+    ReplicaId {
         id: name.parse().unwrap(),
         address: name.into(),
+    }
+}
+
+fn mesh(name: &str) -> MeshBuilder<ReplicaId, RegisterMessage> {
+    Mesh::builder("orders", id(name)).carrying()
+}
+
+/// The contacts of the node `a`.
+fn contacts(peers: &[(&str, &str)]) -> (ReplicaId, RegisterMessage) {
+    let mut contacts = Contacts::default();
+    let peers = peers.iter().map(|&(name, at)| (id(name), at.into()));
+    contacts.peers.extend(peers);
+    (id("a"), RegisterMessage::Contacts(contacts))
+}
+
+/// The report tells a leader that a former standby has exited, so that its shares move at once.
+#[tokio::test]
+async fn the_end_of_a_connection_with_a_former_contact_reaches_the_node() {
+    let mut here = mesh("a").build().unwrap();
+    let mut there = mesh("b").listen("127.0.0.1:0").build().unwrap();
+    let address = there.local_addr().unwrap().to_string();
+    here.send(contacts(&[("b", &address)])).await.unwrap();
+    let hello = RegisterMessage::Election(Message::Hello);
+    here.send((id("b"), hello.clone())).await.unwrap();
+    let echo = async {
+        let received = there.next().await.unwrap().unwrap();
+        there.send(received).await.unwrap();
     };
-    let mesh = |name| Mesh::builder("orders", id(name)).carrying::<RegisterMessage>();
+    let (answer, ()) = timeout(PATIENCE, future::join(here.next(), echo))
+        .await
+        .unwrap();
+    assert_eq!(answer.unwrap().unwrap(), (id("b"), hello));
+
+    here.send(contacts(&[])).await.unwrap();
+    drop(there);
+    let report = timeout(PATIENCE, here.try_next()).await.unwrap().unwrap();
+    assert_eq!(report, Some((id("b"), RegisterMessage::Disconnected)));
+    assert!(here.next().now_or_never().is_none());
+    assert_eq!(here.peers().count(), 0);
+}
+
+#[tokio::test]
+async fn a_mesh_follows_a_contact_to_its_new_address() {
+    // Nothing is dialled, because the stream is never polled.
+    let mut mesh = mesh("a").build().unwrap();
+    for address in ["127.0.0.1:1", "127.0.0.1:2"] {
+        mesh.send(contacts(&[("b", address)])).await.unwrap();
+        let known: Vec<_> = mesh.peers().map(|(_, at)| at.to_string()).collect();
+        assert_eq!(known, [address]);
+    }
+}
+
+#[tokio::test]
+async fn any_mesh_dials_the_contacts_and_keeps_a_former_one_until_it_disconnects() {
     let mut here = mesh("a").build().unwrap();
     let mut there = Some(mesh("b").listen("127.0.0.1:0").build().unwrap());
     let address = there.as_ref().unwrap().local_addr().unwrap().to_string();

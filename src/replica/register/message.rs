@@ -15,7 +15,7 @@ pub enum RegisterMessage {
     /// A message to or from another replica.
     Election(Message<ReplicaId>),
     /// From the node to its own transport: whom to dial, and which secrets to accept. The node addresses it to its own id after every
-    /// change. It is never sent.
+    /// change. It is never sent, and never repeated. A sink that fails may lose it, so read it from the node's stream, with `inspect`.
     Contacts(Contacts<ReplicaId>),
     /// From the transport to its own node: the connection with this peer has ended. It is never sent. The report is only a hint, which
     /// speeds up a failover if the leader ran on the same host.

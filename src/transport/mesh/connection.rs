@@ -17,7 +17,7 @@ use futures_core::Stream;
 use futures_sink::Sink;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::task::coop::unconstrained;
+use tokio::task::coop::{has_budget_remaining, unconstrained};
 
 use super::error::MeshError;
 use super::handshake::FramedSocket;
@@ -315,6 +315,11 @@ impl<M: Wire> ConnectionSlot<M> {
                     connection.proof = message.disconnected(true);
                 }
                 return Poll::Ready(Ok(message));
+            }
+            // A tokio socket seems empty to a task that has used up its budget.
+            (Poll::Pending, Err(error)) if !has_budget_remaining() => {
+                connection.fail(error, cx);
+                return Poll::Pending;
             }
             (Poll::Ready(Err(None)), _) => MeshError::Closed { peer: peer() },
             (Poll::Ready(Err(Some(source))), _) | (Poll::Pending, Err(source)) => {

@@ -3,7 +3,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Mesh;
+use super::peer::MeshPeer;
+use super::{Mesh, PeerAddr};
 use crate::codec::Wire;
 use crate::id::Id;
 use crate::message::Contacts;
@@ -23,22 +24,24 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
         self.former_contacts = former.cloned().collect();
         self.remove_former_contacts();
         for (id, address) in wanted {
-            if self.peers().all(|(it, _)| it != id) {
-                self.insert_peer(id.clone(), address.to_string());
+            let address = PeerAddr::from(&**address);
+            if self.peers.get(id).and_then(MeshPeer::addr) != Some(&address) {
+                self.insert_peer(id.clone(), address);
             }
         }
     }
 
     /// A former contact is not dialled again, but keeps a connection that works. A replica that is no longer a standby still follows
-    /// the leader, and would miss heartbeats if the leader closed their connection.
+    /// the leader, and would miss heartbeats if the leader closed their connection. It stays until the node has the report of that
+    /// connection's end, which may prove that its shares are free.
     pub(super) fn remove_former_contacts(&mut self) {
         let peers = &mut self.peers;
         self.former_contacts.retain(|id| {
-            let is_connected = peers.get(id).is_some_and(|it| it.is_connected());
-            if !is_connected {
+            let is_gone = peers.get(id).is_none_or(MeshPeer::is_gone);
+            if is_gone {
                 peers.remove(id);
             }
-            is_connected
+            !is_gone
         });
     }
 }

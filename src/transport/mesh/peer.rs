@@ -406,10 +406,12 @@ impl<I, M: Payload> MeshPeer<I, M> {
 
     /// Whether this is a stranger without a connection. Nobody could dial it.
     pub(super) fn is_forgotten(&self) -> bool {
-        self.addr.is_none()
-            && !self.is_connected()
-            && self.second.is_none()
-            && self.report.is_none()
+        self.addr.is_none() && self.is_gone()
+    }
+
+    /// Whether the peer has no connection, and the node has been told so.
+    pub(super) fn is_gone(&self) -> bool {
+        !self.is_connected() && self.second.is_none() && self.report.is_none()
     }
 
     /// Restarts the idle timeout, because nobody has polled the mesh until now.

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 use futures_sink::Sink;
+use tokio::task::coop::has_budget_remaining;
 
 use crate::codec::{Frame, Wire};
 use crate::transport::outgoing::ROUNDS;
@@ -109,6 +110,18 @@ impl<S, E> Connection<S, E> {
         Poll::Ready(())
     }
 
+    /// Flushes and closes the sink. `false`: that has failed.
+    fn poll_close_sink<M>(&mut self, cx: &mut Context<'_>) -> Poll<bool>
+    where
+        S: Sink<Frame<M>, Error = E> + Unpin,
+    {
+        if !self.is_closed {
+            self.is_closed = ready!(Pin::new(&mut self.socket).poll_close(cx)).is_ok();
+            self.keep_alive = KeepAlive::Sent;
+        }
+        Poll::Ready(self.is_closed)
+    }
+
     fn poll_message<M>(&mut self, cx: &mut Context<'_>) -> Poll<Result<M, End<E>>>
     where
         S: Stream<Item = Result<Frame<M>, E>> + Sink<Frame<M>, Error = E> + Unpin,
@@ -125,6 +138,8 @@ impl<S, E> Connection<S, E> {
                 }
                 Poll::Ready(Some(Err(error))) => End::Broken(error),
                 Poll::Ready(None) => End::Closed,
+                // A tokio socket seems empty to a task that has used up its budget.
+                Poll::Pending if self.send_error.is_some() && !has_budget_remaining() => break,
                 Poll::Pending => match self.send_error.take() {
                     Some(error) => End::Broken(error),
                     // The first tick may have come right after the last frame, so it does not count.
@@ -155,6 +170,10 @@ where
 
     /// Sends on this connection from now on. Of three connections, the oldest is dropped.
     pub(super) fn add(&mut self, socket: S) {
+        // The old connection may have messages in its buffer, which would otherwise wait for its next keep-alive.
+        if self.newest.keep_alive == KeepAlive::Sent {
+            self.newest.keep_alive = KeepAlive::Unflushed;
+        }
         self.previous = Some(std::mem::replace(&mut self.newest, Connection::new(socket)));
     }
 
@@ -214,12 +233,13 @@ where
     /// Ready when the peer has closed the connection too. Dropping a TCP socket with unread bytes resets the connection, and the peer
     /// could lose the last messages.
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        // After crossing dials, a peer that is closing too waits for the end of our previous connection. We do not wait for that
+        // connection, because it may be dead.
+        self.previous
+            .take_if(|it| it.poll_close_sink(cx) == Poll::Ready(false));
         let connection = &mut self.newest;
-        if !connection.is_closed {
-            if ready!(Pin::new(&mut connection.socket).poll_close(cx)).is_err() {
-                return Poll::Ready(Ok(()));
-            }
-            (connection.is_closed, connection.keep_alive) = (true, KeepAlive::Sent);
+        if !ready!(connection.poll_close_sink(cx)) {
+            return Poll::Ready(Ok(()));
         }
         for _ in 0..ROUNDS {
             if ready!(connection.poll_message(cx)).is_err() {

@@ -6,6 +6,7 @@ use futures::{TryStreamExt, stream};
 use streamraft::transport::PeerAddr;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::task::coop;
 
 use crate::mesh::net::*;
 
@@ -90,6 +91,21 @@ async fn meshes_connect_over_pipes_and_disconnect_when_one_closes() {
         net.0[0].mesh.stats().unreachable > unreachable
     })
     .await;
+}
+
+/// A tokio socket seems empty to a task that has used up its budget.
+#[tokio::test(start_paused = true)]
+async fn a_busy_task_gets_the_last_message_of_a_peer_before_a_failed_write() {
+    let mut net = net([plain(1).peer(2, "the other one"), plain(2)], Pipes::pair());
+    net.until("a connection", Net::all_connected).await;
+    let (mut gone, mut mesh) = (net.0.remove(1).mesh, net.0.remove(0).mesh);
+    gone.send((1, heartbeat(1))).await.unwrap();
+    drop(gone);
+    mesh.send((2, heartbeat(2))).await.unwrap();
+    while coop::has_budget_remaining() {
+        coop::consume_budget().await;
+    }
+    assert_eq!(mesh.try_next().await.unwrap(), Some((2, heartbeat(1))));
 }
 
 #[tokio::test]

@@ -9,6 +9,8 @@ mod address;
 mod config;
 mod error;
 mod handle;
+// Hidden here and not at the type, because rustdoc omits `Send` and `Unpin` for a hidden type, and `.ci/interface` checks them.
+#[doc(hidden)]
 mod member;
 #[cfg(feature = "metrics")]
 mod metrics;

@@ -21,7 +21,6 @@ use crate::store::{Durable, FileStore};
 use crate::transport::Mesh;
 use crate::witness::Witnessed;
 
-#[doc(hidden)]
 #[derive(Debug)]
 #[must_use = "a replica does nothing unless it is polled"]
 pub struct Member(Box<Service<PeersBackend>>);
@@ -72,7 +71,6 @@ impl Member {
     }
 }
 
-#[doc(hidden)]
 impl From<Member> for Replica {
     fn from(member: Member) -> Self {
         Self(member.0)

@@ -71,6 +71,7 @@ impl Member {
     }
 }
 
+#[doc(hidden)]
 impl From<Member> for Replica {
     fn from(member: Member) -> Self {
         Self(member.0)

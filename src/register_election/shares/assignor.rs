@@ -476,6 +476,19 @@ mod tests {
         assert_eq!(assignor.shares[0].owner, Owner::Nobody);
     }
 
+    /// The replica has seen an earlier assignment, and the one that adds the share is still under way.
+    #[test]
+    fn an_ack_frees_a_share_only_after_the_assignment_that_added_it() {
+        let mut assignor = assignor();
+        ack(&mut assignor, 9, 1, (2, 0), &[]);
+        let earlier = assignor.assignment(&9);
+        assignor.shares[0].give(9);
+        assignor.workers.get_mut(&9).unwrap().has_changes = true;
+        assignor.assignment(&9);
+        ack(&mut assignor, 9, 2, earlier.token, &[]);
+        assert_eq!(assignor.shares[0].owner, Owner::Replica(9));
+    }
+
     /// The replica's first ack is delayed until after the one that shows the share.
     #[test]
     fn a_delayed_ack_frees_nothing() {

@@ -75,7 +75,11 @@ impl RegisterNode {
 
     fn warn_of_outage(&mut self) {
         let Some(deadline) = self.election.outage_deadline() else {
-            self.log.outage_at = None;
+            if self.log.outage_at.take().is_some() && self.state.lease.is_none() {
+                tracing::warn!(
+                    "the job has stopped here, because the lease has ended during an outage of the register"
+                );
+            }
             return;
         };
         let time = now();

@@ -126,7 +126,7 @@ impl<I: Id> Election<I> {
         match (input, &mut self.shares) {
             (Input::Message(from, message), _) => self.receive(now, from, message),
             (Input::Done(number, outcome), _) if number == self.register.operation_number() => {
-                self.finish_operation(now, outcome)
+                self.finish_operation(now, outcome);
             }
             (Input::SetFit(is_fit), _) => self.fitness.is_fit = is_fit,
             (Input::SetJobFit(is_fit), _) => self.fitness.is_job_fit = is_fit,
@@ -136,12 +136,12 @@ impl<I: Id> Election<I> {
             (Input::WorkDone, _) => self.on_work_done(now),
             (Input::LeaseSeenToEnd, _) => self.end_lease(now),
             (Input::RaiseMark(name, value), _) => {
-                self.watermarks.raise(name, value, self.register.record())
+                self.watermarks.raise(name, value, self.register.record());
             }
             (Input::SetUnfitShares(numbers), Some(shares)) => shares.set_unfit(&numbers),
             (Input::SharesDone(done), Some(shares)) => shares.release(&done),
             (Input::FinishShares(numbers), Some(shares)) => {
-                shares.drain(now, &self.settings, numbers)
+                shares.drain(now, &self.settings, numbers);
             }
             (Input::SetUnfitShares(_) | Input::SharesDone(_) | Input::FinishShares(_), None)
             | (Input::Done(..) | Input::Guest(..), _) => {}

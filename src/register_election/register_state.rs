@@ -189,7 +189,7 @@ impl<I: Id> RegisterState<I> {
     pub(super) fn roll_back(
         &mut self,
         now: Timestamp,
-        found: Arc<VersionedRecord<I>>,
+        found: &Arc<VersionedRecord<I>>,
         has_lease: bool,
     ) {
         self.pending
@@ -197,13 +197,13 @@ impl<I: Id> RegisterState<I> {
         match &mut self.known {
             // No other replica can have led while this lease runs. So this leader keeps its record, and its next write restores it.
             Some((known, _)) if has_lease => {
-                Arc::make_mut(known).version.clone_from(&found.version)
+                Arc::make_mut(known).version.clone_from(&found.version);
             }
             Some((known, _)) if known.version == found.version => {}
             known => {
                 // A leader that is cut off from the register keeps sending the lost record. If that counted as news, this replica would
                 // restart its wait with each heartbeat. So the newest rank moves past the lost record.
-                let lost = known.replace((Arc::clone(&found), now));
+                let lost = known.replace((Arc::clone(found), now));
                 let lost = lost.filter(|(lost, _)| !lost.record.passes_to(&found.record));
                 let was_newest = lost.is_some_and(|(lost, _)| lost.record.rank() == self.newest);
                 self.newest.1 += u64::from(was_newest);

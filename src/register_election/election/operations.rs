@@ -72,7 +72,8 @@ impl<I: Id> Election<I> {
                 if !self.leader.has_lease() {
                     self.secrets.add(&found.record);
                 }
-                self.register.roll_back(now, found, self.leader.has_lease());
+                self.register
+                    .roll_back(now, &found, self.leader.has_lease());
             }
         }
         if let Some(token) = read_token {

@@ -81,7 +81,7 @@ impl<I: Id> Election<I> {
                 self.claims.add_successor(I::clone(&successor));
             }
             Message::Order(assignment) if self.follows(&from) => {
-                self.on_assignment(now, &from, &assignment)
+                self.on_assignment(now, &from, &assignment);
             }
             Message::Report(ack) => {
                 if let Some(shares) = &mut self.shares {
@@ -92,7 +92,7 @@ impl<I: Id> Election<I> {
             Message::RequestWrite(token, number)
                 if self.leads() && (token, number) == self.register.newest() =>
             {
-                self.leader.request_write()
+                self.leader.request_write();
             }
             Message::CheckRegister if self.is_named(&from) => self.on_check_register(now, from),
             Message::RegisterChecked(round) => {

@@ -60,7 +60,7 @@
 //!   write asks for `synchronous_commit`, whatever the server's default is. A commit that is cancelled while it waits for the standby
 //!   counts as failed, and its writer does not read it back until the standby has it.
 //! - **Exclude the table from migration tools** that drop unknown tables. If it is dropped anyway, a starting replica sees by their
-//!   connections that others still run, and waits 30 s. It cannot see them while they are disconnected, or once a transaction pooler has
+//!   connections that others still run, and waits for one lifetime. It cannot see them while they are disconnected, or once a transaction pooler has
 //!   closed the server connections that they used. It then leads at once, beside the old leader. To reset a service, delete its row.
 //! - **Only the leader and its up to three standbys keep a connection**, and a few more while operations hang. Other replicas close
 //!   theirs a second after each use. A successor that is no standby connects while the leader stops, so a login that takes more than

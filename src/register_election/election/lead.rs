@@ -101,7 +101,9 @@ impl<I: Id> Election<I> {
             },
         });
         let released_at = self.leader.released_at();
-        let is_last = self.shutdown.is_requested() && successor.is_none();
+        // New replicas are no successors before this leader has written. If it cannot write, they must still be able to take over.
+        let is_last =
+            successor.is_none() && (self.shutdown.is_requested() || self.register.is_failing());
         // Without secrets, the transport may admit replicas of 0.1.1, which do not know this message.
         let named = successor.filter(|_| self.is_leaving() && !self.secrets().is_empty());
         let checks_standbys = self.should_check_standbys(now);
@@ -260,8 +262,8 @@ impl<I: Id> Election<I> {
         let is_outranked = successor.is_some_and(|it| {
             it.standing().merit() > own_merit && it.is_steady(now, &self.settings)
         });
-        let has_lost_register = successor
-            .is_some_and(|it| self.can_write_instead(now, it) || self.blocks_standbys(now, record));
+        let has_lost_register = successor.is_some_and(|it| self.can_write_instead(now, it))
+            || self.blocks_others(now, record);
         is_stopping
             || has_lost_register
             || has_stale_token

@@ -39,7 +39,9 @@ impl<I: Id> Election<I> {
         let record = &known.record;
         let is_standby =
             record.rank() >= self.register.newest() && record.members.contains(&self.me);
+        // An unfit standby would not get the lead, and its writes could make all those of a fit one conflict.
         if !is_standby
+            || !self.fitness.is_fit_to_lead()
             || !self
                 .write_check
                 .poll_write(now, record.token, self.outage_grace() / 3)
@@ -73,19 +75,25 @@ impl<I: Id> Election<I> {
     }
 
     /// Whether this leader has no lease, cannot get one without the register, and keeps others from taking over by its heartbeats.
-    pub(super) fn blocks_standbys(&self, now: Timestamp, record: &Record<I>) -> bool {
-        let Some(since) = self
+    pub(super) fn blocks_others(&self, now: Timestamp, record: &Record<I>) -> bool {
+        let Some((since, failing_since)) = self
             .leader
             .without_lease_since()
-            .filter(|_| self.register.is_failing())
+            .zip(self.register.failing_since())
         else {
             return false;
         };
-        // The lease may resume when a stalled standby answers again. That is worth waiting for only if the others can say when they could lead.
+        // The lease resumes if a stalled standby answers again. Waiting for that is right only if the other standbys can say when they
+        // could lead. One of 0.1.2 cannot: it keeps answering heartbeats, but never the question that comes with them.
+        let asked_at = failing_since + self.outage_grace() + self.settings.promise();
         let gives_no_evidence = |id| {
-            self.peers
+            let peer = self
+                .peers
                 .get(id)
-                .is_some_and(|it| !it.write_evidence().has_replied())
+                .filter(|it| it.is_steady(now, &self.settings));
+            peer.is_some_and(|it| {
+                it.answered().sent_at >= asked_at && !it.write_evidence().has_replied()
+            })
         };
         let has_waited = since + self.outage_grace() * 2 <= now;
         let has_expired = self.record_deadline().is_some_and(|at| at <= now);

@@ -159,7 +159,7 @@ fn a_leader_does_not_hand_over_to_an_unfit_standby_while_it_has_a_lease() {
     world.tell(world.another(), Input::SetFit(false));
     world.cut_off.insert(world.leader());
     world.run(60_000);
-    assert_eq!(world.leases.len(), 1);
+    assert_eq!((world.leases.len(), world.writes), (1, 0));
 }
 
 /// Standbys of 0.1.2 ignore the leader's question.
@@ -186,17 +186,30 @@ fn a_leader_without_a_lease_blocks_no_standby_that_gives_no_evidence() {
     }
 }
 
+/// It stalls either before the leader has asked it for evidence, or afterwards.
 #[test]
 fn a_standby_that_stalls_during_an_outage_ends_the_lease_only_until_it_answers_again() {
-    let mut world = World::with_lifetime(3, 0, ms(MINUTES));
-    world.is_away = true;
-    world.run(20_000);
-    let id = world.another();
-    let stalled = world.replicas.remove(&id).expect("it runs");
-    world.run(15_000);
-    world.replicas.insert(id, stalled);
-    world.run(3_000);
-    assert_eq!(world.leases.len(), 2, "the lease has resumed");
+    for stalls_after in [0, 20_000] {
+        let mut world = World::with_lifetime(3, 0, ms(MINUTES));
+        world.is_away = true;
+        world.run(stalls_after);
+        let id = world.another();
+        let stalled = world.replicas.remove(&id).expect("it runs");
+        world.run(25_000);
+        world.replicas.insert(id, stalled);
+        world.run(3_000);
+        assert_eq!(world.leases.len(), 2, "the lease has resumed");
+    }
+}
+
+#[test]
+fn a_lone_leader_without_a_lease_does_not_block_a_newcomer() {
+    let mut world = World::with_lifetime(1, 0, ms(MINUTES));
+    world.cut_off.insert(1);
+    world.run(MINUTES);
+    let newcomer = world.start(0);
+    world.run(500);
+    assert_eq!(world.leader(), newcomer);
 }
 
 #[test]

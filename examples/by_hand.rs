@@ -16,7 +16,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// After so many jobs, a leader resigns.
+/// A leader resigns after this many jobs.
 const JOBS_PER_TERM: u32 = 3;
 
 enum Event {

@@ -398,8 +398,8 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_address_is_refused_with_the_cure_and_without_its_password() {
-        for (address, cure) in [
+    fn a_wrong_address_is_refused_with_the_remedy_and_without_its_password() {
+        for (address, remedy) in [
             ("", "write file:/tmp/orders"),
             ("secret", "write file:/tmp/orders"),
             ("redis://user:secret@host", "write file:/tmp/orders"),
@@ -410,7 +410,7 @@ mod tests {
             ("postgres://user:secret@host/orders", "--features postgres"),
         ] {
             let error = open(address, "orders").unwrap_err().to_string();
-            assert!(error.contains(cure), "{address}: {error}");
+            assert!(error.contains(remedy), "{address}: {error}");
             assert!(!error.contains("secret"), "{error}");
         }
     }

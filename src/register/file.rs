@@ -122,7 +122,7 @@ impl Lane {
 
 fn failed(path: &Path, error: &io::Error) -> RegisterError {
     let folder = path.parent().unwrap_or(path);
-    let cure = match error.kind() {
+    let remedy = match error.kind() {
         ErrorKind::NotFound => format!(": create the folder {}", folder.display()),
         ErrorKind::PermissionDenied => format!(
             ": let this user write to the folder {} and its files",
@@ -132,7 +132,7 @@ fn failed(path: &Path, error: &io::Error) -> RegisterError {
     };
     RegisterError::about(
         "the register ",
-        format!("{}: {error}{cure}", path.display()),
+        format!("{}: {error}{remedy}", path.display()),
     )
 }
 

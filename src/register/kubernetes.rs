@@ -170,8 +170,8 @@ impl Kubernetes {
         if status.is_success() || matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
             self.allowed.fetch_or(verb, Relaxed);
         } else if status == StatusCode::FORBIDDEN && self.allowed.load(Relaxed) & verb != 0 {
-            let cure = "this was allowed before, so the API server may be starting; if it lasts, look for a change of the pod's role";
-            return Err(self.explain(&reason(status, &answer), cure));
+            let remedy = "this was allowed before, so the API server may be starting; if it lasts, look for a change of the pod's role";
+            return Err(self.explain(&reason(status, &answer), remedy));
         } else if let Some(pause) = pause {
             let error = self.refused(status, &answer).to_string();
             self.pause.store(Some(Arc::new((now() + pause, error))));
@@ -213,7 +213,7 @@ impl Kubernetes {
 
     fn refused(&self, status: StatusCode, answer: &Value) -> RegisterError {
         let namespace = &self.namespace;
-        let cure = match status {
+        let remedy = match status {
             StatusCode::UNAUTHORIZED => "check the service account of the pod".to_owned(),
             StatusCode::FORBIDDEN => format!(
                 "give the service account of the pod a role with the verbs get, create and update on leases.coordination.k8s.io \
@@ -222,15 +222,15 @@ impl Kubernetes {
             StatusCode::NOT_FOUND => format!("create the namespace {namespace}"),
             _ => String::new(),
         };
-        self.explain(&reason(status, answer), &cure)
+        self.explain(&reason(status, answer), &remedy)
     }
 
-    fn explain(&self, text: &str, cure: &str) -> RegisterError {
+    fn explain(&self, text: &str, remedy: &str) -> RegisterError {
         let (namespace, name) = (&self.namespace, &self.name);
         let place = format!("the Lease {namespace}/{name}");
-        let detail = match cure {
+        let detail = match remedy {
             "" => format!("{place}: {text}"),
-            cure => format!("{place}: {cure}: {text}"),
+            remedy => format!("{place}: {remedy}: {text}"),
         };
         RegisterError::about("the register in ", detail)
     }
@@ -278,8 +278,8 @@ impl Register for Kubernetes {
         if let Some((name, _)) = others.holder.filter(|_| names_leader) {
             let name = Others::quote(&name);
             let text = format!("{name} holds this Lease, and {ANNOTATION} does not name it");
-            let cure = "if another program uses it, choose another name for the Lease";
-            return Err(self.explain(&text, cure));
+            let remedy = "if another program uses it, choose another name for the Lease";
+            return Err(self.explain(&text, remedy));
         }
         Ok(Some(found))
     }

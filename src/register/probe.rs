@@ -82,7 +82,7 @@ impl Probe {
         self.running.is_some()
     }
 
-    /// The rule that the register breaks, with the cure.
+    /// The rule that the register breaks, with the remedy.
     pub(crate) fn broken_rule(&self) -> Option<&'static str> {
         match self.step {
             Step::Broken(rule) => Some(rule),

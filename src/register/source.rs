@@ -83,12 +83,12 @@ fn read(path: &Path) -> Result<String, String> {
     // The address itself may have been given in place of the path.
     let shown = path.to_str().filter(|it| !it.contains(['@', '=', ':']));
     let shown = shown.unwrap_or("the file");
-    let cure = "name a file that contains only the address of the register";
+    let remedy = "name a file that contains only the address of the register";
     let mut text = String::new();
     match File::open(path).and_then(|it| it.take(MAX_FILE_LEN).read_to_string(&mut text)) {
-        Err(error) => Err(format!("cannot read {shown}: {error}: {cure}")),
-        Ok(len) if len as u64 == MAX_FILE_LEN => Err(format!("{shown} is too long: {cure}")),
-        Ok(_) if tidy(&text).is_empty() => Err(format!("{shown} is empty: {cure}")),
+        Err(error) => Err(format!("cannot read {shown}: {error}: {remedy}")),
+        Ok(len) if len as u64 == MAX_FILE_LEN => Err(format!("{shown} is too long: {remedy}")),
+        Ok(_) if tidy(&text).is_empty() => Err(format!("{shown} is empty: {remedy}")),
         Ok(_) => Ok(tidy(&text).to_owned()),
     }
 }

@@ -114,7 +114,7 @@ impl<I: Id + DeserializeOwned> Record<I> {
         let record = decode(service, lifetime, value).map_err(RegisterError::new)?;
         Ok(record.unwrap_or_else(|| {
             tracing::warn!(
-                "the register: somebody has changed its value by hand, so nobody trusts it. The leader writes it anew, or a new one does in {lifetime:?}"
+                "the register: somebody has changed its value by hand, so it is ignored. The leader restores it, or a new leader replaces it in {lifetime:?}"
             );
             Self::first(false, lifetime)
         }))

@@ -1,4 +1,4 @@
-//! The text of a failed operation, and its cure.
+//! The text of a failed operation, and its remedy.
 //!
 //! A replica logs an error again only if its text has changed. So the text holds no time, no id of a request, and not the method.
 
@@ -9,7 +9,7 @@ use object_store::client::HttpError;
 
 use crate::register::http::in_full;
 
-/// Parts of an error's text, with their cure. The first match counts.
+/// Parts of an error's text, with their remedy. The first match counts.
 const CURES: &[(&[&str], &str)] = &[
     (
         &["from 169.254.169.254:", "from metadata.google.internal:"],
@@ -71,11 +71,11 @@ const NO_BUCKET: &[&str] = &["NoSuchBucket", "ContainerNotFound", "bucket does n
 const LEASED: &str = "LeaseIdMissing";
 const NEEDS_TLS: &str = "an HTTP request to an HTTPS server";
 
-/// The cure, if one is known, and the cause.
+/// The remedy, if one is known, and the cause.
 pub(super) fn explain(error: &Error) -> String {
     let text = cause(error);
     match CURES.iter().find(|(parts, _)| has_any(&text, parts)) {
-        Some((_, cure)) => format!("{cure}: {text}"),
+        Some((_, remedy)) => format!("{remedy}: {text}"),
         None => text,
     }
 }

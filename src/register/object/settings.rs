@@ -56,13 +56,13 @@ impl Settings {
                 return Err(wrong("a setting has no value: write ?region=eu-central-1"));
             };
             let Ok(key) = name.trim().to_ascii_lowercase().parse::<Key>() else {
-                let cure = match query.contains("&sig=") {
+                let remedy = match query.contains("&sig=") {
                     true => ": put the signature into AZURE_STORAGE_SAS_TOKEN",
                     false => "",
                 };
                 return Err(wrong(match may_be_secret {
-                    true => format!("there is no setting for a name after a credential{cure}"),
-                    false => format!("there is no setting {name:?}{cure}"),
+                    true => format!("there is no setting for a name after a credential{remedy}"),
+                    false => format!("there is no setting {name:?}{remedy}"),
                 }));
             };
             may_be_secret |= is_credential(name) || value.contains("://") && !is_url(value);
@@ -93,17 +93,17 @@ impl Settings {
         self.get(key).and_then(|setting| flag(&setting.value)) == Some(true)
     }
 
-    /// An option of the HTTP client. A wrong value only gets a warning with the cure: the variable may be meant for another client.
+    /// An option of the HTTP client. A wrong value only gets a warning with the remedy: the variable may be meant for another client.
     pub(super) fn option<T>(
         &self,
         key: &str,
-        cure: &str,
+        remedy: &str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Option<T> {
         let setting = self.get(key)?;
         let parsed = parse(&setting.value);
         if parsed.is_none() {
-            setting.ignore(cure);
+            setting.ignore(remedy);
         }
         parsed
     }

@@ -114,17 +114,17 @@ fn without_user<'a>(
     bucket: &'a str,
     address: &str,
 ) -> Result<&'a str, RegisterError> {
-    let cure = "credentials before the bucket have no effect: remove them, and set variables such as AWS_ACCESS_KEY_ID and \
+    let remedy = "credentials before the bucket have no effect: remove them, and set variables such as AWS_ACCESS_KEY_ID and \
         AWS_SECRET_ACCESS_KEY";
     let Some((_, after_colon)) = bucket.split_once(':') else {
         return Ok(bucket);
     };
     match after_colon.rsplit_once('@') {
         Some((_, bucket)) if matches!(scheme, "s3" | "s3a" | "gs") => {
-            tracing::warn!("the address of the object: {cure}");
+            tracing::warn!("the address of the object: {remedy}");
             Ok(bucket)
         }
         None if after_colon.parse::<u16>().is_ok() && !address.contains('@') => Ok(bucket),
-        _ => Err(wrong(cure)),
+        _ => Err(wrong(remedy)),
     }
 }

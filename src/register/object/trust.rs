@@ -30,8 +30,8 @@ pub(super) fn config(settings: &Settings, is_plain: bool) -> Result<ClientConfig
     let named: Vec<_> = bundle.into_iter().chain(proxy).flatten().collect();
     let accepts_all = is_on("allow_invalid_certificates");
     let alone = |text: &str| flag(text).filter(|is_on| !is_on || !named.is_empty());
-    let cure = "write true, and name your own CAs in AWS_CA_BUNDLE";
-    let is_alone = settings.option("disable_system_certificates", cure, alone) == Some(true);
+    let remedy = "write true, and name your own CAs in AWS_CA_BUNDLE";
+    let is_alone = settings.option("disable_system_certificates", remedy, alone) == Some(true);
     let mut roots = match tls::roots(None) {
         Ok(roots) if !is_alone => roots,
         Err(error) if named.is_empty() && !accepts_all && !is_plain => return Err(error),

@@ -1,4 +1,4 @@
-//! Why an operation failed, and the cure.
+//! Why an operation failed, and the remedy.
 
 use std::error::Error as _;
 use std::io;
@@ -19,7 +19,7 @@ const POOLER_LOGIN: &str = "check the user and the password, and the auth_file o
 const POOLER_SERVER: &str =
     "check that pgbouncer reaches Postgres and can log in: its log tells more";
 
-/// A part of an error's text, and the cure. The client's errors have no code, and those of pgbouncer all have the same.
+/// A part of an error's text, and the remedy. The client's errors have no code, and those of pgbouncer all have the same.
 const CURES: &[(&str, &str)] = &[
     (
         "does not support TLS",
@@ -146,9 +146,9 @@ impl Failure {
                 let text =
                     of_server.map_or_else(|| in_full(error), |error| error.message().to_owned());
                 let by_text = CURES.iter().find(|(part, _)| text.contains(part));
-                let by_code = of_server.and_then(|error| cure(error, settings));
-                match by_code.as_deref().or(by_text.map(|(_, cure)| *cure)) {
-                    Some(cure) => format!("{text}: {cure}"),
+                let by_code = of_server.and_then(|error| remedy(error, settings));
+                match by_code.as_deref().or(by_text.map(|(_, remedy)| *remedy)) {
+                    Some(remedy) => format!("{text}: {remedy}"),
                     None => text,
                 }
             }
@@ -163,8 +163,8 @@ pub(super) fn explain(refusals: &[Refusal], settings: &Settings) -> RegisterErro
     RegisterError::about("the register in ", one_line(&format!("Postgres {text}")))
 }
 
-/// The cure for an error of Postgres. A server may translate its messages, but not the routine that has raised one.
-fn cure(error: &DbError, settings: &Settings) -> Option<String> {
+/// The remedy for an error of Postgres. A server may translate its messages, but not the routine that has raised one.
+fn remedy(error: &DbError, settings: &Settings) -> Option<String> {
     let user = settings.config.get_user().unwrap_or("USER");
     let (user, database) = (
         quoted(user),
@@ -174,7 +174,7 @@ fn cure(error: &DbError, settings: &Settings) -> Option<String> {
     let of_database = error.routine() == Some("CheckMyDatabase");
     let has = |part| error.message().contains(part);
     let run = |sql: String| format!("let an administrator run: {sql}");
-    let cure = match *error.code() {
+    let remedy = match *error.code() {
         SqlState::TOO_MANY_CONNECTIONS if of_role || of_database => {
             let (kind, name) = if of_role {
                 ("role", user)
@@ -216,7 +216,7 @@ fn cure(error: &DbError, settings: &Settings) -> Option<String> {
         }
         _ => error.hint()?,
     };
-    Some(cure.to_owned())
+    Some(remedy.to_owned())
 }
 
 /// A name as SQL.

@@ -163,7 +163,7 @@ impl Options {
             let key = plain(&percent_decode_str(name).decode_utf8_lossy());
             if !options
                 .set(&key, value)
-                .map_err(|cure| format!("the option `{name}`: {cure}"))?
+                .map_err(|remedy| format!("the option `{name}`: {remedy}"))?
             {
                 return Err(match may_be_secret {
                     true => "an option is unknown: correct its spelling, or remove it. In a password, write %26 for & and %40 for @".to_owned(),
@@ -175,7 +175,7 @@ impl Options {
         Ok(options)
     }
 
-    /// Returns whether the option is known. The error is a cure.
+    /// Returns whether the option is known. The error is a remedy.
     fn set(&mut self, key: &str, encoded: &str) -> Result<bool, &'static str> {
         let value = percent_decode_str(encoded).decode_utf8_lossy().into_owned();
         let among = |names: &'static str| names.split(' ').find(|name| plain(name) == key);

@@ -150,7 +150,7 @@ impl Verifier {
         verified
     }
 
-    /// The cause and the cure. Some texts of rustls hold the current time, so they would never repeat.
+    /// The cause and the remedy. Some texts of rustls hold the current time, so they would never repeat.
     fn explain(&self, error: Error) -> Error {
         use CertificateError as E;
         let Error::InvalidCertificate(cause) = error else {

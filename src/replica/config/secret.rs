@@ -115,12 +115,12 @@ fn read_file(path: &Path) -> Result<String, String> {
     let exists = |part: &Path| part.file_name().is_some() && part.exists();
     let shown = path.to_str().filter(|_| path.ancestors().any(exists));
     let shown = shown.unwrap_or("the file");
-    let cure = "give the path of a file that contains only the secret";
+    let remedy = "give the path of a file that contains only the secret";
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|it| it.take(MAX_FILE_LEN).read_to_end(&mut bytes));
     match read {
-        Err(error) => Err(format!("cannot read {shown}: {error}: {cure}")),
-        Ok(len) if len as u64 == MAX_FILE_LEN => Err(format!("{shown} is too long: {cure}")),
+        Err(error) => Err(format!("cannot read {shown}: {error}: {remedy}")),
+        Ok(len) if len as u64 == MAX_FILE_LEN => Err(format!("{shown} is too long: {remedy}")),
         Ok(_) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
     }
 }

@@ -117,7 +117,7 @@ fn the_setting_does_not_count_on_a_lease_that_other_programs_use() {
     }
 }
 
-/// Case 20. The leader's writes either do not arrive, or take effect without an answer.
+/// Case 20. The leader's writes either do not arrive, or take effect without an answer. In the second run, its job is slow to drain.
 #[test]
 fn a_leader_that_has_lost_the_register_hands_over_to_the_standby_that_can_write() {
     for loses_answers in [false, true] {
@@ -125,8 +125,8 @@ fn a_leader_that_has_lost_the_register_hands_over_to_the_standby_that_can_write(
         let leader = world.leader();
         let able = world.replicas[&leader].record().expect("it leads").members[1];
         world.cut_off = (1..=6).filter(|id| *id != able).collect();
-        world.loses_answers = loses_answers;
-        world.run(18_000);
+        (world.loses_answers, world.is_job_endless) = (loses_answers, loses_answers);
+        world.run(21_000);
         assert_eq!((world.leader(), world.leases.len()), (able, 2));
         assert!(
             world.longest_without_leader <= ms(20),

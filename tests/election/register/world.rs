@@ -48,6 +48,8 @@ pub(crate) struct World {
     pub(crate) is_away: bool,
     /// The work on a share never ends by itself.
     pub(crate) is_endless: bool,
+    /// Neither does the leader's job.
+    pub(crate) is_job_endless: bool,
     /// Until this time, these messages are lost.
     pub(crate) lost: (Duration, fn(&Message<u8>) -> bool),
     /// Owners are not recorded.
@@ -105,6 +107,7 @@ impl World {
             leases: BTreeMap::new(),
             is_away: false,
             is_endless: false,
+            is_job_endless: false,
             lost: (Duration::ZERO, |_| false),
             is_unseen: shares > 1_000,
             owners: BTreeMap::new(),
@@ -283,7 +286,7 @@ impl World {
         let now = self.start + self.now;
         loop {
             let replica = self.replicas.get_mut(&id).unwrap();
-            if replica.is_draining() {
+            if replica.is_draining() && !self.is_job_endless {
                 replica.handle(now, Input::WorkDone);
             }
             let shares = replica.shares().filter(|it| it.3 && !self.is_endless);

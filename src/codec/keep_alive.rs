@@ -63,7 +63,7 @@ pub(crate) const CLOSING: [u8; 5] = [0, 0, 0, 1, 0xff];
 #[derive(Clone, Debug)]
 pub struct FrameCodec<M = Message> {
     messages: MessageCodec<M>,
-    /// What the two hellos of a mesh's connection have announced.
+    /// The options negotiated in the handshake of a mesh connection.
     #[cfg_attr(
         not(feature = "tcp"),
         expect(dead_code, reason = "only `Mesh` needs it")

@@ -47,7 +47,7 @@ pub(super) struct Postgres {
     state: Mutex<State>,
 }
 
-/// What operations leave for later ones. It is never locked across an `await`.
+/// State that is kept between operations. It is never locked across an `await`.
 struct State {
     /// From the newest valid address.
     settings: Arc<Settings>,

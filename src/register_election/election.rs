@@ -68,7 +68,7 @@ pub struct Election<I> {
     outbox: BTreeMap<(I, Kind), Message<I>>,
 }
 
-/// What the owner has said about this replica's ability to work.
+/// This replica's health and priority, as last set by the application.
 #[derive(Clone, Copy, Debug)]
 struct Fitness {
     is_fit: bool,

@@ -27,7 +27,7 @@ struct InFlight {
     newest_before: Rank,
 }
 
-/// What a finished operation has shown.
+/// The result of a finished operation, compared with the known value.
 pub(super) enum Observed<I> {
     /// A value that is at least as new as all that were known when the read began.
     Current(Arc<VersionedRecord<I>>),

@@ -1,4 +1,4 @@
-//! What the crate's own driver reads and sets, beside the public interface of [`Election`].
+//! Crate-private accessors of [`Election`] for the register node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -62,6 +62,28 @@ fn newcomers_of_one_moment_share_one_write_and_can_succeed_the_leader_within_a_t
     assert!(newcomers.contains(&world.leader()));
 }
 
+/// Case 21. Its request is lost, so nothing shows yet whether its register is a copy.
+#[test]
+fn a_newcomer_gets_no_work_until_it_has_read_a_write() {
+    let mut world = World::new(1, 4);
+    world.run(1_000);
+    world.lost = (Duration::MAX, |it| matches!(it, Message::RequestWrite(..)));
+    let newcomer = world.start(4);
+    world.tell(newcomer, Input::SetPriority(9));
+    world.run(8_000);
+    assert_eq!(
+        (
+            world.leader(),
+            world.standbys().len(),
+            world.loads()[&newcomer]
+        ),
+        (1, 0, 0)
+    );
+    // The leader's next renewal admits it.
+    world.run(8_000);
+    assert_eq!((world.leader(), world.loads()[&newcomer]), (newcomer, 2));
+}
+
 /// A leader of 0.1.2 ignores the request for a write.
 #[test]
 fn a_newcomer_works_for_an_older_leader_until_a_read_lacks_one_of_its_writes() {

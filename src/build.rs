@@ -3,7 +3,7 @@
 //! The pages link to files, so that they work in a repository and in the package:
 //!
 //! ```text
-//! [leases](timing.md#leases)                     crate::guide::timing#leases
+//! [alerts](operations.md#alerts)                 crate::guide::operations#alerts
 //! [`Term::tick`](../leadership/term.rs)          crate::Term::tick
 //! [a round](../leadership/term.rs "Term::tick")  crate::Term::tick
 //! ```
@@ -11,9 +11,25 @@
 use std::path::Path;
 use std::{env, fs, io};
 
+/// The guide, and the reference pages. Each of those is part of the documentation of the `.rs` file with the same name.
+const PAGES: [&str; 12] = [
+    "src/guide",
+    "src/config.md",
+    "src/groups.md",
+    "src/node.md",
+    "src/raft.md",
+    "src/raft/store/disk.md",
+    "src/replica.md",
+    "src/replica/config.md",
+    "src/replica/register/node.md",
+    "src/sim.md",
+    "src/transport.md",
+    "src/witness.md",
+];
+
 fn main() -> io::Result<()> {
     let out = env::var_os("OUT_DIR").ok_or(io::ErrorKind::NotFound)?;
-    for place in ["src/guide", "src/replica/config.md"] {
+    for place in PAGES {
         println!("cargo::rerun-if-changed={place}");
         copy(place, Path::new(&out))?;
     }

@@ -14,8 +14,7 @@ pub(crate) use settings::{MAX_TERM, MAX_TERM_JUMP, Settings, with_witness};
 
 /// The settings of one node. Every setting but the ids has a default that suits a local network.
 ///
-/// [`TinyRaft::new`](crate::TinyRaft::new) checks all settings together, so the order of the calls does not matter. The guide's
-/// chapter on [timing](crate::guide::timing) says how to choose the durations.
+/// [`TinyRaft::new`](crate::TinyRaft::new) checks all settings together, so the order of the calls does not matter.
 ///
 /// ```
 /// use std::time::Duration;
@@ -34,6 +33,8 @@ pub(crate) use settings::{MAX_TERM, MAX_TERM_JUMP, Settings, with_witness};
 /// );
 /// # Ok::<(), streamraft::ConfigError>(())
 /// ```
+///
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/config.md"))]
 #[derive(Clone, Debug, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(deny_unknown_fields))]
@@ -243,7 +244,7 @@ impl<I: Id> Config<I> {
         self
     }
 
-    /// How long [`lease_duration`](Self::lease_duration) may get on a [busy machine or a slow network](crate::guide::timing).
+    /// How long [`lease_duration`](Self::lease_duration) may get on a [busy machine or a slow network](crate::guide::failover).
     /// `leadership_timeout` grows by as much, except for the flush of a log. Values below `lease_duration` or above 1 day count as these.
     ///
     /// Default: 8 s. If you set `lease_duration` or `leadership_timeout`, or change `election_timeout` or `heartbeat_interval`, the
@@ -333,8 +334,8 @@ impl<I: Id> Config<I> {
     /// - A vote counts only from the disk that the cluster knows. A node that lost its disk becomes a learner, catches up, and
     ///   then gets its vote back.
     ///
-    /// A node without a store forgets its cluster and its votes when it stops. The guide's chapter on
-    /// [leadership](crate::guide::leadership#save-the-votes) says what can go wrong then.
+    /// A node without a store forgets its cluster and its votes when it stops. See
+    /// [what can go wrong](crate::TinyRaft#save-the-votes) in that case.
     pub fn restore(mut self, value: impl Into<Option<HardState<I>>>) -> Self {
         self.restore = value.into();
         self.has_store = true;

@@ -10,6 +10,8 @@
 //!
 //! A link heartbeat touches no group, so an idle group costs only memory. When an election is called the next time, it first
 //! learns what its links have heard ([`Election::mark_alive`], [`Election::mark_answered`]).
+//!
+#![doc = include_str!(concat!(env!("OUT_DIR"), "/src/groups.md"))]
 
 mod attachments;
 mod group;

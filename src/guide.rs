@@ -1,30 +1,41 @@
-//! The guide.
+//! The guide to streamraft. Read [`how_it_works`] first: it states the guarantee and defines the terms that the other pages use.
 //!
-//! The examples need `tokio` with its feature `full`, and most of them also the crate `futures`.
+//! The code samples need `tokio` with the feature `full`, and most of them also need the crate `futures`.
+//!
+//! # Write the work
 //!
 //! | I want to | page |
 //! |---|---|
-//! | run with Kubernetes, Postgres or S3 | [`registers`] |
-//! | run with a list of peers | [`production`], [`two_replicas`] |
-//! | set up health checks, deployments, fences and alerts | [`operate`] |
-//! | find out why nobody leads | [`nobody_leads`] |
-//! | run a job at given times, or a program on one machine | [`schedules`], [`programs`] |
-//! | divide queues, tenants or partitions over all replicas | [`shares`] |
-//! | deploy in Kubernetes, or write an operator with kube-rs | [`kubernetes`] |
-//! | survive errors, panics and hangs of a job, end a service cleanly, and test a job | [`jobs`] |
-//! | know what a leader may do, and until when | [`leadership`] |
-//! | add, remove or replace nodes | [`membership`] |
-//! | keep strangers out, and encrypt the connections | [`security`] |
-//! | choose timeouts | [`timing`] |
-//! | know what stays the same between releases | [`updates`] |
-//! | replicate state | [`log`], [`storage`] |
-//! | run thousands of elections in one process | [`groups`] |
-//! | test my service with simulated faults | [`simulation`] |
-//! | compose a node with other streams and sinks | [`compose`] |
-//! | solve a common task, or find the template for a service | [`recipes`] |
-//! | move from tokioraft, tinyraft, a Kubernetes lease, an advisory lock, etcd or openraft | [`moving`] |
-//! | compare the cost with alternatives | [`performance`] |
-//! | contribute, or find the test behind a guarantee | [`contributing`] |
+//! | run a job on the leader only | [`leadership`] |
+//! | handle a job that fails or hangs, shut down cleanly, and test a job | [`jobs`] |
+//! | protect a database from the late writes of a former leader | [`fencing`] |
+//! | run a job at given times | [`schedules`] |
+//! | divide queues, tenants or partitions among all replicas | [`shares`] |
+//! | run any program on one machine at a time | [`programs`] |
+//!
+//! # Deploy and operate
+//!
+//! | I want to | page |
+//! |---|---|
+//! | elect a leader through Kubernetes, Postgres or S3 | [`registers`] |
+//! | deploy to Kubernetes, or write an operator with kube-rs | [`kubernetes`] |
+//! | elect a leader without an external store, and add or remove replicas | [`peer_list`] |
+//! | authenticate replicas and encrypt their connections | [`security`] |
+//! | set up health checks, rolling updates, alerts and metrics | [`operations`] |
+//! | find out why there is no leader | [`troubleshooting`] |
+//! | understand or tune how long a failover takes | [`failover`] |
+//! | compare measurements with the alternatives | [`performance`] |
+//! | migrate from client-go, an advisory lock, etcd, openraft or tokioraft | [`migration`] |
+//!
+//! # Build on the parts
+//!
+//! | I want to | page |
+//! |---|---|
+//! | drive a node as a `Stream` and a `Sink`, over any transport | [`compose`] |
+//! | replicate state with Raft | [`replicated_log`] |
+//! | run thousands of elections in one process | the module `groups` |
+//! | test with simulated faults | the module `sim` |
+//! | change this crate, or find the test behind a guarantee | [`contributing`] |
 
 /// The text of a page, with the links that `src/build.rs` has translated for rustdoc.
 macro_rules! text {
@@ -43,31 +54,32 @@ macro_rules! page {
 }
 
 page!(compose, "tcp", "file");
-page!(groups, "groups");
+page!(failover);
+page!(fencing);
+page!(how_it_works);
 page!(jobs, "tcp", "file");
 page!(kubernetes, "tcp", "file");
 page!(leadership);
-page!(log, "raft");
-page!(membership);
-page!(moving);
-page!(nobody_leads);
-page!(operate, "tcp", "file");
+page!(migration);
+page!(operations, "tcp", "file");
+page!(peer_list, "tcp", "file");
 page!(performance);
-page!(production, "tcp", "file");
 page!(programs, "tcp", "file", "process");
-page!(recipes);
 page!(registers, "tcp", "file");
+page!(replicated_log, "raft");
 page!(schedules, "tcp", "file");
 page!(security, "tcp", "file");
 page!(shares, "tcp", "file");
-page!(simulation, "sim");
-page!(storage, "raft-redb");
-page!(timing);
-page!(two_replicas, "tcp", "file");
-page!(updates);
+page!(troubleshooting);
 
+// The page names of earlier releases.
 #[doc(hidden)]
-pub use registers as anywhere;
+pub use self::{
+    compose as groups, compose as simulation, failover as timing, fencing as recipes,
+    migration as moving, operations as operate, operations as updates, peer_list as membership,
+    peer_list as production, peer_list as two_replicas, registers as anywhere,
+    replicated_log as log, replicated_log as storage, troubleshooting as nobody_leads,
+};
 
 #[doc = text!(contributing)]
 pub mod contributing {

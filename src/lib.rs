@@ -28,7 +28,7 @@
 //! ```
 //!
 //! The settings come from the environment. The replicas share a [register](guide::registers), or have a
-//! [list of each other](guide::production) and a disk.
+//! [list of each other](guide::peer_list) and a disk.
 //!
 //! # A node and two `forward`s
 //!

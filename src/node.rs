@@ -53,6 +53,8 @@ use crate::store::{Durable, VoteStore};
 /// - **Cancel safety.** `next()` and `send()` can be dropped at any await point without loss.
 ///
 /// A node can be created outside a runtime. Polling it needs a tokio runtime with time enabled; without one, tokio panics.
+///
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/node.md"))]
 #[must_use = "a node does nothing unless it is polled"]
 pub struct TinyRaft<I = NodeId> {
     election: Election<I>,

@@ -1,7 +1,7 @@
 //! A replicated log on top of the election (feature `raft`).
 //!
 //! Every node applies the same commands in the same order. A command is committed when a majority of the voters has it
-//! on disk. [The guide](crate::guide::log) explains how to replicate a service's state.
+//! on disk. [The guide](crate::guide::replicated_log) explains how to replicate a service's state.
 //!
 //! | to | use |
 //! |---|---|
@@ -11,6 +11,8 @@
 //! | run each command exactly once | [`Session`] in the client, [`Sessions`] in the state machine |
 //! | store the log | `DiskLog` (feature `raft-redb`), [`MemoryLog`], or your own [`LogStore`] |
 //! | drive a node by hand, without tokio | [`Replication`] |
+//!
+#![doc = include_str!(concat!(env!("OUT_DIR"), "/src/raft.md"))]
 
 mod applied;
 mod applied_index;

@@ -1,7 +1,7 @@
 //! Small values that several processes share: ready ones, and the trait for your own.
 //!
 //! A register holds one value, which changes only by compare-and-swap. Replicas [find each other](crate::guide::registers) through one,
-//! and the third vote of [two replicas](crate::guide::two_replicas) is stored in one. [`open`] chooses a ready one by its address:
+//! and the third vote of [two replicas](crate::guide::peer_list#two-replicas) is stored in one. [`open`] chooses a ready one by its address:
 //!
 //! | address | where the value is | feature |
 //! |---|---|---|
@@ -148,7 +148,7 @@
 //! - **Rights.** The service account needs `get`, `create` and `update` on `leases` in the group `coordination.k8s.io`.
 //! - **A Lease from a manifest**, without that annotation and without a holder, is an empty value. After the Lease was deleted, do not apply
 //!   the manifest again while replicas run.
-//! - **Programs with client-go** can [share the Lease](crate::guide::moving#from-a-kubernetes-lease) with replicas. A witness needs its own.
+//! - **Programs with client-go** can [share the Lease](crate::guide::migration#from-a-kubernetes-lease) with replicas. A witness needs its own.
 //! - **The token and `ca.crt`** are read for each request, so both can change while a replica runs.
 //! - **`Retry-After`** of an overloaded API server is followed for up to 5 s, so that the leader can try again before its lease ends.
 //! - **Outside a cluster**, run `kubectl proxy`, and write `kubernetes://127.0.0.1:8001/namespace/orders`.

@@ -82,6 +82,8 @@ pub use shares::Shares;
 /// A replica spawns no task, but the HTTP client for Kubernetes and object stores does.
 /// As a [`Stream`] a replica gives the states of its node, and as a [`Sink`] it takes [`Command`]s.
 /// [`run`](Self::run) polls it for you. Dropping it stops the node, and a leader hands over.
+///
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica.md"))]
 #[derive(Debug)]
 #[must_use = "a replica does nothing unless it is polled"]
 pub struct Replica(Box<Service>);

@@ -22,7 +22,7 @@
 //! | test a state machine over a replicated log | `LogNode` (feature `raft`) |
 //! | add a rule of your own | [`Invariant`] |
 //!
-//! [The guide](crate::guide::simulation) says how to replay a failure, and lists the rules that are checked.
+#![doc = include_str!(concat!(env!("OUT_DIR"), "/src/sim.md"))]
 
 mod builder;
 mod chart;

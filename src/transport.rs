@@ -14,6 +14,8 @@
 //!
 //! Every transport carries a node's messages, and any other type that implements [`Payload`]. A `Mesh` also needs
 //! `Wire`.
+//!
+#![doc = include_str!(concat!(env!("OUT_DIR"), "/src/transport.md"))]
 
 mod adapter;
 mod backlog;

@@ -53,6 +53,8 @@ pin_project! {
     ///   traced at `WARN`.
     /// - **Wakes.** The register, the timer and the transport wake the task that polled this stream last.
     /// - **Cancel safety.** `next()` and `send()` can be dropped at any await point.
+    ///
+    #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/witness.md"))]
     #[must_use = "a transport does nothing unless it is polled"]
     pub struct Witnessed<T, I = NodeId> {
         #[pin]

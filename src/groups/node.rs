@@ -26,7 +26,7 @@ use crate::state::{HardState, NodeState, Stats};
 ///
 /// Use `Groups` if a process has thousands of shards, queues or partitions, and each needs its own leader. Each group has the
 /// same rules, leases and tokens as a [`TinyRaft`](crate::TinyRaft). The difference is the cost: two nodes share one heartbeat
-/// for all their groups, and an idle group costs only memory. The [guide](crate::guide::groups) explains how.
+/// for all their groups, and an idle group costs only memory. The [module](crate::groups) explains how.
 ///
 /// ```
 /// use futures::StreamExt;

@@ -179,7 +179,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         stream
     }
 
-    /// The [committed entries](Self::applied) for a state machine that knows the [rules](crate::guide::log#change-the-rules) up to `newest`,
+    /// The [committed entries](Self::applied) for a state machine that knows the [rules](crate::guide::replicated_log#change-the-rules) up to `newest`,
     /// and is compared with the other replicas. The example `kv` has such a loop:
     ///
     /// - Pass `newest` to [`SessionLimits::rules`](super::SessionLimits::rules), too.
@@ -192,7 +192,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         stream
     }
 
-    /// The [replicas whose states differ](crate::guide::log#replicas-that-differ), each with the entry at which that was noticed. Only the
+    /// The [replicas whose states differ](crate::guide::replicated_log#replicas-that-differ), each with the entry at which that was noticed. Only the
     /// leader knows them.
     pub fn differing(&self) -> impl Iterator<Item = (&I, u64)> {
         self.surveyor.iter().flat_map(|it| it.survey.differing())

@@ -38,7 +38,7 @@ impl SharedRules {
 }
 
 impl<I: Id> Client<I> {
-    /// Allows the [rules](crate::guide::log#change-the-rules) up to this number, as far as this node knows them. The default is 0, at each
+    /// Allows the [rules](crate::guide::replicated_log#change-the-rules) up to this number, as far as this node knows them. The default is 0, at each
     /// start.
     ///
     /// When all members allow new rules, the leader puts them in force. **Then releases without these rules can no longer run.**
@@ -62,7 +62,7 @@ impl<I: Id> Client<I> {
         self.rules.digest.send_replace(Some((index, digest)));
     }
 
-    /// Whether this node's state is [compared](crate::guide::log#replicas-that-differ) with that of the others. The default is `true`.
+    /// Whether this node's state is [compared](crate::guide::replicated_log#replicas-that-differ) with that of the others. The default is `true`.
     pub fn compare_states(&self, compares: bool) {
         self.rules.skips_digests.store(!compares, SeqCst);
     }

@@ -74,7 +74,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     ///   can become an enum.
     /// - **The node ends** if the future ends first: because an entry or a snapshot is unreadable, `run` has panicked, or the future was
     ///   dropped. The error names the entry.
-    /// - **The replicas are [compared](crate::guide::log#replicas-that-differ).** To change the effect of a command, use
+    /// - **The replicas are [compared](crate::guide::replicated_log#replicas-that-differ).** To change the effect of a command, use
     ///   [`state_machine_with_rules`](Self::state_machine_with_rules).
     pub fn state_machine<T, A, F>(
         &mut self,
@@ -94,7 +94,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
 
     /// A [`state_machine`](Self::state_machine) whose commands can change their effect from one release to the next.
     ///
-    /// `run` gets the number of the [rules](crate::guide::log#change-the-rules) in force, and must know all rules from 0 to `newest`. The number
+    /// `run` gets the number of the [rules](crate::guide::replicated_log#change-the-rules) in force, and must know all rules from 0 to `newest`. The number
     /// rises when all members have called [`Client::allow_rules`], at the same entry on all of them. A node that lacks the rules in force
     /// ends.
     pub fn state_machine_with_rules<T, A, F>(

@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn the_guide_lists_every_invariant() {
-        let guide = include_str!("../guide/simulation.md");
+        let guide = include_str!("../sim.md");
         let is_listed = |name: &str| assert!(guide.contains(&format!("| {name} |")), "{name}");
         of_elections::<Election<u64>>()
             .iter()

@@ -1,4 +1,4 @@
-//! The page "Nobody leads" has one row for each reason that the log can give.
+//! The page "Troubleshooting" has one row for each reason that the log can give.
 
 use crate::{quoted, read};
 
@@ -8,7 +8,7 @@ fn each_reason_has_one_row_and_each_row_one_reason() {
     let source = read("src/no_leader.rs");
     assert!(!source.contains("_ =>"));
     let arms: Vec<&str> = source.split("Self::").skip(1).collect();
-    let page = read("src/guide/nobody_leads.md");
+    let page = read("src/guide/troubleshooting.md");
     let rows = page.lines().filter(|line| line.starts_with("| `"));
     let rows: Vec<&str> = rows.filter_map(|row| quoted(row).next()).collect();
     // A row shows the beginning of a text, with `..` for each value.

@@ -48,7 +48,7 @@ async fn talk(
 
 #[test]
 fn the_recipes_show_the_code_that_is_tested() {
-    let blocks = snippets("src/guide/recipes.md", "");
+    let blocks = snippets("src/guide/fencing.md", "");
     let block = |name| blocks.iter().find(|it| it.contains(name)).expect(name);
     let here = read("tests/docs/recipes.rs");
     for name in ["fn every_hour", "fn talk"] {

@@ -20,10 +20,10 @@ async fn the_fence_and_the_hourly_job_free_the_row_of_a_silent_leader() {
     let Some(server) = Server::start() else {
         return;
     };
-    let fence = snippets("src/guide/operate.md", "sql").remove(1);
+    let fence = snippets("src/guide/fencing.md", "sql").remove(0);
     let fence = fence.split_once("\n\n").expect("tables, and a transaction");
-    let runs = snippets("src/guide/recipes.md", "sql").remove(0);
-    let blocks = snippets("src/guide/recipes.md", "");
+    let runs = snippets("src/guide/fencing.md", "sql").remove(1);
+    let blocks = snippets("src/guide/fencing.md", "");
     let once = blocks.iter().find(|it| it.contains("fn once")).unwrap();
     let once: Vec<&str> = once.split('"').skip(1).step_by(2).collect();
     for (tables, round) in [fence, (&runs, &once.join(";"))] {
@@ -39,7 +39,7 @@ async fn the_fence_and_the_hourly_job_free_the_row_of_a_silent_leader() {
 }
 
 async fn the_query_names_the_leader(database: &Client) {
-    let query = snippets("src/guide/operate.md", "sql").remove(0);
+    let query = snippets("src/guide/operations.md", "sql").remove(0);
     let query = query.trim_end_matches(';');
     let table = "streamraft_registers (name, value) as (values ('orders', $1::bytea))";
     let query = format!("with {table} select ({query}) ->> 'id'");

@@ -42,7 +42,7 @@ impl Session {
 
 /// The statements in the guide: those that create the fence, and the one with which each transaction begins.
 fn statements() -> (Vec<String>, String) {
-    let page = support::root().join("src/guide/operate.md");
+    let page = support::root().join("src/guide/fencing.md");
     let page = fs::read_to_string(page).expect("the page");
     let sql = page
         .split("```sql\n")

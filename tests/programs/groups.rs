@@ -107,7 +107,7 @@ fn the_program_in_the_guide_is_the_one_tested_here() {
         .collect();
     let program = lines.join("\n").replace("pub(super) ", "");
     assert!(
-        include_str!("../../src/guide/groups.md").contains(&program),
+        include_str!("../../src/groups.md").contains(&program),
         "{program}"
     );
 }

@@ -55,7 +55,7 @@ impl SessionLimits {
         self
     }
 
-    /// The newest [rules](crate::guide::log#change-the-rules) that this release knows. An entry or a snapshot with newer ones is an error.
+    /// The newest [rules](crate::guide::replicated_log#change-the-rules) that this release knows. An entry or a snapshot with newer ones is an error.
     /// The default is 0. Only this limit may differ between nodes.
     pub fn rules(mut self, newest: u32) -> Self {
         self.rules = newest;

@@ -144,7 +144,7 @@ impl Sessions {
         })
     }
 
-    /// The [rules](crate::guide::log#change-the-rules) in force: the next command must run by them.
+    /// The [rules](crate::guide::replicated_log#change-the-rules) in force: the next command must run by them.
     #[must_use]
     pub fn rules(&self) -> u32 {
         self.rules

@@ -85,6 +85,8 @@ use crate::state::HardState;
 /// The file system must support locks, which some network file systems do not. A loss of power can undo a flush if the
 /// disk reports a sync too early, or on platforms that cannot sync folders (Windows). The store cannot recognise a
 /// folder that was restored from an older copy.
+///
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/raft/store/disk.md"))]
 #[derive(Debug)]
 pub struct DiskLog<I = NodeId> {
     database: Arc<LogDatabase>,

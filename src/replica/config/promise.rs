@@ -15,7 +15,7 @@ const LONGEST: Duration = Duration::from_secs(60);
 
 impl ReplicaConfig {
     /// How long the other replicas wait for a silent leader. Default 500 ms. It gets
-    /// [longer by itself](crate::guide::timing) on a busy machine or a slow network.
+    /// [longer by itself](crate::guide::failover) on a busy machine or a slow network.
     ///
     /// With a longer promise, the job survives even the first pause of up to about 80 % of it. **The price:** after each crash of the
     /// leader, nobody works for that long. A planned handover takes no longer. The leader's value counts, so a rolling update can change it.

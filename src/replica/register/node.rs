@@ -83,6 +83,8 @@ type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
 /// - **Closing** the sink [stops](Self::stop) the node. Keep polling the stream until it ends.
 /// - **Errors** of the register are logged, and the node keeps trying. It also logs why it has no leader.
 /// - **Cancel safety.** `next()`, `send()` and `close()` can be dropped at any await point.
+///
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica/register/node.md"))]
 #[must_use = "a node does nothing unless it is polled"]
 pub struct RegisterNode {
     election: Election<ReplicaId>,

@@ -28,8 +28,7 @@ use voter::{Action, Content, Outcome, Voter};
 /// The first byte of a register: its format version. The cluster's name follows in every version.
 const FORM: u8 = 1;
 
-const LOST: &str =
-    "the value was deleted or is outdated, so the witness has no vote until both replicas run";
+const LOST: &str = "the stored value was deleted or rolled back, so the witness cannot vote until both replicas are running";
 
 /// The result of an operation on a register: the current version and the outcome.
 type Done<I> = Result<(Option<String>, Outcome<I>), BoxError>;
@@ -195,17 +194,18 @@ fn encode<I: Serialize>(cluster: &str, content: &Content<I>) -> Result<Vec<u8>, 
 fn decode<I: Id + DeserializeOwned>(cluster: &str, value: &[u8]) -> Result<Content<I>, BoxError> {
     let head = postcard::take_from_bytes::<(u8, &str)>(value);
     let Ok(((form @ FORM.., found), _)) = head else {
-        return Err("the value in the register was not written by a witness".into());
+        return Err("the register contains a value that was not written by a witness: give the witness its own register".into());
     };
     if found != cluster {
         let error = format!(
-            "the register belongs to the cluster {found:?}, and this node to {cluster:?}: give each cluster a register of its own"
+            "the register belongs to cluster {found:?}, but this node belongs to cluster {cluster:?}: give each cluster its own \
+             register"
         );
         return Err(error.into());
     }
     if form > FORM {
         let error = format!(
-            "a newer release wrote the register, in format version {form}: run that release or a later one on this replica, too"
+            "a newer release wrote the register in format version {form}: upgrade this replica to that release or a later one"
         );
         return Err(error.into());
     }
@@ -220,7 +220,7 @@ impl<I: Id> Witness<I> {
             if let Poll::Ready(error) = self.probe.poll(cx) {
                 match self.probe.broken_rule() {
                     Some(rule) => {
-                        tracing::error!(witness = ?self.id, "the register of the witness: {rule}");
+                        tracing::error!(witness = ?self.id, "witness register: {rule}");
                     }
                     None => self.on_failure(&error),
                 }
@@ -239,7 +239,7 @@ impl<I: Id> Witness<I> {
                 let began = now();
                 if let Some((_, before, _)) = self.running.replace((number, began, operation)) {
                     let waited = began.duration_since(before);
-                    self.on_failure(&format!("no answer after {waited:?}").into());
+                    self.on_failure(&format!("no response after {waited:?}").into());
                 }
             }
             let now = now();
@@ -283,7 +283,7 @@ impl<I: Id> Witness<I> {
         if self.slow.is_power_of_two() {
             tracing::warn!(
                 witness = ?self.id, ?took, lease_duration = ?self.lease, slow = self.slow,
-                "the register of the witness is slow: set `lease_duration` to at least four times its slowest answer"
+                "the witness register is slow: set `lease_duration` to at least four times its longest response time"
             );
         }
     }
@@ -292,7 +292,7 @@ impl<I: Id> Witness<I> {
         self.failures += 1;
         let failures = self.failures;
         if failures.is_power_of_two() {
-            tracing::warn!(witness = ?self.id, failures, "the register of the witness: {error}");
+            tracing::warn!(witness = ?self.id, failures, "witness register: {error}");
         }
     }
 }

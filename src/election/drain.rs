@@ -77,7 +77,7 @@ impl<I: Id> Election<I> {
         {
             tracing::warn!(
                 node = ?self.settings.me,
-                "leadership ended before the leader's work was finished"
+                "leadership ended before the leader's work had finished"
             );
             self.stopped |= then == Then::Stop;
         }

@@ -118,7 +118,7 @@ impl<I: Id> Election<I> {
             if is_worth_telling(before) {
                 tracing::error!(
                     node = ?self.settings.me, term, before,
-                    "two leaders in one term: ignoring the second"
+                    "two leaders in one term: ignoring the second one"
                 );
             }
             return Err(Rejection::Malformed);

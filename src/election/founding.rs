@@ -124,8 +124,8 @@ impl<I: Id> Election<I> {
                     tracing::warn!(
                         node = ?self.settings.me, ?from, ours = self.membership().cluster_id, theirs = message.cluster_id,
                         before = self.stats().foreign_cluster,
-                        "a node of another cluster sends messages to this one: correct the address in one of the two lists, or \
-                         delete the store of the node that should join this cluster"
+                        "received a message from a node of another cluster: correct the address in the peer list of one of the \
+                         two clusters, or, if a node is meant to join this cluster, delete its store"
                     );
                 }
                 Err(Rejection::ForeignCluster)
@@ -159,7 +159,8 @@ impl<I: Id> Election<I> {
             if is_worth_telling(self.stats().strangers) {
                 tracing::warn!(
                     node = ?self.settings.me, cluster_id = membership.cluster_id, voters = ?membership.voters,
-                    "a node in the list already belongs to a cluster: this new node waits until that cluster adds it"
+                    "a node in the peer list already belongs to a cluster: this new node waits until it is added to that \
+                     cluster"
                 );
             }
             if matches!(self.role, Role::Candidate(_)) {
@@ -270,8 +271,8 @@ impl<I: Id> Election<I> {
             if is_worth_telling(before) {
                 tracing::warn!(
                     node = ?self.settings.me, voter = ?peer.id, before,
-                    "a voter runs on another disk than before: it gets its vote back when it has caught up; if this goes on, two \
-                     processes run with its id"
+                    "a voter's disk has changed, so the voter cannot vote until it has caught up: if this warning repeats, two \
+                     processes are running with the same node id"
                 );
             }
             peer.update_extra(|extra| extra.lost_disk = Some(sent));
@@ -413,7 +414,8 @@ impl<I: Id> Election<I> {
     fn begin_anew(&mut self, now: Timestamp) {
         tracing::warn!(
             node = ?self.settings.me, voters = ?self.membership().voters,
-            "all voters of this cluster run on other disks than before, so it is lost: this node takes part in founding a new one"
+            "all voters have lost their disks, so the cluster cannot be recovered: this node takes part in founding a new \
+             cluster"
         );
         self.bootstrap = false;
         self.leave_cluster();

@@ -80,7 +80,8 @@ impl<I: Id> Election<I> {
         if let Some(to) = self.state.transferring_to() {
             tracing::warn!(
                 node = ?self.settings.me,
-                "transfer: {to:?} is silent or far behind, so this node stays the leader: try again when {to:?} has caught up"
+                "leadership transfer cancelled because {to:?} is unreachable or too far behind: this node remains the leader; \
+                 try again when {to:?} has caught up"
             );
         }
         self.state.set_transferring_to(None);

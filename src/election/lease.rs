@@ -178,7 +178,8 @@ impl<I: Id> Election<I> {
         {
             let (term, pause) = (self.term(), self.pause());
             if self.become_candidate(now, true) {
-                let reason = format_args!("its lease had run out, so it asks for votes again");
+                let reason =
+                    format_args!("the lease expired, so this node is starting a new election");
                 self.trace_loss(term, pause, reason);
             }
         }
@@ -207,7 +208,7 @@ impl<I: Id> Election<I> {
             let pause = self
                 .pause()
                 .filter(|pause| nanos(*pause) >= self.settings.leadership_timeout / 2);
-            let reason = format_args!("no quorum has answered for {timeout:?}");
+            let reason = format_args!("no response from a quorum for {timeout:?}");
             self.trace_loss(self.term(), pause, reason);
             self.reset(now);
         }

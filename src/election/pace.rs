@@ -25,17 +25,17 @@ impl Cause {
     pub(crate) fn trace<I: Id>(self, node: &I) {
         let (cause, cure) = match self {
             Self::SlowAnswers => (
-                "the other voters answer late",
-                "look for a slow network, or for voters that wait for their CPU or disk",
+                "the other voters are responding slowly",
+                "check for a slow network, or for voters that are starved of CPU or disk I/O",
             ),
             Self::Pause => (
-                "this node was not run in time",
+                "this node was not scheduled in time",
                 "give it a CPU request, and do not block its thread",
             ),
         };
         tracing::warn!(
             ?node,
-            "{cause}, so leases and failovers may take longer for some minutes: {cure}"
+            "{cause}, so leases and failovers may take longer for a few minutes: {cure}"
         );
     }
 }

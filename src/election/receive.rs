@@ -293,7 +293,7 @@ impl<I: Id> Election<I> {
             tracing::warn!(
                 node = ?self.settings.me, ?from, membership_version = %membership.version,
                 ours = ?self.membership().voters, theirs = ?membership.voters, before = self.stats().conflicting,
-                "two memberships have the same version: a node was started with a wrong list of nodes"
+                "two different memberships have the same version: one of the two nodes was started with the wrong peer list"
             );
         }
         Err(if is_member {
@@ -351,7 +351,7 @@ pub(crate) fn trace_unsupported<I: Id>(node: &I, from: &I, count: u64) {
             ?node,
             ?from,
             count,
-            "dropped messages that only a newer release knows: update this node"
+            "dropped messages of a kind that requires a newer release: upgrade this node"
         );
     }
 }

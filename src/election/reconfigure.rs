@@ -47,7 +47,8 @@ impl<I: Id> Election<I> {
                 let voters = &self.membership().voters;
                 tracing::warn!(
                     node = ?self.settings.me, ?voters, requested = ?self.state.target(),
-                    "there is no leader, so the voters stay until there is one; only `force_nodes` replaces voters that are lost forever"
+                    "there is no leader, so the membership change is postponed until one is elected; only `force_nodes` \
+                     replaces voters that are permanently lost"
                 );
             }
             // If another request is heard first, this one is over: the leader's target is newer then.

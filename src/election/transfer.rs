@@ -127,7 +127,7 @@ impl<I: Id> Election<I> {
         if self.is_draining() {
             tracing::warn!(
                 node = ?self.settings.me,
-                "the leader's work was not finished within drain_timeout"
+                "the leader's work has not finished within drain_timeout"
             );
             return self.on_drained(now);
         }

@@ -105,7 +105,7 @@ impl Batch {
     pub(super) fn parse(first: u64, term: u64, records: Bytes) -> Result<Self, &'static str> {
         let (mut rest, mut count) = (&*records, 0_u32);
         while !rest.is_empty() {
-            (_, _, rest) = record(rest).ok_or("a record is cut off or of an unknown kind")?;
+            (_, _, rest) = record(rest).ok_or("a record is truncated or of an unknown kind")?;
             count = count.checked_add(1).ok_or("too many entries in a batch")?;
         }
         let last = first.checked_add(u64::from(count));
@@ -113,7 +113,7 @@ impl Batch {
             return Err("a batch has no entries");
         }
         if first == 0 || last.is_none_or(|last| last > MAX_INDEX) {
-            return Err("no log has an entry with this index");
+            return Err("an entry index is out of range");
         }
         Ok(Self {
             first,

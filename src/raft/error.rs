@@ -133,10 +133,13 @@ impl<I: fmt::Debug> fmt::Display for ClientError<I> {
             }
             Self::Transferring { to } => write!(f, "leadership is being handed over to {to:?}"),
             Self::TooLarge { len, max } => {
-                write!(f, "proposal of {len} bytes: it must be at most {max} bytes")
+                write!(
+                    f,
+                    "proposal of {len} bytes: it must be at most {max} bytes; split it, or raise LogLimits::proposal"
+                )
             }
             Self::Busy => f.write_str("too many proposals are waiting to be committed"),
-            Self::OutOfIndices => f.write_str("the log has no index left"),
+            Self::OutOfIndices => f.write_str("the log has run out of indices"),
             Self::Unknown { leader } => {
                 f.write_str("this node lost leadership or stopped, so the outcome is unknown")?;
                 match leader {
@@ -144,11 +147,13 @@ impl<I: fmt::Debug> fmt::Display for ClientError<I> {
                     None => Ok(()),
                 }
             }
-            Self::NotApplied => f.write_str("the stream of applied entries was dropped"),
+            Self::NotApplied => f.write_str(
+                "the stream of applied entries was dropped, so this node's state may be stale",
+            ),
             Self::AheadOfLog { applied } => write!(
                 f,
                 "the state machine has applied entry {applied}, which this cluster has never committed, so its state comes from \
-                 another log: start this node with an empty state machine, or with the folder that belongs to the state"
+                 another log: start this node with an empty state machine, or with the log directory that belongs to the state"
             ),
             Self::Stopped => f.write_str("the node has stopped"),
             Self::Session(error) => error.fmt(f),
@@ -199,9 +204,9 @@ impl fmt::Display for CompactError {
             ),
             Self::Busy => f.write_str("another snapshot is in progress: try again later"),
             Self::Full => f.write_str(
-                "the disk has no room for the snapshot: delete data, or enlarge the volume",
+                "there is not enough disk space for the snapshot: delete data, or enlarge the volume",
             ),
-            Self::Order => f.write_str("the part does not follow the previous one"),
+            Self::Order => f.write_str("the snapshot part is out of order: it must start where the previous part ended"),
             Self::Checksum => f.write_str("the parts do not match the checksum of the snapshot"),
             Self::Stopped => f.write_str("the node has stopped"),
         }

@@ -376,7 +376,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             return false;
         };
         self.state_machine = None;
-        let reason = failed.unwrap_or_else(|_| "it has panicked, or was dropped".to_owned());
+        let reason = failed.unwrap_or_else(|_| "it panicked or was dropped".to_owned());
         let error = LogStoreError::NotApplied(reason.into());
         tracing::error!(node = ?self.core.election().node_id(), "{error}");
         self.has_ended = true;
@@ -424,7 +424,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
                     let failures = std::mem::take(&mut self.failures);
                     if failures > 0 {
                         // A warning, so that it is in every log that has the error.
-                        tracing::warn!(node = ?self.core.election().node_id(), failures, "the log store works again");
+                        tracing::warn!(node = ?self.core.election().node_id(), failures, "the log store has recovered");
                     }
                     self.core.flushed_at(now);
                     self.check_room(now);
@@ -447,7 +447,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             (None, Some(free)) => {
                 tracing::warn!(node = ?self.node_id(), free, "the disk is nearly full: delete data, or enlarge the volume");
             }
-            (Some(_), None) => tracing::warn!(node = ?self.node_id(), "the disk has room again"),
+            (Some(_), None) => {
+                tracing::warn!(node = ?self.node_id(), "the disk has enough free space again")
+            }
             _ => {}
         }
         if room.is_some() && self.next_snapshot.is_none_or(|at| at <= now) {

@@ -99,9 +99,10 @@ impl<I: Id> Client<I> {
                 request.cluster_id = cluster_id.unwrap_or_default();
                 self.run(&request).await
             }
-            SessionProposal::Rules(_) => {
-                Err(SessionError::Invalid("only the leader puts rules in force".to_owned()).into())
-            }
+            SessionProposal::Rules(_) => Err(SessionError::Invalid(
+                "only the leader can activate new rules".to_owned(),
+            )
+            .into()),
             SessionProposal::Close { .. } => {
                 self.propose(request).await?;
                 Ok(Bytes::new())
@@ -145,7 +146,9 @@ impl<I: Id + DeserializeOwned> LeaderFinder<I> {
     {
         let mut answer = self.send_in(0, Session::open(), exchange).await?;
         let id = answer.try_get_u64_le();
-        let id = id.map_err(|_| SessionError::Invalid("the node has sent no session".to_owned()));
+        let id = id.map_err(|_| {
+            SessionError::Invalid("the node's response contains no session id".to_owned())
+        });
         Ok(Session::opened(id?, answer.try_get_u32_le().unwrap_or(0)))
     }
 
@@ -233,7 +236,7 @@ impl<I: Id + DeserializeOwned> LeaderFinder<I> {
                     && begun.elapsed() > SILENCE
                     && !is_told.swap(true, Ordering::Relaxed)
                 {
-                    tracing::warn!(node = ?id, error = reason, "no leader has answered yet (will ask again)");
+                    tracing::warn!(node = ?id, error = reason, "no leader has responded yet; retrying");
                 }
                 answer.unwrap_or(Err(ClientError::Unknown { leader: None }))
             }

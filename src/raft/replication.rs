@@ -149,8 +149,9 @@ impl<I: Id> Replication<I> {
         if config.get_witness().is_some() {
             return Err(ConfigError::WitnessUnsupported { node: "Raft" }.into());
         }
-        let mut terms = Terms::recover(&recovered)
-            .ok_or(StartError::Damaged("the terms do not match the entries"))?;
+        let mut terms = Terms::recover(&recovered).ok_or(StartError::Damaged(
+            "the stored terms do not match the entries",
+        ))?;
         let term = recovered.hard_state.as_ref().map_or(0, HardState::term);
         let snapshot = recovered.snapshot;
         let start = snapshot.map_or(LogPosition::default(), |snapshot| snapshot.position);
@@ -161,11 +162,11 @@ impl<I: Id> Replication<I> {
         }
         if start.index < terms.purged().index {
             return Err(StartError::Damaged(
-                "entries that are in no snapshot are missing",
+                "entries between the snapshot and the start of the log are missing",
             ));
         }
         if start.index >= MAX_INDEX {
-            return Err(StartError::Damaged("the index of the snapshot is too high"));
+            return Err(StartError::Damaged("the snapshot index is out of range"));
         }
         let cluster = ClusterTag::new(config.get_cluster());
         let leadership_timeout = config.get_leadership_timeout();
@@ -471,7 +472,7 @@ impl<I: Id> Replication<I> {
 
     #[cold]
     fn discard(&mut self, from: &I, reason: Discarded) {
-        tracing::debug!(node = ?self.election.node_id(), ?from, ?reason, "discarded a message about the log");
+        tracing::debug!(node = ?self.election.node_id(), ?from, ?reason, "discarded a replication message");
         let count = match reason {
             Discarded::ForeignCluster => &mut self.stats.foreign_cluster,
             Discarded::Stranger => &mut self.stats.strangers,

@@ -158,9 +158,10 @@ impl fmt::Display for SessionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Expired => "the session was closed, evicted or never opened",
-            Self::Settled => "the client has settled this command, so its answer is gone",
+            Self::Settled => "the client has already settled this command, so its answer was discarded",
             Self::NotRun => {
-                "this node has not run the command: it may come later, or too many answers of this session are in use"
+                "this node has not run the command: either it has not been applied yet, or the session holds too many unsettled \
+                 answers"
             }
             Self::Invalid(reason) => reason,
         })

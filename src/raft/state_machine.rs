@@ -37,7 +37,7 @@ const OVERHEAD: usize = 64;
 const RETRY: Duration = Duration::from_secs(1);
 
 const PANICKED: &str =
-    "the command has panicked: start all nodes with a release that answers it without a panic";
+    "the command panicked: restart all nodes with a release that handles it without panicking";
 
 impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Keeps `state` equal on all nodes: applies each committed command to it, exactly once and in the same order.
@@ -244,7 +244,11 @@ where
         let snapshot = match self.snapshot() {
             Ok(snapshot) => Bytes::from(snapshot),
             // The log still has everything, for a release with another type.
-            Err(reason) => return tracing::error!("no snapshot, so the log grows: {reason}"),
+            Err(reason) => {
+                return tracing::error!(
+                    "failed to take a snapshot, so the log keeps growing: {reason}"
+                );
+            }
         };
         self.snapshot_len = snapshot.len();
         let client = self.client.clone();
@@ -287,7 +291,7 @@ fn decode<T: DeserializeOwned>(
     limits: SessionLimits,
 ) -> Result<(T, Sessions), String> {
     let Some((&FORMAT, content)) = snapshot.split_first() else {
-        return Err("another program or a newer release wrote it".to_owned());
+        return Err("it was written by another program or by a newer release".to_owned());
     };
     let (state, sessions): (T, Bytes) = postcard::from_bytes(content)
         .map_err(|error| format!("this release cannot read the state: {error}"))?;

@@ -134,7 +134,7 @@ impl fmt::Display for LogStoreError {
             Self::Full(cause) => write!(f, "the log store is full: {cause}"),
             Self::Damaged(cause) => write!(f, "the log store is damaged: {cause}"),
             Self::Broken(cause) => write!(f, "the log store failed: {cause}"),
-            Self::NotApplied(cause) => write!(f, "the state machine has ended: {cause}"),
+            Self::NotApplied(cause) => write!(f, "the state machine has stopped: {cause}"),
         }
     }
 }
@@ -276,7 +276,7 @@ pub(super) fn checked_part(
     if part.end() <= snapshot.len && (len > 0 || offset >= snapshot.len) {
         Ok(part)
     } else {
-        let cause = format!("it returned {len} bytes at offset {offset} of {snapshot:?}");
+        let cause = format!("the store returned {len} bytes at offset {offset} of {snapshot:?}");
         Err(LogStoreError::Damaged(cause.into()))
     }
 }

@@ -88,11 +88,12 @@ impl Watchdog {
                 ?node,
                 entry = applied + 1,
                 commit = self.commit,
-                "the state machine has applied nothing for {PATIENCE:?}, so this node is unfit to lead: find what blocks it, or restart the node"
+                "the state machine has applied nothing for {PATIENCE:?}, so this node is not eligible to lead: find out what is \
+                 blocking the state machine, or restart the node"
             );
         } else {
             // A warning, so that it is in every log that has the problem.
-            tracing::warn!(?node, "the state machine works again");
+            tracing::warn!(?node, "the state machine is making progress again");
         }
         // Only a stopped node returns an error, and it does not lead.
         let _ = core.command(now, Command::SetFit(self.is_fit && !hangs));

@@ -194,7 +194,7 @@ where
                         if let Err(error) = saved {
                             tracing::error!(
                                 term = hard_state.term(),
-                                "a vote could not be saved: the node stops"
+                                "failed to save the vote, so the node stops"
                             );
                             *this.save = Save::Failed;
                             return Poll::Ready(Some(Err(error)));

@@ -121,23 +121,23 @@ impl FileStoreError {
 fn remedy(kind: ErrorKind) -> &'static str {
     match kind {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-            "free space there, then restart the node"
+            "free up disk space, then restart the node"
         }
         ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied => {
-            "let this process write to the file's folder and read the file, then restart the node"
+            "give this process write access to the directory and read access to the file, then restart the node"
         }
         ErrorKind::NotFound | ErrorKind::NotADirectory => {
-            "create the file's folder or mount its volume (the store does not create folders, because a node on an \
-             unmounted volume would seem to have never voted)"
+            "create the directory or mount its volume (the store never creates directories, because a node whose volume is not \
+             mounted would appear never to have voted)"
         }
-        ErrorKind::IsADirectory => "give the path of a file",
+        ErrorKind::IsADirectory => "specify the path of a file, not of a directory",
         _ => "check the disk, then restart the node",
     }
 }
 
 /// The cure if the vote in a file is lost.
-const REJOIN: &str = "delete the file, and the other nodes give this node its vote back (do not restore an older copy, \
-                      because the node could then vote twice)";
+const REJOIN: &str = "delete the file, and the other nodes will restore this node's right to vote (do not restore an older copy, because the node \
+    could then vote twice)";
 
 /// The cure if a file belongs to another node or program.
 const OWN_PATH: &str = "give this node its own path, or correct its settings";
@@ -150,39 +150,40 @@ impl fmt::Display for FileStoreError {
                 write!(f, "{doing}: {source}: {}", remedy(source.kind()))
             }
             Self::Locked { .. } => f.write_str(
-                "another process or another FileStore has it open: stop that one, or give this node its own path",
+                "the file is locked by another process or another FileStore: stop the other instance, or give this node its own \
+                 path",
             ),
-            Self::NotARecord { .. } => write!(f, "it was not written by a node: {OWN_PATH}"),
+            Self::NotARecord { .. } => write!(f, "the file is not a streamraft vote file: {OWN_PATH}"),
             Self::Torn { have, need, .. } => {
-                write!(f, "it has {have} bytes, but needs at least {need}: {REJOIN}")
+                write!(f, "the file is truncated ({have} bytes, expected at least {need}): {REJOIN}")
             }
-            Self::Corrupt { reason, .. } => write!(f, "it is corrupt ({reason}): {REJOIN}"),
+            Self::Corrupt { reason, .. } => write!(f, "the file is corrupt ({reason}): {REJOIN}"),
             Self::Version { found, .. } => write!(
                 f,
-                "a newer release wrote it, in format version {found}: run that release or a later one"
+                "a newer release wrote the file in format version {found}: run that release or a later one"
             ),
             Self::ForeignCluster {
                 found, expected, ..
             } => write!(
                 f,
-                "it belongs to cluster {found:?}, and this node to {expected:?}: {OWN_PATH}"
+                "the file belongs to cluster {found:?}, but this node belongs to cluster {expected:?}: {OWN_PATH}"
             ),
             Self::ForeignNode {
                 found, expected, ..
             } => write!(
                 f,
-                "it belongs to node {found}, but this is node {expected}: {OWN_PATH}"
+                "the file belongs to node {found}, but this is node {expected}: {OWN_PATH}"
             ),
             Self::NotRestored { held, given, .. } => write!(
                 f,
-                "it has a vote in term {held} that the node does not know (the node is in term {given}): pass the state from \
-                 FileStore::open to Config::restore"
+                "the node was not restored from this file (the file is at term {held}, the node at term {given}): pass the \
+                 state returned by FileStore::open to Config::restore"
             ),
             Self::NotWritable { .. } => f.write_str(
                 "the node's id cannot be serialized: use an id type that postcard can serialize",
             ),
             Self::NoRuntime { .. } => {
-                f.write_str("the node was polled outside a tokio runtime: poll it within one")
+                f.write_str("the node was polled outside a tokio runtime: poll it from within a runtime")
             }
         }
     }

@@ -101,14 +101,14 @@ impl<I: Id + Serialize + DeserializeOwned> FileStore<I> {
             let stored = record::decode(&bytes, &file.path, &cluster, &node_id)?;
             if stored.is_outdated {
                 file.write(&file.encode(&cluster, &node_id, &stored.state)?)?;
-                tracing::info!(path = %file.path.display(), "an earlier release wrote this vote file: it has today's format now");
+                tracing::info!(path = %file.path.display(), "upgraded the vote file from the format of an earlier release");
             }
             saved = Some(stored.state);
         }
         // Started now, so that no later vote fails for want of a thread.
         let worker = Worker::start("vote-file");
         let store = Self {
-            worker: worker.map_err(|error| file.error("starting its thread", error))?,
+            worker: worker.map_err(|error| file.error("starting the writer thread", error))?,
             file: Arc::new(file),
             cluster,
             node_id,
@@ -220,7 +220,7 @@ impl VoteFile {
             doing,
             source,
         };
-        let file = absolute(path).map_err(|error| failed("finding its folder", error))?;
+        let file = absolute(path).map_err(|error| failed("resolving the path", error))?;
         let with_suffix = |suffix: &str| {
             let mut name = OsString::from(&file);
             name.push(suffix);
@@ -231,12 +231,12 @@ impl VoteFile {
             .truncate(false)
             .write(true)
             .open(with_suffix(".lock"))
-            .map_err(|error| failed("opening its lock file", error))?;
+            .map_err(|error| failed("opening the lock file", error))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => FileStoreError::Locked {
                 path: path.to_owned(),
             },
-            TryLockError::Error(error) => failed("locking its lock file", error),
+            TryLockError::Error(error) => failed("locking the lock file", error),
         })?;
         Ok(Self {
             temp: with_suffix(".tmp"),
@@ -250,7 +250,7 @@ impl VoteFile {
         let bytes = match fs::read(&self.path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(self.error("reading it", error)),
+            Err(error) => return Err(self.error("reading the file", error)),
         };
         // The last process may have been killed after it renamed the file and before it synced the folder. The node acts on
         // this state from now on, so a power loss must not undo the rename.
@@ -275,9 +275,9 @@ impl VoteFile {
             temp.write_all(bytes)?;
             temp.sync_all()
         };
-        write_temp().map_err(|error| self.error("writing its temporary file", error))?;
+        write_temp().map_err(|error| self.error("writing the temporary file", error))?;
         fs::rename(&self.temp, &self.path)
-            .map_err(|error| self.error("renaming its temporary file", error))?;
+            .map_err(|error| self.error("renaming the temporary file", error))?;
         self.sync_folder()
     }
 
@@ -286,7 +286,7 @@ impl VoteFile {
         if cfg!(unix) {
             File::open(&self.folder)
                 .and_then(|folder| folder.sync_all())
-                .map_err(|error| self.error("syncing its folder", error))
+                .map_err(|error| self.error("syncing the directory", error))
         } else {
             Ok(())
         }

@@ -31,7 +31,7 @@ impl LastWrite {
         let until = *self.until.get_or_insert_with(|| now() + PATIENCE);
         ready!(self.alarm.poll(until, cx));
         tracing::warn!(
-            "the disk is still busy {PATIENCE:?} after the stop: the node ends without its last write"
+            "the disk is still busy {PATIENCE:?} after the node was stopped: shutting down without waiting for the last write"
         );
         Poll::Ready(())
     }

@@ -126,7 +126,7 @@ impl<I: Id> VoteStore<I> for MemoryStore<I> {
                 Poll::Ready(Ok(()))
             }
             Health::Failing => {
-                let reason = "the test made the memory store fail";
+                let reason = "injected failure: MemoryStore::fail was called";
                 Poll::Ready(Err(io::Error::other(reason)))
             }
             Health::Stalled => {

@@ -76,7 +76,7 @@ pub(super) fn decode<I: Id + DeserializeOwned>(
     let owned = owned.and_then(|(owner, state)| Some((owner, stored::read(state, cluster)?)));
     let Some((owner, stored)) = owned else {
         return Err(corrupt(
-            "the checksum is right, but the ids are of another type",
+            "the checksum matches, but the node ids are of a different type",
         ));
     };
     if owner != *node_id {
@@ -87,7 +87,7 @@ pub(super) fn decode<I: Id + DeserializeOwned>(
         });
     }
     if !stored.state.is_possible() {
-        return Err(corrupt("no node can have saved such a membership"));
+        return Err(corrupt("the stored membership is invalid"));
     }
     Ok(stored)
 }
@@ -104,7 +104,7 @@ enum Damage {
 fn checked_body(bytes: &[u8]) -> Result<&[u8], Damage> {
     if !bytes.is_empty() && bytes.iter().all(|byte| *byte == 0) {
         return Err(Damage::Corrupt(
-            "it holds only zeros, as after a power loss on a disk that had not written it",
+            "it contains only zeros, which can happen if power is lost before the disk has written the data",
         ));
     }
     let magic = bytes.len().min(MAGIC.len());
@@ -123,12 +123,10 @@ fn checked_body(bytes: &[u8]) -> Result<&[u8], Damage> {
         });
     }
     if body.len() > len {
-        return Err(Damage::Corrupt(
-            "there are bytes after the end of the record",
-        ));
+        return Err(Damage::Corrupt("there are trailing bytes after the record"));
     }
     if checksum(version, [a, b, c, d], body) != u32::from_be_bytes(sum) {
-        return Err(Damage::Corrupt("the checksum is wrong"));
+        return Err(Damage::Corrupt("checksum mismatch"));
     }
     // The checksum is checked first. Otherwise a damaged version byte would send the operator looking for a newer release.
     if version == VERSION {

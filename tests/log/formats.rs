@@ -149,7 +149,7 @@ async fn data_of_a_newer_release_is_never_called_damaged() {
     let row = Row::new(newer.clone());
     let _ = timeout(Duration::from_secs(1), witnessed(&row).next()).await;
     assert_eq!(
-        log.count("a newer release wrote the register, in format version 2"),
+        log.count("a newer release wrote the register in format version 2"),
         1
     );
     assert_eq!(*row.0.lock().unwrap(), [newer], "it stays");
@@ -166,7 +166,7 @@ async fn data_of_a_newer_release_is_never_called_damaged() {
         "{error}"
     );
     assert!(
-        error.to_string().contains("a newer release wrote it"),
+        error.to_string().contains("a newer release wrote the"),
         "{error}"
     );
 }
@@ -233,7 +233,7 @@ async fn stored_logs_open_whole() {
             assert_eq!(crc32fast::hash(&snapshot), checksum);
         }
     }
-    assert_eq!(log.count("an earlier release wrote this log"), 3);
+    assert_eq!(log.count("upgraded the log"), 3);
 }
 
 /// The switch to rules 1 is an entry of its own, and the snapshot has the newer form of sessions.
@@ -299,7 +299,7 @@ async fn the_votes_of_0f01ebe_open_and_go_on() {
         let (_, saved) = FileStore::open(path(name), id(name), "").unwrap();
         nodes.push(Election::new(config.restore(saved), Instant::now()).unwrap());
     }
-    assert_eq!(log.count("an earlier release wrote this vote file"), 3);
+    assert_eq!(log.count("upgraded the vote file"), 3);
     let membership = elect(&mut nodes);
     for nodes in [&membership.voters, &membership.target] {
         assert_eq!(*nodes, ["a", "b", "c"].map(id));

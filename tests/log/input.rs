@@ -445,7 +445,7 @@ fn a_node_can_lead_when_its_log_has_no_index_for_proposals() {
         node = node.restart().lead();
         assert_eq!(node.raft.last().index, end + life);
         let refused = node.raft.propose(b"x").unwrap_err();
-        assert_eq!(refused.to_string(), "the log has no index left");
+        assert_eq!(refused.to_string(), "the log has run out of indices");
         let ack = node.ack(end + life);
         node.receive(2, ack);
         assert_eq!(node.raft.commit(), end + life);

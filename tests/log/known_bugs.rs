@@ -393,7 +393,7 @@ fn proposals_over_the_size_or_uncommitted_limit_are_refused() {
     let refused = node.raft.propose(&[0; 11]).unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "proposal of 11 bytes: it must be at most 10 bytes"
+        "proposal of 11 bytes: it must be at most 10 bytes; split it, or raise LogLimits::proposal"
     );
     // The no-op has 5 bytes, and each proposal 15.
     let taken = (0..9).take_while(|_| node.raft.propose(&[0; 10]).is_ok());

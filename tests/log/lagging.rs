@@ -57,7 +57,7 @@ async fn a_transfer_stops_no_writes_until_its_receiver_is_close() {
     group.write_steadily(20).await;
     let state = group.nodes[&1].state();
     assert_eq!((state.term(), state.transferring_to()), (term, None));
-    assert_eq!(traced.count("3 is silent or far behind"), 1);
+    assert_eq!(traced.count("3 is unreachable or too far behind"), 1);
 
     group.order(1, Command::Transfer(3));
     group.write_steadily(5).await;
@@ -168,7 +168,10 @@ async fn a_node_whose_state_machine_hangs_is_named_and_does_not_lead() {
 
         let applying = tokio::time::timeout(ms(1_000), applied.next());
         group.until(applying).await.unwrap_err();
-        assert_eq!(traced.count("the state machine works again"), 1);
+        assert_eq!(
+            traced.count("the state machine is making progress again"),
+            1
+        );
         assert_eq!(group.leader() == Some(id), is_fit);
     }
 }

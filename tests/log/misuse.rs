@@ -140,7 +140,7 @@ async fn an_oversized_proposal_is_refused_with_its_length_and_limit() {
         assert_eq!(outcome, Err(ClientError::TooLarge { len: 101, max: 100 }));
         assert_eq!(
             refused(outcome),
-            "proposal of 101 bytes: it must be at most 100 bytes"
+            "proposal of 101 bytes: it must be at most 100 bytes; split it, or raise LogLimits::proposal"
         );
     }
     let client = group.client(1);

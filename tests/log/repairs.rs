@@ -284,7 +284,7 @@ async fn a_command_that_panics_is_named_and_a_release_that_refuses_it_goes_on() 
         tokio::select! {
             biased;
             Some(error) = errors.next() => {
-                assert!(!is_fixed && error.to_string().contains("entry 4: the command has panicked"), "{error}");
+                assert!(!is_fixed && error.to_string().contains("entry 4: the command panicked"), "{error}");
                 assert!(applying.await.unwrap_err().is_panic());
             }
             answers = commands => assert_eq!(answers, ["20", "refused", "10"].map(|answer| Ok(answer.into()))),

@@ -774,7 +774,12 @@ fn an_inconsistent_log_store_is_refused() {
     recovered.last = 7;
     recovered.hard_state = Some(HardState::new(5, None, Membership::initial([1, 2, 3])));
     let error = start(recovered.clone()).unwrap_err();
-    assert!(error.to_string().contains("in no snapshot"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains("between the snapshot and the start of the log"),
+        "{error}"
+    );
     recovered.terms = vec![at(3, 9)];
     let error = start(recovered).unwrap_err();
     assert!(error.to_string().contains("terms do not match"), "{error}");

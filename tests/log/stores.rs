@@ -190,7 +190,7 @@ impl Alone {
         };
         assert!(matches!(failure, LogStoreError::Damaged(_)), "{what}");
         assert!(
-            failure.to_string().contains("it returned"),
+            failure.to_string().contains("the store returned"),
             "{what}: {failure}"
         );
         assert!(self.has_ended, "{what}");

@@ -321,7 +321,7 @@ fn a_second_process_on_the_same_data_is_refused_and_harms_nothing() {
     let vote = fs::read(&file).unwrap();
 
     let named = format!("vote file {}: ", file.display());
-    refused("a", &options, &(named + "another process or another"));
+    refused("a", &options, &(named + "the file is locked by another"));
 
     assert_eq!(fs::read(&file).unwrap(), vote);
     assert!(fleet.runs("a"));
@@ -347,14 +347,30 @@ fn a_foreign_or_damaged_vote_file_is_refused() {
     let file = |id: &str| format!("vote file {}: ", path(id).display());
     let vote = fs::read(path("a")).unwrap();
     fs::write(path("b"), &vote).unwrap();
-    refused("b", &options, &(file("b") + "it belongs to node a, but"));
+    refused(
+        "b",
+        &options,
+        &(file("b") + "the file belongs to node a, but"),
+    );
     let other = [&options[..], &["--cluster", "other"]].concat();
-    refused("a", &other, &(file("a") + "it belongs to cluster \"\""));
+    refused(
+        "a",
+        &other,
+        &(file("a") + "the file belongs to cluster \"\""),
+    );
     fs::write(path("c"), &vote[..vote.len() - 1]).unwrap();
-    let torn = format!("{}it has {} bytes, but", file("c"), vote.len() - 1);
+    let torn = format!(
+        "{}the file is truncated ({} bytes, expected",
+        file("c"),
+        vote.len() - 1
+    );
     refused("c", &options, &torn);
     fs::write(path("d"), "a shopping list").unwrap();
-    refused("d", &options, &(file("d") + "it was not written by a node"));
+    refused(
+        "d",
+        &options,
+        &(file("d") + "the file is not a streamraft vote file"),
+    );
 
     let missing = folder.join("missing");
     let elsewhere = [CALM, &["--data", missing.to_str().unwrap()]].concat();

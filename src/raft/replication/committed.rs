@@ -90,7 +90,7 @@ impl<I: Id> Replication<I> {
         part.ok_or_else(|| {
             let term = self.terms.term_at(first).unwrap_or_default();
             let wanted = LogPosition::new(term, first);
-            let cause = format!("it returned {batch:?} for the entry at {wanted:?}");
+            let cause = format!("the store returned {batch:?} instead of the entry at {wanted:?}");
             LogStoreError::Damaged(cause.into())
         })
     }

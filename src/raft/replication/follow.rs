@@ -97,7 +97,7 @@ impl<I: Id> Replication<I> {
             // Both entries are committed, and differ. One of the logs is damaged, or belongs to another cluster.
             tracing::error!(
                 node = ?self.election.node_id(), leader = ?from, index = previous.index, ?own_term, leader_term = previous.term,
-                "the leader's log contradicts a committed entry: ignoring the message"
+                "the leader's log conflicts with a committed entry: ignoring the message"
             );
             return Err(Discarded::Malformed);
         }

@@ -334,7 +334,8 @@ impl<I: Id> Replication<I> {
         {
             tracing::warn!(
                 node = ?self.election.node_id(), follower = ?from, acknowledged = follower.matched, last = position.index,
-                "a follower lacks entries that it has acknowledged, as if its folder were an older copy: sending them again"
+                "a follower is missing entries that it has acknowledged, perhaps because its directory was restored from an \
+                 older copy: sending the entries again"
             );
             *follower = FollowerProgress::new(from.clone(), follower.is_voter, last);
         }

@@ -236,7 +236,7 @@ impl<I: Id> Leading<I> {
             && let Ok(entry) = log.propose(&rules_proposal(rules))
         {
             self.proposed = rules;
-            tracing::info!(node = ?log.election.node_id(), entry, "all members allow rules {rules}: putting them in force");
+            tracing::info!(node = ?log.election.node_id(), entry, "all members allow rules {rules}: activating them");
         }
     }
 
@@ -256,7 +256,8 @@ impl<I: Id> Leading<I> {
             self.reminded = Some(now);
             tracing::warn!(
                 node = ?log.election.node_id(),
-                "rules {rules} wait for the members {members:?}: run a release there that knows and allows these rules, or remove the members"
+                "rules {rules} wait for the members {members:?}: upgrade those members to a release that supports and allows \
+                 these rules, or remove them from the cluster"
             );
         }
     }

@@ -67,7 +67,7 @@ impl Sessions {
             sessions.raise_rules(number(&mut from)?)?;
         } else if version != VERSION {
             return Err(SessionError::Invalid(format!(
-                "a newer release wrote the sessions, in format version {version}: run that release or a later one"
+                "a newer release wrote the sessions in format version {version}: run that release or a later one"
             )));
         }
         check_limit("sessions", limits.sessions, number(&mut from)?)?;
@@ -88,7 +88,7 @@ impl Sessions {
             sessions.insert(id, state);
         }
         if from.has_remaining() {
-            return Err(damaged("there are bytes after the last session"));
+            return Err(damaged("there are trailing bytes after the last session"));
         }
         Ok(sessions)
     }
@@ -99,7 +99,7 @@ fn damaged(reason: &str) -> SessionError {
 }
 
 fn cut_off() -> SessionError {
-    damaged("their end is missing")
+    damaged("the data is truncated")
 }
 
 fn number(from: &mut &[u8]) -> Result<u64, SessionError> {
@@ -111,7 +111,7 @@ fn check_limit(field: &str, limit: u64, stored: u64) -> Result<(), SessionError>
         return Ok(());
     }
     Err(SessionError::Invalid(format!(
-        "{field}: {limit}: the stored sessions have the limit {stored}, and all nodes need the same"
+        "{field}: {limit}: the stored sessions were written with the limit {stored}; use the same limit on all nodes"
     )))
 }
 
@@ -138,7 +138,7 @@ fn session(limits: &SessionLimits, from: &mut &[u8]) -> Result<(u64, SessionStat
     }
     // The newest answer was added while the others were below the limit, and it is at most as long as the longest one.
     if count > 0 && state.answer_bytes - longest >= limits.answer_bytes {
-        return Err(damaged("a session has longer answers than allowed"));
+        return Err(damaged("the answers of a session exceed the size limit"));
     }
     Ok((id, state))
 }

@@ -134,7 +134,8 @@ fn check(session: u64, serial: u64, settled: u64) -> Result<(), SessionError> {
         return Ok(());
     }
     Err(SessionError::Invalid(format!(
-        "session {session}, serial {serial}, settled {settled}: the session must be above 0, and the serial above settled"
+        "session {session}, serial {serial}, settled {settled}: session must be greater than 0, and serial must be greater than \
+         settled"
     )))
 }
 
@@ -173,12 +174,14 @@ impl SessionProposal {
     pub(in crate::raft) fn parse(proposal: &Bytes) -> Result<Self, SessionError> {
         let mut rest = proposal.clone();
         let Ok(kind) = rest.try_get_u8() else {
-            return Err(SessionError::invalid("empty proposal: no session wrote it"));
+            return Err(SessionError::invalid(
+                "empty proposal: it was not created by a session",
+            ));
         };
         let mut number = || {
             rest.try_get_u64_le().map_err(|_| {
                 let len = proposal.len();
-                SessionError::Invalid(format!("proposal of {len} bytes: its end is missing"))
+                SessionError::Invalid(format!("proposal of {len} bytes: it is truncated"))
             })
         };
         let parsed = match kind {
@@ -198,7 +201,8 @@ impl SessionProposal {
             CLOSE => Self::Close { session: number()? },
             _ => {
                 return Err(SessionError::Invalid(format!(
-                    "proposal with the first byte {kind:#04x}: no session wrote it, or a newer release did"
+                    "proposal with the first byte {kind:#04x}: it was not created by a session, or it comes from a newer \
+                     release"
                 )));
             }
         };
@@ -206,7 +210,7 @@ impl SessionProposal {
             return Ok(parsed);
         }
         Err(SessionError::Invalid(format!(
-            "proposal of {} bytes: it must end {} bytes earlier",
+            "proposal of {} bytes: it has {} trailing bytes",
             proposal.len(),
             rest.len()
         )))
@@ -265,7 +269,7 @@ mod tests {
         let command = SessionRequest::new(7, 3, 2, "").unwrap();
         for whole in [Bytes::from(&command), close(7)] {
             for len in 1..whole.len() {
-                assert!(reason(&whole.slice(..len)).contains("end is missing"));
+                assert!(reason(&whole.slice(..len)).contains("it is truncated"));
             }
         }
         let reason = |bytes: &'static [u8]| reason(&Bytes::from_static(bytes));

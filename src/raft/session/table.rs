@@ -167,7 +167,8 @@ impl Sessions {
         let newest = self.limits.rules;
         let Some(known) = u32::try_from(rules).ok().filter(|rules| *rules <= newest) else {
             return Err(SessionError::Invalid(format!(
-                "the cluster uses rules {rules}, but this release knows only rules up to {newest}: run a release with rules {rules}"
+                "the cluster uses rules {rules}, but this release only supports rules up to {newest}: run a release with rules \
+                 {rules}"
             )));
         };
         self.rules = self.rules.max(known);

@@ -298,7 +298,7 @@ fn a_proposal_without_a_valid_session_is_not_run() {
     let no_session = Session::new(0).request("x");
     let after_the_last = Session::resume(1, u64::MAX).request("x");
     for request in [no_session, after_the_last] {
-        assert!(invalid(machine.try_apply(&request)).contains("must be above"));
+        assert!(invalid(machine.try_apply(&request)).contains("must be greater than"));
     }
     assert!(machine.ran.is_empty());
 }
@@ -341,10 +341,10 @@ fn session_bytes_either_fail_to_decode_or_round_trip() {
     assert_eq!(Sessions::decode(limits, &bytes).as_ref(), Ok(&sessions));
     for len in 0..bytes.len() {
         let cut = Sessions::decode(limits, &bytes[..len]);
-        assert_eq!(cut, damaged("their end is missing"), "{len}");
+        assert_eq!(cut, damaged("the data is truncated"), "{len}");
     }
     let longer = [&bytes[..], &[0]].concat();
-    let after = damaged("there are bytes after the last session");
+    let after = damaged("there are trailing bytes after the last session");
     assert_eq!(Sessions::decode(limits, &longer), after);
     for at in 0..bytes.len() {
         for value in [0, 1, 0x7f, 0xff] {
@@ -372,8 +372,8 @@ fn inconsistent_session_bytes_are_an_error() {
     };
     let order = damaged("the sessions are not in order");
     let answers = damaged("the answers of a session are not in order");
-    let long = damaged("a session has longer answers than allowed");
-    let cut = damaged("their end is missing");
+    let long = damaged("the answers of a session exceed the size limit");
+    let cut = damaged("the data is truncated");
     assert_eq!(decode(&[0]), Ok(0));
     assert_eq!(decode(&[2, 1, 5, 0, 0, 2, 6, 0, 0]), Ok(2));
     // Counts.
@@ -416,7 +416,7 @@ fn decoding_with_other_limits_fails_and_names_the_limit() {
     let error = Sessions::decode(limits, &[3]).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "a newer release wrote the sessions, in format version 3: run that release or a later one"
+        "a newer release wrote the sessions in format version 3: run that release or a later one"
     );
 }
 

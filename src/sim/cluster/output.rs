@@ -50,7 +50,7 @@ impl<P: Protocol> Cluster<P> {
                 }
             }
         }
-        let cause = format!("{id:?} has more than {MOST_OUTPUTS} outputs at a time");
+        let cause = format!("{id:?} produced more than {MOST_OUTPUTS} outputs without stopping");
         Err(self.failure("outputs end", cause))
     }
 

@@ -66,7 +66,7 @@ impl<I: Id> Invariant<LogNode<I>> for CommittedOnQuorum<I> {
         let (before, old) = before.unwrap_or_else(|| (node.base(), Arc::clone(membership)));
         if commit < before {
             return Err(format!(
-                "the commit index of {id:?} falls from {before} to {commit}"
+                "the commit index of {id:?} decreased from {before} to {commit}"
             ));
         }
         let leads = world.led_by(id).next().is_some();

@@ -24,7 +24,9 @@ impl<I: Id> Invariant<Node<I>> for LeaderRegistered {
         };
         let mut nodes = world.running();
         if nodes.any(|(_, it)| matches!(it, Node::Register(place) if place.has_displaced)) {
-            return Err("a replica has replaced a client-go program that still works".to_owned());
+            return Err(
+                "a replica has replaced a client-go leader that is still running".to_owned(),
+            );
         }
         let has_shares = |node: &Node<I>| matches!(node, Node::Replica(it) if it.staging.iter().any(|it| it.election.shares().next().is_some()));
         if world.running().any(|(_, node)| has_shares(node)) {

@@ -41,11 +41,13 @@ impl<I: Id> Invariant<Node<I>> for LeaderSettles<I> {
         }
         let Some((leader, _)) = world.lease_holders().next() else {
             let before = &self.leader;
-            return Err(format!("nobody has the lease, after {before:?}"));
+            return Err(format!(
+                "no replica holds the lease (previous leader: {before:?})"
+            ));
         };
         let first = self.leader.get_or_insert_with(|| leader.clone());
         if first != leader {
-            return Err(format!("{leader:?} has the lease after {first:?}"));
+            return Err(format!("the lease moved from {first:?} to {leader:?}"));
         }
         let Some(Node::Replica(replica)) = world.node(leader) else {
             return Ok(());

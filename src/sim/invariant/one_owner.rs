@@ -29,7 +29,7 @@ impl<I: Id> Invariant<Node<I>> for OneOwner {
             let newest = self.tokens.entry((count, number)).or_default();
             if token < *newest && !world.has_forgotten_terms() {
                 return Err(format!(
-                    "{node:?} owns the share {number} with token {token}, after {newest}"
+                    "{node:?} owns share {number} with token {token}, although token {newest} was already issued"
                 ));
             }
             let is_new = token != std::mem::replace(newest, token);
@@ -41,7 +41,7 @@ impl<I: Id> Invariant<Node<I>> for OneOwner {
                 let theirs = theirs.find(|(of, share, _)| *of != count || *share == number);
                 if let Some(theirs) = theirs {
                     return Err(format!(
-                        "{node:?} owns the share {number} of {count}, while {other:?} has {theirs:?}"
+                        "{node:?} owns share {number} of {count}, while {other:?} owns {theirs:?}"
                     ));
                 }
             }

@@ -40,16 +40,20 @@ impl History {
         let (policy, period) = (schedule.timetable.policy, schedule.period);
         let before = std::mem::replace(&mut self.mark, mark);
         if mark < before {
-            return Err(format!("the mark has fallen from {before} to {mark}"));
+            return Err(format!("the watermark moved back from {before} to {mark}"));
         }
         if policy.is_at_most_once {
             return match begun {
-                Some(time) if !self.begun.insert(time) => Err(format!("{time} runs twice")),
+                Some(time) if !self.begun.insert(time) => {
+                    Err(format!("the run for {time} started twice"))
+                }
                 _ => Ok(()),
             };
         }
         if let Some(time) = begun.filter(|time| *time <= mark) {
-            return Err(format!("{time} runs, although the register has {mark}"));
+            return Err(format!(
+                "the run for {time} started, although the watermark in the register is {mark}"
+            ));
         }
         // The first mark is the beginning of the schedule.
         if before == 0 {
@@ -58,7 +62,7 @@ impl History {
         let passed = (before / period + 1..=mark / period).map(|it| it * period);
         let mut promised = passed.filter(|time| policy.runs_each || *time == mark);
         match promised.find(|time| !self.done.contains(time)) {
-            Some(time) => Err(format!("{time} was skipped")),
+            Some(time) => Err(format!("the run for {time} was skipped")),
             None => Ok(()),
         }
     }

@@ -67,7 +67,9 @@ impl<I: Id> Invariant<Node<I>> for SharesSettle<I> {
             self.owners = owners;
         } else if self.owners != owners {
             let before = &self.owners;
-            return Err(format!("{owners:?} after {before:?}"));
+            return Err(format!(
+                "the owners of the shares changed from {before:?} to {owners:?}"
+            ));
         }
         Ok(())
     }

@@ -47,7 +47,7 @@ impl<P: Protocol> Invariant<P> for TermsGrow<P::Id> {
             // A late message can bring a cluster back that the node had given up, and that was never founded.
             if now.0 < before.0 || election.is_settled() && now.1 < before.1 {
                 return Err(format!(
-                    "{node:?} falls from term {} and membership {} to term {} and membership {}",
+                    "{node:?} went back from term {} and membership {} to term {} and membership {}",
                     before.0, before.1, now.0, now.1
                 ));
             }

@@ -128,6 +128,6 @@ pub(super) fn last_entry_of(snapshot: &Snapshot, data: &Bytes) -> Result<Held, B
 fn ready<T, E: Error + Send + Sync + 'static>(polled: Poll<Result<T, E>>) -> Result<T, BoxError> {
     match polled {
         Poll::Ready(result) => Ok(result?),
-        Poll::Pending => Err("the store in memory is not ready".into()),
+        Poll::Pending => Err("the in-memory store is not ready".into()),
     }
 }

@@ -88,7 +88,7 @@ async fn a_leader_without_a_quorum_logs_its_step_down_once() {
         drain(&mut node);
     }
     let lines = traced.lines();
-    let reason = "stepped down: no quorum has answered for 1s";
+    let reason = "stepped down: no response from a quorum for 1s";
     assert_eq!(traced.count(reason), 1, "{lines:#?}");
     assert_eq!(lines.len(), 1, "{lines:#?}");
 }

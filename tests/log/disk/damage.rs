@@ -52,7 +52,10 @@ fn opens(folder: &Path, recovered: &Recovered, entries: &[Entry]) -> Option<Disk
             assert!(error.to_string().contains(&*file.to_string_lossy()));
             // Only a new, empty folder helps. A restart does not.
             assert!(matches!(error, DiskLogError::Damaged { .. }), "{error}");
-            assert!(error.to_string().contains("a new, empty folder"), "{error}");
+            assert!(
+                error.to_string().contains("a new, empty directory"),
+                "{error}"
+            );
             return Some(error);
         }
     };
@@ -164,7 +167,10 @@ fn a_damaged_last_flush_is_not_dropped_silently() {
         error.to_string().contains("flushes were durable"),
         "{error}"
     );
-    assert!(error.to_string().contains("a new, empty folder"), "{error}");
+    assert!(
+        error.to_string().contains("a new, empty directory"),
+        "{error}"
+    );
     // The second attempt reports the same error.
     let error = opens(&place, &recovered, &entries).expect("it was flushed");
     assert!(
@@ -227,7 +233,7 @@ fn an_older_log_with_a_newer_flush_count_is_refused() {
     let refused = Store::open_when_free(&folder).unwrap_err();
     assert_eq!(refused.path(), folder.log(), "{refused}");
     assert!(
-        refused.to_string().contains("flushes were durable, and"),
+        refused.to_string().contains("flushes were durable, but"),
         "{refused}"
     );
 }

@@ -265,7 +265,7 @@ fn child_process_leads_on_a_disk_that_fills_up() {
         assert!(text.contains(&*folder.to_string_lossy()), "{text}");
         assert!(text.contains("No space left"), "{text}");
         assert!(
-            text.contains("free space there, and the node continues"),
+            text.contains("free up disk space, and the node will resume"),
             "{text}"
         );
         wait_until("another leads", || {
@@ -346,7 +346,7 @@ fn child_process_opens_a_log_on_a_full_disk() {
     full(&ballast);
     let refused = Store::open_when_free(&folder).unwrap_err();
     let text = refused.to_string();
-    assert!(text.contains("free space there, then start"), "{text}");
+    assert!(text.contains("free up disk space, then restart"), "{text}");
     assert!(refused.path().starts_with(&folder), "{text}");
     fs::remove_file(&ballast).unwrap();
     let mut store = Store::open(&folder);
@@ -367,7 +367,7 @@ fn child_process_opens_a_log_on_a_full_disk() {
             Ok(mut store) => assert_eq!(store.log.recovered().last, 100),
             Err(refused) => {
                 let text = refused.to_string();
-                assert!(text.contains("free space there, then start"), "{text}");
+                assert!(text.contains("free up disk space, then restart"), "{text}");
             }
         }
     }

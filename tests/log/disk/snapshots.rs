@@ -88,7 +88,9 @@ fn a_snapshot_file_truncated_during_writing_is_detected() {
         let text = failure.to_string();
         assert!(
             text.contains("snapshot.part")
-                && text.contains(&format!("it has {cut} bytes, and 200000 were written")),
+                && text.contains(&format!(
+                    "the file has {cut} bytes, but 200000 were written"
+                )),
             "{text}"
         );
         drop(store);

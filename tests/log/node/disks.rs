@@ -117,7 +117,7 @@ async fn a_stopped_node_waits_for_a_slow_flush_but_not_for_one_that_hangs() {
     assert_eq!(group.ended, [3, 2]);
     let hanging = group.nodes.remove(&1).unwrap();
     group.until(hanging.count()).await;
-    assert_eq!(traced.count("ends without its last write"), 1);
+    assert_eq!(traced.count("without waiting for the last write"), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -176,7 +176,7 @@ async fn a_leader_with_a_full_disk_steps_down_and_later_catches_up() {
     group.run(ms(500)).await;
     assert_eq!(group.nodes[&1].log().commit(), index, "it has caught up");
     assert_eq!(group.nodes[&1].log().durable(), index);
-    assert_eq!(traced.count("the log store works again"), 1);
+    assert_eq!(traced.count("the log store has recovered"), 1);
 }
 
 /// The node has forgotten the commit index that its leader has announced, and there are no new proposals.
@@ -223,7 +223,10 @@ async fn a_follower_restored_from_an_old_disk_copy_catches_up() {
     group.run(ms(500)).await;
     let log = group.nodes[&3].log();
     assert_eq!((log.last(), log.commit()), (last, last.index));
-    assert_eq!(traced.count("lacks entries that it has acknowledged"), 1);
+    assert_eq!(
+        traced.count("is missing entries that it has acknowledged"),
+        1
+    );
 }
 
 #[tokio::test(start_paused = true)]

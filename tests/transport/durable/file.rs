@@ -165,16 +165,20 @@ fn a_vote_file_of_another_node_or_cluster_is_an_error() {
 
     let cluster = FileStore::<u64>::open(&path, 1, "bills").unwrap_err();
     assert!(matches!(cluster, FileStoreError::ForeignCluster { .. }));
-    assert_says(&cluster, &path, "\"orders\", and this node to \"bills\"");
+    assert_says(
+        &cluster,
+        &path,
+        "\"orders\", but this node belongs to cluster \"bills\"",
+    );
 
     let named: NodeId = "1".parse().unwrap();
     let type_ = FileStore::open(&path, named, "orders").unwrap_err();
-    assert_says(&type_, &path, "ids are of another type");
+    assert_says(&type_, &path, "ids are of a different type");
 
     fs::write(&path, "[settings]\nnode = 1\n").unwrap();
     let program = open(&path).unwrap_err();
     assert!(matches!(program, FileStoreError::NotARecord { .. }));
-    assert_says(&program, &path, "not written by a node");
+    assert_says(&program, &path, "not a streamraft vote file");
 }
 
 /// The path is right, so the error must not advise to change it.
@@ -269,11 +273,7 @@ fn a_missing_folder_is_an_error_and_is_not_created() {
     let folder = folder_for("missing");
     let path = folder.join("volume/a.vote");
     let error = open(&path).unwrap_err();
-    assert_says(
-        &error,
-        &path,
-        "create the file's folder or mount its volume",
-    );
+    assert_says(&error, &path, "create the directory or mount its volume");
     assert!(!folder.join("volume").exists());
 }
 
@@ -282,7 +282,7 @@ fn a_folder_instead_of_a_vote_file_is_an_error() {
     let folder = folder_for("folder");
     fs::create_dir(file(&folder)).unwrap();
     let error = open(&file(&folder)).unwrap_err();
-    assert_says(&error, &file(&folder), "give the path of a file");
+    assert_says(&error, &file(&folder), "specify the path of a file");
 }
 
 #[test]
@@ -291,7 +291,7 @@ fn a_second_store_on_one_file_is_an_error_until_the_first_is_gone() {
     let first = open(&file(&folder)).unwrap();
     let error = open_at_once(&file(&folder)).unwrap_err();
     assert!(matches!(error, FileStoreError::Locked { .. }));
-    assert_says(&error, &file(&folder), "stop that one");
+    assert_says(&error, &file(&folder), "stop the other instance");
     #[cfg(unix)]
     {
         let link = folder.join("link.vote");
@@ -384,7 +384,7 @@ fn a_save_without_a_running_tokio_runtime_is_an_error() {
         panic!("{polled:?}");
     };
     assert!(matches!(error, FileStoreError::NoRuntime { .. }));
-    assert_says(&error, &file(&folder), "within one");
+    assert_says(&error, &file(&folder), "within a runtime");
 
     drop(store);
     assert_eq!(saved_in(&folder), Some(vote(7, Some(2))));
@@ -470,7 +470,7 @@ fn a_full_disk_stops_the_node_and_keeps_the_old_vote() {
     let Some(Err(error)) = next() else {
         panic!("a full disk does not fail");
     };
-    assert_says(&error, &file(&folder), "free space there");
+    assert_says(&error, &file(&folder), "free up disk space");
     assert!(next().is_none());
     drop(node);
     assert_eq!(saved_in(&folder), Some(vote(1, Some(1))));
@@ -495,5 +495,5 @@ fn a_read_only_folder_is_an_error() {
     let path = Path::new(&folder).join("a.vote");
     assert!(File::create(&path).is_err(), "the folder can be written");
     let error = open(&path).unwrap_err();
-    assert_says(&error, &path, "let this process write");
+    assert_says(&error, &path, "give this process write access");
 }

@@ -113,13 +113,15 @@ impl<I: Id> Comparison<I> {
         let named: Vec<_> = self.differing.keys().collect();
         if named.is_empty() {
             // A warning, so that it is in every log that has the error.
-            tracing::warn!(node = ?me, "the replicas are equal again at entry {index}");
+            tracing::warn!(node = ?me, "the replicas are consistent again at entry {index}");
         } else if majority.is_empty() && !silent.is_empty() {
-            tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}: the members {silent:?} must run and compare their states, too, to tell which are wrong");
+            tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}: to find out which are wrong, the members {silent:?} must also be \
+                running, with state comparison enabled");
         } else if majority.is_empty() {
             tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}, and no state has a majority: fix the state machine, then restore the cluster from a backup");
         } else {
-            tracing::error!(node = ?me, "the replicas {named:?} differ from {majority:?} at entry {index}: fix the state machine, then restart {named:?} with empty folders, one by one");
+            tracing::error!(node = ?me, "the replicas {named:?} differ from {majority:?} at entry {index}: fix the state machine, then restart {named:?} \
+                with empty directories, one at a time");
         }
     }
 

@@ -35,7 +35,7 @@ impl<T: Send + 'static> Drop for Closer<T> {
         });
         if started.is_ok() && closed.recv_timeout(patience).is_err() {
             tracing::warn!(
-                "the log was not closed within {patience:?}: its folder stays locked until the disk answers"
+                "the log was not closed within {patience:?}: its directory stays locked until the disk responds"
             );
         }
     }

@@ -76,10 +76,10 @@ pub(super) fn open<I: Id + Serialize + DeserializeOwned>(
     let (waiter, blocked_writes) = FullDiskWaiter::new(&folder);
     let path = &folder.log;
     let file = OpenOptions::new().read(true).write(true).open(path);
-    let file = file.map_err(|error| DiskLogError::io(path, "opening it", error))?;
+    let file = file.map_err(|error| DiskLogError::io(path, "opening the file", error))?;
     let database = DatabaseFile::new(file, waiter.clone()).and_then(load);
     let database =
-        database.map_err(|error| DiskLogError::of_database(path, "opening it", error))?;
+        database.map_err(|error| DiskLogError::of_database(path, "opening the database", error))?;
     LogDatabase::new(database, folder, waiter).recover(blocked_writes, node_id, cluster)
 }
 
@@ -106,21 +106,21 @@ fn create<I: Id + Serialize>(
         .read(true)
         .write(true)
         .open(path)
-        .map_err(|error| DiskLogError::io(path, "creating it", error))?;
+        .map_err(|error| DiskLogError::io(path, "creating the file", error))?;
     let database = DatabaseFile::new(file, waiter)
         .and_then(load)
-        .map_err(|error| DiskLogError::of_database(path, "creating it", error))?;
+        .map_err(|error| DiskLogError::of_database(path, "creating the database", error))?;
     change(&database, LogRange::default(), |tables| {
         tables.set_owner(cluster, node_id)
     })
-    .map_err(|fault| folder.error(fault, "creating it"))?;
+    .map_err(|fault| folder.error(fault, "creating the database"))?;
     database
         .close()
-        .map_err(|error| DiskLogError::of_database(path, "closing it", error))?;
+        .map_err(|error| DiskLogError::of_database(path, "closing the database", error))?;
     FlushCount::create(folder)?;
     File::open(path)
         .and_then(|file| file.sync_all())
-        .map_err(|error| DiskLogError::io(path, "syncing it", error))?;
+        .map_err(|error| DiskLogError::io(path, "syncing the file", error))?;
     folder.rename(path, &folder.log)
 }
 
@@ -182,7 +182,7 @@ impl LogDatabase {
         let folder = &self.folder;
         let read = || {
             let read = || tables::recover(&self.database.begin_read()?, cluster, node_id);
-            read().map_err(|fault| folder.error(fault, "reading it"))
+            read().map_err(|fault| folder.error(fault, "reading the database"))
         };
         let mut content = read()?;
         let journaled = Journal::read(folder, content.range.flushes)?;
@@ -202,9 +202,9 @@ impl LogDatabase {
                 batches.try_for_each(|batch| tables.append(batch))
             };
             change(&self.database, range, update)
-                .map_err(|fault| folder.error(fault, "bringing it up to date"))?;
+                .map_err(|fault| folder.error(fault, "updating the database"))?;
             if content.is_outdated {
-                tracing::info!(path = %folder.path.display(), "an earlier release wrote this log: it has today's format now");
+                tracing::info!(path = %folder.path.display(), "upgraded the log from the format of an earlier release");
             }
             content = read()?;
         }
@@ -231,7 +231,7 @@ impl LogDatabase {
             room_left: None,
         };
         let shrunk = self.folder.reserve.shrink_database(&mut self.database);
-        shrunk.map_err(|error| self.folder.error(error.into(), "shrinking it"))?;
+        shrunk.map_err(|error| self.folder.error(error.into(), "compacting the database"))?;
         Ok(Opened {
             database: Arc::new(self),
             writer,
@@ -244,10 +244,13 @@ impl LogDatabase {
     fn check_flushes(&self, flushes: u64) -> Result<(), DiskLogError> {
         let folder = &self.folder;
         let Some(durable) = FlushCount::read(folder)? else {
-            return Err(DiskLogError::damaged(&folder.flushed, "it is missing"));
+            return Err(DiskLogError::damaged(
+                &folder.flushed,
+                "the file is missing",
+            ));
         };
         if flushes < durable {
-            let reason = format!("{durable} flushes were durable, and only {flushes} are there");
+            let reason = format!("{durable} flushes were durable, but only {flushes} were found");
             return Err(DiskLogError::damaged(&folder.log, reason));
         }
         Ok(())
@@ -255,7 +258,7 @@ impl LogDatabase {
 
     pub(super) fn read(&self, first: u64, max_bytes: usize) -> Result<Batch, DiskLogError> {
         let read = || tables::read(&self.database.begin_read()?, first, max_bytes);
-        read().map_err(|fault| self.folder.error(fault, "reading it"))
+        read().map_err(|fault| self.folder.error(fault, "reading the database"))
     }
 
     pub(super) fn read_snapshot(
@@ -340,7 +343,7 @@ impl<I: Id + Serialize> LogWriter<I> {
                 let step = self.room_left.map_or(PURGE + 2 * appended, |_| usize::MAX);
                 tables.purge(purge_to, step)
             });
-            self.range = changed.map_err(|fault| folder.error(fault, "writing to it"))?;
+            self.range = changed.map_err(|fault| folder.error(fault, "writing to the database"))?;
             self.purge_to = purge_to;
             self.journal.clear();
             self.flush_count
@@ -373,7 +376,7 @@ impl<I: Id + Serialize> LogWriter<I> {
         let mut last = newest.map_or(self.range.last, position);
         for batch in batches {
             tables::check_order(last, batch)
-                .map_err(|fault| folder.error(fault, "writing to it"))?;
+                .map_err(|fault| folder.error(fault, "writing to the journal"))?;
             last = position(batch);
         }
         let number = self.range.flushes + self.journal.flushes + 1;
@@ -422,7 +425,9 @@ impl<I: Id + Serialize> LogWriter<I> {
                     let Some(partial) = self.partial.take() else {
                         return Err(DiskLogError::OutOfOrder {
                             path: folder.part.clone(),
-                            reason: format!("{snapshot:?} without its parts"),
+                            reason: format!(
+                                "{snapshot:?} was installed before its parts were written"
+                            ),
                         });
                     };
                     if let Some(unused) = installed.replace(partial.install(folder, snapshot)?) {

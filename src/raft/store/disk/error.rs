@@ -186,22 +186,22 @@ impl From<DiskLogError> for LogStoreError {
 /// The operator's cure for an error of the system.
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
-        _ if is_full(error) => "free space there, then start the node again",
+        _ if is_full(error) => "free up disk space, then restart the node",
         ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied => {
-            "let this process write there, then start the node again"
+            "give this process write access, then restart the node"
         }
         ErrorKind::NotFound | ErrorKind::NotADirectory => {
-            "create the folder or mount its volume (it is never created automatically, because an unmounted volume would \
-             look like a new node)"
+            "create the directory or mount its volume (the store never creates directories, because a node whose volume is not \
+             mounted would look like a new node)"
         }
-        _ => "check the disk, then start the node again",
+        _ => "check the disk, then restart the node",
     }
 }
 
-const REJOIN: &str = "start this node with a new, empty folder, and the other nodes send it all entries (do not restore an \
-                      older copy, because that can undo committed entries)";
+const REJOIN: &str = "start this node with a new, empty directory, and the other nodes will send it all entries (do not restore an older copy, \
+    because that can undo committed entries)";
 
-const OWN_FOLDER: &str = "give this node a folder of its own, or correct its settings";
+const OWN_FOLDER: &str = "give this node its own directory, or correct its settings";
 
 impl fmt::Display for DiskLogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -211,37 +211,38 @@ impl fmt::Display for DiskLogError {
                 write!(f, "{action}: {source}: {}", remedy(source))
             }
             Self::Full { source, .. } => {
-                write!(f, "{source}: free space there, and the node continues")
+                write!(f, "{source}: free up disk space, and the node will resume automatically")
             }
             Self::Locked { .. } => f.write_str(
-                "another process or another DiskLog uses it: stop that one, or give this node a folder of its own",
+                "the directory is locked by another process or another DiskLog: stop the other instance, or give this node its \
+                 own directory",
             ),
-            Self::NotALog { .. } => write!(f, "no node wrote this file: {OWN_FOLDER}"),
-            Self::Damaged { reason, .. } => write!(f, "it is damaged ({reason}): {REJOIN}"),
+            Self::NotALog { .. } => write!(f, "the file is not a streamraft log: {OWN_FOLDER}"),
+            Self::Damaged { reason, .. } => write!(f, "the log is damaged ({reason}): {REJOIN}"),
             Self::Version { found, .. } => write!(
                 f,
-                "a newer release wrote it, in format version {found}: run that release or a later one"
+                "a newer release wrote the log in format version {found}: run that release or a later one"
             ),
             Self::ForeignCluster {
                 found, expected, ..
             } => write!(
                 f,
-                "it belongs to cluster {found:?}, and this node to {expected:?}: {OWN_FOLDER}"
+                "the log belongs to cluster {found:?}, but this node belongs to cluster {expected:?}: {OWN_FOLDER}"
             ),
             Self::ForeignNode {
                 found, expected, ..
             } => write!(
                 f,
-                "it belongs to node {found}, but this is node {expected}: {OWN_FOLDER}"
+                "the log belongs to node {found}, but this is node {expected}: {OWN_FOLDER}"
             ),
             Self::OutOfOrder { reason, .. } => write!(f, "{reason}: write to the store in order"),
             Self::NotWritable { .. } => f.write_str(
                 "the node's id cannot be serialized: use an id type that postcard can serialize",
             ),
             Self::NoRuntime { .. } => {
-                f.write_str("polled outside a tokio runtime: poll the node within one")
+                f.write_str("the store was polled outside a tokio runtime: poll the node from within a runtime")
             }
-            Self::Failed { .. } => f.write_str("an earlier operation has failed: start the node again"),
+            Self::Failed { .. } => f.write_str("an earlier operation failed: restart the node"),
         }
     }
 }

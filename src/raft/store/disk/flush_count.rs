@@ -43,10 +43,10 @@ impl FlushCount {
         let mut bytes = Vec::new();
         match File::open(path).and_then(|file| file.take(64).read_to_end(&mut bytes)) {
             Ok(_) => decode(&bytes).map(Some).ok_or_else(|| {
-                DiskLogError::damaged(path, "it does not hold a number and its checksum")
+                DiskLogError::damaged(path, "the flush count or its checksum is invalid")
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(DiskLogError::io(path, "reading it", error)),
+            Err(error) => Err(DiskLogError::io(path, "reading the file", error)),
         }
     }
 
@@ -57,12 +57,13 @@ impl FlushCount {
             file.write_all(&encode(0))?;
             file.sync_all()
         };
-        create().map_err(|error| DiskLogError::io(&folder.flushed, "creating it", error))
+        create().map_err(|error| DiskLogError::io(&folder.flushed, "creating the file", error))
     }
 
     pub(super) fn open(folder: &LogFolder) -> Result<Self, DiskLogError> {
         let file = OpenOptions::new().write(true).open(&folder.flushed);
-        let file = file.map_err(|error| DiskLogError::io(&folder.flushed, "opening it", error))?;
+        let file =
+            file.map_err(|error| DiskLogError::io(&folder.flushed, "opening the file", error))?;
         Ok(Self { file })
     }
 
@@ -78,6 +79,6 @@ impl FlushCount {
         };
         waiter
             .write(write)
-            .map_err(|error| DiskLogError::io(&folder.flushed, "writing to it", error))
+            .map_err(|error| DiskLogError::io(&folder.flushed, "writing to the file", error))
     }
 }

@@ -39,7 +39,7 @@ impl LogFolder {
     /// Locks the folder.
     pub(super) fn open(folder: &Path) -> Result<Self, DiskLogError> {
         let folder = fs::canonicalize(folder)
-            .map_err(|error| DiskLogError::io(folder, "finding the folder", error))?;
+            .map_err(|error| DiskLogError::io(folder, "resolving the directory", error))?;
         let path = folder.join("lock");
         let lock = OpenOptions::new()
             .create(true)
@@ -51,7 +51,7 @@ impl LogFolder {
             TryLockError::WouldBlock => DiskLogError::Locked {
                 path: folder.clone(),
             },
-            TryLockError::Error(error) => DiskLogError::io(&path, "locking it", error),
+            TryLockError::Error(error) => DiskLogError::io(&path, "locking the file", error),
         })?;
         Ok(Self {
             log: folder.join("log"),
@@ -90,9 +90,9 @@ impl LogFolder {
                 _ => Ok(true),
             },
             Ok(_) if MAGIC.starts_with(&start) => {
-                damaged(&format!("it ends at byte {}", start.len()))
+                damaged(&format!("the file is truncated at byte {}", start.len()))
             }
-            Ok(_) if FlushCount::read(self)?.is_some() => damaged("it does not begin like a log"),
+            Ok(_) if FlushCount::read(self)?.is_some() => damaged("the file header is invalid"),
             Ok(_) => Err(DiskLogError::NotALog {
                 path: self.log.clone(),
             }),
@@ -100,9 +100,9 @@ impl LogFolder {
                 if self.snapshots()?.is_empty() && FlushCount::read(self)?.unwrap_or(0) == 0 {
                     return Ok(false);
                 }
-                damaged("it is missing, but its other files exist")
+                damaged("the file is missing, although the other files of the log exist")
             }
-            Err(error) => Err(DiskLogError::io(&self.log, "reading it", error)),
+            Err(error) => Err(DiskLogError::io(&self.log, "reading the file", error)),
         }
     }
 
@@ -118,13 +118,13 @@ impl LogFolder {
             }
             Ok(found)
         };
-        list().map_err(|error| DiskLogError::io(&self.path, "listing its files", error))
+        list().map_err(|error| DiskLogError::io(&self.path, "listing the directory", error))
     }
 
     /// Renames a file that was synced, and makes the new name durable.
     pub(super) fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskLogError> {
         fs::rename(from, to)
-            .map_err(|error| DiskLogError::io(to, "renaming the new file to it", error))?;
+            .map_err(|error| DiskLogError::io(to, "renaming the new file", error))?;
         self.sync()
     }
 
@@ -133,7 +133,7 @@ impl LogFolder {
         if cfg!(unix) {
             File::open(&self.path)
                 .and_then(|folder| folder.sync_all())
-                .map_err(|error| DiskLogError::io(&self.path, "syncing the folder", error))
+                .map_err(|error| DiskLogError::io(&self.path, "syncing the directory", error))
         } else {
             Ok(())
         }

@@ -132,7 +132,7 @@ impl<B: StorageBackend> StorageBackend for DatabaseFile<B> {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let set = self.waiter.write(|| self.file.set_len(len));
-        set.map_err(|error| at(len, "growing it to", &error))
+        set.map_err(|error| at(len, "growing the file to", &error))
     }
 
     /// Never tries again: a failed sync can lose data, and the next sync would report success.

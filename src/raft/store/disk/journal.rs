@@ -74,7 +74,7 @@ impl Journal {
             }
             Ok(file)
         };
-        let file = open().map_err(|error| DiskLogError::io(path, "opening it", error))?;
+        let file = open().map_err(|error| DiskLogError::io(path, "opening the file", error))?;
         if is_new {
             // Otherwise a loss of power could remove the file, with all the flushes in it.
             folder.sync()?;
@@ -94,7 +94,7 @@ impl Journal {
         match File::open(path).and_then(|file| file.take(SIZE).read_to_end(&mut bytes)) {
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Journaled::default()),
-            Err(error) => return Err(DiskLogError::io(path, "reading it", error)),
+            Err(error) => return Err(DiskLogError::io(path, "reading the file", error)),
         }
         let mut found = Journaled::default();
         let mut rest = bytes.as_slice();
@@ -136,10 +136,10 @@ impl Journal {
         };
         waiter
             .write(write)
-            .map_err(|error| DiskLogError::io(path, "writing to it", error))?;
+            .map_err(|error| DiskLogError::io(path, "writing to the file", error))?;
         // Never tried again: a failed sync can lose data, and the next one would report success.
         let synced = self.file.sync_data();
-        synced.map_err(|error| DiskLogError::io(path, "syncing it", error))?;
+        synced.map_err(|error| DiskLogError::io(path, "syncing the file", error))?;
         self.end += record.len() as u64;
         self.flushes += 1;
         self.batches.extend(batches.iter().copied().cloned());

@@ -35,15 +35,15 @@ impl InstalledSnapshot {
         let len = match fs::metadata(path) {
             Ok(metadata) => metadata.len(),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                return Err(DiskLogError::damaged(path, "it is missing"));
+                return Err(DiskLogError::damaged(path, "the file is missing"));
             }
-            Err(error) => return Err(DiskLogError::io(path, "looking for it", error)),
+            Err(error) => return Err(DiskLogError::io(path, "reading the file's metadata", error)),
         };
         let Snapshot { len: expected, .. } = self.snapshot;
         if len == expected && self.blocks.len() as u64 == expected.div_ceil(BLOCK as u64) {
             return Ok(());
         }
-        let reason = format!("it has {len} bytes instead of {expected}");
+        let reason = format!("the file has {len} bytes instead of {expected}");
         Err(DiskLogError::damaged(path, reason))
     }
 
@@ -71,9 +71,9 @@ impl InstalledSnapshot {
             })
             .map_err(|error| match error.kind() {
                 ErrorKind::NotFound | ErrorKind::UnexpectedEof => {
-                    DiskLogError::damaged(path, format!("it ends before byte {read_end}"))
+                    DiskLogError::damaged(path, format!("the file ends before byte {read_end}"))
                 }
-                _ => DiskLogError::io(path, "reading it", error),
+                _ => DiskLogError::io(path, "reading the file", error),
             })?;
         let checksums = self.blocks.iter().skip((start / block) as usize);
         for ((bytes, checksum), number) in bytes.chunks(BLOCK).zip(checksums).zip(start / block..) {
@@ -111,7 +111,7 @@ impl PartialSnapshot {
     ) -> Result<Self, DiskLogError> {
         let file = waiter
             .write(|| File::create(&folder.part))
-            .map_err(|error| DiskLogError::io(&folder.part, "creating it", error))?;
+            .map_err(|error| DiskLogError::io(&folder.part, "creating the file", error))?;
         Ok(Self {
             snapshot,
             file: Arc::new(file),
@@ -147,7 +147,7 @@ impl PartialSnapshot {
         };
         waiter
             .write(write)
-            .map_err(|error| DiskLogError::io(&folder.part, "writing to it", error))?;
+            .map_err(|error| DiskLogError::io(&folder.part, "writing to the file", error))?;
         partial.add_checksums(&part.data);
         Ok(())
     }
@@ -164,7 +164,7 @@ impl PartialSnapshot {
                 Ok(answer) => answer.0.blocking_recv().map_err(io::Error::other).flatten(),
                 Err(_) => file.sync_data(),
             };
-            synced.map_err(|error| DiskLogError::io(&folder.part, "syncing it", error))
+            synced.map_err(|error| DiskLogError::io(&folder.part, "syncing the file", error))
         }
     }
 
@@ -196,7 +196,7 @@ impl PartialSnapshot {
         if len == self.len {
             return Ok(());
         }
-        let reason = format!("it has {len} bytes, and {} were written", self.len);
+        let reason = format!("the file has {len} bytes, but {} were written", self.len);
         Err(io::Error::new(ErrorKind::UnexpectedEof, reason))
     }
 
@@ -223,7 +223,7 @@ impl PartialSnapshot {
         self.file
             .sync_all()
             .and_then(|()| self.check_len())
-            .map_err(|error| DiskLogError::io(&folder.part, "syncing it", error))?;
+            .map_err(|error| DiskLogError::io(&folder.part, "syncing the file", error))?;
         folder.rename(&folder.part, &folder.snapshot(snapshot))?;
         Ok(InstalledSnapshot {
             snapshot: self.snapshot,
@@ -244,7 +244,7 @@ pub(super) fn remove_unused(
     for path in unused {
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(DiskLogError::io(&path, "removing it", error));
+                return Err(DiskLogError::io(&path, "removing the file", error));
             }
             _ => {}
         }

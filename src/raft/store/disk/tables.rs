@@ -78,10 +78,14 @@ fn checksum(first: u64, term: &[u8], records: &[u8]) -> u32 {
 /// Parses and checks a row of the table `entries`.
 fn piece(first: u64, value: &[u8]) -> Result<Batch, TableFault> {
     let parse = || {
-        let (term, rest) = value.split_first_chunk::<8>().ok_or("no term")?;
-        let (sum, records) = rest.split_first_chunk::<4>().ok_or("no checksum")?;
+        let (term, rest) = value
+            .split_first_chunk::<8>()
+            .ok_or("the term is missing")?;
+        let (sum, records) = rest
+            .split_first_chunk::<4>()
+            .ok_or("the checksum is missing")?;
         if checksum(first, term, records) != u32::from_le_bytes(*sum) {
-            return Err("the checksum is wrong");
+            return Err("checksum mismatch");
         }
         let records = Bytes::copy_from_slice(records);
         Batch::parse(first, u64::from_le_bytes(*term), records)
@@ -145,7 +149,7 @@ pub(super) fn check_order(last: LogPosition, batch: &Batch) -> Result<(), TableF
     if batch.first() == last.index + 1 && batch.term() >= last.term {
         return Ok(());
     }
-    let reason = format!("{batch:?} after the entry at {last:?}");
+    let reason = format!("{batch:?} cannot follow the entry at {last:?}");
     Err(TableFault::OutOfOrder(reason))
 }
 
@@ -414,7 +418,7 @@ fn check_owner<I: Id + DeserializeOwned>(
     // Reads the cluster alone first: the id after it may have another type.
     let owner = postcard::take_from_bytes::<(u8, &str)>(bytes);
     let Ok(((_, found), rest)) = owner else {
-        return damaged("the cluster is missing");
+        return damaged("the cluster name is missing");
     };
     if found != cluster {
         return Err(TableFault::ForeignCluster {
@@ -428,7 +432,7 @@ fn check_owner<I: Id + DeserializeOwned>(
             found: format!("{found:?}"),
             expected: format!("{node_id:?}"),
         }),
-        _ => damaged("the node's id has another type"),
+        _ => damaged("the node id is of a different type"),
     }
 }
 

@@ -143,7 +143,9 @@ fn recover(image: &[u8]) -> Recovered {
 fn found(database: &Database) -> Recovered {
     let transaction = database.begin_read().unwrap();
     let found = tables::recover(&transaction, CLUSTER, &me());
-    found.unwrap_or_else(|_| panic!("it is damaged")).recovered
+    found
+        .unwrap_or_else(|_| panic!("the log is damaged"))
+        .recovered
 }
 
 fn record(data: &[u8]) -> Vec<u8> {
@@ -285,7 +287,7 @@ async fn a_full_disk_is_reported_at_each_flush_and_loses_nothing() {
             .unwrap_err();
         assert!(matches!(failure, LogStoreError::Full(_)));
         assert!(
-            failure.to_string().contains("free space there"),
+            failure.to_string().contains("free up disk space"),
             "{failure}"
         );
     }
@@ -471,7 +473,7 @@ fn the_folder_is_synced_after_a_journal_was_created() {
     let mut folder = LogFolder::open(&path).unwrap();
     let real = std::mem::replace(&mut folder.path, path.join("missing"));
     let failure = Journal::open(&folder).unwrap_err().to_string();
-    assert!(failure.contains("syncing the folder"), "{failure}");
+    assert!(failure.contains("syncing the directory"), "{failure}");
     folder.path = real;
     Journal::open(&folder).unwrap();
 }
@@ -483,9 +485,9 @@ fn a_database_that_has_panicked_is_not_reported_as_damaged() {
         redb::Error::TransactionPoisoned,
         redb::Error::LockPoisoned(location),
     ] {
-        let error = DiskLogError::of_database("log".as_ref(), "writing to it", error);
+        let error = DiskLogError::of_database("log".as_ref(), "writing to the file", error);
         let said = error.to_string();
-        assert!(said.ends_with("start the node again"), "{said}");
+        assert!(said.ends_with("restart the node"), "{said}");
         assert!(matches!(error.into(), LogStoreError::Broken(_)));
     }
 }

@@ -129,7 +129,7 @@ fn check_error(error: &LogStoreError, first: u64, records: &Bytes, is_good: bool
     let text = error.to_string();
     if text.contains("no entries") {
         assert!(records.is_empty());
-    } else if text.contains("no log has") {
+    } else if text.contains("index is out of range") {
         assert!(first == 0 || first > MAX_INDEX - records.len() as u64);
     } else {
         assert!(!is_good, "good records are refused: {text}");

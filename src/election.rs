@@ -67,11 +67,12 @@ use succession::Rng;
 use timer::{Timer, Timers};
 use timestamp::{Nanos, Timestamp};
 
-/// The election logic of one node, without a clock, I/O or `async`. The caller drives it by hand.
+/// The election state machine of one node, without a clock, I/O or `async`.
 ///
-/// **Call, drain, wait**: after every call that takes `now`, take everything out of [`poll_output`](Self::poll_output).
-/// Then wait for input, or until [`poll_timeout`](Self::poll_timeout). Instants must not go backwards. No input makes
-/// an election panic.
+/// You drive it yourself, in a **call, drain, wait** loop. After every call that takes `now`, call
+/// [`poll_output`](Self::poll_output) until it returns `None`. Then wait for the next input, or until the deadline that
+/// [`poll_timeout`](Self::poll_timeout) returns. The instants that you pass must never go backwards. No input causes a
+/// panic.
 ///
 /// ```
 /// use std::time::Instant;
@@ -137,10 +138,12 @@ enum Role {
 
 /// Creating and driving an election.
 impl<I: Id> Election<I> {
-    /// A node that starts now. Without a [`seed`](Config::seed), its random numbers depend on its id only.
+    /// Creates a node that starts at `now`.
+    ///
+    /// Unless you set a [`seed`](Config::seed), its random numbers depend only on its id.
     ///
     /// # Errors
-    /// The first rule that the settings break.
+    /// Returns an error for the first invalid setting.
     pub fn new(config: Config<I>, now: Instant) -> Result<Self, ConfigError> {
         let (settings, hard_state) = Settings::new(config)?;
         let start = Start::new(&settings, hard_state);
@@ -253,11 +256,12 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Takes one input.
+    /// Handles a message from another node, or a command.
     ///
     /// # Errors
-    /// The command cannot be carried out, or the node was [stopped](Self::stop). The input then has no effect. Before the stop, a
-    /// message from another node is never an error: a wrong message is dropped and counted in [`stats`](Self::stats).
+    /// Returns an error if a command cannot be carried out, or if the node was [stopped](Self::stop). The input then
+    /// has no effect. On a running node, a message from another node never causes an error: an invalid message is
+    /// dropped and counted in [`stats`](Self::stats).
     // Inlining saves a copy of the message, which is 2 % of a heartbeat round.
     #[inline(always)]
     pub fn handle(&mut self, now: Instant, input: Inbound<I>) -> Result<(), Error> {
@@ -269,7 +273,7 @@ impl<I: Id> Election<I> {
             self.check_quorum(now);
             self.check_lease(now);
         } else if self.withhold_until < Some(now) && self.rank.is_some() {
-            // After a pause, a message may be handled first, and set the timer anew.
+            // After a pause, a message may be handled before the late timer, and would reset it.
             self.note_late_timer(now);
         }
         match input {
@@ -303,7 +307,7 @@ impl<I: Id> Election<I> {
         Ok(())
     }
 
-    /// Handles all deadlines that have passed by `now`. No effect if there are none.
+    /// Handles all deadlines that have passed by `now`. Does nothing if there are none.
     pub fn handle_timeout(&mut self, now: Instant) {
         let now = self.timestamp(now);
         self.check_lease(now);
@@ -321,16 +325,19 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// The time of the next call of [`handle_timeout`](Self::handle_timeout). Valid until the next call that takes `now`. `None`:
-    /// there is no deadline, so wait for input.
+    /// Returns the instant at which to call [`handle_timeout`](Self::handle_timeout) next, or `None` if the node is
+    /// only waiting for input.
+    ///
+    /// The result is valid until the next call that takes `now`.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let next = self.timers.next()?;
         Some(next.instant(self.settings.origin))
     }
 
-    /// Stops the node at once, without waiting for [`drain_timeout`](Config::drain_timeout). A leader resigns first. Waiting
-    /// messages can still be taken out; new input is refused.
+    /// Stops the node immediately, without waiting for [`drain_timeout`](Config::drain_timeout).
+    ///
+    /// A leader resigns first. You can still drain the pending messages, but new input is rejected.
     pub fn stop(&mut self, now: Instant) {
         let now = self.timestamp(now);
         self.shut_down(now);
@@ -349,32 +356,33 @@ impl<I: Id> Election<I> {
 
 /// Reading the state, and input from a replicated log.
 impl<I: Id> Election<I> {
-    /// Whether the node was [stopped](Self::stop). Messages may still wait to be taken out.
+    /// Returns `true` if the node was [stopped](Self::stop). It may still have pending output.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.stopped
     }
 
-    /// The current state of the node. It may be newer than the last state that came out of
-    /// [`poll_output`](Self::poll_output).
+    /// Returns the current state of the node, which may be newer than the last state that
+    /// [`poll_output`](Self::poll_output) returned.
     #[must_use]
     pub fn state(&self) -> &NodeState<I> {
         &self.state
     }
 
-    /// How many messages were dropped, by reason.
+    /// Returns the number of dropped messages, by reason.
     #[must_use]
     pub fn stats(&self) -> &Stats {
         self.stats.as_deref().unwrap_or(&Stats::NONE)
     }
 
-    /// This node's id.
+    /// Returns this node's id.
     #[must_use]
     pub fn node_id(&self) -> &I {
         &self.settings.me
     }
 
-    /// Sets the position of the last entry in this node's log. Only for a replicated log on top of the election.
+    /// Sets the position of the last entry in this node's log. Only needed by a replicated log that is built on top of
+    /// the election.
     pub fn set_position(&mut self, position: LogPosition) {
         self.position = position;
     }

@@ -1,15 +1,18 @@
-//! Many elections in one node. [`Groups`] is a stream and a sink for tokio. [`Elections`] leaves the clock and the polling to
-//! you.
+//! Runs many elections on one node.
 //!
-//! A leader sends a heartbeat to every follower. With 100,000 groups on three nodes, that would be millions of messages per
-//! second. So two nodes share one *link heartbeat* for all their groups:
+//! [`Groups`] is a stream and a sink for use with tokio. [`Elections`] is the same logic without a clock, for you to
+//! drive.
 //!
-//! 1. A group starts like any election: campaign, votes, `Heartbeat`, `HeartbeatResponse`.
-//! 2. Then the two nodes *attach* the group to the link between them.
+//! A leader sends heartbeats to every follower. With 100,000 groups on three nodes, that would add up to millions of
+//! messages per second. Instead, each pair of nodes shares a single *link heartbeat* for all their groups:
+//!
+//! 1. A group starts like any other election, with a campaign, votes, and its own heartbeats and responses.
+//! 2. The two nodes then *attach* the group to the link between them.
 //! 3. From then on, each link heartbeat counts as a heartbeat of the group, and each response as a response for the group.
 //!
-//! A link heartbeat touches no group, so an idle group costs only memory. When an election is called the next time, it first
-//! learns what its links have heard ([`Election::mark_alive`], [`Election::mark_answered`]).
+//! Handling a link heartbeat does not touch any group, so an idle group costs only memory. The next time a group's
+//! election is called, it first catches up on what its links have received ([`Election::mark_alive`],
+//! [`Election::mark_answered`]).
 //!
 #![doc = include_str!(concat!(env!("OUT_DIR"), "/src/groups.md"))]
 
@@ -51,11 +54,13 @@ use memberships::Memberships;
 use slots::Slots;
 use timers::{Timer, Timers};
 
-/// The elections of one node in many groups, by key. Unlike [`Groups`], this type needs no clock and no runtime.
+/// The elections of one node in many groups, indexed by key. Unlike [`Groups`], this type needs neither a clock nor a
+/// runtime.
 ///
-/// Use it like an [`Election`]: **call, drain, wait**. After every call that takes `now`, take all outputs from
-/// [`poll_output`](Self::poll_output). Then wait for an input or for [`poll_timeout`](Self::poll_timeout). Each output
-/// carries the key of its group. The receiver must get the message together with that key.
+/// Drive it like an [`Election`], in a **call, drain, wait** loop. After every call that takes `now`, call
+/// [`poll_output`](Self::poll_output) until it returns `None`. Then wait for the next input, or until the deadline that
+/// [`poll_timeout`](Self::poll_timeout) returns. Each output carries the key of its group, and each message must be
+/// delivered together with that key.
 ///
 /// ```
 /// use std::time::Instant;
@@ -135,14 +140,16 @@ impl Ready {
 }
 
 impl<K: Id, I: Id> Elections<K, I> {
-    /// Creates a node without groups. `config` has the settings that all groups share: the node's id, the cluster, the durations,
+    /// Creates a node with no groups.
+    ///
+    /// `config` provides the settings that all groups share: the node id, the cluster name, the durations,
     /// `max_clock_drift` and `can_lead`.
     ///
-    /// `incarnation` must differ between starts of this node, so use a random number. The node uses it to recognize messages from
-    /// before a restart.
+    /// `incarnation` must be different every time the node starts, so pass a random number. The node uses it to
+    /// recognize messages from before a restart.
     ///
     /// # Errors
-    /// The first invalid setting. `witness` and `drain_timeout` must not be set.
+    /// Returns an error for the first invalid setting, or if `witness` or `drain_timeout` is set.
     pub fn new(config: &Config<I>, incarnation: u64) -> Result<Self, ConfigError> {
         let (common, _) = Settings::of_group(config.clone())?;
         if common.witness.is_some() {
@@ -175,12 +182,14 @@ impl<K: Id, I: Id> Elections<K, I> {
         })
     }
 
-    /// Adds a group. Its settings may differ from the common ones in the nodes, the priority, the seed, `bootstrap` and the
+    /// Adds a group.
+    ///
+    /// Its configuration may differ from the shared one only in the nodes, the priority, the seed, `bootstrap` and the
     /// restored state.
     ///
     /// # Errors
-    /// A setting is invalid, or differs from the shared one; the key is in use; [`stop`](Self::stop) was called. The group is not
-    /// added then.
+    /// Returns an error if a setting is invalid or differs from the shared one, if the key is already in use, or if
+    /// [`stop`](Self::stop) was called. The group is then not added.
     pub fn insert(&mut self, now: Instant, key: K, config: Config<I>) -> Result<(), ConfigError> {
         if self.is_stopped {
             return Err(ConfigError::GroupsStopped);
@@ -207,13 +216,14 @@ impl<K: Id, I: Id> Elections<K, I> {
         Ok(())
     }
 
-    /// Removes a group at once. The other nodes are not told: if this node led, they elect a leader after their timeouts.
+    /// Removes a group immediately. The other nodes are not notified, so if this node was the leader, they elect a new
+    /// one only after their timeouts.
     ///
-    /// Returns the state that the group must [`restore`](Config::restore) if it is ever inserted again. `None`: there is no such
-    /// group.
+    /// Returns the state that you must pass to [`restore`](Config::restore) if you ever insert the group again, or
+    /// `None` if there is no such group.
     ///
-    /// To hand leadership over first, use [`Command::Stop`] instead. This command removes the group when its last message has
-    /// left.
+    /// To transfer leadership first, send [`Command::Stop`] instead, which removes the group once its last message has
+    /// been emitted.
     pub fn remove(&mut self, now: Instant, key: &K) -> Option<HardState<I>> {
         let index = self.group_indices.get(key).copied()?;
         self.detach_all(index, now);
@@ -235,11 +245,12 @@ impl<K: Id, I: Id> Elections<K, I> {
         Some(group)
     }
 
-    /// Takes one input for a group.
+    /// Handles a message or a command for a group.
     ///
     /// # Errors
-    /// A command that cannot be carried out, a command for an unknown group, or any input after [`stop`](Self::stop). The input
-    /// then has no effect. Before `stop`, messages from other nodes are never an error: a wrong message is discarded and counted.
+    /// Returns an error if a command cannot be carried out or names an unknown group, and for any input after
+    /// [`stop`](Self::stop). The input then has no effect. Before `stop`, a message from another node never causes an
+    /// error: an invalid message is discarded and counted.
     pub fn handle(&mut self, now: Instant, key: &K, input: Inbound<I>) -> Result<(), Error> {
         if self.is_stopped {
             return Err(Error::Stopped);
@@ -265,7 +276,7 @@ impl<K: Id, I: Id> Elections<K, I> {
         })
     }
 
-    /// Stops every group: leaders resign, and the last messages leave. No input is taken any more.
+    /// Stops all groups. Leaders resign, the last messages can still be drained, and further input is rejected.
     pub fn stop(&mut self, now: Instant) {
         if std::mem::replace(&mut self.is_stopped, true) {
             return;
@@ -277,23 +288,25 @@ impl<K: Id, I: Id> Elections<K, I> {
         self.timers = Timers::default();
     }
 
-    /// Whether [`stop`](Self::stop) was called. There may still be outputs.
+    /// Returns `true` if [`stop`](Self::stop) was called. There may still be pending output.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.is_stopped
     }
 
-    /// The time of the next call of [`handle_timeout`](Self::handle_timeout). Valid until the next call that takes `now`. `None`:
-    /// there is no deadline, so wait for input.
+    /// Returns the instant at which to call [`handle_timeout`](Self::handle_timeout) next, or `None` if the node is
+    /// only waiting for input.
+    ///
+    /// The result is valid until the next call that takes `now`.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.timers.next()
     }
 
-    /// The next output. Take all outputs after every call that takes `now`.
+    /// Returns the next output, or `None` if none is pending. Drain all outputs after every call that takes `now`.
     ///
-    /// The state of a group comes out before every message that depends on it. The messages that two nodes share for all groups
-    /// depend only on states that have already come out.
+    /// A group's state is returned before any message that depends on it. The messages that two nodes share for all
+    /// groups depend only on states that were already returned.
     pub fn poll_output(&mut self) -> Option<Output<K, I>> {
         // Links come first. They have few messages, and all groups depend on them.
         while let Some(index) = self.ready.links.last().copied() {
@@ -330,31 +343,32 @@ impl<K: Id, I: Id> Elections<K, I> {
         None
     }
 
-    /// The keys of all groups, in no order.
+    /// Returns the keys of all groups, in arbitrary order.
     pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.group_indices.keys()
     }
 
-    /// The number of groups.
+    /// Returns the number of groups.
     #[must_use]
     pub fn len(&self) -> usize {
         self.group_indices.len()
     }
 
-    /// Whether there is no group.
+    /// Returns `true` if there are no groups.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.group_indices.is_empty()
     }
 
-    /// The current state of a group's election, with the lease as link heartbeats have extended it. `None`: there is no such
-    /// group.
+    /// Returns the current state of a group's election, including lease renewals by link heartbeats, or `None` if there
+    /// is no such group.
     #[must_use]
     pub fn state(&self, key: &K) -> Option<NodeState<I>> {
         self.election(key).map(|election| election.state().clone())
     }
 
-    /// A copy of a group's election, which knows everything that its links have heard. `None`: there is no such group.
+    /// Returns a copy of a group's election, updated with everything that its links have received, or `None` if there
+    /// is no such group.
     #[must_use]
     pub fn election(&self, key: &K) -> Option<Election<I>> {
         let group = self.group(key)?;
@@ -393,14 +407,14 @@ impl<K: Id, I: Id> Elections<K, I> {
         is_attached && link.is_some_and(|link| link.listener.is_receiver(heartbeat))
     }
 
-    /// The number of discarded messages, by reason. It does not include the messages that an election discarded: see
-    /// [`Election::stats`].
+    /// Returns the number of discarded messages, by reason. Messages that a group's election discarded are counted in
+    /// [`Election::stats`] instead.
     #[must_use]
     pub fn stats(&self) -> &Stats {
         &self.stats
     }
 
-    /// This node's id, which is the same in every group.
+    /// Returns this node's id, which is the same in every group.
     #[must_use]
     pub fn node_id(&self) -> &I {
         &self.common.me

@@ -9,7 +9,9 @@ use crate::id::Id;
 
 pub(crate) use steps::Step;
 
-/// Orders the memberships of a cluster: by the term of the leader that installed them, then by their number.
+/// The version of a membership.
+///
+/// Versions are ordered by the term of the leader that installed the membership, then by number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[expect(
@@ -17,14 +19,14 @@ pub(crate) use steps::Step;
     reason = "a pair with an order; a third part would be another order"
 )]
 pub struct MembershipVersion {
-    /// The term of the leader that installed the membership or took it over. 0 if it comes from the settings.
+    /// The term of the leader that installed or inherited the membership, or 0 if it comes from the configuration.
     pub term: u64,
-    /// Grows by one with every change. 0 for a node that waits to join a cluster.
+    /// Increases by one with every change. It is 0 on a node that is waiting to join a cluster.
     pub number: u64,
 }
 
 impl MembershipVersion {
-    /// A version from its two parts.
+    /// Creates a version from a term and a number.
     #[must_use]
     pub const fn new(term: u64, number: u64) -> Self {
         Self { term, number }
@@ -39,25 +41,25 @@ impl fmt::Display for MembershipVersion {
 
 /// The nodes of a cluster: its voters, its learners, and the requested voters.
 ///
-/// Each list is sorted and holds an id only once. A membership never changes; a change makes a new one.
+/// Each list is sorted and free of duplicates. A membership is immutable: every change creates a new one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Membership<I> {
-    /// Orders this membership among all memberships of the cluster.
+    /// The version, which orders this membership among all memberships of the cluster.
     pub version: MembershipVersion,
-    /// The nodes that vote. More than half of them are a quorum.
+    /// The nodes that vote. A majority of them forms a quorum.
     pub voters: Vec<I>,
-    /// The nodes that follow the leader without a vote.
+    /// The nodes that follow the leader but do not vote.
     pub learners: Vec<I>,
-    /// The voters that were last requested. Equal to `voters` when the change is complete.
+    /// The most recently requested voters. Equal to `voters` once the change is complete.
     pub target: Vec<I>,
     /// The random id of the cluster, chosen by its first leader. 0 if there was no leader yet, or if the nodes have no stores.
     pub cluster_id: u32,
-    /// The disk of each voter, in the order of `voters`. Only votes from that disk count; 0 stands for any disk. Empty if all
-    /// votes count from any disk, for example without stores.
+    /// The disk id of each voter, in the order of `voters`. A voter's vote only counts if it comes from that disk, and
+    /// 0 matches any disk. The list is empty if no voter is tied to a disk, for example if the nodes have no stores.
     pub disks: Box<[u32]>,
-    /// Orders the requests for other voters. The request with the highest edition wins.
+    /// The sequence number of the request that set `target`. Among competing requests, the highest edition wins.
     pub edition: u64,
 }
 
@@ -68,7 +70,7 @@ impl<I: Id> Membership<I> {
     /// The last version number. No cluster gets this far.
     const MAX_VERSION: u64 = u64::MAX - (1 << 40);
 
-    /// The first membership of a cluster with these voters. Its version is `0.1`.
+    /// Creates the initial membership of a cluster with the given voters. Its version is `0.1`.
     #[must_use]
     pub fn initial(voters: impl IntoIterator<Item = I>) -> Self {
         let mut voters: Vec<I> = voters.into_iter().collect();
@@ -82,7 +84,8 @@ impl<I: Id> Membership<I> {
         }
     }
 
-    /// The membership of a node that waits to join a cluster. This membership has no voters and is older than any other.
+    /// Creates the membership of a node that is waiting to join a cluster. It has no voters and is older than any other
+    /// membership.
     #[must_use]
     pub fn none() -> Self {
         Self {
@@ -130,7 +133,7 @@ impl<I: Id> Membership<I> {
             && (&self.target, self.edition) != (&other.target, other.edition)
     }
 
-    /// Whether this node has a vote.
+    /// Returns `true` if `id` is a voter.
     #[must_use]
     pub fn is_voter(&self, id: &I) -> bool {
         self.voters.binary_search(id).is_ok()
@@ -141,13 +144,13 @@ impl<I: Id> Membership<I> {
         self.is_voter(id) && self.target.binary_search(id).is_ok()
     }
 
-    /// Whether this node belongs to the cluster, with a vote or without.
+    /// Returns `true` if `id` is a voter or a learner.
     #[must_use]
     pub fn contains(&self, id: &I) -> bool {
         self.is_voter(id) || self.learners.binary_search(id).is_ok()
     }
 
-    /// The size of a quorum: more than half of the voters. 0 without voters.
+    /// Returns the size of a quorum, which is a majority of the voters, or 0 if there are no voters.
     #[must_use]
     pub fn quorum(&self) -> usize {
         if self.voters.is_empty() {

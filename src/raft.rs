@@ -3,14 +3,14 @@
 //! Every node applies the same commands in the same order. A command is committed when a majority of the voters has it
 //! on disk. [The guide](crate::guide::replicated_log) explains how to replicate a service's state.
 //!
-//! | to | use |
+//! | To | Use |
 //! |---|---|
 //! | run a node | [`Raft`], with [`LogLimits`] |
-//! | propose commands and read | [`Client`], and [`LeaderFinder`] to ask the right node, also from another process |
-//! | apply committed commands | `Raft::state_machine` (feature `codec`), or a loop of your own over [`AppliedStream`] |
+//! | propose commands and read | [`Client`], and [`LeaderFinder`] to find the leader, even from another process |
+//! | apply committed commands | `Raft::state_machine` (feature `codec`), or your own loop over [`AppliedStream`] |
 //! | run each command exactly once | [`Session`] in the client, [`Sessions`] in the state machine |
 //! | store the log | `DiskLog` (feature `raft-redb`), [`MemoryLog`], or your own [`LogStore`] |
-//! | drive a node by hand, without tokio | [`Replication`] |
+//! | drive a node yourself, without tokio | [`Replication`] |
 //!
 #![doc = include_str!(concat!(env!("OUT_DIR"), "/src/raft.md"))]
 

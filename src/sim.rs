@@ -1,8 +1,10 @@
-//! A simulated cluster for tests: nodes, network, disks and clocks on virtual time, all from one seed.
+//! A deterministic cluster simulator for tests.
 //!
-//! The simulator runs the same [`Election`](crate::Election) as a real node. It injects faults, and checks after every event that
-//! the rules of Raft hold. If a run breaks a rule, the simulator shrinks the run to a few faults and reports its seed. The seed
-//! replays the run.
+//! Nodes, the network, disks and clocks all run on virtual time, and all randomness comes from one seed.
+//!
+//! The simulator runs the same [`Election`](crate::Election) as a real node. It injects faults, and checks Raft's
+//! invariants after every event. If a run violates an invariant, the simulator shrinks the run to a few faults and
+//! reports its seed, with which you can replay it.
 //!
 //! ```
 //! use streamraft::sim::Cluster;
@@ -13,14 +15,14 @@
 //! # Ok::<(), streamraft::sim::Failure>(())
 //! ```
 //!
-//! | To | use |
+//! | To | Use |
 //! |---|---|
 //! | run random faults | [`Cluster::elections`], then [`Builder::check`] |
 //! | write a test step by step | [`Builder::build`], then the methods of [`Cluster`] |
-//! | look at nodes, leases and disks | [`Cluster::world`] |
+//! | inspect nodes, leases and disks | [`Cluster::world`] |
 //! | test your own protocol | [`Protocol`] and [`Cluster::of`] |
 //! | test a state machine over a replicated log | `LogNode` (feature `raft`) |
-//! | add a rule of your own | [`Invariant`] |
+//! | add a custom invariant | [`Invariant`] |
 //!
 #![doc = include_str!(concat!(env!("OUT_DIR"), "/src/sim.md"))]
 

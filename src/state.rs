@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use crate::id::{Id, NodeId};
 use crate::membership::{Membership, SharedMembership};
 
-/// First terms and tokens per second of the date. Two clusters rarely get the same one, and a later cluster gets a higher one.
+/// How many initial terms and tokens one second of wall-clock time is worth. Two clusters rarely start at the same
+/// value, and a cluster that is founded later starts at a higher one.
 pub(crate) const TOKENS_PER_SECOND: u64 = 512;
 
 /// The role of a node.
@@ -21,19 +22,19 @@ pub(crate) const TOKENS_PER_SECOND: u64 = 512;
 ///      ├──── a leader, a higher term ─────┘                          │
 ///      └──── a higher term, a quorum out of reach, resigned ─────────┘
 ///
-///   Learner: a member without a vote, or no member.
+///   Learner: a non-voting member, or a node that is not a member.
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum NodeType {
-    /// Follows a leader, or waits for one.
+    /// The node follows a leader, or is waiting for one.
     Follower,
-    /// Asks the other nodes for votes or pre-votes.
+    /// The node is requesting votes or pre-votes from the other nodes.
     Candidate,
-    /// Was elected in this term.
+    /// The node won the election for the current term.
     Leader,
-    /// Has no vote and never campaigns.
+    /// The node does not vote and never campaigns.
     Learner,
 }
 
@@ -50,7 +51,7 @@ impl std::fmt::Display for NodeType {
 
 /// The part of a node's state that must survive a restart (Raft paper, figure 2: persistent state).
 ///
-/// A node that forgets its hard state can vote twice in one term. Then two nodes can lead in that term.
+/// A node that forgets its hard state can vote twice in one term, which allows two leaders in that term.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -106,8 +107,10 @@ impl<I> Own<I> {
 }
 
 impl<I: Id> HardState<I> {
-    /// Builds the hard state of a node without a store, for tests. A store must save the whole value, which holds more than these
-    /// three parts.
+    /// Creates the hard state of a node without a store, for use in tests.
+    ///
+    /// Do not use this function to implement a store. A hard state holds more than these three parts, and a store must
+    /// save the whole value.
     #[must_use]
     pub fn new(term: u64, voted_for: Option<I>, membership: impl Into<Arc<Membership<I>>>) -> Self {
         Self {
@@ -131,14 +134,14 @@ impl<I: Id> HardState<I> {
                 || self == other)
     }
 
-    /// Sets the id of the disk on which the node runs, for tests.
+    /// Sets the node's [disk id](Self::disk), for use in tests.
     #[must_use]
     pub fn with_disk(mut self, disk: u32) -> Self {
         self.update_own(|own| own.disk = disk);
         self
     }
 
-    /// Identifies the disk on which the node runs. 0 if the node has no store.
+    /// Returns the id that identifies the node's disk, or 0 if the node has no store.
     #[must_use]
     pub fn disk(&self) -> u32 {
         self.own.as_ref().map_or(0, |own| own.disk)
@@ -172,29 +175,30 @@ impl<I: Id> HardState<I> {
         (!request.is_numbered || request.edition > edition).then_some(request)
     }
 
-    /// The newest term that the node knows.
+    /// Returns the latest term that the node has seen.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// The node that got this node's vote in the present [`term`](Self::term), if any.
+    /// Returns the node that this node voted for in the current [`term`](Self::term), if any.
     #[must_use]
     pub fn voted_for(&self) -> Option<&I> {
         self.voted_for.as_ref()
     }
 
-    /// The newest membership that the node knows.
+    /// Returns the latest membership that the node knows.
     #[must_use]
     pub fn membership(&self) -> &Arc<Membership<I>> {
         &self.membership
     }
 }
 
-/// The state of a node and of its cluster, as far as the node knows it.
+/// The state of a node, and its view of the cluster.
 ///
-/// A node emits its state ([`ToSelf`](crate::MsgRouter::ToSelf)) whenever a part of it changes, with one exception. A lease
-/// that is only extended emits nothing: read its current end from the node.
+/// A node emits its state as a [`ToSelf`](crate::MsgRouter::ToSelf) item whenever any part of the state changes. The
+/// one exception is a lease renewal, which emits nothing: to get the current expiry of the lease, read the state from
+/// the node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct NodeState<I = NodeId> {
     pub(crate) node_type: NodeType,
@@ -270,27 +274,32 @@ impl<I: Id> NodeState<I> {
 }
 
 impl<I: Id> NodeState<I> {
-    /// The node's role.
+    /// Returns the node's role.
     #[must_use]
     pub fn node_type(&self) -> NodeType {
         self.node_type
     }
 
-    /// The node's term. For a leader, the term is the fencing token: each leadership in the cluster has a greater one than all
-    /// before it.
+    /// Returns the node's current term.
+    ///
+    /// On a leader, the term is the fencing token: every leadership has a greater term than all earlier ones in the
+    /// cluster.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.hard_state.term
     }
 
-    /// The leader that the node knows: itself, the leader that it follows, or one that another node named.
+    /// Returns the leader as far as this node knows: the node itself, the leader that it follows, or a leader that
+    /// another node has reported.
     #[must_use]
     pub fn leader(&self) -> Option<&I> {
         self.leader.as_ref()
     }
 
-    /// For a leader: the other nodes that answered within the last election timeout, sorted. The leader updates the list at every
-    /// answer and at every heartbeat. Empty on a node that does not lead. A witness is never listed.
+    /// Returns the other nodes that have responded to this leader within the last election timeout, sorted by id.
+    ///
+    /// The leader updates the list on every response and every heartbeat. The list is empty on a node that is not the
+    /// leader, and never includes a witness.
     #[must_use]
     pub fn followers(&self) -> &[I] {
         self.leading
@@ -298,41 +307,44 @@ impl<I: Id> NodeState<I> {
             .map_or(&[], |leading| &leading.followers)
     }
 
-    /// The nodes that vote, sorted.
+    /// Returns the voters, sorted by id.
     #[must_use]
     pub fn voters(&self) -> &[I] {
         &self.hard_state.membership.voters
     }
 
-    /// The nodes that follow the leader without a vote, sorted.
+    /// Returns the learners, which follow the leader but do not vote, sorted by id.
     #[must_use]
     pub fn learners(&self) -> &[I] {
         &self.hard_state.membership.learners
     }
 
-    /// For a leader: the end of its lease. No other node can lead before then.
+    /// Returns the instant at which this leader's lease expires. No other node can become leader before then.
     ///
-    /// `None` for a leader in three cases: no quorum has answered its first heartbeat yet, it is handing leadership over, or its lease
-    /// has run out. In the last case, the leader is elected again, in the next term, as soon as a quorum answers. So each term has at
-    /// most one lease. `None` for all other nodes.
+    /// Returns `None` on a node that is not the leader. It also returns `None` on a leader if no quorum has
+    /// acknowledged its first heartbeat yet, if it is transferring leadership, or if its lease has expired. In the last
+    /// case, the leader is re-elected in the next term as soon as a quorum responds, so each term has at most one
+    /// lease.
     ///
-    /// The lease holds if the *rates* of all clocks differ by at most `max_clock_drift`. It does not hold if a machine was
-    /// suspended with its monotonic clock stopped. The fencing token ([`term`](Self::term)) protects in that case too.
+    /// The lease is safe as long as the *rates* of all clocks differ by at most `max_clock_drift`. It is not safe if a
+    /// machine is suspended while its monotonic clock is stopped. The fencing token ([`term`](Self::term)) protects you
+    /// in that case too.
     #[must_use]
     pub fn lease(&self) -> Option<Instant> {
         self.lease
     }
 
-    /// How long the next leader would wait if the present one fell silent now. `None`: this node has not known a leader yet.
+    /// Returns how long a successor would have to wait if the current leader stopped responding now, or `None` if this
+    /// node has not seen a leader yet.
     ///
-    /// This is the leader's [`lease_duration`](crate::Config::lease_duration), or [more](crate::Config::max_lease_duration) on a busy
-    /// machine or a slow network.
+    /// This is the leader's [`lease_duration`](crate::Config::lease_duration), or
+    /// [longer](crate::Config::max_lease_duration) on an overloaded host or a slow network.
     #[must_use]
     pub fn lease_duration(&self) -> Option<Duration> {
         (self.lease_ms > 0).then(|| Duration::from_millis(self.lease_ms.into()))
     }
 
-    /// Whether the node leads at `now`: it was elected, and its lease holds.
+    /// Returns `true` if the node is the elected leader and its lease is valid at `now`.
     #[must_use]
     pub fn is_leader_at(&self, now: Instant) -> bool {
         self.node_type == NodeType::Leader && self.lease.is_some_and(|end| now < end)
@@ -348,8 +360,10 @@ impl<I: Id> NodeState<I> {
         self.lease.is_some() && self.hard_state.membership.quorum() == 1
     }
 
-    /// For a leader: whether it is about to give up leadership, so that its work should finish now. The leader keeps its lease
-    /// for up to [`drain_timeout`](crate::Config::drain_timeout).
+    /// Returns `true` if this leader is about to give up leadership, so its work should finish now.
+    ///
+    /// The leader keeps its lease for up to [`drain_timeout`](crate::Config::drain_timeout) while it waits for the
+    /// work.
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.leading
@@ -357,22 +371,28 @@ impl<I: Id> NodeState<I> {
             .is_some_and(|leading| leading.is_draining)
     }
 
-    /// For a leader: the node that is taking over. `None` again when the transfer is over, even if it failed.
+    /// Returns the node to which this leader is transferring leadership, or `None` if no transfer is in progress. The
+    /// value returns to `None` when a transfer ends, whether or not it succeeded.
     #[must_use]
     pub fn transferring_to(&self) -> Option<&I> {
         self.leading.as_ref()?.transferring_to.as_ref()
     }
 
-    /// The requested voters: those that this node was last asked for, until a leader has heard the request, or else those that the
-    /// leader works towards. Equal to [`voters`](Self::voters) when the change is complete.
+    /// Returns the requested set of voters.
+    ///
+    /// If a change was requested on this node and no leader has received it yet, these are the voters of that request.
+    /// Otherwise they are the voters that the leader is working towards. The target equals [`voters`](Self::voters)
+    /// once the change is complete.
     #[must_use]
     pub fn target(&self) -> &[I] {
         let request = self.hard_state.open_request();
         request.map_or(&self.hard_state.membership.target, |request| &request.nodes)
     }
 
-    /// The nodes that must answer or catch up before the next step towards the [`target`](Self::target). Without a leader, a voter that was
-    /// asked for other voters shows which votes are missing. Empty if the node waits for no other, and on a follower.
+    /// Returns the nodes that must respond or catch up before the next step towards the [`target`](Self::target).
+    ///
+    /// While there is no leader, a voter with a pending membership request lists the nodes whose votes it is missing.
+    /// The list is empty on a follower, and on any node that is not waiting for others.
     #[must_use]
     pub fn waiting_for(&self) -> &[I] {
         self.leading
@@ -380,15 +400,17 @@ impl<I: Id> NodeState<I> {
             .map_or(&[], |leading| &leading.waiting_for)
     }
 
-    /// The part that must survive a restart. Save it before you send any message that comes after this state.
+    /// Returns the part of the state that must survive a restart. Save it before you send any message that the node
+    /// emits after this state.
     #[must_use]
     pub fn hard_state(&self) -> &HardState<I> {
         &self.hard_state
     }
 }
 
-/// How many messages a node has discarded since it was created, by reason. Each discarded message is also a `tracing` event at
-/// `DEBUG`.
+/// Counts the messages that a node has discarded since it was created, by reason.
+///
+/// Each discarded message is also logged as a `tracing` event at the `DEBUG` level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Stats {
@@ -396,22 +418,23 @@ pub struct Stats {
     pub foreign_cluster: u64,
     /// Messages from nodes that are not members.
     pub strangers: u64,
-    /// Answers from the wrong disk: the sender's vote belongs to another one. The sender lost its disk, or two processes run with
-    /// its id.
+    /// Responses from a different disk than the one on record for that voter. Either the sender has lost its disk, or
+    /// two processes are running with its id.
     pub other_disks: u64,
-    /// Messages that no correct node sends: a term that could exhaust the counter, an answer to a round that was never sent, a
-    /// second leader in one term, the receiver's own id as the sender.
+    /// Messages that no correct node sends, such as a term that could exhaust the counter, a response to a round that
+    /// was never sent, a second leader in one term, or a message that claims to come from the receiver itself.
     pub malformed: u64,
     /// Messages of a kind that this version does not know.
     pub unsupported: u64,
-    /// Messages from nodes with a different membership under the same version. One of the two nodes was started with a wrong
-    /// list.
+    /// Messages from nodes that have a different membership with the same version. One of the two nodes was started
+    /// with the wrong peer list.
     pub conflicting: u64,
-    /// Messages that came too late: from an older term, for an older campaign, or for a round that was answered already.
+    /// Messages that arrived too late: from an older term, for an earlier campaign, or for a round that was already
+    /// answered.
     pub stale: u64,
-    /// Votes and pre-votes that the node withheld because a leader may be alive. They have no `tracing` event.
+    /// Votes and pre-votes that the node withheld because a leader may still be alive. These are not logged.
     pub withheld: u64,
-    /// For `Groups`: messages for a group that this node does not have.
+    /// Messages for a group that this node does not have. Only `Groups` counts these.
     #[cfg(feature = "groups")]
     pub unknown_groups: u64,
 }

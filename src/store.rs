@@ -1,5 +1,7 @@
-//! Stores that keep a node's vote across restarts: the [`VoteStore`] trait, the stores of this crate, and [`Durable`], which
-//! writes to them.
+//! Persistent storage for a node's vote.
+//!
+//! A node must remember its term and its vote across restarts. [`VoteStore`] is the interface to such storage, and
+//! [`Durable`] wraps a node so that its state is saved before any message that depends on it is sent.
 
 mod durable;
 #[cfg(feature = "file")]
@@ -24,10 +26,11 @@ pub use memory::MemoryStore;
 use crate::id::NodeId;
 use crate::state::HardState;
 
-/// Keeps the newest [`HardState`] of one node across restarts, for example in a file or in a database.
+/// Persists the latest [`HardState`] of one node across restarts, for example in a file or a database.
 ///
-/// A node that forgets its vote can vote twice in one term, and then two nodes can lead in that term. So a store must report a
-/// state that it could not save. A store whose content is lost or damaged must fail to open, and never act like an empty store.
+/// A node that forgets its vote can vote twice in one term, which allows two leaders in that term. A store must
+/// therefore report every state that it fails to save. If its content is lost or damaged, it must fail to open rather
+/// than behave like an empty store.
 ///
 /// ```
 /// use std::pin::Pin;
@@ -53,24 +56,26 @@ use crate::state::HardState;
 /// ```
 ///
 /// # The contract
-/// - **One save.** The caller calls [`poll_save`](Self::poll_save) with the same state until it is `Ready`. The first call
-///   starts the save. A call after `Ready` starts another one.
-/// - **`Ready(Ok)`**: a restart finds this state or a newer one, even after a power loss.
-/// - **Before `Ready`**, a restart finds the previous state or this one, complete. It never finds a mixture or nothing.
-/// - **A dropped save** may or may not have saved its state. The same is true if the caller continues with another state. An
-///   older save must never overwrite a newer one.
-/// - **`Ready(Err)`**: it is unknown whether the state was saved. [`Durable`] does not call again after an error. A store that
-///   wants to retry must do so before it returns `Ready`. During that time nothing unsaved leaves the node, and a leader's lease
-///   runs out by itself.
+/// - **One save at a time.** The caller calls [`poll_save`](Self::poll_save) with the same state until it returns
+///   `Ready`. The first call starts the save, and a call after `Ready` starts a new one.
+/// - **After `Ready(Ok)`**, a restarted node finds this state or a newer one, even after a power loss.
+/// - **Before `Ready`**, a restarted node finds either the previous state or this one in full. It never finds a mixture
+///   of the two, or no state at all.
+/// - **An abandoned save** may or may not take effect, whether it was dropped or the caller moved on to another state.
+///   An older save must never overwrite a newer one.
+/// - **After `Ready(Err)`**, it is unknown whether the state was saved. [`Durable`] does not call the store again after
+///   an error, so a store that wants to retry must do so before it returns `Ready`. While it retries, the node sends
+///   nothing that depends on the unsaved state, and a leader's lease expires on its own.
 pub trait VoteStore<I = NodeId> {
-    /// The reason why a state could not be saved.
+    /// The error returned when a state cannot be saved.
     type Error;
 
-    /// Saves a state in place of the previous one. After `Pending`, the store wakes the task of `cx` when another call can make
-    /// progress.
+    /// Attempts to save a state, replacing the previous one.
+    ///
+    /// If this method returns `Pending`, the store wakes the task of `cx` when another call can make progress.
     ///
     /// # Errors
-    /// It is unknown whether the state was saved.
+    /// Returns an error if the save failed. It is then unknown whether the state was saved.
     fn poll_save(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -39,19 +39,24 @@ type Operation<I> = probe::Operation<(Option<String>, Outcome<I>)>;
 type Operate<I> = Box<dyn Fn(Option<String>, Action<I>) -> Operation<I> + Send>;
 
 pin_project! {
-    /// A transport for a node with a witness. Messages to the witness become operations on its register, and all others pass through.
+    /// A transport for a node with a witness.
     ///
-    /// Also set [`Config::witness`] on both nodes. While both replicas run, each of them reads the register once a minute. While one
-    /// is down, the other one writes the register about twice per lease.
+    /// A witness is a third vote for a two-replica cluster. It has no process: its vote is stored in a [`Register`].
+    /// This wrapper turns messages for the witness into operations on that register, and passes all other messages
+    /// through.
     ///
-    /// - **Without the register**, the two replicas go on while both of them run. If one fails during that time, nobody leads until
-    ///   the register or that replica is back.
-    /// - **A register that ignores the conditions of a write** gives no lease. The node finds that out, and logs it at `ERROR`.
-    /// - **Time.** `lease_duration` should be at least four times as long as the register's slowest answer.
-    /// - **Errors** of the register are counted in [`failures`](Self::failures). The first, second, fourth, eighth one and so on are
-    ///   traced at `WARN`.
-    /// - **Wakes.** The register, the timer and the transport wake the task that polled this stream last.
-    /// - **Cancel safety.** `next()` and `send()` can be dropped at any await point.
+    /// Set [`Config::witness`] on both nodes as well. While both replicas are running, each reads the register once a
+    /// minute. While one is down, the other writes to the register about twice per lease.
+    ///
+    /// - **Register outages.** The replicas keep working without the register as long as both are running. If one fails
+    ///   during the outage, there is no leader until the register or that replica is back.
+    /// - **Broken compare-and-swap.** A register that ignores the conditions on a write never grants a lease. The node
+    ///   detects this and logs it at `ERROR`.
+    /// - **Latency.** `lease_duration` should be at least four times the register's longest response time.
+    /// - **Errors.** Register errors are counted in [`failures`](Self::failures). The first, second, fourth, eighth and
+    ///   so on are logged at `WARN`.
+    /// - **Wakeups.** The register, the timer and the transport wake the task that last polled this stream.
+    /// - **Cancel safety.** `next()` and `send()` are cancel safe.
     ///
     #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/witness.md"))]
     #[must_use = "a transport does nothing unless it is polled"]
@@ -81,8 +86,8 @@ struct Witness<I> {
 }
 
 impl<T, I: Id + Serialize + DeserializeOwned> Witnessed<T, I> {
-    /// Wraps the transport of the node that has the settings `config`. If `config` has no witness, all messages pass through
-    /// unchanged.
+    /// Wraps the transport of the node that is configured by `config`. If `config` has no witness, all messages pass
+    /// through unchanged.
     pub fn new<R: Register>(transport: T, config: &Config<I>, register: R) -> Self {
         let witness = config.get_witness().cloned();
         Self {
@@ -131,18 +136,20 @@ impl<T, I> Witnessed<T, I> {
         }
     }
 
-    /// The transport.
+    /// Returns a reference to the inner transport.
     pub fn get_ref(&self) -> &T {
         &self.transport
     }
 
-    /// The transport, mutably.
+    /// Returns a mutable reference to the inner transport.
     pub fn get_mut(&mut self) -> &mut T {
         &mut self.transport
     }
 
-    /// How many operations on the register have failed, or have found that the witness lost its vote. An operation without an
-    /// answer fails after an `election_timeout`, and counts when the next one begins.
+    /// Returns the number of register operations that have failed, or have found that the witness lost its vote.
+    ///
+    /// An operation that gets no response fails after `election_timeout`, and is counted when the next operation
+    /// starts.
     #[must_use]
     pub fn failures(&self) -> u64 {
         self.witness.as_ref().map_or(0, |witness| witness.failures)
@@ -274,7 +281,7 @@ impl<I: Id> Witness<I> {
         }
     }
 
-    /// A lease must last for four operations. Otherwise there are gaps in it while one replica is away.
+    /// A lease must last for four operations. Otherwise there are gaps in it while one replica is unreachable.
     fn check_speed(&mut self, took: Duration) {
         if took <= self.lease / 4 {
             return;
@@ -321,7 +328,7 @@ where
     I: Id,
     T: FusedStream<Item = Result<(I, Message<I>), R>>,
 {
-    /// True if the transport's stream has ended.
+    /// Returns `true` if the inner transport's stream has ended.
     fn is_terminated(&self) -> bool {
         self.transport.is_terminated()
     }

@@ -20,8 +20,8 @@ const MAX_LEASE_MS: u32 = 24 * 60 * 60 * 1_000;
 impl<I: Id> Election<I> {
     /// Follows the sender, unless its term is over.
     ///
-    /// Transports may deliver messages again, and much later. So only a heartbeat that is newer than the last one proves that the
-    /// leader lives.
+    /// Transports may deliver messages again, and much later. So only a heartbeat that is newer than the last one
+    /// proves that the leader is alive.
     pub(super) fn on_heartbeat(
         &mut self,
         now: Timestamp,
@@ -74,7 +74,7 @@ impl<I: Id> Election<I> {
     /// The connection with a peer has ended. If the peer leads, it may be gone. So this node campaigns as soon as its vote is
     /// free, and does not wait for an election timeout of silence.
     ///
-    /// If the leader lives, nothing is lost: the other voters still hear it and withhold their votes.
+    /// If the leader is still running, nothing is lost: the other voters still hear it and withhold their votes.
     ///
     /// The witness reports this if it has lost its vote.
     #[cold]

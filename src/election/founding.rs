@@ -1,6 +1,6 @@
 //! Founding a cluster, and telling clusters and disks apart. Only for nodes with a store.
 //!
-//! Operators start nodes with old lists, empty folders and wrong addresses. None of that may lead to two clusters where there
+//! Operators start nodes with old lists, empty directories and wrong addresses. None of that may lead to two clusters where there
 //! should be one, or to one where there should be two. So a cluster has an id, and a voter is identified by its disk, not by its
 //! name:
 //!

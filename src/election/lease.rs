@@ -82,7 +82,8 @@ impl<I: Id> Election<I> {
             && sent >= end
             && !lead.has_lost_lease
         {
-            // Answers that waited for the owner while it stood still do not count: they are to older heartbeats.
+            // Responses that were queued while the owner was stalled do not count, because they acknowledge older
+            // heartbeats.
             lead.pause = None;
         }
         self.expect_quorum(sent);
@@ -231,7 +232,7 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// For how long this leader's owner stood still, if that may be why no quorum was heard in time.
+    /// Returns how long this leader's owner was stalled, if the stall may explain why no quorum was heard in time.
     pub(super) fn pause(&self) -> Option<Duration> {
         let Role::Leader(lead) = &self.role else {
             return None;

@@ -132,7 +132,8 @@ impl<I: Id> Election<I> {
     #[cold]
     pub(super) fn take_lease_ms(&mut self, lease_ms: u32) {
         let is_first = self.heard.0 < self.term() && self.restored_until.is_none();
-        // So long a lease comes from a busy machine, where a save takes seconds. One save then covers all further steps.
+        // A lease this long indicates an overloaded host, where a save can take seconds. Saving the maximum now avoids
+        // another save for each further increase.
         let is_busy = lease_ms / 4 >= self.settings.lease_ms;
         let most = self.settings.lease_ms_with(self.settings.max_extra);
         let state = &mut self.state;

@@ -70,11 +70,11 @@ impl<I: Id> Election<I> {
         self.outbox.next = 0;
     }
 
-    /// The next output: a state for the caller, or a message for another node. `None`: no output is left. Take all outputs after
-    /// every call that takes `now`.
+    /// Returns the next output, which is either a state for the caller or a message for another node, or `None` if no
+    /// output is pending. Drain all outputs after every call that takes `now`.
     ///
-    /// A state comes before every message that depends on it. Save each state before you take the next output. Then a crash
-    /// cannot undo anything that was sent.
+    /// A state is returned before any message that depends on it. Save each state before you take the next output, so
+    /// that a crash cannot contradict a message that was already sent.
     // Most calls find nothing. Not inlined, they make a heartbeat round of three nodes 6 % longer (2,836 instructions
     // instead of 2,680).
     #[inline]

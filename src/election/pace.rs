@@ -1,4 +1,4 @@
-//! How long a lease is: longer on a busy machine or a slow network, and as set otherwise.
+//! Adapts the length of the lease: longer on an overloaded host or a slow network, and as configured otherwise.
 //!
 //! This file only decides how much extra time a node wants. No decision here can make two leases overlap: `long_lease.rs` says when a
 //! leader may count on that time.
@@ -8,7 +8,8 @@ use super::timestamp::{MILLISECOND, Nanos, Timestamp};
 use super::{Election, Role};
 use crate::id::Id;
 
-/// Pauses vary widely. So the lease gets this many times as long as a pause, and at least as many times its setting.
+/// Stalls vary widely, so the lease grows to this multiple of the observed stall, and at least to this multiple of the
+/// configured lease.
 const PAUSES: Nanos = 8;
 
 /// The lease is halved after this many times `lease_duration` without a need for it.
@@ -40,7 +41,7 @@ impl Cause {
     }
 }
 
-/// The delays that a node has seen lately. A calm node has none. Durations are in addition to the settings.
+/// The delays that a node has seen recently. A stable node has none. All durations are added to the configured ones.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Pace {
     /// The extra time that this node wants as a leader, in whole milliseconds. It counts on no more.
@@ -137,13 +138,13 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// The owner has called this node so much too late.
+    /// Notes that the owner has called this node `pause` later than it should have.
     #[cold]
     pub(super) fn on_pause(&mut self, now: Timestamp, pause: Nanos) {
         self.outlast(now, pause, Cause::Pause);
     }
 
-    /// Some node has stood still for so long. Its next pause may be much longer.
+    /// Extends the lease after some node was stalled for `pause`, because its next stall may be much longer.
     fn outlast(&mut self, now: Timestamp, pause: Nanos, cause: Cause) {
         let lease = self.settings.lease();
         // No lease is long enough for a machine that was asleep.
@@ -185,7 +186,8 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// The leader of the last term lives, and asks for this lease. If it has stood still, this node probably will, too.
+    /// Notes that the leader of the previous term is still running and asks for this lease. If that leader was stalled,
+    /// this node probably will be too.
     #[cold]
     pub(super) fn on_replaced_leader(&mut self, now: Timestamp, lease_ms: u32) {
         if let Some(extra @ 1..) = lease_ms.checked_sub(self.settings.lease_ms) {
@@ -206,7 +208,8 @@ impl<I: Id> Election<I> {
         if has_lapsed && delay > self.settings.margin() / 8 {
             return self.outlast(now, delay, Cause::SlowAnswers);
         }
-        // One silence is a partition that has healed. Several come from busy voters or lost messages, and vary more than round trips.
+        // A single gap in the responses is a partition that has healed. Repeated gaps come from overloaded voters or
+        // lost messages, and vary more than round-trip times do.
         if self.pace.is_some() {
             delay += silence + silence.saturating_sub(self.settings.margin() * 2);
         }
@@ -247,7 +250,8 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// A new leader goes on with the lease of the last one, or with a longer one if it has stood still itself.
+    /// Lets a new leader continue with the previous leader's lease, or with a longer one if the new leader was stalled
+    /// itself.
     pub(super) fn inherit_pace(&mut self, now: Timestamp) {
         // The value from a store is the longest of its term, and may be days old.
         let asked = if self.heard.0 > 0 { self.asked() } else { 0 };

@@ -325,8 +325,9 @@ impl<I: Id> Election<I> {
         Ok(())
     }
 
-    /// Allows or forbids this leader's next membership step. Default: allowed. Only for a replicated log, which may have to
-    /// commit entries first.
+    /// Allows or blocks this leader's next membership step. Steps are allowed by default.
+    ///
+    /// Only needed by a replicated log, which may have to commit entries before the membership can change.
     pub fn allow_membership_change(&mut self, allowed: bool) {
         self.change_allowed = allowed;
     }

@@ -27,8 +27,10 @@ impl<I: Id> Election<I> {
         (self.state.lease_duration().unwrap_or(setting), span)
     }
 
-    /// Tells the node that another layer heard from the leader at this instant. Resets the election timer and withholds the vote,
-    /// like a heartbeat. No effect if the node follows no leader, or has heard the leader since.
+    /// Reports that a higher layer heard from the leader at the given instant.
+    ///
+    /// Like a heartbeat, this resets the election timer and makes the node withhold its vote. Does nothing if the node
+    /// is not following a leader, or has heard from the leader more recently.
     pub fn mark_alive(&mut self, at: Instant) {
         let at = self.timestamp(at);
         self.on_leader_alive(at);
@@ -42,12 +44,14 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Tells the leader that another layer got an answer from the member `from`. The leader's message was sent at `sent`, and the
-    /// answer arrived at `heard`. Both must belong to the current term and the current membership.
+    /// Reports to this leader that a higher layer received a response from the member `from`.
     ///
-    /// The answer counts like a response to a heartbeat that was sent at `sent`. No effect if this node does not lead, if `from`
-    /// is not a member, or if the message was sent before the election. It extends the lease by
-    /// [`lease_duration`](crate::Config::lease_duration), even while heartbeats ask for more.
+    /// The leader's message was sent at `sent`, and the response arrived at `heard`. Both must belong to the current
+    /// term and the current membership.
+    ///
+    /// The response counts as the acknowledgement of a heartbeat that was sent at `sent`. It extends the lease by
+    /// [`lease_duration`](crate::Config::lease_duration), even while heartbeats request a longer lease. Does nothing if
+    /// this node is not the leader, if `from` is not a member, or if the message was sent before this node was elected.
     pub fn mark_answered(&mut self, from: &I, sent: Instant, heard: Instant) {
         let (sent, heard) = (self.timestamp(sent), self.timestamp(heard));
         if let (Role::Leader(lead), Some(index)) = (&self.role, self.index_of(from))
@@ -71,10 +75,12 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Tells the leader that a member's log reaches at least this position. Only for a replicated log on top of the election.
+    /// Reports to this leader that a member's log extends at least to `position`. Only needed by a replicated log that
+    /// is built on top of the election.
     ///
-    /// After this call, a member that has caught up can take over at once. Without it, the leader learns the position from the
-    /// next heartbeat response. No effect if this node does not lead, if `of` is not a member, or if the position is not new.
+    /// This lets a member take over as soon as it has caught up. Without this call, the leader only learns the position
+    /// from the next heartbeat response. Does nothing if this node is not the leader, if `of` is not a member, or if
+    /// the position is not newer than the known one.
     pub fn mark_position(&mut self, of: &I, position: LogPosition) {
         let Some(index) = self.index_of(of) else {
             return;

@@ -134,7 +134,7 @@ impl<I: Id> Election<I> {
         self.pace.as_ref()?.cause
     }
 
-    /// The node has stood still for so long.
+    /// Reports that the node was stalled for this long.
     pub(crate) fn mark_pause(&mut self, now: Instant, pause: Duration) {
         self.on_pause(self.timestamp(now), nanos(pause));
     }

@@ -38,8 +38,8 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Traces that a leader has lost its leadership against its will. If its owner stood still, neither the others nor the network
-    /// are to blame.
+    /// Logs an involuntary loss of leadership. If the owner was stalled, the line names the stall, because neither the
+    /// other nodes nor the network are at fault.
     pub(super) fn trace_loss(
         &self,
         term: u64,

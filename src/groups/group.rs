@@ -108,8 +108,8 @@ impl<K: Id, I: Id> Group<K, I> {
     }
 
     /// The next output. The state comes first, because messages depend on it. Attachments come before the election's
-    /// messages. On a busy machine, a leader's next heartbeats are due before the last ones were sent, so an attachment
-    /// would wait forever.
+    /// messages. On an overloaded host, a leader's next heartbeats are due before the last ones were sent, so an
+    /// attachment would wait forever.
     pub(super) fn poll_output(&mut self, links: &Slots<Link<K, I>>) -> Option<MsgRouter<I>> {
         if self.election.has_news() {
             return self.election.poll_output();

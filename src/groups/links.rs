@@ -110,7 +110,7 @@ impl<K: Id, I: Id> Elections<K, I> {
     }
 
     /// Sends a heartbeat of one group to a silent node. The node may have lost the memberships of its groups. Then it takes link
-    /// heartbeats for those of a stranger, and answers only a group's heartbeat, which contains the membership.
+    /// heartbeats for those of a non-member, and answers only a group's heartbeat, which contains the membership.
     fn probe_silent_node(&mut self, index: u32, now: Instant) {
         let Some(link) = self.links.get_mut(index) else {
             return;

@@ -13,8 +13,8 @@ where
     /// The group and a slot. Messages for all groups of a link have no group.
     type Key = (Option<K>, u8);
 
-    /// Per group, one request and one response can wait, and one message of each kind about its attachment. Per link, one
-    /// heartbeat and one response can wait.
+    /// Keeps only the latest message of each kind. Each group can have one request, one response, and one of each
+    /// attachment message pending. Each link can have one heartbeat and one response pending.
     fn queueing(&self) -> Queueing<(Option<K>, u8)> {
         let (key, message) = self;
         let of_group = Some(key.clone());
@@ -62,7 +62,7 @@ mod bytes {
     {
         const NAME: &'static str = "groups";
 
-        /// The report is for all groups, whichever group the message was for.
+        /// Returns a report that applies to all groups, regardless of this message's group.
         fn disconnected(&self, exited: bool) -> Option<Self> {
             Some((self.0.clone(), Message::disconnected(exited)))
         }

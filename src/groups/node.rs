@@ -21,12 +21,13 @@ use crate::message::{Command, Inbound, Message, MsgRouter};
 use crate::over::{Node, Over};
 use crate::state::{HardState, NodeState, Stats};
 
-/// One node that takes part in many elections, called groups: a [`Stream`] of outputs and a [`Sink`] for inputs, each with the
-/// key of its group.
+/// A node that takes part in many elections, called groups.
 ///
-/// Use `Groups` if a process has thousands of shards, queues or partitions, and each needs its own leader. Each group has the
-/// same rules, leases and tokens as a [`TinyRaft`](crate::TinyRaft). The difference is the cost: two nodes share one heartbeat
-/// for all their groups, and an idle group costs only memory. The [module](crate::groups) explains how.
+/// It is a [`Stream`] of outputs and a [`Sink`] for inputs, each tagged with the key of its group.
+///
+/// Use `Groups` when a process has thousands of shards, queues or partitions that each need their own leader. Each group has the
+/// same rules, leases and fencing tokens as a [`TinyRaft`](crate::TinyRaft), but costs less: two nodes share one heartbeat
+/// for all their groups, and an idle group costs only memory. The [module documentation](crate::groups) explains how.
 ///
 /// ```
 /// use futures::StreamExt;
@@ -46,18 +47,19 @@ use crate::state::{HardState, NodeState, Stats};
 /// # Ok(()) }
 /// ```
 ///
-/// - **Messages.** A message for a node goes into the `Groups` of that node, with the same key. A message that two nodes share
-///   for all groups carries the key of any one group.
-/// - **Order.** The state of a group comes out before every message that depends on it. Different groups do not depend on each
-///   other. So you can save many states at once: take all outputs, save the states among them, then send the messages.
-/// - **Bounds.** There is no queue. Per group, the newest state can wait, and at most three messages per peer. For all groups
-///   together, one shared heartbeat and one response can wait per peer. A newer message replaces an older one.
-/// - **Settings.** All groups share the node's id, the cluster, the durations, `max_clock_drift` and `can_lead`. Each group has
-///   its own members, priority and [restored](Config::restore) state.
-/// - **Wakes.** Every input, by the sink or by a method, wakes the task that polled the stream last.
-/// - **Close.** [`stop`](Self::stop) and closing the sink stop every group: leaders hand over, then the stream ends.
-///   [`Command::Stop`] stops one group, and removes it when its last message has left.
-/// - **Cancel safety.** `next()` and `send()` can be dropped at any await point without loss.
+/// - **Messages.** Deliver each message to the `Groups` of the destination node, together with its key. A message that
+///   two nodes share for all groups carries the key of an arbitrary group.
+/// - **Ordering.** A group's state is emitted before any message that depends on it. Groups are independent of each
+///   other, so you can save many states in one batch: drain all outputs, save the states among them, and then send the
+///   messages.
+/// - **Memory.** There is no queue. Each group holds at most its latest state and three messages per peer. In addition,
+///   one shared heartbeat and one response can be pending per peer. A newer message replaces an older one.
+/// - **Settings.** All groups share the node id, the cluster name, the durations, `max_clock_drift` and `can_lead`.
+///   Each group has its own members, priority and [restored](Config::restore) state.
+/// - **Wakeups.** Every input, whether through the sink or a method, wakes the task that last polled the stream.
+/// - **Closing.** Calling [`stop`](Self::stop) or closing the sink stops all groups: leaders hand over, and then the
+///   stream ends. [`Command::Stop`] stops a single group, and removes it once its last message has been emitted.
+/// - **Cancel safety.** `next()` and `send()` are cancel safe.
 #[must_use = "groups do nothing unless they are polled"]
 pub struct Groups<K, I = NodeId> {
     elections: Elections<K, I>,
@@ -76,10 +78,10 @@ pub struct Groups<K, I = NodeId> {
 type Input<K, I> = Inbound<I, (K, Message<I>), (K, Command<I>)>;
 
 impl<K: Id, I: Id> Groups<K, I> {
-    /// Creates a node without groups. `config` has the settings that all groups share.
+    /// Creates a node with no groups. `config` provides the settings that all groups share.
     ///
     /// # Errors
-    /// The first invalid setting; see [`Config`]. `witness` and `drain_timeout` must not be set.
+    /// Returns an error for the first invalid setting (see [`Config`]), or if `witness` or `drain_timeout` is set.
     pub fn new(config: &Config<I>) -> Result<Self, ConfigError> {
         Ok(Self {
             elections: Elections::new(&seeded(config.clone()), clock::seed())?,
@@ -94,39 +96,42 @@ impl<K: Id, I: Id> Groups<K, I> {
     /// Adds a group. Its election timeout starts now.
     ///
     /// # Errors
-    /// A setting is invalid, or differs from the shared one; the key is in use; the groups were stopped. The group is not added
-    /// then.
+    /// Returns an error if a setting is invalid or differs from the shared one, if the key is already in use, or if the
+    /// node was stopped. The group is then not added.
     pub fn insert(&mut self, key: K, config: Config<I>) -> Result<(), ConfigError> {
         let result = self.elections.insert(now(), key, seeded(config));
         self.on_input();
         result
     }
 
-    /// Removes a group at once. The other nodes are not told: if this node led, they elect a leader after their timeouts.
+    /// Removes a group immediately. The other nodes are not notified, so if this node was the leader, they elect a new
+    /// one only after their timeouts.
     ///
-    /// Returns the state that the group must [`restore`](Config::restore) if it is ever inserted again. `None`: there is no such
-    /// group.
+    /// Returns the state that you must pass to [`restore`](Config::restore) if you ever insert the group again, or
+    /// `None` if there is no such group.
     pub fn remove(&mut self, key: &K) -> Option<HardState<I>> {
         let hard_state = self.elections.remove(now(), key);
         self.on_input();
         hard_state
     }
 
-    /// The current state of this node in a group. It may be newer than the last `ToSelf`. `None`: there is no such group.
+    /// Returns this node's current state in a group, or `None` if there is no such group. The state may be newer than
+    /// the last `ToSelf` item.
     #[must_use]
     pub fn state(&self, key: &K) -> Option<NodeState<I>> {
         self.elections.state(key)
     }
 
-    /// Whether this node leads a group now: it was elected, and its lease holds or it is the only voter.
+    /// Returns `true` if this node currently leads the group: it was elected, and either its lease is valid or it is
+    /// the only voter.
     #[must_use]
     pub fn is_leader(&self, key: &K) -> bool {
         let state = self.elections.state(key);
         state.is_some_and(|state| state.leads_at(now()))
     }
 
-    /// A view of this node's leadership of a group, for the rest of the program. The view ends when the group is removed.
-    /// `None`: there is no such group.
+    /// Returns a handle through which the rest of the program can observe this node's leadership of a group, or `None`
+    /// if there is no such group. The handle ends when the group is removed.
     pub fn leadership(&mut self, key: &K) -> Option<Leadership<I>> {
         let state = self.elections.watch(key)?;
         let tracker = self.trackers.entry(key.clone()).or_insert_with(|| {
@@ -145,37 +150,39 @@ impl<K: Id, I: Id> Groups<K, I> {
         Some(view)
     }
 
-    /// The keys of all groups, in no order.
+    /// Returns the keys of all groups, in arbitrary order.
     pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.elections.keys()
     }
 
-    /// The number of groups.
+    /// Returns the number of groups.
     #[must_use]
     pub fn len(&self) -> usize {
         self.elections.len()
     }
 
-    /// Whether there is no group.
+    /// Returns `true` if there are no groups.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.elections.is_empty()
     }
 
-    /// The number of discarded messages, by reason. Messages that reached the election of a group count there:
-    /// `get_ref().election(key)` has its [`stats`](crate::Election::stats).
+    /// Returns the number of discarded messages, by reason.
+    ///
+    /// Messages that reached a group's election are counted there instead, in the [`stats`](crate::Election::stats) of
+    /// `get_ref().election(key)`.
     #[must_use]
     pub fn stats(&self) -> &Stats {
         self.elections.stats()
     }
 
-    /// This node's id.
+    /// Returns this node's id.
     #[must_use]
     pub fn node_id(&self) -> &I {
         self.elections.node_id()
     }
 
-    /// The elections without the clock.
+    /// Returns a reference to the underlying [`Elections`].
     pub fn get_ref(&self) -> &Elections<K, I> {
         &self.elections
     }
@@ -188,28 +195,29 @@ impl<K: Id, I: Id> Groups<K, I> {
         Over::new(self, transport)
     }
 
-    /// Takes a message from another node, together with the key of its group. A wrong message is discarded and counted
-    /// ([`stats`](Self::stats)). No effect after the groups were stopped.
+    /// Handles a message from another node, together with the key of its group.
+    ///
+    /// An invalid message is discarded and counted in [`stats`](Self::stats). Does nothing after the node was stopped.
     pub fn on_receive(&mut self, from: I, (key, message): (K, Message<I>)) {
         // Only stopped groups refuse a message.
         let _ = self.put(&key, Inbound::FromNode(from, message));
     }
 
-    /// Requests these voters for a group; see [`TinyRaft::set_nodes`](crate::TinyRaft::set_nodes).
+    /// Requests a new set of voters for a group; see [`TinyRaft::set_nodes`](crate::TinyRaft::set_nodes).
     ///
     /// # Errors
-    /// An invalid list, an unknown group, or stopped groups. Also [`Error::NoSay`], if this node is not a voter of the group or
-    /// is about to leave it.
+    /// Returns an error if the list is invalid, the group is unknown, or the node was stopped. Returns [`Error::NoSay`]
+    /// if this node is not a voter of the group, or is about to leave it.
     pub fn set_nodes(&mut self, key: &K, nodes: impl IntoIterator<Item = I>) -> Result<(), Error> {
         let nodes = nodes.into_iter().collect();
         self.put(key, Inbound::FromSelf(Command::SetNodes(nodes)))
     }
 
-    /// Restores a group that lost its majority forever; see [`TinyRaft::force_nodes`](crate::TinyRaft::force_nodes). **Unsafe**
-    /// if the lost nodes still run.
+    /// Recovers a group that has permanently lost its majority; see
+    /// [`TinyRaft::force_nodes`](crate::TinyRaft::force_nodes). This is **unsafe** if the lost nodes are still running.
     ///
     /// # Errors
-    /// An invalid list, an unknown group, stopped groups, no term left.
+    /// Returns an error if the list is invalid, the group is unknown, the node was stopped, or the terms are exhausted.
     pub fn force_nodes(
         &mut self,
         key: &K,
@@ -219,21 +227,23 @@ impl<K: Id, I: Id> Groups<K, I> {
         self.put(key, Inbound::FromSelf(Command::ForceNodes(nodes)))
     }
 
-    /// Hands leadership of a group over to this voter; see [`TinyRaft::transfer`](crate::TinyRaft::transfer).
+    /// Transfers leadership of a group to the given voter; see [`TinyRaft::transfer`](crate::TinyRaft::transfer).
     ///
     /// # Errors
-    /// This node does not lead the group; an invalid receiver; a running transfer; an unknown group; stopped groups.
+    /// Returns an error if this node does not lead the group, `to` is not a valid successor, a transfer is already in
+    /// progress, the group is unknown, or the node was stopped.
     pub fn transfer(&mut self, key: &K, to: I) -> Result<(), Error> {
         self.put(key, Inbound::FromSelf(Command::Transfer(to)))
     }
 
-    /// Gives up leadership of a group and hands it over to the best successor. No effect if this node does not lead it.
+    /// Gives up leadership of a group and hands it to the best successor. Does nothing if this node does not lead the
+    /// group.
     pub fn resign(&mut self, key: &K) {
         // An unknown or stopped group refuses it, and leads nothing.
         let _ = self.put(key, Inbound::FromSelf(Command::Resign));
     }
 
-    /// Stops every group: leaders hand over, and the stream ends after the last message. Calling it again has no effect.
+    /// Stops all groups. Leaders hand over, and the stream ends after the last message. Further calls have no effect.
     pub fn stop(&mut self) {
         self.elections.stop(now());
         self.on_input();
@@ -357,20 +367,22 @@ impl<K: Id, I: Id> Node for Groups<K, I> {
         self.poll_next(cx).map(|item| item.map(Ok))
     }
 
-    /// Thousands of groups always have a request to repeat. If each node sent as much as it reads, a backlog in the sockets would never
-    /// shrink, and every answer would come too late. Inside the node, a newer message replaces an older one, and links go first.
+    /// Returns a ratio that favors reading. With thousands of groups, there is always a request to repeat. If each node
+    /// sent as much as it read, a backlog in the sockets would never shrink, and every response would arrive too late.
+    /// Reading ahead moves the backlog into the node, where a newer message replaces an older one and link messages go
+    /// first.
     fn inputs_per_output(&self) -> usize {
         8
     }
 
-    /// `None`: each group has its own state.
+    /// Returns `None`, because each group has its own state.
     fn state(&self) -> Option<&(K, NodeState<I>)> {
         None
     }
 }
 
 impl<K: Id, I: Id> FusedStream for Groups<K, I> {
-    /// True only after the stream has returned `None`.
+    /// Returns `true` only after the stream has returned `None`.
     fn is_terminated(&self) -> bool {
         self.has_ended
     }
@@ -379,10 +391,10 @@ impl<K: Id, I: Id> FusedStream for Groups<K, I> {
 impl<K: Id, I: Id> Sink<Input<K, I>> for Groups<K, I> {
     type Error = Error;
 
-    /// Always ready, because there is no queue that could be full.
+    /// Returns `Ready` immediately, because there is no queue that could fill up.
     ///
     /// # Errors
-    /// [`Error::Stopped`] after the groups were stopped.
+    /// Returns [`Error::Stopped`] if the node was stopped.
     fn poll_ready(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         Poll::Ready(if self.elections.is_stopped() {
             Err(Error::Stopped)
@@ -391,11 +403,11 @@ impl<K: Id, I: Id> Sink<Input<K, I>> for Groups<K, I> {
         })
     }
 
-    /// Acts on the input at once and wakes the task that polls the stream.
+    /// Handles the input immediately, and wakes the task that polls the stream.
     ///
     /// # Errors
-    /// A command that cannot be carried out, a command for an unknown group, or any input after the groups were stopped.
-    /// Nothing has changed then.
+    /// Returns an error if a command cannot be carried out or names an unknown group, and for any input after the node
+    /// was stopped. The input then has no effect.
     fn start_send(mut self: Pin<&mut Self>, input: Input<K, I>) -> Result<(), Error> {
         match input {
             Inbound::FromNode(from, (key, message)) => {
@@ -405,12 +417,13 @@ impl<K: Id, I: Id> Sink<Input<K, I>> for Groups<K, I> {
         }
     }
 
-    /// Always ready, because inputs do not wait.
+    /// Returns `Ready` immediately, because input is never buffered.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         Poll::Ready(Ok(()))
     }
 
-    /// [Stops](Self::stop) all groups. Ready at once: the last messages leave through the stream.
+    /// [Stops](Self::stop) all groups and returns `Ready` immediately. Keep polling the stream to send the last
+    /// messages.
     fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         self.stop();
         Poll::Ready(Ok(()))

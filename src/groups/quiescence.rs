@@ -16,13 +16,13 @@ const MAX_TIMERS: usize = 256;
 
 /// While this many groups have outputs that wait to leave, no other group campaigns.
 ///
-/// When a machine dies, or all machines start, thousands of campaigns are due at once. On a busy processor, each would
-/// time out before its answers arrive, and all would start again forever.
+/// When a machine dies, or all machines start, thousands of campaigns are due at once. On an overloaded host, each
+/// would time out before its answers arrive, and all would start again forever.
 const MAX_BUSY: usize = 8;
 
 impl<K: Id, I: Id> Elections<K, I> {
-    /// Handles deadlines that have passed, up to a maximum number per call. [`poll_timeout`](Self::poll_timeout) tells whether
-    /// there are more.
+    /// Handles deadlines that have passed, up to a fixed number per call. Use [`poll_timeout`](Self::poll_timeout) to
+    /// find out whether more are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         for _ in 0..MAX_TIMERS {
             match self.timers.take_due(now) {

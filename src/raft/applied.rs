@@ -18,14 +18,16 @@ pub(super) const MAX_BATCHES: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Applied {
-    /// A committed proposal. Entries come in the order of the log, each exactly once.
+    /// A committed proposal. Entries are delivered in log order, each exactly once.
     Entry(Entry),
-    /// A part of a snapshot, which replaces the whole state.
+    /// A part of a snapshot. The complete snapshot replaces the whole state.
     ///
-    /// The parts come in order. A part at offset 0 begins a new snapshot, even if the one before is incomplete.
+    /// Parts are delivered in order. A part at offset 0 starts a new snapshot, even if the previous one is incomplete.
     Snapshot(SnapshotPart),
-    /// The replicas compare their states after the entry with this index. Pass the index and the present state to `Client::report_state`
-    /// (feature `serde`). Only [`Raft::applied_with_rules`](super::Raft::applied_with_rules) gives this item.
+    /// A request to compare this replica's state with the others, as of the entry with this index.
+    ///
+    /// Pass the index and the current state to `Client::report_state` (feature `serde`). Only the stream of
+    /// [`Raft::applied_with_rules`](super::Raft::applied_with_rules) yields this item.
     Compare(u64),
 }
 
@@ -37,11 +39,12 @@ pub(super) enum FeedItem {
     Snapshot(SnapshotPart),
 }
 
-/// The committed entries of a node, for its state machine. Created by [`Raft::applied`](super::Raft::applied).
+/// A stream of a node's committed entries, for its state machine. Created by [`Raft::applied`](super::Raft::applied).
 ///
-/// Polling for the next item tells the node that all earlier items are applied. [`Client`](super::Client)s wait for that. The
-/// stream ends with its node, or when [`Raft::applied`](super::Raft::applied) is called again. After the stream is dropped,
-/// reads fail with [`ClientError::NotApplied`](super::ClientError::NotApplied).
+/// Polling for the next item tells the node that all earlier items have been applied, which is what
+/// [`Client`](super::Client)s wait for. The stream ends when its node ends, or when
+/// [`Raft::applied`](super::Raft::applied) is called again. Once the stream is dropped, reads fail with
+/// [`ClientError::NotApplied`](super::ClientError::NotApplied).
 #[derive(Debug)]
 #[must_use = "the state machine applies nothing unless the stream is polled"]
 pub struct AppliedStream {

@@ -54,16 +54,18 @@ impl<I> ClientRequest<I> {
     }
 }
 
-/// Proposes to a node and reads from it. Cheap to clone, and usable from any task or thread.
+/// A handle for proposing entries to a node and reading from it.
 ///
-/// - **Back-pressure.** [`propose`](Self::propose) waits while the proposals of all clients of the node exceed
-///   [`LogLimits::uncommitted`](super::LogLimits::uncommitted). A proposal counts from the call until it is applied,
-///   with its size plus 64 bytes. While leadership is handed over, proposals wait, too.
-/// - **Applied.** [`propose`](Self::propose) and [`read`](Self::read) return when the node's state machine has applied
-///   the entry: it has asked its [`AppliedStream`](super::AppliedStream) for the next one. Without such a stream, they
-///   return when the entry is committed.
-/// - **Retries.** After [`ClientError::Unknown`], the command may run twice if it is proposed again. A [`Session`]
-///   prevents that. A [`LeaderFinder`](super::LeaderFinder) selects the node to ask.
+/// A client is cheap to clone, and can be used from any task or thread.
+///
+/// - **Backpressure.** [`propose`](Self::propose) waits while the pending proposals of all the node's clients exceed
+///   [`LogLimits::uncommitted`](super::LogLimits::uncommitted). A proposal counts as its size plus 64 bytes, from the
+///   call until it is applied. Proposals also wait during a leadership transfer.
+/// - **Completion.** [`propose`](Self::propose) and [`read`](Self::read) return once the node's state machine has
+///   applied the entry, which it signals by polling its [`AppliedStream`](super::AppliedStream) for the next one. If
+///   the node has no such stream, they return once the entry is committed.
+/// - **Retries.** If you propose a command again after [`ClientError::Unknown`], it may run twice. Use a [`Session`] to
+///   prevent that, and a [`LeaderFinder`](super::LeaderFinder) to choose which node to ask.
 /// - **Cancel safety.** A proposal whose future is dropped may still be committed. A dropped read has no effect.
 pub struct Client<I = NodeId> {
     requests: mpsc::Sender<ClientRequest<I>>,
@@ -122,10 +124,11 @@ impl<I: Id> Client<I> {
         (client, receiver)
     }
 
-    /// A client for imports and large values, which does not delay the other clients.
+    /// Returns a client for imports and large values that does not delay other clients.
     ///
-    /// Its proposals wait outside the log until the disks have time for them. Any other proposal may overtake them, even a later one of
-    /// this client. All bulk clients of a node share a [`LogLimits::uncommitted`](super::LogLimits::uncommitted) of their own.
+    /// Its proposals are queued outside the log until the disks have capacity for them. Any other proposal may overtake
+    /// them, even a later one from the same client. All bulk clients of a node share a separate budget of
+    /// [`LogLimits::uncommitted`](super::LogLimits::uncommitted) bytes.
     #[must_use]
     pub fn bulk(&self) -> Self {
         Self {
@@ -137,7 +140,8 @@ impl<I: Id> Client<I> {
     /// Proposes an entry and waits until it is committed and applied. Returns its index in the log.
     ///
     /// # Errors
-    /// After [`ClientError::Unknown`], the entry may still be committed. After any other error, it never will be.
+    /// After [`ClientError::Unknown`], the entry may still be committed. After any other error, it will never be
+    /// committed.
     pub async fn propose(&self, data: impl Into<Bytes>) -> Result<u64, ClientError<I>> {
         let data = data.into();
         let (len, max) = (data.len(), self.max_proposal);
@@ -162,11 +166,11 @@ impl<I: Id> Client<I> {
         response.unwrap_or(Err(ClientError::Unknown { leader: None }))
     }
 
-    /// Opens a [`Session`] with an entry in the log. The session can be used at every node of the cluster.
+    /// Opens a [`Session`] by committing an entry to the log. The session can be used with any node of the cluster.
     ///
     /// # Errors
-    /// The errors of [`propose`](Self::propose). Trying again is always safe: an unused session is evicted when others
-    /// need its place.
+    /// Returns the same errors as [`propose`](Self::propose). Retrying is always safe, because an unused session is
+    /// evicted when its slot is needed.
     pub async fn session(&self) -> Result<Session, ClientError<I>> {
         loop {
             let term = self.rules.term_of_ids();
@@ -179,15 +183,15 @@ impl<I: Id> Client<I> {
         }
     }
 
-    /// Waits until the state machine of this node, the leader, has applied everything that was committed before the
-    /// call.
+    /// Waits until this leader's state machine has applied everything that was committed before the call.
     ///
-    /// After that, the state machine can answer a linearizable read. Returns an index up to which everything is applied. With a
-    /// valid lease, the leader answers by itself. Otherwise it needs one round of messages to a majority.
+    /// The state machine can then serve a linearizable read. Returns an index up to which all entries have been
+    /// applied. A leader with a valid lease does not contact other nodes. Otherwise the call takes one round trip to a
+    /// majority.
     ///
     /// # Errors
-    /// [`ClientError::NotLeader`], even if leadership is lost only during the call; [`ClientError::NotApplied`];
-    /// [`ClientError::AheadOfLog`]; [`ClientError::Stopped`].
+    /// Returns [`ClientError::NotLeader`] if this node is not the leader or loses leadership during the call. It can
+    /// also return [`ClientError::NotApplied`], [`ClientError::AheadOfLog`] or [`ClientError::Stopped`].
     pub async fn read(&self) -> Result<u64, ClientError<I>> {
         let (reply, response) = oneshot::channel();
         self.send(ClientRequest::Read(reply)).await?;
@@ -195,13 +199,13 @@ impl<I: Id> Client<I> {
     }
 
     /// Stores a snapshot and purges the entries that it replaces, except for
-    /// [`LogLimits::trailing`](super::LogLimits::trailing). Works on every node, leader or not.
+    /// [`LogLimits::trailing`](super::LogLimits::trailing). This works on any node, not only the leader.
     ///
-    /// `data` is the state after the entry at `index`. The node writes it in parts, and proposals and reads continue
-    /// meanwhile.
+    /// `data` is the state after applying the entry at `index`. The node writes it in parts, so proposals and reads
+    /// continue in the meantime.
     ///
     /// # Errors
-    /// [`CompactError`]. The log is unchanged.
+    /// Returns a [`CompactError`] if the snapshot was not stored. The log is then unchanged.
     pub async fn compact(&self, index: u64, data: impl Into<Bytes>) -> Result<(), CompactError> {
         let data = data.into();
         let mut checksum = crc32fast::Hasher::new();
@@ -224,9 +228,10 @@ impl<I: Id> Client<I> {
         response.await.map_err(|_| CompactError::Stopped)?
     }
 
-    /// Whether the disk is nearly full, so that the state machine should [`compact`](Self::compact) before its usual time.
+    /// Returns `true` if the disk is nearly full, in which case the state machine should [`compact`](Self::compact) the
+    /// log earlier than usual.
     ///
-    /// Ask after each applied entry. The answer is true at most once per `leadership_timeout`.
+    /// Call this after each applied entry. It returns `true` at most once per `leadership_timeout`.
     #[must_use]
     pub fn wants_snapshot(&self) -> bool {
         let flag = &self.wants_snapshot;

@@ -6,12 +6,12 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::store::LogStoreError;
 
-/// The purpose of an entry.
+/// The kind of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum EntryKind {
-    /// The empty entry with which every leader begins its term. Committing it commits all entries before it (paper
-    /// 5.4.2, 8). State machines never see it.
+    /// The empty entry that every leader appends at the start of its term. Committing it commits all earlier entries
+    /// (Raft paper, sections 5.4.2 and 8). State machines never see it.
     Noop,
     /// Data that a client has proposed.
     Proposal,
@@ -42,8 +42,8 @@ pub(super) fn mix(number: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// An id from 2^52 to 2^53 for the entry at this position. The term tells the lives of a cluster apart: a new cluster takes its first term
-/// from the date, and `force_nodes` skips many terms.
+/// An id from 2^52 to 2^53 for the entry at this position. The term distinguishes the incarnations of a cluster: a new
+/// cluster takes its first term from wall-clock time, and `force_nodes` skips many terms.
 pub(super) fn unique_id(term: u64, index: u64) -> u64 {
     const FIRST: u64 = 1 << 52;
     FIRST + mix(term).wrapping_add(index) % FIRST
@@ -57,15 +57,15 @@ pub struct Entry {
     pub index: u64,
     /// The term of the leader that accepted the entry.
     pub term: u64,
-    /// The purpose of the entry.
+    /// The kind of the entry.
     pub kind: EntryKind,
     /// The proposed bytes. They share the buffer of their [`Batch`].
     pub data: Bytes,
 }
 
-/// One or more consecutive entries of the same term, in one buffer that nodes, messages and stores share.
+/// One or more consecutive entries of the same term, in a single buffer that nodes, messages and stores share.
 ///
-/// A batch is always valid: bytes from a peer or a disk are checked before they become one.
+/// A batch is always valid, because bytes from a peer or a disk are validated when the batch is created.
 #[derive(Clone, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(try_from = "Parts", into = "Parts"))]
@@ -96,7 +96,7 @@ impl Batch {
     /// Restores a batch from its stored [`records`](Self::records). The first entry has the index `first`.
     ///
     /// # Errors
-    /// [`LogStoreError::Damaged`] if the records are empty or invalid, or if `first` is 0 or too large.
+    /// Returns [`LogStoreError::Damaged`] if the records are empty or invalid, or if `first` is 0 or too large.
     pub fn new(first: u64, term: u64, records: Bytes) -> Result<Self, LogStoreError> {
         let batch = Self::parse(first, term, records);
         batch.map_err(|reason| LogStoreError::Damaged(reason.into()))
@@ -123,7 +123,7 @@ impl Batch {
         })
     }
 
-    /// Creates a batch of proposals in this term. The first entry has the index `first`.
+    /// Creates a batch of proposals in the given term. The first entry has the index `first`.
     ///
     /// Returns `None` if there are no proposals, or if `first` is 0 or too large.
     ///
@@ -157,38 +157,38 @@ impl Batch {
         })
     }
 
-    /// The index of the first entry.
+    /// Returns the index of the first entry.
     #[must_use]
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// The index of the last entry.
+    /// Returns the index of the last entry.
     #[must_use]
     pub fn last(&self) -> u64 {
         self.first + u64::from(self.count) - 1
     }
 
-    /// The term of all entries.
+    /// Returns the term of all entries.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// The number of entries.
+    /// Returns the number of entries.
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "a batch is never empty")]
     pub fn len(&self) -> usize {
         self.count as usize
     }
 
-    /// The size of the [records](Self::records) in bytes.
+    /// Returns the size of the [records](Self::records) in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.records.len()
     }
 
-    /// The entries as bytes, for a store to keep. [`new`](Self::new) reads them back.
+    /// Returns the encoded entries, for a store to persist. [`new`](Self::new) decodes them.
     #[must_use]
     pub fn records(&self) -> &Bytes {
         &self.records
@@ -210,7 +210,7 @@ impl Batch {
         }
     }
 
-    /// The entries, in order.
+    /// Returns an iterator over the entries, in order.
     pub fn entries(&self) -> impl Iterator<Item = Entry> + use<> {
         self.clone().into_entries()
     }
@@ -223,7 +223,7 @@ impl Batch {
         }
     }
 
-    /// The entries from `first` on. `None` if the batch ends before `first`.
+    /// Returns the entries from index `first` onwards, or `None` if the batch ends before `first`.
     #[must_use]
     pub fn from(&self, first: u64) -> Option<Self> {
         self.clone().into_from(first)
@@ -248,7 +248,7 @@ impl Batch {
         Some(self)
     }
 
-    /// The entries up to and including `last`. `None` if the batch begins after `last`.
+    /// Returns the entries up to and including index `last`, or `None` if the batch starts after `last`.
     #[must_use]
     pub fn up_to(&self, last: u64) -> Option<Self> {
         self.clone().into_up_to(last)
@@ -263,7 +263,7 @@ impl Batch {
         Some(self)
     }
 
-    /// The first entries that fit into `bytes`, but always at least one.
+    /// Returns as many leading entries as fit into `bytes`, but always at least one.
     #[must_use]
     pub fn at_most(&self, bytes: usize) -> Self {
         if self.size() <= bytes {

@@ -7,7 +7,7 @@ use crate::config::ConfigError;
 use crate::error::debug_as_display;
 use crate::id::NodeId;
 
-/// A [`Raft`](super::Raft) node could not be created.
+/// An error creating a [`Raft`](super::Raft) node.
 #[derive(Clone, PartialEq)]
 #[non_exhaustive]
 pub enum StartError {
@@ -22,7 +22,7 @@ pub enum StartError {
         /// The allowed range.
         rule: String,
     },
-    /// The content of the store is inconsistent. The store is damaged, or another program has written it.
+    /// The content of the store is inconsistent, because the store is damaged or another program has written to it.
     Damaged(&'static str),
 }
 
@@ -46,21 +46,21 @@ impl std::error::Error for StartError {}
 
 debug_as_display!(StartError);
 
-/// A proposal or a read failed.
+/// An error returned by a proposal or a read.
 ///
-/// After [`Unknown`](Self::Unknown), the proposal may still be committed. After any other error, it never will be, except that
-/// [`Session`](Self::Session) follows a committed proposal.
+/// After [`Unknown`](Self::Unknown), the proposal may still be committed. A [`Session`](Self::Session) error can follow
+/// a proposal that was committed. After any other error, the proposal will never be committed.
 #[derive(Clone, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum ClientError<I = NodeId> {
-    /// This node is not the leader. Ask the leader.
+    /// This node is not the leader. Send the request to the leader instead.
     NotLeader {
-        /// The leader, if this node knows it. Never this node.
+        /// The leader, if known. This is never the node that returned the error.
         leader: Option<I>,
     },
-    /// This leader is handing leadership over and accepts no proposals meanwhile. Only
-    /// [`Replication::propose`](super::Replication::propose) returns this error: a [`Client`](super::Client) waits
+    /// This leader is transferring leadership and does not accept proposals in the meantime. Only
+    /// [`Replication::propose`](super::Replication::propose) returns this error; a [`Client`](super::Client) waits
     /// instead.
     Transferring {
         /// The next leader.
@@ -77,7 +77,7 @@ pub enum ClientError<I = NodeId> {
     /// [`Replication::propose`](super::Replication::propose) returns this error: a [`Client`](super::Client) waits
     /// instead.
     Busy,
-    /// The log has no index left. Only forged messages can cause this.
+    /// The log has run out of indices. Only forged messages can cause this.
     OutOfIndices,
     /// This node lost leadership or stopped before the entry was committed. The next leader may still commit it.
     ///
@@ -86,20 +86,22 @@ pub enum ClientError<I = NodeId> {
         /// The leader, if this node knows it.
         leader: Option<I>,
     },
-    /// The node's [`AppliedStream`](super::AppliedStream) was dropped, so its state may be outdated. Only reads return
+    /// The node's [`AppliedStream`](super::AppliedStream) was dropped, so its state may be stale. Only reads return
     /// this error.
     NotApplied,
-    /// The state machine has applied more entries than the cluster has committed, so its state comes from another log. The folder of
-    /// the log may be new, or the state machine's database a copy from elsewhere.
+    /// The state machine has applied more entries than the cluster has committed, so its state comes from another log.
+    /// This happens if the log directory is new, or if the state machine's database was copied from elsewhere.
     ///
-    /// Start the node with an empty state machine and `applied(0)`, or with the folder that belongs to the state.
+    /// Start the node with an empty state machine and `applied(0)`, or with the log directory that belongs to the
+    /// state.
     AheadOfLog {
-        /// The last entry that the state machine has applied, as [`Raft::applied`](super::Raft::applied) was told.
+        /// The index of the last entry that the state machine has applied, as passed to
+        /// [`Raft::applied`](super::Raft::applied).
         applied: u64,
     },
     /// The node has stopped.
     Stopped,
-    /// There is no answer to a command of a session.
+    /// The answer to a session's command is not available.
     Session(SessionError),
 }
 
@@ -110,8 +112,8 @@ impl<I> From<SessionError> for ClientError<I> {
 }
 
 impl<I> ClientError<I> {
-    /// The node to ask instead, if the error names one. [`LeaderFinder`](super::LeaderFinder) follows such redirects
-    /// without loops.
+    /// Returns the node to ask instead, if the error names one. [`LeaderFinder`](super::LeaderFinder) follows such
+    /// redirects without looping.
     #[must_use]
     pub fn leader(&self) -> Option<&I> {
         match self {
@@ -165,11 +167,12 @@ impl<I: fmt::Debug> std::error::Error for ClientError<I> {}
 
 debug_as_display!(ClientError<I: fmt::Debug>);
 
-/// A snapshot was not stored. The log is unchanged.
+/// An error storing a snapshot. The log is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CompactError {
-    /// The snapshot must end at a committed entry after the end of the installed snapshot, and name that entry's term.
+    /// The snapshot's position is invalid. It must be that of a committed entry after the end of the installed
+    /// snapshot, with that entry's term.
     Position {
         /// The last entry in the snapshot.
         index: u64,
@@ -180,13 +183,13 @@ pub enum CompactError {
     },
     /// Another snapshot is being written, sent or received. Try again later.
     Busy,
-    /// The part does not follow the previous one.
+    /// The part does not start where the previous one ended.
     Order,
     /// The parts do not match the checksum of the snapshot.
     Checksum,
     /// The node has stopped.
     Stopped,
-    /// The disk has no room for the snapshot.
+    /// There is not enough disk space for the snapshot.
     Full,
 }
 

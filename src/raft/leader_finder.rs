@@ -5,14 +5,14 @@ use std::time::Duration;
 use super::error::ClientError;
 use crate::id::{Id, NodeId};
 
-/// Selects the node to ask next until the leader answers.
+/// Chooses which node to send a request to, until the leader responds.
 ///
-/// The finder follows redirects, but asks each node only once before it waits. So two nodes that name each other cause
-/// no loop. The finder reaches the leader of `n` nodes within `n` requests, or `2n - 1` if leadership changes
-/// meanwhile. The waits double until a request succeeds.
+/// The finder follows redirects, but tries each node only once before it backs off, so two nodes that redirect to each
+/// other do not cause a loop. With `n` nodes, it reaches the leader within `n` requests, or `2n - 1` if leadership
+/// changes in the meantime. The backoff doubles until a request succeeds.
 ///
-/// Use one finder per task. [`ask`](Self::ask) is the whole loop. The other methods work without a clock, for clients
-/// with their own loop:
+/// Use one finder per task. [`ask`](Self::ask) runs the whole retry loop for you. If you write your own loop, use the
+/// other methods, which need no clock:
 ///
 /// ```
 /// use std::time::Duration;
@@ -41,7 +41,7 @@ pub struct LeaderFinder<I = NodeId> {
 }
 
 impl<I: Id> LeaderFinder<I> {
-    /// A finder for these nodes. It asks the first one first. Returns `None` without nodes.
+    /// Creates a finder that tries the given nodes, starting with the first. Returns `None` if `ids` is empty.
     pub fn new(ids: impl IntoIterator<Item = I>) -> Option<Self> {
         let mut ids = ids.into_iter();
         let target = ids.next()?;
@@ -56,10 +56,10 @@ impl<I: Id> LeaderFinder<I> {
         Some(leader_finder.waits(Duration::from_millis(10), Duration::from_millis(500)))
     }
 
-    /// Sets how long to wait after all nodes were asked and none led: `first`, then twice as long each time, up to
-    /// `max`.
+    /// Sets the backoff after a round in which no node was the leader. It starts at `first` and doubles with each
+    /// round, up to `max`.
     ///
-    /// The defaults are 10 ms and 500 ms. `first` is at least 1 ms, and `max` at least `first`.
+    /// The defaults are 10 ms and 500 ms. `first` is raised to at least 1 ms, and `max` to at least `first`.
     #[must_use]
     pub fn waits(mut self, first: Duration, max: Duration) -> Self {
         self.first_wait = first.max(Duration::from_millis(1));
@@ -68,27 +68,27 @@ impl<I: Id> LeaderFinder<I> {
         self
     }
 
-    /// Adds a node. No effect if the finder knows it. Redirects to unknown nodes are ignored.
+    /// Adds a node, unless the finder already knows it. Redirects to nodes that were never added are ignored.
     pub fn insert(&mut self, id: I) {
         if !self.nodes.iter().any(|(other, _)| *other == id) {
             self.nodes.push((id, false));
         }
     }
 
-    /// The node to ask.
+    /// Returns the node to send the next request to.
     #[must_use]
     pub fn target(&self) -> &I {
         &self.target
     }
 
-    /// Tells the finder that the request succeeded. The target stays the same.
+    /// Reports that the request succeeded. The target stays the same.
     pub fn succeeded(&mut self) {
         self.begin_round();
         self.next_wait = self.first_wait;
     }
 
-    /// Tells the finder that the request failed. Returns how long to wait before asking the new [target](Self::target), or
-    /// `None` if every node would refuse the request.
+    /// Reports that the request failed. Returns how long to wait before asking the new [target](Self::target), or
+    /// `None` if every node would reject the request.
     pub fn failed(&mut self, error: &ClientError<I>) -> Option<Duration> {
         match error {
             ClientError::TooLarge { .. } | ClientError::OutOfIndices | ClientError::Session(_) => {
@@ -100,8 +100,8 @@ impl<I: Id> LeaderFinder<I> {
         }
     }
 
-    /// Tells the finder that the target named this leader, or knows none. Returns how long to wait before asking the new
-    /// [target](Self::target).
+    /// Reports that the target redirected to `leader`, or knows no leader. Returns how long to wait before asking the
+    /// new [target](Self::target).
     pub fn redirected(&mut self, leader: Option<&I>) -> Duration {
         let at = self.nodes.iter().position(|(id, _)| *id == self.target);
         let at = at.unwrap_or_default();
@@ -122,7 +122,7 @@ impl<I: Id> LeaderFinder<I> {
         self.wait()
     }
 
-    /// Tells the finder that the target did not respond. Returns how long to wait before asking the new [target](Self::target).
+    /// Reports that the target did not respond. Returns how long to wait before asking the new [target](Self::target).
     pub fn unreachable(&mut self) -> Duration {
         self.redirected(None)
     }
@@ -139,14 +139,14 @@ impl<I: Id> LeaderFinder<I> {
         wait
     }
 
-    /// Repeats a request until a node succeeds. Waits on tokio's clock.
+    /// Retries a request until it succeeds on some node, sleeping on tokio's clock between rounds.
     ///
-    /// Requests with an unknown outcome are repeated, too. So use this method only for reads, for opening a
-    /// [`Session`](super::Session), and for the requests of a session. The closure must return [`ClientError::Stopped`]
-    /// if it cannot reach the node. There is no time limit: wrap the call in [`tokio::time::timeout`].
+    /// Requests with an unknown outcome are retried too, so only use this method for reads, for opening a
+    /// [`Session`](super::Session), and for a session's requests. The closure must return [`ClientError::Stopped`] if
+    /// it cannot reach the node. There is no time limit, so wrap the call in [`tokio::time::timeout`].
     ///
     /// # Errors
-    /// The error of a request that every node would refuse.
+    /// Returns the request's error if every node would reject the request.
     pub async fn ask<T, F>(&mut self, mut ask: impl FnMut(I) -> F) -> Result<T, ClientError<I>>
     where
         F: Future<Output = Result<T, ClientError<I>>>,

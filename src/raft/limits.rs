@@ -4,8 +4,8 @@ use super::error::StartError;
 
 /// Limits on memory and message sizes, all in bytes.
 ///
-/// The defaults suit nodes on one network and proposals of up to a few KiB. [`Raft::new`](super::Raft::new) checks the
-/// limits. Use the same limits on all nodes.
+/// The defaults suit nodes on one network and proposals of up to a few KiB. [`Raft::new`](super::Raft::new) validates
+/// the limits. Use the same limits on all nodes.
 ///
 /// ```
 /// use streamraft::raft::LogLimits;
@@ -38,12 +38,12 @@ impl Default for LogLimits {
 }
 
 impl LogLimits {
-    /// The maximum of [`proposal`](Self::proposal) and [`message`](Self::message): 1 GiB less 128 bytes, which fits
-    /// into a frame of 1 GiB.
+    /// The upper bound for [`proposal`](Self::proposal) and [`message`](Self::message): 1 GiB minus 128 bytes, so that
+    /// a message fits into a frame of 1 GiB.
     pub const MAX_AT_ONCE: usize = (1 << 30) - 128;
 
-    /// The maximum of [`uncommitted`](Self::uncommitted), [`window`](Self::window) and [`cache`](Self::cache) in bytes: 1 TiB,
-    /// or 1 GiB on 32-bit platforms.
+    /// The upper bound for [`uncommitted`](Self::uncommitted), [`window`](Self::window) and [`cache`](Self::cache) in
+    /// bytes: 1 TiB, or 1 GiB on 32-bit platforms.
     pub const MAX_BYTES: u64 = if usize::BITS > 32 { 1 << 40 } else { 1 << 30 };
 
     /// Sets the maximum size of a proposal. The default is 1 MiB, and the range is 1 to
@@ -60,45 +60,45 @@ impl LogLimits {
         self
     }
 
-    /// Sets how many bytes of entries or snapshot parts the leader sends to one follower before it waits for a response. At
-    /// least one message is always sent. The default is 4 MiB, and the maximum is the value of
+    /// Sets how many bytes of entries or snapshot parts the leader may have in flight to one follower before it waits
+    /// for a response. At least one message is always sent. The default is 4 MiB, and the maximum is the value of
     /// [`uncommitted`](Self::uncommitted).
     pub fn window(mut self, bytes: u64) -> Self {
         self.window = bytes;
         self
     }
 
-    /// Sets how many bytes of entries a node accepts before they are committed and on its own disk.
+    /// Sets how many bytes of entries a node accepts that are not yet both committed and on its own disk.
     ///
-    /// Beyond this limit, a leader refuses proposals and a follower discards new entries until older ones are done. One
-    /// proposal is always accepted. The default is 64 MiB. The range is 1 to [`MAX_BYTES`](Self::MAX_BYTES), and no
-    /// less than [`window`](Self::window).
+    /// Above this limit, a leader rejects proposals and a follower discards new entries until the backlog shrinks. A
+    /// single proposal is always accepted. The default is 64 MiB. The range is 1 to [`MAX_BYTES`](Self::MAX_BYTES), and
+    /// the value must be at least [`window`](Self::window).
     pub fn uncommitted(mut self, bytes: u64) -> Self {
         self.uncommitted = bytes;
         self
     }
 
-    /// Sets how many bytes of the newest entries stay in memory, for followers and state machines that are a little
-    /// behind.
+    /// Sets how many bytes of recent entries are cached in memory for followers and state machines that lag slightly.
     ///
-    /// Uncommitted entries stay in memory in any case. The default is 16 MiB, and the range is 0 to
+    /// Uncommitted entries always stay in memory. The default is 16 MiB, and the range is 0 to
     /// [`MAX_BYTES`](Self::MAX_BYTES).
     pub fn cache(mut self, bytes: u64) -> Self {
         self.cache = bytes;
         self
     }
 
-    /// Sets how many bytes of entries before the end of a snapshot stay in the log. A follower that is only a little behind then
-    /// gets entries instead of the whole snapshot.
+    /// Sets how many bytes of entries the log keeps after a snapshot has replaced them, so that a follower that lags
+    /// slightly can catch up from entries instead of receiving the whole snapshot.
     ///
-    /// The default is 32 MiB. With 0, no entries stay. With `u64::MAX`, no entry is ever purged. With any other value, a leader
-    /// keeps more entries for a live follower that needs them, up to the size of the snapshot.
+    /// The default is 32 MiB. With 0, no such entries are kept, and with `u64::MAX`, no entry is ever purged. With any
+    /// other value, a leader keeps additional entries for a live follower that needs them, up to the size of the
+    /// snapshot.
     pub fn trailing(mut self, bytes: u64) -> Self {
         self.trailing = bytes;
         self
     }
 
-    /// Checks the limits, as [`Raft::new`](super::Raft::new) does.
+    /// Validates the limits, as [`Raft::new`](super::Raft::new) does.
     ///
     /// ```
     /// use streamraft::raft::LogLimits;
@@ -112,7 +112,7 @@ impl LogLimits {
     /// ```
     ///
     /// # Errors
-    /// [`StartError::Limit`] for the first limit that is out of range.
+    /// Returns [`StartError::Limit`] for the first limit that is out of range.
     pub fn check(&self) -> Result<(), StartError> {
         let check = |field, value: u64, min: u64, max: u64| {
             if (min..=max).contains(&value) {
@@ -137,37 +137,37 @@ impl LogLimits {
         Ok(())
     }
 
-    /// The value of [`proposal`](Self::proposal).
+    /// Returns the value of [`proposal`](Self::proposal).
     #[must_use]
     pub fn get_proposal(&self) -> usize {
         self.proposal
     }
 
-    /// The value of [`message`](Self::message).
+    /// Returns the value of [`message`](Self::message).
     #[must_use]
     pub fn get_message(&self) -> usize {
         self.message
     }
 
-    /// The value of [`window`](Self::window).
+    /// Returns the value of [`window`](Self::window).
     #[must_use]
     pub fn get_window(&self) -> u64 {
         self.window
     }
 
-    /// The value of [`uncommitted`](Self::uncommitted).
+    /// Returns the value of [`uncommitted`](Self::uncommitted).
     #[must_use]
     pub fn get_uncommitted(&self) -> u64 {
         self.uncommitted
     }
 
-    /// The value of [`cache`](Self::cache).
+    /// Returns the value of [`cache`](Self::cache).
     #[must_use]
     pub fn get_cache(&self) -> u64 {
         self.cache
     }
 
-    /// The value of [`trailing`](Self::trailing).
+    /// Returns the value of [`trailing`](Self::trailing).
     #[must_use]
     pub fn get_trailing(&self) -> u64 {
         self.trailing

@@ -5,10 +5,10 @@ use super::store::{Snapshot, SnapshotPart};
 use crate::id::NodeId;
 use crate::message::{ClusterTag, LogPosition, Message};
 
-/// A message between two nodes with a log.
+/// A message between two nodes of a replicated log.
 ///
-/// Transports deliver these messages without looking inside. Messages may be lost, duplicated and reordered. The variants about
-/// the log are public for this crate's tests only and may change in any version.
+/// Transports treat these messages as opaque, and may lose, duplicate or reorder them. The replication variants are
+/// public only for this crate's tests, and may change in any version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -17,7 +17,7 @@ use crate::message::{ClusterTag, LogPosition, Message};
 )]
 #[non_exhaustive]
 pub enum RaftMessage<I = NodeId> {
-    /// A message of the election.
+    /// An election message.
     Election(Message<I>),
     #[doc(hidden)]
     AppendEntries(AppendEntries),
@@ -29,8 +29,8 @@ pub enum RaftMessage<I = NodeId> {
     InstallSnapshotResponse(InstallSnapshotResponse),
     #[doc(hidden)]
     Report(Report),
-    /// A kind that this version does not know. A codec returns it for a message from a newer version. A node counts it in
-    /// [`LogStats::unsupported`](super::LogStats::unsupported), and never sends it.
+    /// A kind of message that this version does not know. A codec returns this variant for a message from a newer
+    /// version. A node counts it in [`LogStats::unsupported`](super::LogStats::unsupported), and never sends it.
     #[cfg_attr(feature = "serde", serde(skip))]
     Unknown,
 }
@@ -56,7 +56,7 @@ pub struct LogHeader {
 }
 
 impl LogHeader {
-    /// A header of the cluster without a name.
+    /// Creates a header for a cluster without a name.
     #[must_use]
     pub fn new(term: u64, round: u64) -> Self {
         Self {
@@ -216,7 +216,7 @@ pub struct Report {
 }
 
 impl<I> RaftMessage<I> {
-    /// The approximate size in bytes.
+    /// Returns the approximate size in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         let payload = match self {

@@ -47,9 +47,9 @@ type RaftOutput<I> = Result<MsgRouter<I, RaftMessage<I>>, LogStoreError>;
 /// A node with a replicated log: a [`Stream`] of outgoing messages and states, and a [`Sink`] of incoming messages and
 /// commands.
 ///
-/// A `Raft` works like a [`TinyRaft`](crate::TinyRaft): it spawns no task and owns no socket. Poll it [over a
-/// transport](Self::over), or send every [`ToNode`](MsgRouter::ToNode) yourself. [`Client`]s propose and read from
-/// anywhere in the program, and [`applied`](Self::applied) feeds the state machine.
+/// Like a [`TinyRaft`](crate::TinyRaft), a `Raft` spawns no tasks and owns no sockets. Poll it [over a
+/// transport](Self::over), or deliver every [`ToNode`](MsgRouter::ToNode) item yourself. Use [`Client`]s to propose and
+/// read from anywhere in the program, and [`applied`](Self::applied) to feed the state machine.
 ///
 /// ```
 /// use futures::StreamExt;
@@ -72,16 +72,18 @@ type RaftOutput<I> = Result<MsgRouter<I, RaftMessage<I>>, LogStoreError>;
 /// # Ok(()) }
 /// ```
 ///
-/// - **Durability.** A command is acknowledged when a majority of the voters has it on disk. The leader sends entries while it
-///   writes them to its own disk. One flush covers the entries that have arrived in the meantime.
-/// - **Memory.** [`LogLimits`] bound everything that the node holds. The sink is always ready: a node that is not
-///   polled discards messages for which it has no room.
-/// - **Slow parts.** A slow state machine slows down the node's clients. A slow follower slows down nobody. A slow disk gets smaller flushes. A leader
-///   whose disk stalls for a `leadership_timeout` steps down. A node whose state machine applies nothing for 10 s logs a warning,
-///   and is [unfit](Command::SetFit) meanwhile. A stopped node waits at most 3 s for its disk.
-/// - **Store errors.** [`LogStoreError::Full`] comes out as an item, and the stream continues. A leader steps down, and
-///   the node tries again every `leadership_timeout` until there is room. Any other error is the last item.
-/// - **Wakes, time, closing, cancel safety** are the same as for [`TinyRaft`](crate::TinyRaft). When the node has
+/// - **Durability.** A command is acknowledged once a majority of the voters has it on disk. The leader replicates
+///   entries while it writes them to its own disk. Each flush covers all entries that have arrived since the previous
+///   one (group commit).
+/// - **Memory.** [`LogLimits`] bounds everything that the node holds. The sink is always ready: if the node is not
+///   polled, it discards the messages that exceed the limits.
+/// - **Slow components.** A slow state machine slows down the node's clients, but a slow follower does not slow down
+///   other nodes. Flushes get smaller on a slow disk, and a leader whose disk stalls for `leadership_timeout` steps
+///   down. A node whose state machine applies nothing for 10 s logs a warning, and is [not eligible to
+///   lead](Command::SetFit) until it makes progress again. A stopped node waits at most 3 s for its disk.
+/// - **Store errors.** The stream yields [`LogStoreError::Full`] and continues: a leader steps down, and the node
+///   retries every `leadership_timeout` until there is enough space. Any other error is the last item of the stream.
+/// - **Wakeups, time, closing and cancel safety** are the same as for [`TinyRaft`](crate::TinyRaft). Once the node has
 ///   ended, its clients get an error and its applied stream ends.
 #[must_use = "a node does nothing unless it is polled"]
 pub struct Raft<S, I = NodeId> {
@@ -120,10 +122,10 @@ enum FlushState {
 }
 
 impl<S: LogStore<I>, I: Id> Raft<S, I> {
-    /// Starts a node from what its store holds.
+    /// Starts a node from the content of its store.
     ///
     /// # Errors
-    /// An invalid setting or limit, or a damaged store.
+    /// Returns an error if a setting or a limit is invalid, or if the store is damaged.
     pub fn new(config: Config<I>, limits: LogLimits, mut store: S) -> Result<Self, StartError> {
         let config = seeded(config).restore(None);
         let core = Replication::new(config, limits, store.recovered(), now())?;
@@ -152,20 +154,22 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         })
     }
 
-    /// A client of this node, for any task or thread.
+    /// Returns a client for this node, which can be used from any task or thread.
     #[must_use]
     pub fn client(&self) -> Client<I> {
         self.client.clone()
     }
 
-    /// The committed entries after the index `after`, for the state machine. Pass the last index that the state machine
-    /// has applied, or 0 if it is new.
+    /// Returns a stream of the committed entries after index `after`, for the state machine.
     ///
-    /// If those entries are purged, the stream begins with a snapshot. Another call ends the previous stream.
+    /// Pass the last index that the state machine has applied, or 0 if the state machine is new.
     ///
-    /// If the cluster has never committed the entry at `after`, the state comes from another log. The node logs that as an error as
-    /// soon as it knows. The stream then ends, clients get [`ClientError::AheadOfLog`](super::ClientError::AheadOfLog), and another
-    /// node leads if it can.
+    /// If those entries have been purged, the stream starts with a snapshot. Calling this method again ends the
+    /// previous stream.
+    ///
+    /// If the cluster has never committed the entry at `after`, the state must come from another log. As soon as the
+    /// node detects this, it logs an error and ends the stream. Clients then get
+    /// [`ClientError::AheadOfLog`](super::ClientError::AheadOfLog), and another node takes over as leader if it can.
     pub fn applied(&mut self, after: u64) -> AppliedStream {
         if self.pending.foreign_state.take().is_some() {
             self.set_fit(true);
@@ -179,55 +183,59 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         stream
     }
 
-    /// The [committed entries](Self::applied) for a state machine that knows the [rules](crate::guide::replicated_log#change-the-rules) up to `newest`,
-    /// and is compared with the other replicas. The example `kv` has such a loop:
+    /// Returns the [committed entries](Self::applied) for a state machine that supports versioned
+    /// [rules](crate::guide::replicated_log#change-the-rules) up to `newest`, and whose state is compared with the
+    /// other replicas.
     ///
-    /// - Pass `newest` to [`SessionLimits::rules`](super::SessionLimits::rules), too.
-    /// - Run each command by [`Sessions::rules`](super::Sessions::rules), and make a snapshot when they change.
-    /// - Call [`Client::report_rules`] before you take each item.
-    /// - Answer [`Applied::Compare`](super::Applied::Compare).
+    /// The loop that applies the entries must do the following, as the `kv` example does:
+    ///
+    /// - Pass the same `newest` to [`SessionLimits::rules`](super::SessionLimits::rules).
+    /// - Run each command under the rules that [`Sessions::rules`](super::Sessions::rules) returns, and take a snapshot
+    ///   when they change.
+    /// - Call [`Client::report_rules`] before taking each item.
+    /// - Respond to [`Applied::Compare`](super::Applied::Compare).
     pub fn applied_with_rules(&mut self, after: u64, newest: u32) -> AppliedStream {
         let stream = self.applied(after);
         self.surveyor = Some(Box::new(Surveyor::new(&self.client, newest)));
         stream
     }
 
-    /// The [replicas whose states differ](crate::guide::replicated_log#replicas-that-differ), each with the entry at which that was noticed. Only the
-    /// leader knows them.
+    /// Returns the [replicas whose states have diverged](crate::guide::replicated_log#replicas-that-differ), each with
+    /// the index at which the divergence was detected. Only the leader has this information.
     pub fn differing(&self) -> impl Iterator<Item = (&I, u64)> {
         self.surveyor.iter().flat_map(|it| it.survey.differing())
     }
 
-    /// A view of this node's leadership for the rest of the program.
+    /// Returns a handle through which the rest of the program can observe this node's leadership.
     pub fn leadership(&self) -> Leadership<I> {
         self.publisher.view()
     }
 
-    /// The state of the node: role, term, leader, membership.
+    /// Returns the node's state: its role, term, leader and membership.
     #[must_use]
     pub fn state(&self) -> &NodeState<I> {
         self.core.state()
     }
 
-    /// The log, for inspection: its last index, its commit index, its counters.
+    /// Returns the log, so that you can inspect its last index, commit index and counters.
     #[must_use]
     pub fn log(&self) -> &Replication<I> {
         &self.core
     }
 
-    /// The id of this node.
+    /// Returns the id of this node.
     #[must_use]
     pub fn node_id(&self) -> &I {
         self.core.election().node_id()
     }
 
-    /// The store.
+    /// Returns a reference to the store.
     #[must_use]
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// Ends the node and returns its store. The last writes may not be flushed.
+    /// Consumes the node and returns its store. The most recent writes may not have been flushed.
     #[must_use]
     pub fn into_store(self) -> S {
         self.store
@@ -242,11 +250,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         Over::new(self, transport)
     }
 
-    /// Builds the mesh for the messages of a log, and drives the node over it. Its `max_frame_len` is at least what the node's
-    /// [limits](LogLimits::frame_len) need.
+    /// Builds a mesh that carries log messages, and drives the node over it.
+    ///
+    /// The mesh's `max_frame_len` is raised to what the node's [limits](LogLimits::frame_len) require, if necessary.
     ///
     /// # Errors
-    /// A setting of the mesh is wrong, or it cannot listen.
+    /// Returns an error if a setting of the mesh is invalid, or if the mesh cannot listen on its address.
     #[cfg(feature = "tcp")]
     pub fn connect(self, mesh: MeshBuilder<I>) -> Result<OverMesh<S, I>, MeshBuildError>
     where
@@ -258,8 +267,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         Ok(self.over(mesh.build()?))
     }
 
-    /// Takes a message from another node, as the sink does with [`Inbound::FromNode`]. A wrong message is discarded and
-    /// counted. No effect after the node was stopped.
+    /// Handles a message from another node, like sending [`Inbound::FromNode`] to the sink.
+    ///
+    /// An invalid message is discarded and counted. Does nothing after the node was stopped.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "the signature of `TinyRaft::on_receive`"
@@ -277,43 +287,49 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Requests a new list of voters; see [`TinyRaft::set_nodes`](crate::TinyRaft::set_nodes).
     ///
     /// # Errors
-    /// An empty list, a duplicate id, too many nodes, or a stopped node. Also [`Error::NoSay`], if this node is not a voter or is
-    /// about to leave the cluster.
+    /// Returns an error if the list is empty, too long or contains a duplicate, or if the node was stopped. Returns
+    /// [`Error::NoSay`] if this node is not a voter, or is about to leave the cluster.
     pub fn set_nodes(&mut self, nodes: impl IntoIterator<Item = I>) -> Result<(), Error> {
         self.command(Command::SetNodes(nodes.into_iter().collect()))
     }
 
-    /// Restores a cluster whose majority is lost forever; see [`TinyRaft::force_nodes`](crate::TinyRaft::force_nodes).
+    /// Recovers a cluster that has permanently lost its majority; see
+    /// [`TinyRaft::force_nodes`](crate::TinyRaft::force_nodes).
     ///
-    /// Call it on the survivor with the newest log: the one whose [`last`](Replication::last) position is the highest. Entries
-    /// that only the lost nodes had are gone, even if they were committed. **Unsafe** if the lost nodes still run.
+    /// Call this on the surviving node with the most recent log, which is the one with the highest
+    /// [`last`](Replication::last) position. Entries that only the lost nodes had are gone, even if they were
+    /// committed. This is **unsafe** if the lost nodes are still running.
     ///
     /// # Errors
-    /// An empty list, a duplicate id, too many nodes, a stopped node, no term left.
+    /// Returns an error if the list is empty, too long or contains a duplicate, if the node was stopped, or if the
+    /// terms are exhausted.
     pub fn force_nodes(&mut self, nodes: impl IntoIterator<Item = I>) -> Result<(), Error> {
         self.command(Command::ForceNodes(nodes.into_iter().collect()))
     }
 
-    /// Hands leadership over to this voter; see [`TinyRaft::transfer`](crate::TinyRaft::transfer).
+    /// Transfers leadership to the given voter; see [`TinyRaft::transfer`](crate::TinyRaft::transfer).
     ///
-    /// While the voter is silent or far behind, this node leads on and accepts writes. If that lasts for an election timeout, the transfer
-    /// ends with a warning.
+    /// While that voter is unreachable or far behind, this node remains the leader and keeps accepting writes. If this
+    /// lasts for an election timeout, the transfer is cancelled with a warning.
     ///
     /// # Errors
-    /// This node does not lead; an invalid receiver; a running transfer; a stopped node.
+    /// Returns an error if this node is not the leader, `to` is not a valid successor, a transfer is already in
+    /// progress, or the node was stopped.
     pub fn transfer(&mut self, to: I) -> Result<(), Error> {
         self.command(Command::Transfer(to))
     }
 
-    /// Hands leadership over to the best successor, after the leader's work has finished; see
-    /// [`drain_timeout`](Config::drain_timeout). No effect on a node that does not lead.
+    /// Hands leadership to the best successor once the leader's work has finished; see
+    /// [`drain_timeout`](Config::drain_timeout). Does nothing if this node is not the leader.
     pub fn resign(&mut self) {
         // Only a stopped node returns an error, and it does not lead.
         let _ = self.command(Command::Resign);
     }
 
-    /// Resigns, sends the last messages, and ends the stream. A leader's work can finish first; see
-    /// [`drain_timeout`](Config::drain_timeout). A second call does not wait for it.
+    /// Resigns, sends the last messages, and ends the stream.
+    ///
+    /// A leader first waits up to [`drain_timeout`](Config::drain_timeout) for its work to finish. A second call skips
+    /// that wait.
     pub fn stop(&mut self) {
         // Only a stopped node returns an error.
         let _ = self.command(Command::Stop);
@@ -618,7 +634,7 @@ impl<S: LogStore<I> + Unpin, I: Id> Node for Raft<S, I> {
 }
 
 impl<S: LogStore<I> + Unpin, I: Id> FusedStream for Raft<S, I> {
-    /// True after the stream has returned `None` or its last error.
+    /// Returns `true` after the stream has returned `None` or its final error.
     fn is_terminated(&self) -> bool {
         self.has_ended && self.error.is_none()
     }
@@ -627,10 +643,10 @@ impl<S: LogStore<I> + Unpin, I: Id> FusedStream for Raft<S, I> {
 impl<S: LogStore<I> + Unpin, I: Id> Sink<RaftInbound<I>> for Raft<S, I> {
     type Error = Error;
 
-    /// Always ready. Messages for which there is no room are discarded.
+    /// Returns `Ready` immediately. Messages that exceed the limits are discarded.
     ///
     /// # Errors
-    /// [`Error::Stopped`] after the node was stopped.
+    /// Returns [`Error::Stopped`] if the node was stopped.
     fn poll_ready(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         Poll::Ready(if self.core.election().is_stopped() {
             Err(Error::Stopped)
@@ -639,10 +655,11 @@ impl<S: LogStore<I> + Unpin, I: Id> Sink<RaftInbound<I>> for Raft<S, I> {
         })
     }
 
-    /// Handles the input at once and wakes the task that polls the stream.
+    /// Handles the input immediately, and wakes the task that polls the stream.
     ///
     /// # Errors
-    /// An invalid command, or any input after the node was stopped. Nothing has changed.
+    /// Returns an error for an invalid command, and for any input after the node was stopped. The input then has no
+    /// effect.
     fn start_send(mut self: Pin<&mut Self>, input: RaftInbound<I>) -> Result<(), Error> {
         if self.core.election().is_stopped() {
             return Err(Error::Stopped);
@@ -656,12 +673,12 @@ impl<S: LogStore<I> + Unpin, I: Id> Sink<RaftInbound<I>> for Raft<S, I> {
         }
     }
 
-    /// Always ready, because the sink has no buffer.
+    /// Returns `Ready` immediately, because the sink has no buffer.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         Poll::Ready(Ok(()))
     }
 
-    /// [Stops](Self::stop) the node. Always ready: the last messages leave through the stream.
+    /// [Stops](Self::stop) the node and returns `Ready` immediately. Keep polling the stream to send the last messages.
     fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         self.stop();
         Poll::Ready(Ok(()))

@@ -30,10 +30,11 @@ const READ: u8 = 0xfb;
 const IN_CLUSTER: u8 = 0xfd;
 
 impl<I: Id> Client<I> {
-    /// Proposes a command of a session, and returns the answer of this node's [state machine](super::Raft::state_machine).
+    /// Proposes a session's command, and returns the answer from this node's [state
+    /// machine](super::Raft::state_machine).
     ///
     /// # Errors
-    /// The errors of [`propose`](Self::propose), and [`ClientError::Session`]. Trying again is always safe.
+    /// Returns the same errors as [`propose`](Self::propose), or [`ClientError::Session`]. Retrying is always safe.
     pub async fn run(&self, request: &SessionRequest) -> Result<Bytes, ClientError<I>> {
         let is_foreign = || ![0, self.rules.cluster_id()].contains(&request.cluster_id);
         if is_foreign() {
@@ -48,11 +49,13 @@ impl<I: Id> Client<I> {
         Ok(sessions.borrow().answer(request)?)
     }
 
-    /// Answers a client in another process. `request` has the bytes that its [`LeaderFinder`] has sent. Send the returned bytes back.
+    /// Serves a request from a client in another process.
     ///
-    /// The request opens a session, runs a command in the [state machine](super::Raft::state_machine), or reads: then `read` gets the
-    /// query when the state is current. Invalid requests are refused. There is no time limit: wrap the call in
-    /// [`tokio::time::timeout`].
+    /// `request` holds the bytes that the client's [`LeaderFinder`] sent. Send the returned bytes back to the client.
+    ///
+    /// A request opens a session, runs a command on the [state machine](super::Raft::state_machine), or performs a
+    /// read. For a read, `read` is called with the query once the state is up to date. Invalid requests are rejected.
+    /// There is no time limit, so wrap the call in [`tokio::time::timeout`].
     pub async fn serve<A: Into<Bytes>>(
         &self,
         request: impl Into<Bytes>,
@@ -111,8 +114,10 @@ impl<I: Id> Client<I> {
     }
 }
 
-/// For clients outside the processes of the nodes. `exchange` sends a request to a node, and returns the bytes with which
-/// [`Client::serve`] has answered. Give it a time limit. After an error, the next node is asked.
+/// Methods for clients that run outside the nodes' processes.
+///
+/// `exchange` sends a request to a node, and returns the bytes that [`Client::serve`] produced there. Give it a
+/// timeout. If it fails, the finder tries the next node.
 ///
 /// ```
 /// use std::collections::BTreeMap;
@@ -132,10 +137,10 @@ impl<I: Id> Client<I> {
 /// }
 /// ```
 impl<I: Id + DeserializeOwned> LeaderFinder<I> {
-    /// Opens a session. Repeats that until a leader answers.
+    /// Opens a session, retrying until a leader responds.
     ///
     /// # Errors
-    /// The error of a request that every node would refuse.
+    /// Returns the request's error if every node would reject the request.
     pub async fn session<F, B>(
         &mut self,
         exchange: impl FnMut(I, Bytes) -> F,
@@ -152,10 +157,10 @@ impl<I: Id + DeserializeOwned> LeaderFinder<I> {
         Ok(Session::opened(id?, answer.try_get_u32_le().unwrap_or(0)))
     }
 
-    /// Runs a command of a session, and returns its answer. Repeats the request until a leader answers. The command runs once.
+    /// Runs a session's command and returns its answer, retrying until a leader responds. The command runs only once.
     ///
     /// # Errors
-    /// The error of a request that every node would refuse, such as [`ClientError::Session`].
+    /// Returns the request's error if every node would reject the request, as with [`ClientError::Session`].
     pub async fn run<F, B>(
         &mut self,
         request: &SessionRequest,
@@ -171,10 +176,10 @@ impl<I: Id + DeserializeOwned> LeaderFinder<I> {
         }
     }
 
-    /// Reads the current state (linearizable): returns what the leader's service answers to the query.
+    /// Performs a linearizable read, and returns the leader's answer to the query.
     ///
     /// # Errors
-    /// The error of a request that every node would refuse.
+    /// Returns the request's error if every node would reject the request.
     pub async fn read<F, B>(
         &mut self,
         query: impl AsRef<[u8]>,

@@ -41,7 +41,8 @@ pub use read::ReadIndex;
 pub(super) use storage::PER_NEW_BYTE;
 pub(super) use survey::{MachineView, Survey};
 
-/// The replicated log of one node, driven by hand. [`Raft`](super::Raft) drives it on tokio.
+/// The replicated log of one node, as a state machine that you drive yourself. [`Raft`](super::Raft) drives it on
+/// tokio.
 ///
 /// Repeat these steps:
 /// 1. Pass the store to [`write_to`](Self::write_to). If the node then [wants a flush](Self::wants_flush), call
@@ -115,30 +116,30 @@ enum Discarded {
     Busy,
 }
 
-/// How many messages about the log a node has discarded since its start, by reason. [`Election::stats`] counts the messages of
-/// the election.
+/// Counts the replication messages that a node has discarded since it started, by reason. [`Election::stats`] counts
+/// the election messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct LogStats {
-    /// Messages of another cluster.
+    /// Messages from another cluster.
     pub foreign_cluster: u64,
-    /// Messages of nodes outside the cluster, and of voters that have lost their disks.
+    /// Messages from nodes that are not members, and from voters that have lost their disks.
     pub strangers: u64,
-    /// Messages of another term, or of a node that does not lead.
+    /// Messages from another term, or from a node that is not the leader.
     pub stale: u64,
     /// Messages that no correct node sends, such as entries with impossible indices or terms.
     pub malformed: u64,
     /// Messages of a kind that this version does not know.
     pub unsupported: u64,
-    /// Messages for which there was no room, because the disk is slower than the leader.
+    /// Messages that exceeded the limits, because this node's disk cannot keep up with the leader.
     pub busy: u64,
 }
 
 impl<I: Id> Replication<I> {
-    /// Starts a node from what its store holds. The stored hard state replaces [`Config::restore`].
+    /// Starts a node from the content of its store. The stored hard state takes precedence over [`Config::restore`].
     ///
     /// # Errors
-    /// An invalid setting or limit, or a damaged store.
+    /// Returns an error if a setting or a limit is invalid, or if the store is damaged.
     pub fn new(
         config: Config<I>,
         limits: LogLimits,
@@ -205,7 +206,7 @@ impl<I: Id> Replication<I> {
         })
     }
 
-    /// Handles a message of another node. A message that is wrong or outdated is discarded and counted.
+    /// Handles a message from another node. An invalid or stale message is discarded and counted.
     pub fn receive(&mut self, now: Instant, from: &I, message: RaftMessage<I>) {
         if self.election.is_stopped() {
             return;
@@ -247,7 +248,8 @@ impl<I: Id> Replication<I> {
     /// Passes a command to the election.
     ///
     /// # Errors
-    /// The command is invalid at the moment, or the node has stopped. Nothing has changed.
+    /// Returns an error if the command is not valid in the current state, or if the node has stopped. The command then
+    /// has no effect.
     pub fn command(&mut self, now: Instant, command: Command<I>) -> Result<(), Error> {
         self.report_positions();
         let result = self.election.handle(now, Inbound::FromSelf(command));
@@ -255,7 +257,7 @@ impl<I: Id> Replication<I> {
         result
     }
 
-    /// Does everything that is due at `now`.
+    /// Handles all deadlines that have passed by `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.report_lags();
         self.election.handle_timeout(now);
@@ -288,17 +290,18 @@ impl<I: Id> Replication<I> {
         self.follow_election();
     }
 
-    /// When to call [`handle_timeout`](Self::handle_timeout). Valid until the next call that takes `now`.
+    /// Returns the instant at which to call [`handle_timeout`](Self::handle_timeout) next. The result is valid until
+    /// the next call that takes `now`.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let flush = self.flush_deadline();
         self.election.poll_timeout().into_iter().chain(flush).min()
     }
 
-    /// The next message to send or state to show. Returns `None` when there is nothing more.
+    /// Returns the next message to send or state to publish, or `None` if no output is pending.
     ///
-    /// Messages that depend on durable data come out only after [`flushed`](Self::flushed). States come out before the
-    /// messages that depend on them.
+    /// A message that depends on durable data is only returned after [`flushed`](Self::flushed). A state is returned
+    /// before any message that depends on it.
     // A message has more than 100 bytes. This function is never inlined, and its callees always are. So the message is built in
     // the caller's memory instead of being moved there.
     #[inline(never)]
@@ -333,37 +336,38 @@ impl<I: Id> Replication<I> {
         }
     }
 
-    /// The commit index that this node knows.
+    /// Returns the highest index that this node knows to be committed.
     #[must_use]
     pub fn commit(&self) -> u64 {
         self.commit
     }
 
-    /// The position of the last entry.
+    /// Returns the position of the last entry.
     #[must_use]
     pub fn last(&self) -> LogPosition {
         self.terms.last()
     }
 
-    /// The position just before the first entry in the log: the last purged entry, or zero.
+    /// Returns the position just before the first entry in the log: the last purged entry, or zero.
     #[must_use]
     pub fn purged(&self) -> LogPosition {
         self.terms.purged()
     }
 
-    /// The term of the entry at `index`, or at the [purged](Self::purged) position. `None` for all other indices.
+    /// Returns the term of the entry at `index`, or `None` if the index is neither in the log nor the
+    /// [purged](Self::purged) position.
     #[must_use]
     pub fn term_at(&self, index: u64) -> Option<u64> {
         self.terms.term_at(index)
     }
 
-    /// The newest snapshot.
+    /// Returns the latest snapshot, if any.
     #[must_use]
     pub fn snapshot(&self) -> Option<&Snapshot> {
         self.snapshot.as_ref()
     }
 
-    /// The index up to which the log is durable on this node.
+    /// Returns the index up to which the log is durable on this node.
     #[must_use]
     pub fn durable(&self) -> u64 {
         self.store.durable
@@ -381,31 +385,31 @@ impl<I: Id> Replication<I> {
         term.map_or_else(|| self.terms.purged(), |term| LogPosition::new(term, index))
     }
 
-    /// The state of the election: role, term, leader, membership.
+    /// Returns the state of the election: the role, term, leader and membership.
     #[must_use]
     pub fn state(&self) -> &NodeState<I> {
         self.election.state()
     }
 
-    /// The election.
+    /// Returns a reference to the underlying election.
     #[must_use]
     pub fn election(&self) -> &Election<I> {
         &self.election
     }
 
-    /// Whether the hard state is durable. Until then, [`poll_output`](Self::poll_output) returns nothing.
+    /// Returns `true` if the hard state is durable. Until then, [`poll_output`](Self::poll_output) returns nothing.
     #[must_use]
     pub fn is_saved(&self) -> bool {
         self.store.has_saved(self.election.state().hard_state())
     }
 
-    /// How many messages about the log were discarded, by reason.
+    /// Returns the number of discarded replication messages, by reason.
     #[must_use]
     pub fn stats(&self) -> &LogStats {
         &self.stats
     }
 
-    /// The limits.
+    /// Returns the limits with which the node was created.
     pub fn limits(&self) -> &LogLimits {
         &self.limits
     }

@@ -38,31 +38,33 @@ impl SharedRules {
 }
 
 impl<I: Id> Client<I> {
-    /// Allows the [rules](crate::guide::replicated_log#change-the-rules) up to this number, as far as this node knows them. The default is 0, at each
-    /// start.
+    /// Allows the cluster to activate [rules](crate::guide::replicated_log#change-the-rules) up to the given version,
+    /// as far as this node supports them. The value is 0 every time the node starts.
     ///
-    /// When all members allow new rules, the leader puts them in force. **Then releases without these rules can no longer run.**
+    /// Once all members allow new rules, the leader activates them. **From then on, releases that do not support these
+    /// rules can no longer run.**
     pub fn allow_rules(&self, rules: u32) {
         self.rules.allowed.store(rules, SeqCst);
     }
 
-    /// Tells the node which rules are in force. A loop over [`applied_with_rules`](super::Raft::applied_with_rules) calls this before it takes
-    /// each item.
+    /// Reports which rules are active. A loop over [`applied_with_rules`](super::Raft::applied_with_rules) must call
+    /// this before taking each item.
     pub fn report_rules(&self, sessions: &Sessions) {
         self.rules.in_force.store(sessions.rules(), SeqCst);
     }
 
-    /// Answers [`Applied::Compare`](super::Applied::Compare) with the state after the entry at `index`.
+    /// Responds to [`Applied::Compare`](super::Applied::Compare) with the state after the entry at `index`.
     ///
-    /// The call reads the whole state. For a large one, pass a copy on another thread, or a checksum that you keep up to date. The order
-    /// within maps, sets and lists does not count.
+    /// This call traverses the whole state. If the state is large, pass a copy on another thread, or pass a checksum
+    /// that you maintain incrementally. The order of the elements in maps, sets and lists is ignored.
     #[cfg(feature = "serde")]
     pub fn report_state(&self, index: u64, state: &impl serde::Serialize) {
         let digest = super::digest::digest(state);
         self.rules.digest.send_replace(Some((index, digest)));
     }
 
-    /// Whether this node's state is [compared](crate::guide::replicated_log#replicas-that-differ) with that of the others. The default is `true`.
+    /// Sets whether this node's state is [compared](crate::guide::replicated_log#replicas-that-differ) with that of the
+    /// other replicas. The default is `true`.
     pub fn compare_states(&self, compares: bool) {
         self.rules.skips_digests.store(!compares, SeqCst);
     }

@@ -25,11 +25,13 @@ pub use table::Sessions;
 
 use crate::error::debug_as_display;
 
-/// The client's side of a session. It numbers commands, so that the state machine recognises a command that is proposed
-/// again.
+/// The client side of a session.
 ///
-/// Open a session with [`Client::session`](super::Client::session). Its requests can be proposed at any node, one after
-/// the other or several at once, and as often as necessary. The state machine needs [`Sessions`].
+/// A session numbers its commands, so that the state machine can recognize a retried command and run it only once.
+///
+/// Open a session with [`Client::session`](super::Client::session). You can propose its requests to any node,
+/// sequentially or concurrently, and retry them as often as necessary. The state machine must apply them through
+/// [`Sessions`].
 ///
 /// ```
 /// # use streamraft::Config;
@@ -62,7 +64,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// The session with this [id](Self::id). Its serial numbers begin with 1.
+    /// Creates a handle for the session with the given [id](Self::id). Its serial numbers start at 1.
     #[must_use]
     pub fn new(id: u64) -> Self {
         Self::resume(id, 0)
@@ -76,8 +78,8 @@ impl Session {
         }
     }
 
-    /// A session that continues after the serial number `serial`, for a client that has restarted and stored both
-    /// numbers.
+    /// Resumes a session after the serial number `serial`. Use this in a client that has stored both numbers and then
+    /// restarted.
     ///
     /// All earlier commands are settled, as if their requests had been dropped.
     #[must_use]
@@ -90,20 +92,20 @@ impl Session {
         }
     }
 
-    /// The id of the session: the [id of the entry](Sessions::id_of) that opened it.
+    /// Returns the id of the session, which is the [id of the entry](Sessions::id_of) that opened it.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// The proposal that opens a session. [`Client::session`](super::Client::session) proposes it for you.
+    /// Returns the proposal that opens a session. [`Client::session`](super::Client::session) proposes it for you.
     #[must_use]
     pub fn open() -> Bytes {
         request::open()
     }
 
-    /// The proposal that closes the session, which frees its place. Sessions that are never closed are evicted when
-    /// others need their place.
+    /// Returns the proposal that closes the session and frees its slot. A session that is never closed is evicted when
+    /// its slot is needed.
     #[must_use]
     pub fn close(self) -> Bytes {
         request::close(self.id)
@@ -111,10 +113,13 @@ impl Session {
 
     /// Creates a command. The command has no effect until it is proposed.
     ///
-    /// The state machine keeps the answer while the request or a clone of it exists. **Dropping the request settles the
-    /// command**, as soon as all earlier requests are dropped too. A settled command that has not run can still run, but never
-    /// after a request that you create later. At most [`SessionLimits::answers`] requests can be in use at once.
-    /// Their answers must stay below [`SessionLimits::answer_bytes`] together. Above these limits, commands are refused with
+    /// The state machine keeps the command's answer as long as the request, or a clone of it, exists. **Dropping the
+    /// request settles the command** once all earlier requests have been dropped too, which lets the state machine
+    /// discard the answer. A settled command that has not run yet can still run, but never after a request that you
+    /// create later.
+    ///
+    /// At most [`SessionLimits::answers`] requests can be outstanding at once, and the total size of their answers must
+    /// stay below [`SessionLimits::answer_bytes`]. Above these limits, commands are rejected with
     /// [`SessionError::NotRun`].
     pub fn request(&mut self, data: impl AsRef<[u8]>) -> SessionRequest {
         self.held.retain(|_, held| held.strong_count() > 0);
@@ -130,21 +135,22 @@ impl Session {
     }
 }
 
-/// There is no answer to a command of a session.
+/// The reason why the answer to a session's command is not available.
 #[derive(Clone, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum SessionError {
-    /// The session was closed, evicted or never opened, or the cluster was restored. Whether the command ran before that is unknown.
+    /// The session was closed, evicted or never opened, or the cluster was restored. It is unknown whether the command
+    /// ran before that.
     Expired,
-    /// The client has settled the command, so its answer is gone. It will not run any more. Whether it ran earlier is
-    /// unknown.
+    /// The client has settled the command, so its answer was discarded. The command will not run in the future, but it
+    /// is unknown whether it ran earlier.
     Settled,
-    /// This state machine has not run the command: it was not committed yet, or the session held too many answers. Then drop all requests
-    /// of the session, and create new ones.
+    /// This state machine has not run the command, either because it was not committed yet or because the session held
+    /// too many answers. In the second case, drop all of the session's requests and create new ones.
     NotRun,
-    /// The bytes are not a valid proposal of a session, or not valid stored sessions with the same limits. The text
-    /// names the reason.
+    /// The bytes are not a valid session proposal, or are not valid encoded sessions with the same limits. The string
+    /// gives the reason.
     Invalid(String),
 }
 

@@ -40,10 +40,12 @@ const PANICKED: &str =
     "the command panicked: restart all nodes with a release that handles it without panicking";
 
 impl<S: LogStore<I>, I: Id> Raft<S, I> {
-    /// Keeps `state` equal on all nodes: applies each committed command to it, exactly once and in the same order.
+    /// Replicates `state` across all nodes, by applying each committed command to it exactly once and in the same
+    /// order.
     ///
-    /// Returns a view of the state, and a future that applies the log. Spawn the future, or poll it beside the node. Clients change the
-    /// state with [`Client::run`], in a [`Session`](super::Session).
+    /// Returns a receiver for reading the state, and a future that applies the log. Spawn the future, or poll it
+    /// alongside the node. Clients modify the state by calling [`Client::run`] with a request from a
+    /// [`Session`](super::Session).
     ///
     /// ```
     /// # use streamraft::Config;
@@ -65,15 +67,16 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// # Ok(()) }
     /// ```
     ///
-    /// - **`run` must give the same result on all nodes.** It gets the state and the data of a command, and returns the answer. Put the
-    ///   time and random numbers into the command.
-    /// - **All proposals belong to sessions.** [`SessionLimits`] have their defaults.
-    /// - **Snapshots** are made and restored for you, by serde and postcard, whenever the log has grown by their size or 1 MiB. Encoding
-    ///   keeps the future busy, so use [`applied`](Self::applied) for more than some ten megabytes.
-    /// - **To change the type of the state later,** begin with an enum that has one variant, and add one for each version. No other type
-    ///   can become an enum.
-    /// - **The node ends** if the future ends first: because an entry or a snapshot is unreadable, `run` has panicked, or the future was
-    ///   dropped. The error names the entry.
+    /// - **`run` must be deterministic.** It receives the state and a command's data, and returns the answer. If a
+    ///   command needs the time or random numbers, include them in its data.
+    /// - **Every proposal must belong to a session.** The default [`SessionLimits`] apply.
+    /// - **Snapshots are automatic.** The state is encoded with serde and postcard whenever the log has grown by the
+    ///   size of the last snapshot, or by 1 MiB if that is more. Encoding blocks the future, so use
+    ///   [`applied`](Self::applied) if the state exceeds a few tens of megabytes.
+    /// - **To be able to change the state's type later,** start with an enum that has one variant, and add a variant
+    ///   for each new version. A state of any other type cannot be turned into an enum later.
+    /// - **The node stops if the future ends first,** which happens if an entry or a snapshot is unreadable, `run`
+    ///   panics, or the future is dropped. The error names the entry.
     /// - **The replicas are [compared](crate::guide::replicated_log#replicas-that-differ).** To change the effect of a command, use
     ///   [`state_machine_with_rules`](Self::state_machine_with_rules).
     pub fn state_machine<T, A, F>(
@@ -92,11 +95,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.state_machine_with_rules(state, 0, move |state, _, command| run(state, command))
     }
 
-    /// A [`state_machine`](Self::state_machine) whose commands can change their effect from one release to the next.
+    /// Replicates a state like [`state_machine`](Self::state_machine), but lets commands change their effect from one
+    /// release to the next.
     ///
-    /// `run` gets the number of the [rules](crate::guide::replicated_log#change-the-rules) in force, and must know all rules from 0 to `newest`. The number
-    /// rises when all members have called [`Client::allow_rules`], at the same entry on all of them. A node that lacks the rules in force
-    /// ends.
+    /// `run` also receives the version of the active [rules](crate::guide::replicated_log#change-the-rules), and must
+    /// support every version from 0 to `newest`. Once all members have called [`Client::allow_rules`], the version
+    /// increases at the same entry on all of them. A node that does not support the active rules stops.
     pub fn state_machine_with_rules<T, A, F>(
         &mut self,
         state: T,
@@ -257,7 +261,7 @@ where
             let retries = has_new_rules && Handle::try_current().is_ok();
             loop {
                 match client.compact(index, snapshot.clone()).await {
-                    // The member that was updated last has been away, so it may be receiving the older snapshot.
+                    // The member that was upgraded last has been down, so it may still be receiving the older snapshot.
                     Err(CompactError::Busy) if retries => sleep(RETRY).await,
                     result => return result,
                 }

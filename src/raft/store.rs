@@ -20,29 +20,29 @@ use crate::state::HardState;
 pub use disk::{DiskLog, DiskLogError};
 pub use memory::MemoryLog;
 
-/// Stores a node's log, its newest snapshot and its [`HardState`].
+/// Storage for a node's log, its latest snapshot and its [`HardState`].
 ///
-/// [`MemoryLog`] stores them in memory, and `DiskLog` (feature `raft-redb`) in a folder. Implement this trait to use
+/// [`MemoryLog`] stores them in memory, and `DiskLog` (feature `raft-redb`) in a directory. Implement this trait to use
 /// another database.
 ///
 /// # The contract
 /// - **Writes** ([`save`](Self::save), [`append`](Self::append), [`truncate`](Self::truncate), [`purge`](Self::purge),
 ///   [`write_snapshot`](Self::write_snapshot), [`install_snapshot`](Self::install_snapshot), [`reset`](Self::reset))
-///   return at once and cannot fail. The next flush reports what went wrong. The caller bounds how much is written and
-///   not yet flushed.
-/// - **Order.** After a crash or a loss of power, the store holds all writes up to some point, and none of the later
-///   ones. Flushed writes are never lost. The last batch may lack some of its last entries.
-/// - **Flush.** The first call of [`poll_flush`](Self::poll_flush) begins a flush of all earlier writes. The call that
-///   returns `Ready` ends it. Later writes may be part of it.
-/// - **Reads** return flushed data, one read at a time. A call with other arguments cancels the previous read. Missing
-///   data is an error, never an empty result.
+///   return immediately and cannot fail. The next flush reports any error. The caller limits the amount of unflushed
+///   data.
+/// - **Ordering.** After a crash or a power loss, the store holds a prefix of the writes: all of them up to some point,
+///   and none after it. Flushed writes are never lost. The last surviving batch may be cut short.
+/// - **Flushes.** The first call to [`poll_flush`](Self::poll_flush) starts a flush of all earlier writes, and the call
+///   that returns `Ready` completes it. The flush may also include later writes.
+/// - **Reads** return flushed data, one read at a time. A call with different arguments cancels the previous read.
+///   Missing data is an error, never an empty result.
 /// - **Cancelled reads.** [`truncate`](Self::truncate), [`reset`](Self::reset) and
-///   [`install_snapshot`](Self::install_snapshot) cancel a read, since its data may be outdated. The next call with the
-///   same arguments begins a new one.
-/// - **Opening** fails if the stored data is damaged or belongs to another node. A damaged store must never pass for an
-///   empty one: the node would vote twice in one term, or lose committed entries.
+///   [`install_snapshot`](Self::install_snapshot) cancel a read, because its data may be stale. The next call with the
+///   same arguments starts a new read.
+/// - **Opening** must fail if the stored data is damaged or belongs to another node. A damaged store must never appear
+///   empty, because the node could then vote twice in one term or lose committed entries.
 pub trait LogStore<I = NodeId> {
-    /// Returns what the store holds. Called once, before all other methods.
+    /// Returns the content of the store. This is called once, before any other method.
     fn recovered(&mut self) -> Recovered<I>;
 
     /// Replaces the hard state.
@@ -58,11 +58,11 @@ pub trait LogStore<I = NodeId> {
     /// replaces them.
     fn purge(&mut self, position: LogPosition);
 
-    /// Writes a part of a snapshot after the previous part. A part at offset 0 begins a new snapshot and discards an
+    /// Appends a part to the snapshot that is being written. A part at offset 0 starts a new snapshot and discards an
     /// incomplete one.
     fn write_snapshot(&mut self, part: &SnapshotPart);
 
-    /// Replaces the installed snapshot with this one. All its parts were written before.
+    /// Replaces the installed snapshot with this one, all of whose parts have already been written.
     fn install_snapshot(&mut self, snapshot: &Snapshot);
 
     /// Removes all entries. The next entry follows `position`, the end of the installed snapshot.
@@ -73,8 +73,8 @@ pub trait LogStore<I = NodeId> {
     /// If it returns `Pending`, the task of `cx` is woken when another call can make progress.
     ///
     /// # Errors
-    /// It is unknown which of the new writes are durable. After [`LogStoreError::Full`], the next call tries again.
-    /// After any other error, the node ends.
+    /// After an error, it is unknown which of the new writes are durable. After [`LogStoreError::Full`], the next call
+    /// retries the flush. Any other error stops the node.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), LogStoreError>>;
 
     /// Reads the entry at `first` and the entries of the same term after it, as many as fit into `max_bytes`. Always
@@ -84,7 +84,7 @@ pub trait LogStore<I = NodeId> {
     /// is woken when another call can make progress.
     ///
     /// # Errors
-    /// The entry cannot be read. The node ends.
+    /// Returns an error if the entry cannot be read, which stops the node.
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -98,7 +98,7 @@ pub trait LogStore<I = NodeId> {
     /// If it returns `Pending`, the task of `cx` is woken when another call can make progress.
     ///
     /// # Errors
-    /// The snapshot cannot be read. The node ends.
+    /// Returns an error if the snapshot cannot be read, which stops the node.
     fn poll_read_snapshot(
         &mut self,
         cx: &mut Context<'_>,
@@ -106,25 +106,27 @@ pub trait LogStore<I = NodeId> {
         max_bytes: usize,
     ) -> Poll<Result<Bytes, LogStoreError>>;
 
-    /// How many bytes were free after the last flush, if the disk is nearly full. The default is `None`: there is enough room.
+    /// Returns the number of free bytes after the last flush if the disk is nearly full, or `None` if there is enough
+    /// space. The default implementation returns `None`.
     ///
-    /// Meanwhile, the node [wants snapshots](super::Client::wants_snapshot), refuses those that do not fit, and keeps no
-    /// [trailing](super::LogLimits::trailing) entries.
+    /// While this returns `Some`, the node [requests snapshots](super::Client::wants_snapshot), rejects snapshots that
+    /// do not fit, and keeps no [trailing](super::LogLimits::trailing) entries.
     fn room_left(&self) -> Option<u64> {
         None
     }
 }
 
-/// A [`LogStore`] failed. The cause names the file and what is wrong with it.
+/// An error from a [`LogStore`]. The cause names the file and the problem.
 #[non_exhaustive]
 pub enum LogStoreError {
-    /// There is no room at the moment. The writes are kept, and the next flush tries again.
+    /// The disk is currently full. The writes are kept, and the next flush retries them.
     Full(Box<dyn Error + Send + Sync>),
-    /// Stored data is missing or has changed. The node ends.
+    /// Stored data is missing or corrupt. The node stops.
     Damaged(Box<dyn Error + Send + Sync>),
-    /// The store no longer works. The node ends. The stored data may be intact.
+    /// The store has failed, although the stored data may be intact. The node stops.
     Broken(Box<dyn Error + Send + Sync>),
-    /// The store works, but the future of [`Raft::state_machine`](super::Raft::state_machine) has ended. The node ends.
+    /// The store is healthy, but the future of [`Raft::state_machine`](super::Raft::state_machine) has ended. The node
+    /// stops.
     NotApplied(Box<dyn Error + Send + Sync>),
 }
 
@@ -147,21 +149,21 @@ debug_as_display!(LogStoreError);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Recovered<I = NodeId> {
-    /// The last [saved](LogStore::save) hard state. `None` in a new store.
+    /// The last [saved](LogStore::save) hard state, or `None` if the store is new.
     pub hard_state: Option<HardState<I>>,
     /// The installed snapshot.
     pub snapshot: Option<Snapshot>,
     /// The position before the first stored entry: the last purged entry, or the position of the last reset. Zero in a
     /// store that was never purged or reset.
     pub purged: LogPosition,
-    /// The first entry of each term, in order. The first one follows `purged`.
+    /// The position of the first entry of each term, in order. The first position follows `purged`.
     pub terms: Vec<LogPosition>,
-    /// The index of the last entry, or `purged.index` without entries.
+    /// The index of the last entry, or `purged.index` if there are no entries.
     pub last: u64,
 }
 
 impl<I> Default for Recovered<I> {
-    /// A new store.
+    /// Returns the content of a new, empty store.
     fn default() -> Self {
         Self {
             hard_state: None,
@@ -173,7 +175,9 @@ impl<I> Default for Recovered<I> {
     }
 }
 
-/// Identifies a snapshot: the state of the state machine after the entry at `position`. Does not contain its bytes.
+/// The metadata of a snapshot, without its data.
+///
+/// A snapshot holds the state of the state machine after the entry at `position`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
@@ -187,7 +191,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// A snapshot from its fields.
+    /// Creates the metadata of a snapshot from its fields.
     #[must_use]
     pub const fn new(position: LogPosition, len: u64, checksum: u32) -> Self {
         Self {
@@ -212,7 +216,7 @@ pub struct SnapshotPart {
 }
 
 impl SnapshotPart {
-    /// A part from its fields.
+    /// Creates a part from its fields.
     #[must_use]
     pub const fn new(snapshot: Snapshot, offset: u64, data: Bytes) -> Self {
         Self {
@@ -222,7 +226,7 @@ impl SnapshotPart {
         }
     }
 
-    /// The offset of the next part in the snapshot, in bytes. The last part ends at [`Snapshot::len`].
+    /// Returns the offset of the next part in the snapshot, in bytes. The last part ends at [`Snapshot::len`].
     #[must_use]
     pub fn end(&self) -> u64 {
         self.offset.saturating_add(self.data.len() as u64)

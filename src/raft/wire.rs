@@ -7,8 +7,8 @@ use crate::over::NodeMessage;
 impl<I> Payload for RaftMessage<I> {
     type Key = u8;
 
-    /// Messages of the election leave first, so that heartbeats never wait behind entries. A message about the log is discarded
-    /// if there is no room. The leader learns of the loss from the next response, and sends the entries again.
+    /// Sends election messages first, so that heartbeats never wait behind entries. A replication message is discarded
+    /// if the queue is full. The leader detects the loss from the next response, and sends the entries again.
     fn queueing(&self) -> Queueing<u8> {
         match self {
             Self::Election(message) => message.queueing(),
@@ -91,11 +91,11 @@ mod bytes {
     const MAX_OVERHEAD: usize = 103;
 
     impl LogLimits {
-        /// The length of the longest frame that nodes with these limits send, in bytes.
+        /// Returns the length of the longest frame that nodes with these limits send, in bytes.
         ///
-        /// Pass it to [`max_frame_len`] of the [`Mesh`](crate::transport::Mesh) or codec. With the default limits, the
-        /// result is a little over 1 MiB, enough for one proposal of the maximum size. All nodes need the same value.
-        /// While the limits of the nodes differ, use the largest result.
+        /// Pass it to [`max_frame_len`] of the [`Mesh`](crate::transport::Mesh) or the codec. With the default limits,
+        /// the result is slightly over 1 MiB, which is enough for one proposal of the maximum size. All nodes must use
+        /// the same value, so while their limits differ, use the largest result.
         ///
         /// [`max_frame_len`]: crate::codec::MessageCodec::max_frame_len
         #[must_use]

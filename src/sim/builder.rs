@@ -25,10 +25,10 @@ type Tune<I> = dyn Fn(Config<I>) -> Config<I>;
 type NewInvariant<P> = dyn Fn() -> Box<dyn Invariant<P>>;
 type Input<P> = dyn Fn(&mut Rng, &[<P as Protocol>::Id]) -> Option<<P as Protocol>::Input>;
 
-/// Describes a simulated cluster, and runs it.
+/// Configures and runs a simulated cluster.
 ///
-/// [`Cluster::elections`] and [`Cluster::of`] make one. [`check`](Self::check) runs random faults, and [`build`](Self::build)
-/// returns a cluster for a test that you write step by step.
+/// Create one with [`Cluster::elections`] or [`Cluster::of`]. Then call [`check`](Self::check) to run it with random
+/// faults, or [`build`](Self::build) to get a cluster that your test drives step by step.
 #[must_use = "a builder does nothing before `check`, `run` or `build`"]
 pub struct Builder<P: Protocol> {
     pub(super) start: Rc<Start<P>>,
@@ -77,7 +77,7 @@ impl<P: Protocol> fmt::Debug for Builder<P> {
 }
 
 impl<I: Id> Cluster<Election<I>> {
-    /// Describes a cluster that only elects leaders.
+    /// Returns a builder for a cluster that only elects leaders.
     ///
     /// Random runs also transfer leadership, resign, and change priorities and voters. With [joiners](Builder::joiners), new nodes
     /// can become voters too.
@@ -91,7 +91,8 @@ impl<I: Id> Cluster<Election<I>> {
 }
 
 impl<P: Protocol> Cluster<P> {
-    /// Describes a cluster of any [`Protocol`]. The function `start` is called whenever a node starts, and creates the node.
+    /// Returns a builder for a cluster that runs any [`Protocol`]. `start` is called to create a node every time one
+    /// starts.
     ///
     /// ```
     /// use streamraft::sim::Cluster;
@@ -126,23 +127,24 @@ impl<P: Protocol> Cluster<P> {
     }
 }
 
-/// The cluster.
+/// Configuring the cluster.
 impl<P: Protocol> Builder<P> {
-    /// Adds nodes that run from the beginning, but are not voters yet.
+    /// Adds nodes that run from the start, but are not voters yet.
     pub fn joiners(mut self, ids: impl IntoIterator<Item = P::Id>) -> Self {
         self.joiners = sorted(ids);
         self
     }
 
-    /// Adds spare nodes. One starts whenever another node [loses its disk forever](Cluster::lose_disk).
+    /// Adds spare nodes. A spare starts whenever another node [permanently loses its disk](Cluster::lose_disk).
     pub fn spares(mut self, ids: impl IntoIterator<Item = P::Id>) -> Self {
         self.spares = sorted(ids);
         self
     }
 
-    /// Changes the settings of the nodes. Each node can have different ones.
+    /// Sets a function that adjusts each node's configuration. Different nodes can have different settings.
     ///
-    /// The invariants depend on the durations, so set them here and not in the function `start` of [`Cluster::of`].
+    /// The invariants depend on the configured durations, so set durations here rather than in the `start` function of
+    /// [`Cluster::of`].
     ///
     /// ```
     /// use std::time::Duration;
@@ -161,13 +163,14 @@ impl<P: Protocol> Builder<P> {
         self
     }
 
-    /// Sets the conditions of the network and the disks while no fault changes them. Default: [`Conditions::good`].
+    /// Sets the network and disk conditions that apply when no fault overrides them. The default is
+    /// [`Conditions::good`].
     pub fn conditions(mut self, conditions: Conditions) -> Self {
         self.conditions = conditions;
         self
     }
 
-    /// Adds an invariant. `new` creates it at the beginning of every run.
+    /// Adds an invariant. `new` is called to create it at the start of every run.
     pub fn invariant<V: Invariant<P> + 'static>(mut self, new: impl Fn() -> V + 'static) -> Self {
         self.invariants.push(Rc::new(move || Box::new(new())));
         self
@@ -176,14 +179,14 @@ impl<P: Protocol> Builder<P> {
 
 /// Random runs.
 impl<P: Protocol> Builder<P> {
-    /// Chooses the faults of random runs. Default: [`Faults::all`].
+    /// Sets which faults random runs inject. The default is [`Faults::all`].
     pub fn faults(mut self, faults: Faults) -> Self {
         self.faults = faults;
         self
     }
 
-    /// Sets the function that generates random requests to nodes. Its second argument is the ids of all nodes in use. Without this
-    /// function, random runs send no requests.
+    /// Sets the function that generates random requests to nodes. Its second argument holds the ids of all nodes in
+    /// use. Without such a function, random runs send no requests.
     pub fn inputs(
         mut self,
         input: impl Fn(&mut Rng, &[P::Id]) -> Option<P::Input> + 'static,
@@ -192,11 +195,11 @@ impl<P: Protocol> Builder<P> {
         self
     }
 
-    /// Sets the function that generates the last request of a run. Its second argument is the ids of all running nodes whose
-    /// disks work.
+    /// Sets the function that generates the final request of a run. Its second argument holds the ids of all running
+    /// nodes with a working disk.
     ///
-    /// After the last fault, the run sends this request to the nodes again and again until the cluster has settled. Then it
-    /// sends the request to all nodes once more.
+    /// After the last fault, the run sends this request repeatedly until the cluster has settled, and then once more to
+    /// all nodes.
     pub fn last_inputs(
         mut self,
         input: impl Fn(&mut Rng, &[P::Id]) -> Option<P::Input> + 'static,
@@ -205,22 +208,22 @@ impl<P: Protocol> Builder<P> {
         self
     }
 
-    /// Sets how many runs may be spent on shrinking a failure. Default: 1,000. With 0, a failure is not shrunk.
+    /// Sets how many runs may be spent on shrinking a failure. The default is 1,000, and 0 disables shrinking.
     pub fn shrinking(mut self, runs: usize) -> Self {
         self.shrinking = runs;
         self
     }
 
-    /// Sets the maximum number of lines in charts and replays. Default: 40.
+    /// Sets the maximum number of lines in charts and replays. The default is 40.
     pub fn chart_lines(mut self, lines: usize) -> Self {
         self.chart_lines = lines;
         self
     }
 
-    /// Starts a cluster for a test that you write step by step.
+    /// Starts a cluster that your test drives step by step.
     ///
     /// # Errors
-    /// A node that cannot start, or an invariant that broke.
+    /// Returns a [`Failure`] if a node cannot start or an invariant is violated.
     pub fn build(&self, seed: u64) -> Result<Cluster<P>, Failure> {
         Cluster::new(self, seed, true)
     }
@@ -228,15 +231,15 @@ impl<P: Protocol> Builder<P> {
     /// Runs a cluster with the random faults of one seed. After the last fault, the cluster must settle.
     ///
     /// # Errors
-    /// The first invariant that broke, with a report that was shrunk to a few faults.
+    /// Returns the first violated invariant, with a report that is shrunk to a few faults.
     pub fn run(&self, seed: u64) -> Result<Summary, Failure> {
         random::run(self, seed)
     }
 
-    /// Does one random [`run`](Self::run) for each seed.
+    /// Performs one random [`run`](Self::run) for each seed.
     ///
     /// # Errors
-    /// The failure of the first seed that fails.
+    /// Returns the failure of the first seed that fails.
     pub fn check(&self, seeds: Range<u64>) -> Result<Summary, Failure> {
         let mut all = Summary::default();
         for seed in seeds {

@@ -27,7 +27,7 @@ const MOST_AHEAD: u64 = 3_600_000_000_000;
 
 /// A simulated cluster, driven step by step by a test.
 ///
-/// [`Builder::build`] makes one. The same seed and the same calls always give the same run.
+/// Create one with [`Builder::build`]. The same seed and the same calls always produce the same run.
 ///
 /// ```
 /// use std::time::Duration;
@@ -44,8 +44,8 @@ const MOST_AHEAD: u64 = 3_600_000_000_000;
 /// # Ok::<(), streamraft::sim::Failure>(())
 /// ```
 ///
-/// Every event is checked against all invariants. A call during which an invariant breaks returns a [`Failure`]. Calls for a node
-/// that does not exist have no effect.
+/// All invariants are checked after every event, and a call during which one is violated returns a [`Failure`]. Calls
+/// that name an unknown node have no effect.
 #[derive(Debug)]
 pub struct Cluster<P: Protocol = Election<u64>> {
     world: World<P>,
@@ -113,34 +113,35 @@ impl<P: Protocol> Cluster<P> {
         Ok(cluster)
     }
 
-    /// The state of the cluster.
+    /// Returns the state of the cluster.
     #[must_use]
     pub fn world(&self) -> &World<P> {
         &self.world
     }
 
-    /// A hash of all events so far. It is the same whenever the same seed and calls are repeated.
+    /// Returns a hash of all events so far. The same seed and the same calls always produce the same hash.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.digest.finish()
     }
 
-    /// The last messages as text, with one column per node and one arrow per message.
+    /// Returns a text chart of the most recent messages, with one column per node and one arrow per message.
     #[must_use]
     pub fn chart(&self) -> String {
         self.recorder.draw(&self.world)
     }
 
-    /// The lines of the [`chart`](Self::chart) as JSON, one object per line. The page of the example `dashboard` plays them.
+    /// Returns the lines of the [`chart`](Self::chart) as JSON, one object per line. The web page of the `dashboard`
+    /// example can play them back.
     #[must_use]
     pub fn replay(&self) -> String {
         self.recorder.replay(&self.world)
     }
 
-    /// Lets virtual time pass.
+    /// Advances virtual time by `time`.
     ///
     /// # Errors
-    /// An invariant that broke.
+    /// Returns a [`Failure`] if an invariant is violated.
     pub fn run(&mut self, time: Duration) -> Result<(), Failure> {
         let end = self.world.now.saturating_add(nanos(time));
         while self.step(end)? {}
@@ -148,12 +149,12 @@ impl<P: Protocol> Cluster<P> {
         Ok(())
     }
 
-    /// Lets virtual time pass until a condition holds. The condition is checked after every event.
+    /// Advances virtual time until a condition holds. The condition is checked after every event.
     ///
     /// Returns how long it took, or `None` if the condition does not hold within `limit`.
     ///
     /// # Errors
-    /// An invariant that broke.
+    /// Returns a [`Failure`] if an invariant is violated.
     pub fn run_until(
         &mut self,
         limit: Duration,
@@ -170,10 +171,10 @@ impl<P: Protocol> Cluster<P> {
         Ok(Some(Duration::from_nanos(self.world.now - start)))
     }
 
-    /// Lets virtual time pass until all running voters know a leader that holds the lease. Returns that leader.
+    /// Advances virtual time until all running voters agree on a leader that holds the lease, and returns that leader.
     ///
     /// # Errors
-    /// An invariant that broke, or no such leader within `limit`.
+    /// Returns a [`Failure`] if an invariant is violated, or if there is no such leader within `limit`.
     pub fn settle(&mut self, limit: Duration) -> Result<P::Id, Failure> {
         self.run_until(limit, |world| world.settled_leader().is_some())?;
         let leader = self.world.settled_leader().cloned();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::rng::{Rng, nanos};
 use super::timing::Timing;
 
-/// The state of the network and the disks: delay and loss of messages, and the duration of disk writes.
+/// The quality of the network and the disks: message delay and loss, and the duration of disk writes.
 ///
 /// ```
 /// use std::time::Duration;
@@ -17,27 +17,27 @@ use super::timing::Timing;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Conditions {
-    /// The shortest and the longest delay of a message. Messages with different delays overtake each other.
+    /// The minimum and maximum delay of a message. Messages with different delays can be reordered.
     pub delay: (Duration, Duration),
-    /// How many of a thousand messages are lost.
+    /// The number of messages per thousand that are lost.
     pub loss: u16,
-    /// How many of a thousand messages arrive twice.
+    /// The number of messages per thousand that arrive twice.
     pub duplication: u16,
-    /// How many of a thousand messages arrive late, after messages that were sent later.
+    /// The number of messages per thousand that arrive late, after messages that were sent later.
     pub late: u16,
     /// The longest additional delay of a late message.
     pub lateness: Duration,
-    /// How many bytes a link carries per second in each direction. `None` means any number. Only messages with a
-    /// [size](super::Protocol::size) wait for each other.
+    /// The bandwidth of each link in bytes per second and direction, or `None` for no limit. Only messages with a
+    /// [size](super::Protocol::size) queue behind each other.
     pub bandwidth: Option<u64>,
     /// The shortest and the longest duration of a disk write.
     pub disk: (Duration, Duration),
-    /// Whether the nodes learn for certain that the process of a [crashed](super::Cluster::crash) node has exited.
+    /// Whether the other nodes get proof that the process of a [crashed](super::Cluster::crash) node has exited.
     pub no_proxies: bool,
 }
 
 impl Conditions {
-    /// Conditions without loss. Messages take 1 to 5 ms, and disk writes take no time.
+    /// Returns lossless conditions in which messages take 1 to 5 ms and disk writes are instantaneous.
     #[must_use]
     pub const fn good() -> Self {
         Self {
@@ -59,21 +59,21 @@ impl Conditions {
         self
     }
 
-    /// Sets how many of a thousand messages are lost.
+    /// Sets how many messages per thousand are lost.
     #[must_use]
     pub const fn loss(mut self, per_mille: u16) -> Self {
         self.loss = per_mille;
         self
     }
 
-    /// Sets how many of a thousand messages arrive twice.
+    /// Sets how many messages per thousand arrive twice.
     #[must_use]
     pub const fn duplication(mut self, per_mille: u16) -> Self {
         self.duplication = per_mille;
         self
     }
 
-    /// Sets how many of a thousand messages arrive late, and by how much at most.
+    /// Sets how many messages per thousand arrive late, and their maximum additional delay.
     #[must_use]
     pub const fn late(mut self, per_mille: u16, lateness: Duration) -> Self {
         self.late = per_mille;
@@ -95,8 +95,8 @@ impl Conditions {
         self
     }
 
-    /// Lets the nodes learn for certain that the process of a crashed node has exited, as with the setting `no_proxies` of a `Mesh`.
-    /// Then they can elect the next leader at once.
+    /// Gives the other nodes proof that the process of a crashed node has exited, like the `no_proxies` setting of a
+    /// `Mesh`, so that they can elect a new leader immediately.
     #[must_use]
     pub const fn no_proxies(mut self) -> Self {
         self.no_proxies = true;
@@ -105,7 +105,7 @@ impl Conditions {
 
     /// Whether no message is lost or late, and network and disks are fast compared to the heartbeat interval.
     ///
-    /// Links with little bandwidth are calm too, because election messages do not wait behind others.
+    /// Links with little bandwidth count as stable too, because election messages do not wait behind others.
     pub(super) fn is_calm(&self, timing: &Timing) -> bool {
         let fast = timing.heartbeat_interval / 4;
         self.loss == 0 && self.late == 0 && self.delay.1 <= fast && self.disk.1 <= fast

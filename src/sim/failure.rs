@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-/// A run that broke an invariant.
+/// The report of a run that violated an invariant.
 ///
-/// `Display` and `Debug` print the same report: the seed, the broken invariant, the faults that led to it, and a chart of the
-/// last messages.
+/// `Display` and `Debug` print the same report: the seed, the violated invariant, the faults that led to it, and a
+/// chart of the most recent messages.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Failure(Box<Report>);
 
@@ -26,44 +26,46 @@ impl Failure {
         Self(Box::new(report))
     }
 
-    /// The seed of the run.
+    /// Returns the seed of the run.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.0.seed
     }
 
-    /// The name of the broken invariant.
+    /// Returns the name of the violated invariant.
     #[must_use]
     pub fn invariant(&self) -> &'static str {
         self.0.invariant
     }
 
-    /// The fault that the invariant found.
+    /// Returns the invariant's description of the violation.
     #[must_use]
     pub fn cause(&self) -> &str {
         &self.0.cause
     }
 
-    /// The virtual time of the failure, since the run began.
+    /// Returns the virtual time of the failure, measured from the start of the run.
     #[must_use]
     pub fn at(&self) -> Duration {
         self.0.at
     }
 
-    /// The faults and inputs before the failure, each with its time. A random run is shrunk to the few that it needs to fail.
+    /// Returns the faults and inputs that led to the failure, each with its time. A random run is shrunk to the few
+    /// steps that it needs to fail.
     #[must_use]
     pub fn steps(&self) -> &[String] {
         &self.0.steps
     }
 
-    /// The last messages as text, with one column per node.
+    /// Returns a text chart of the most recent messages, with one column per node.
     #[must_use]
     pub fn chart(&self) -> &str {
         &self.0.chart
     }
 
-    /// The [chart](Self::chart) as JSON, one object per line, and a last line with the broken invariant. To watch the run, write it
-    /// to a file and choose that file on the page of the example `dashboard`.
+    /// Returns the [chart](Self::chart) as JSON, with one object per line and a final line for the violated invariant.
+    ///
+    /// To watch the run, write the result to a file and open that file on the web page of the `dashboard` example.
     ///
     /// [`Builder::chart_lines`](super::Builder::chart_lines) sets the maximum length of the chart.
     #[must_use]

@@ -1,8 +1,8 @@
 //! The choice of faults for random runs.
 
-/// The kinds of faults in random runs, and how many of them.
+/// Selects the kinds and the number of faults in random runs.
 ///
-/// Each run leaves out some of these kinds and favors others, so that runs differ.
+/// Each run omits some of the selected kinds and favors others, so that runs differ from each other.
 ///
 /// ```
 /// use streamraft::sim::{Cluster, Faults};
@@ -26,7 +26,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// All kinds of faults, 10 to 80 per run.
+    /// Selects all kinds of faults, with 10 to 80 faults per run.
     #[must_use]
     pub const fn all() -> Self {
         Self::none()
@@ -40,7 +40,7 @@ impl Faults {
             .inputs()
     }
 
-    /// No faults. Add the kinds that you want.
+    /// Selects no faults. Add the kinds that you want with the other methods.
     #[must_use]
     pub const fn none() -> Self {
         Self {
@@ -56,15 +56,17 @@ impl Faults {
         }
     }
 
-    /// Adds nodes that crash or lose power, and restart.
+    /// Adds crashes, power losses and restarts.
     #[must_use]
     pub const fn crashes(mut self) -> Self {
         self.crashes = true;
         self
     }
 
-    /// Adds nodes that lose their disk. Some return with an empty one. In clusters with [spare nodes](super::Builder::spares),
-    /// others never return, and a spare takes the place of each. In clusters that only elect leaders, all disks can be lost, one after
+    /// Adds disk losses.
+    ///
+    /// Some nodes return with an empty disk. In clusters with [spare nodes](super::Builder::spares), other nodes never
+    /// return, and each is replaced by a spare. In clusters that only elect leaders, all disks can be lost, one after
     /// the other.
     #[must_use]
     pub const fn lost_disks(mut self) -> Self {
@@ -72,14 +74,14 @@ impl Faults {
         self
     }
 
-    /// Adds network partitions, links that are cut in one direction or both, and connections that end.
+    /// Adds network partitions, links that are cut in one direction or both, and dropped connections.
     #[must_use]
     pub const fn cuts(mut self) -> Self {
         self.cuts = true;
         self
     }
 
-    /// Adds nodes that pause. Some pauses also cut all links from the node.
+    /// Adds process pauses. Some pauses also cut all links from the node.
     #[must_use]
     pub const fn pauses(mut self) -> Self {
         self.pauses = true;
@@ -114,7 +116,7 @@ impl Faults {
         self
     }
 
-    /// Sets the minimum and the maximum number of faults per run. Default: 10 and 80.
+    /// Sets the minimum and maximum number of faults per run. The defaults are 10 and 80.
     #[must_use]
     pub const fn steps(mut self, least: u64, most: u64) -> Self {
         self.steps = (least, most);

@@ -220,10 +220,12 @@ impl<I: Id> Protocol for Node<I> {
 }
 
 impl<I: Id> Cluster<Election<I>> {
-    /// Describes a cluster whose nodes take part in `groups` elections each, as [`Groups`](crate::groups::Groups) does.
+    /// Returns a builder for a cluster whose nodes each take part in `groups` elections, as
+    /// [`Groups`](crate::groups::Groups) does.
     ///
-    /// An input is a pair of a group's number and a [`Command`] for the node's election in that group. Without a number, the
-    /// command is for all groups. Without a command, the node restarts the election. Random runs send all of these.
+    /// An input is a pair of a group number and a [`Command`] for the node's election in that group. If the number is
+    /// `None`, the input applies to all groups. If the command is `None`, the node restarts the election. Random runs
+    /// send all of these inputs.
     pub fn groups(
         voters: impl IntoIterator<Item = I>,
         groups: u64,

@@ -51,7 +51,7 @@ pub(super) use shares_settle::SharesSettle;
 
 /// A rule that must hold after every event of a run.
 ///
-/// Every cluster checks the rules of Raft. Implement this trait to check a rule of your own, and add it with
+/// Every cluster checks Raft's invariants. To check a custom one, implement this trait and register it with
 /// [`Builder::invariant`](super::Builder::invariant).
 ///
 /// ```
@@ -80,13 +80,13 @@ pub(super) use shares_settle::SharesSettle;
 /// # Ok::<(), sim::Failure>(())
 /// ```
 pub trait Invariant<P: Protocol>: fmt::Debug {
-    /// The name of the rule in a [`Failure`](super::Failure).
+    /// Returns the name under which a [`Failure`](super::Failure) reports this invariant.
     fn name(&self) -> &'static str;
 
     /// Checks an event. `world` is the state of the cluster after the event.
     ///
     /// # Errors
-    /// What is wrong, for the report.
+    /// Returns a description of the violation, which appears in the report.
     fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String>;
 }
 
@@ -103,7 +103,7 @@ pub enum Event<'a, P: Protocol> {
         /// The node.
         node: &'a P::Id,
     },
-    /// A node is about to handle a request from its owner.
+    /// A node is about to handle a request from its application.
     Asked {
         /// The node.
         node: &'a P::Id,
@@ -119,7 +119,7 @@ pub enum Event<'a, P: Protocol> {
         /// The message.
         message: &'a P::Message,
     },
-    /// A node waits for its disk. It shows no new state before the write is done.
+    /// A node is waiting for its disk, and publishes no new state until the write completes.
     Saving {
         /// The node.
         node: &'a P::Id,

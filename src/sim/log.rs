@@ -43,8 +43,8 @@ impl Held {
 
 /// A node with a replicated log, for tests of a state machine.
 ///
-/// [`Cluster::logs`](super::Cluster::logs) tests the log itself, with random proposals and reads.
-/// [`with_state`](Self::with_state) shows how to test your own state machine.
+/// Use [`Cluster::logs`](super::Cluster::logs) to test the log itself with random proposals and reads. See
+/// [`with_state`](Self::with_state) for how to test your own state machine.
 #[derive(Debug)]
 pub struct LogNode<I: Id> {
     raft: Replication<I>,
@@ -87,7 +87,7 @@ impl<I: Id> LogNode<I> {
     /// Creates a node that starts from its disk.
     ///
     /// # Errors
-    /// Invalid settings, or a damaged disk.
+    /// Returns an error if the settings are invalid or the disk is damaged.
     pub fn new(
         boot: &Boot<'_, Self>,
         limits: LogLimits,
@@ -120,25 +120,27 @@ impl<I: Id> LogNode<I> {
         Ok(node)
     }
 
-    /// The replicated log and its election.
+    /// Returns the replicated log and its election.
     #[must_use]
     pub fn raft(&self) -> &Replication<I> {
         &self.raft
     }
 
-    /// The position of the last applied entry.
+    /// Returns the position of the last applied entry.
     #[must_use]
     pub fn applied(&self) -> LogPosition {
         self.last_applied().position
     }
 
-    /// The number of reads since the node started. It is also the number of the last read, because the first is number 1.
+    /// Returns the number of reads since the node started. Reads are numbered from 1, so this is also the number of the
+    /// latest read.
     #[must_use]
     pub fn reads_asked(&self) -> u64 {
         self.reads_asked
     }
 
-    /// The answered reads since the node started: the number of each read, and the index that the state had to reach for it.
+    /// Returns the reads that were answered since the node started. Each pair holds the number of a read and the index
+    /// that the state had to reach for it.
     #[must_use]
     pub fn reads_answered(&self) -> &[(u64, u64)] {
         &self.reads_answered

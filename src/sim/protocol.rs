@@ -15,30 +15,30 @@ use crate::state::{HardState, NodeState};
 /// Why a node could not start, or failed.
 pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 
-/// The protocol of a node, without a clock, I/O or randomness of its own.
+/// A node's protocol, as a state machine without its own clock, I/O or randomness.
 ///
-/// [`Election`] implements this trait. Implement it for a protocol of your own above an `Election`, with its own messages,
-/// inputs and disk. The simulator then also checks the invariants of the `Election` inside.
+/// [`Election`] implements this trait. Implement it for a custom protocol that is built on an `Election` and has its
+/// own messages, inputs and disk content. The simulator then also checks the invariants of the inner `Election`.
 ///
 /// After every call that takes `now`, the simulator calls [`poll_output`](Self::poll_output) until it returns `None`. While a
 /// [`Save`](Output::Save) is in progress, the simulator takes no output and does not call
 /// [`handle_timeout`](Self::handle_timeout). Messages and inputs still arrive. A [`Durable`](crate::store::Durable) node works in
 /// the same way.
 ///
-/// The example `own_log` implements a small replicated log.
+/// The `own_log` example implements this trait for a small replicated log.
 pub trait Protocol: Sized + 'static {
     /// The id of a node.
     type Id: Id;
     /// A message between two nodes. Its hash is part of a run's digest.
     type Message: Clone + Debug + Hash;
-    /// A request from a node's owner, such as a command or a proposal.
+    /// A request from the application, such as a command or a proposal.
     type Input: Clone + Debug;
     /// A write to the disk. Its hash is part of a run's digest.
     type Write: Clone + Debug + Hash;
     /// The content of a disk. The default value is an empty disk.
     type Saved: Clone + Default + Debug;
 
-    /// Whether a node with several elections shows the others while it saves one of them.
+    /// Whether a node with several elections keeps publishing the other elections while it saves one of them.
     ///
     /// If so, [`elections`](Self::elections) returns each election as it was last saved.
     const SHOWS_WHILE_IT_SAVES: bool = false;
@@ -46,16 +46,16 @@ pub trait Protocol: Sized + 'static {
     /// Handles a message from another node.
     fn receive(&mut self, now: Instant, from: &Self::Id, message: Self::Message);
 
-    /// Handles a request from the node's owner. Returns `false` if the node refuses it.
+    /// Handles a request from the application. Returns `false` if the node rejects it.
     fn ask(&mut self, now: Instant, input: Self::Input) -> bool;
 
     /// Handles the timeouts that are due.
     fn handle_timeout(&mut self, now: Instant);
 
-    /// The time of the next timeout.
+    /// Returns the time of the next timeout.
     fn poll_timeout(&self) -> Option<Instant>;
 
-    /// The next output of the node, or `None` if there is no more.
+    /// Returns the next output of the node, or `None` if there is no more.
     fn poll_output(&mut self, now: Instant)
     -> Option<Output<Self::Id, Self::Message, Self::Write>>;
 
@@ -64,7 +64,7 @@ pub trait Protocol: Sized + 'static {
         let _ = now;
     }
 
-    /// Whether the node holds back its output until an [`Append`](Output::Append) is on the disk.
+    /// Returns `true` if the node holds back its output until an [`Append`](Output::Append) is on the disk.
     fn waits_for_disk(&self) -> bool {
         false
     }
@@ -72,41 +72,47 @@ pub trait Protocol: Sized + 'static {
     /// Applies a write to a disk.
     fn write(saved: &mut Self::Saved, write: Self::Write);
 
-    /// Whether the disk already holds what the write contains. Such a write takes no time.
+    /// Returns `true` if the disk already holds the content of the write. Such a write takes no time.
     fn is_saved(saved: &Self::Saved, write: &Self::Write) -> bool {
         let _ = (saved, write);
         false
     }
 
-    /// The elections inside the node, each with the number of its group. A single election is group 0.
+    /// Returns the elections inside the node, each with the number of its group. A single election is group 0.
     fn elections(&self) -> impl Iterator<Item = (u64, &Election<Self::Id>)>;
 
-    /// The states that the node's application sees, each with the number of its group. By default, those of the
-    /// [`elections`](Self::elections). Only a node that elects leaders in another way shows others.
+    /// Returns the states that the node's application sees, each with the number of its group.
+    ///
+    /// The default is the states of the [`elections`](Self::elections). Override it only if the node elects leaders in
+    /// another way.
     fn states(&self) -> impl Iterator<Item = (u64, &NodeState<Self::Id>)> {
         self.elections()
             .map(|(group, election)| (group, election.state()))
     }
 
-    /// The hard states on a disk, each with the number of its group.
+    /// Returns the hard states on a disk, each with the number of its group.
     fn hard_states(saved: &Self::Saved) -> impl Iterator<Item = (u64, &HardState<Self::Id>)>;
 
-    /// The election messages inside a message, each with the number of its group.
+    /// Returns the election messages inside a message, each with the number of its group.
     fn messages(message: &Self::Message) -> impl Iterator<Item = (u64, &Message<Self::Id>)>;
 
-    /// The message by which the transport reports that the connection with a peer has ended. Default: `None`, and the transport
-    /// reports nothing. See [`Message::disconnected`].
+    /// Returns the message with which the transport reports that the connection to a peer has closed; see
+    /// [`Message::disconnected`].
+    ///
+    /// The default is `None`, in which case the transport reports nothing.
     fn disconnected() -> Option<Self::Message> {
         None
     }
 
-    /// The message by which the transport reports that this node's process has exited, if there are [no
-    /// proxies](super::Conditions::no_proxies). Default: `None`, and the transport reports only the end of the connection.
+    /// Returns the message with which the transport reports that this node's process has exited, if there are [no
+    /// proxies](super::Conditions::no_proxies).
+    ///
+    /// The default is `None`, in which case the transport only reports the closed connection.
     fn exited(&self) -> Option<Self::Message> {
         None
     }
 
-    /// The elections in which a received message proves that the leader is alive, each as a group and a term.
+    /// Returns the elections in which a received message proves that the leader is alive, each as a group and a term.
     ///
     /// The node must then withhold its vote from other candidates. By default, only heartbeats count.
     fn heard(&self, from: &Self::Id, message: &Self::Message) -> Vec<(u64, u64)> {
@@ -119,7 +125,8 @@ pub trait Protocol: Sized + 'static {
             .collect()
     }
 
-    /// The elections in which a received message might prove that the leader is alive, each as a group and a term.
+    /// Returns the elections in which a received message might prove that the leader is alive, each as a group and a
+    /// term.
     ///
     /// By default, these are the elections in [`heard`](Self::heard). A message without an election message counts for all
     /// elections in which the node follows the sender, because a layer above may treat it as a heartbeat.
@@ -134,33 +141,36 @@ pub trait Protocol: Sized + 'static {
             .collect()
     }
 
-    /// Whether this disk belongs to a voter without an election of its own, such as the register of a witness. Default: no.
+    /// Returns `true` if this disk belongs to a voter without its own election, such as the register of a witness. The
+    /// default is `false`.
     fn is_passive(saved: &Self::Saved) -> bool {
         let _ = saved;
         false
     }
 
-    /// Whether terms may fall, because this disk has lost the newest one through no fault of the nodes. Default: no.
+    /// Returns `true` if terms are allowed to decrease, because this disk has lost the latest term through no fault of
+    /// the nodes. The default is `false`.
     fn has_forgotten(saved: &Self::Saved) -> bool {
         let _ = saved;
         false
     }
 
-    /// The size of a message in bytes, for links with limited [bandwidth](super::Conditions::bandwidth).
+    /// Returns the size of a message in bytes, for links with limited [bandwidth](super::Conditions::bandwidth).
     ///
-    /// A message with a size waits for those sent before it, and is lost if more than 4,000 bytes already wait. By default, the
-    /// size is 0 and the message never waits, because the transports of this crate send election messages first.
+    /// A message with a nonzero size queues behind earlier ones, and is lost if more than 4,000 bytes are already
+    /// queued. The default is 0, which means that the message never queues, because this crate's transports send
+    /// election messages first.
     fn size(message: &Self::Message) -> usize {
         let _ = message;
         0
     }
 
-    /// A short description of a message for a chart. By default, the first word of its `Debug` form.
+    /// Returns a short description of a message for a chart. The default is the first word of its `Debug` output.
     fn label(message: &Self::Message) -> String {
         first_word(message)
     }
 
-    /// The invariants of this protocol. Every cluster checks them, besides those of elections.
+    /// Returns the invariants of this protocol, which every cluster checks in addition to the election invariants.
     fn invariants() -> Vec<Box<dyn Invariant<Self>>> {
         Vec::new()
     }
@@ -177,11 +187,12 @@ pub(super) fn first_word(value: &impl Debug) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Output<I, M, W> {
-    /// A write that later outputs wait for. If the node crashes meanwhile, the write may be on the disk or not.
+    /// A write that blocks all later outputs. If the node crashes before the write completes, it may or may not be on
+    /// the disk.
     Save(W),
-    /// A write that nothing waits for. [`Protocol::appended`] tells the node when it is on the disk.
+    /// A write that does not block later outputs. [`Protocol::appended`] notifies the node once it is on the disk.
     ///
-    /// If the node crashes meanwhile, its disk keeps all of these writes, only the oldest ones, or none.
+    /// If the node crashes before such writes complete, its disk keeps a prefix of them, which may be all or none.
     Append(W),
     /// A message to another node.
     Send(I, M),
@@ -199,7 +210,7 @@ pub struct Boot<'a, P: Protocol> {
     pub seed: u64,
     /// The content of the node's disk.
     pub saved: &'a P::Saved,
-    /// The voters with which the cluster began.
+    /// The initial voters of the cluster.
     pub voters: &'a [P::Id],
     /// Whether the node's disk was [wiped](super::Cluster::wipe) and is still empty. The node may have voted before, without
     /// remembering it.
@@ -218,7 +229,7 @@ impl<P: Protocol> Clone for Boot<'_, P> {
 impl<P: Protocol> Copy for Boot<'_, P> {}
 
 impl<P: Protocol> Boot<'_, P> {
-    /// The settings for the node's election, with this start's seed and the hard state from the disk.
+    /// Returns the settings for the node's election, with this start's seed and the hard state from the disk.
     ///
     /// A node that is not among the first voters, or has lost its disk, starts with [`Config::join`]. The durations are short
     /// (`election_timeout` 150 ms, `heartbeat_interval` 40 ms) unless [`Builder::config`](super::Builder::config) changes them.
@@ -226,7 +237,7 @@ impl<P: Protocol> Boot<'_, P> {
         self.config_of(0)
     }
 
-    /// The settings for the election of one group, in a protocol with several elections per node.
+    /// Returns the settings for the election of one group, in a protocol with several elections per node.
     ///
     /// [`config`](Self::config) describes them.
     pub fn config_of(&self, group: u64) -> Config<P::Id> {

@@ -43,12 +43,12 @@ impl Rng {
         Self::new(parts.into_iter().fold(seed, mix))
     }
 
-    /// Returns a number from 0 to `most`, including both.
+    /// Returns a number in the range `0..=most`.
     pub fn up_to(&mut self, most: u64) -> u64 {
         self.0.random_range(0..=most)
     }
 
-    /// Returns a number from 0 to `end`, excluding `end`. Returns 0 if `end` is 0.
+    /// Returns a number in the range `0..end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
         if end < 2 {
             0

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// Counts of what happened in one run or in many.
+/// Statistics about one or more runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Summary {
@@ -26,7 +26,7 @@ pub struct Summary {
     pub time: Duration,
     /// The longest time from the last fault of a run until the cluster had settled.
     pub longest_healing: Duration,
-    /// A hash of all events. Two runs with the same [digest](super::Cluster::digest) were the same.
+    /// A hash of all events. Two runs with the same [digest](super::Cluster::digest) were identical.
     pub digest: u64,
 }
 

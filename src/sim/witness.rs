@@ -260,9 +260,10 @@ impl<I: Id> Protocol for Node<I> {
 }
 
 impl<I: Id> Cluster<Election<I>> {
-    /// Describes a cluster with a [witness](crate::Witnessed): these voters, and a register that holds one more vote.
+    /// Returns a builder for a cluster with a [witness](crate::Witnessed), which consists of the given voters and a
+    /// register that holds one more vote.
     ///
-    /// Random runs also cut the register off, slow it down, lose its answers and delete its value.
+    /// Random runs also make the register unreachable, slow it down, drop its responses and delete its value.
     pub fn witnessed(
         voters: impl IntoIterator<Item = I>,
         witness: I,

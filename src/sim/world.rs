@@ -30,10 +30,11 @@ pub(super) struct Link {
     pub(super) last_end: u64,
 }
 
-/// A simulated cluster as seen by an observer who knows the true time.
+/// A view of the whole simulated cluster, including the true time.
 ///
-/// Tests get a `World` from [`Cluster::world`](super::Cluster::world), and invariants get one with every event. All times are
-/// virtual and count from the beginning of the run. For an unknown id, methods return zero, `false`, `None` or nothing.
+/// Tests get a `World` from [`Cluster::world`](super::Cluster::world), and invariants receive one with every event. All
+/// times are virtual and measured from the start of the run. For an unknown id, methods return zero, `false`, `None` or
+/// an empty result.
 #[derive(Debug)]
 pub struct World<P: Protocol> {
     pub(super) seed: u64,
@@ -43,7 +44,7 @@ pub struct World<P: Protocol> {
     /// By sender, then by receiver.
     pub(super) links: Vec<Link>,
     pub(super) conditions: Conditions,
-    /// When conditions became calm and the last older message had arrived.
+    /// When conditions became stable and the last older message had arrived.
     pub(super) calm_since: Option<u64>,
     /// The durations of the whole cluster.
     pub(super) timing: Timing,
@@ -52,39 +53,40 @@ pub struct World<P: Protocol> {
 
 /// Time and cluster.
 impl<P: Protocol> World<P> {
-    /// The seed of the run.
+    /// Returns the seed of the run.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// The true time since the run began.
+    /// Returns the true time since the run began.
     #[must_use]
     pub fn now(&self) -> Duration {
         Duration::from_nanos(self.now)
     }
 
-    /// The current conditions of the network and the disks.
+    /// Returns the current conditions of the network and the disks.
     #[must_use]
     pub fn conditions(&self) -> &Conditions {
         &self.conditions
     }
 
-    /// The time since the network and the disks became fast and lossless, and the last older message arrived. Zero while they are
-    /// slow or lossy.
+    /// Returns how long the network and the disks have been fast and lossless, counted from the arrival of the last
+    /// message that was sent under worse conditions. Returns zero while they are slow or lossy.
     #[must_use]
     pub fn calm_for(&self) -> Duration {
         let since = self.calm_since.unwrap_or(self.now);
         Duration::from_nanos(self.now.saturating_sub(since))
     }
 
-    /// Counts of what has happened so far.
+    /// Returns statistics about the run so far.
     #[must_use]
     pub fn summary(&self) -> &Summary {
         &self.summary
     }
 
-    /// The maximum clock error that [`Config::max_clock_drift`](crate::Config::max_clock_drift) allows, in parts per million.
+    /// Returns the maximum clock error that [`Config::max_clock_drift`](crate::Config::max_clock_drift) allows, in
+    /// parts per million.
     #[must_use]
     pub fn max_ppm(&self) -> i32 {
         self.timing.max_ppm()
@@ -93,7 +95,7 @@ impl<P: Protocol> World<P> {
 
 /// Leaders.
 impl<P: Protocol> World<P> {
-    /// The node that leads: the holder of the lease, or else a node that considers itself leader.
+    /// Returns the node that holds the lease or, if there is none, a node that considers itself the leader.
     #[must_use]
     pub fn leader(&self) -> Option<&P::Id> {
         let holder = self.all_lease_holders().next();
@@ -101,29 +103,31 @@ impl<P: Protocol> World<P> {
         leader.map(|(id, ..)| id)
     }
 
-    /// The leader that holds the lease and is known to all running voters whose disks work. With several groups, the leader of
-    /// group 0.
+    /// Returns the leader that holds the lease and is known to all running voters with a working disk. With several
+    /// groups, this refers to group 0.
     #[must_use]
     pub fn settled_leader(&self) -> Option<&P::Id> {
         let (leader, state) = self.lease_holders().next()?;
         self.is_known_to_voters(leader, 0, state).then_some(leader)
     }
 
-    /// The nodes that consider themselves leader, with or without a lease. With several groups, those of group 0.
+    /// Returns the nodes that consider themselves the leader, with or without a lease. With several groups, this refers
+    /// to group 0.
     pub fn leaders(&self) -> impl Iterator<Item = (&P::Id, &NodeState<P::Id>)> {
         let leaders = self.all_leaders().filter(|(_, group, _)| *group == 0);
         leaders.map(|(id, _, state)| (id, state))
     }
 
-    /// The nodes that hold the lease, by their own clocks. With several groups, that of group 0.
+    /// Returns the nodes that hold the lease according to their own clocks. With several groups, this refers to group
+    /// 0.
     pub fn lease_holders(&self) -> impl Iterator<Item = (&P::Id, &NodeState<P::Id>)> {
         let holders = self.all_lease_holders().filter(|(_, group, _)| *group == 0);
         holders.map(|(id, _, state)| (id, state))
     }
 
-    /// Whether every membership that a running node knows can still elect a leader.
+    /// Returns `true` if every membership that a running node knows can still elect a leader.
     ///
-    /// `false` if too many voters have lost their disks forever.
+    /// Returns `false` if too many voters have permanently lost their disks.
     #[must_use]
     pub fn could_settle(&self) -> bool {
         let shown = self.nodes.iter().flat_map(|node| &node.shown);
@@ -196,24 +200,25 @@ impl<P: Protocol> World<P> {
 
 /// Nodes.
 impl<P: Protocol> World<P> {
-    /// The ids of all nodes, running or not, in order.
+    /// Returns the ids of all nodes, running or not, in order.
     pub fn ids(&self) -> impl Iterator<Item = &P::Id> {
         self.nodes.iter().map(|node| &node.id)
     }
 
-    /// The running nodes, including paused ones.
+    /// Returns the running nodes, including paused ones.
     pub fn running(&self) -> impl Iterator<Item = (&P::Id, &P)> {
         let running = self.nodes.iter();
         running.filter_map(|node| Some((&node.id, node.running.as_ref()?)))
     }
 
-    /// A running node.
+    /// Returns a node if it is running.
     #[must_use]
     pub fn node(&self, id: &P::Id) -> Option<&P> {
         self.find(id)?.running.as_ref()
     }
 
-    /// The state of the election as a running node's application sees it. With several groups, the state in the first one.
+    /// Returns the election state that a running node's application sees. With several groups, this refers to the first
+    /// group.
     ///
     /// The state is that of the node's last output. It does not change while the node is paused or waits for its disk.
     #[must_use]
@@ -221,25 +226,25 @@ impl<P: Protocol> World<P> {
         self.states(id).first().map(|(_, state)| state)
     }
 
-    /// The state of each election as a running node's application sees it, with the number of the group.
+    /// Returns the state of each election as a running node's application sees it, with the number of the group.
     #[must_use]
     pub fn states(&self, id: &P::Id) -> &[(u64, NodeState<P::Id>)] {
         self.find(id).map_or(&[], |node| &node.shown)
     }
 
-    /// The content of a node's disk.
+    /// Returns the content of a node's disk.
     #[must_use]
     pub fn saved(&self, id: &P::Id) -> Option<&P::Saved> {
         self.find(id).map(|node| &node.saved)
     }
 
-    /// The number of disks that a node has had: one, plus one for every [`wipe`](super::Cluster::wipe).
+    /// Returns the number of disks that a node has had: one, plus one for every [`wipe`](super::Cluster::wipe).
     #[must_use]
     pub fn disks(&self, id: &P::Id) -> u64 {
         self.find(id).map_or(0, |node| node.disks)
     }
 
-    /// Whether a node has lost its disk forever. Such a node never starts again.
+    /// Returns `true` if a node has permanently lost its disk. Such a node never starts again.
     #[must_use]
     pub fn is_gone(&self, id: &P::Id) -> bool {
         self.find(id).is_some_and(|node| node.is_gone)
@@ -255,14 +260,14 @@ impl<P: Protocol> World<P> {
             })
     }
 
-    /// Whether a node runs, is not paused, and does not wait for its disk.
+    /// Returns `true` if a node is running, is not paused, and is not waiting for its disk.
     #[must_use]
     pub fn is_awake(&self, id: &P::Id) -> bool {
         let is_awake = |node: &Node<P>| node.running.is_some() && node.paused_until <= self.now;
         self.find(id).is_some_and(is_awake) && !self.is_writing(id)
     }
 
-    /// Whether a node's output waits for its disk.
+    /// Returns `true` if a node's output waits for its disk.
     #[must_use]
     pub fn is_writing(&self, id: &P::Id) -> bool {
         let waits = |node: &Node<P>| {
@@ -271,14 +276,15 @@ impl<P: Protocol> World<P> {
         self.find(id).is_some_and(waits)
     }
 
-    /// The time at which a node began to work on its current output. Returns the current time if the node has no output left.
+    /// Returns the time at which a node began to work on its current output. Returns the current time if the node has
+    /// no output left.
     #[must_use]
     pub fn busy_since(&self, id: &P::Id) -> Duration {
         let since = self.find(id).and_then(|node| node.busy_since);
         Duration::from_nanos(since.unwrap_or(self.now))
     }
 
-    /// How long a node has run without a pause and without a stalled disk.
+    /// Returns how long a node has run without a pause and without a stalled disk.
     #[must_use]
     pub fn well_for(&self, id: &P::Id) -> Duration {
         let running = self.find(id).filter(|node| node.running.is_some());
@@ -289,20 +295,22 @@ impl<P: Protocol> World<P> {
         Duration::from_nanos(self.now.saturating_sub(since))
     }
 
-    /// Whether a node's disk is [stalled](super::Cluster::stall) without a time limit.
+    /// Returns `true` if a node's disk is [stalled](super::Cluster::stall) without a time limit.
     #[must_use]
     pub fn is_stuck(&self, id: &P::Id) -> bool {
         self.find(id)
             .is_some_and(|node| node.stalled_until == u64::MAX)
     }
 
-    /// The instant that a node's clock shows at a true time, if its rate has not changed since.
+    /// Returns the instant that a node's clock shows at the given true time, assuming that its rate has not changed
+    /// since.
     #[must_use]
     pub fn clock_at(&self, id: &P::Id, time: Duration) -> Option<Instant> {
         Some(self.find(id)?.clock.at(nanos(time)))
     }
 
-    /// The first true time at which a node's clock shows an instant, if its rate does not change.
+    /// Returns the first true time at which a node's clock shows the given instant, assuming that its rate does not
+    /// change.
     #[must_use]
     pub fn time_when(&self, id: &P::Id, shows: Instant) -> Option<Duration> {
         Some(Duration::from_nanos(self.find(id)?.clock.when(shows)))
@@ -352,14 +360,14 @@ impl<P: Protocol> World<P> {
 
 /// Links.
 impl<P: Protocol> World<P> {
-    /// How long the link from one node to another has been intact. Zero if it is cut.
+    /// Returns how long the link from one node to another has been intact, or zero if it is cut.
     #[must_use]
     pub fn connected_for(&self, from: &P::Id, to: &P::Id) -> Duration {
         let link = self.link(from, to).filter(|link| !link.is_cut);
         Duration::from_nanos(link.map_or(0, |link| self.now.saturating_sub(link.changed)))
     }
 
-    /// When a message from one node last arrived at another.
+    /// Returns the time at which `to` last received a message from `from`.
     #[must_use]
     pub fn last_arrival(&self, from: &P::Id, to: &P::Id) -> Option<Duration> {
         self.link(from, to)?.arrived.map(Duration::from_nanos)

@@ -1,6 +1,7 @@
-//! Reads a stored [`HardState`], in today's form or in an earlier one.
+//! Reads a stored [`HardState`], in the current format or an earlier one.
 //!
-//! A store that has read an earlier form writes today's at once. So only this file knows that there are several.
+//! A store that reads an earlier format immediately rewrites it in the current one, so only this file needs to know
+//! about both.
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -13,7 +14,7 @@ use crate::membership::{Membership, MembershipVersion};
 #[derive(Debug)]
 pub(crate) struct StoredState<I> {
     pub(crate) state: HardState<I>,
-    /// An earlier release wrote it, and the store must write it anew.
+    /// An earlier release wrote the state, so the store must rewrite it.
     pub(crate) is_outdated: bool,
 }
 

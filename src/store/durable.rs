@@ -1,6 +1,6 @@
-//! Saves what a node must remember before anything that depends on it leaves the node.
+//! Saves a node's hard state before the node sends anything that depends on it.
 //!
-//! Absent here: where it is saved. That is the store's part.
+//! Where the state is saved is up to the store.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -21,9 +21,9 @@ use crate::state::{HardState, NodeState};
 pin_project! {
     /// A node whose votes survive a restart.
     ///
-    /// [`TinyRaft::durable`](crate::TinyRaft::durable) creates one. For a wrapper of your own, use [`new`](Self::new). The stream
-    /// returns the items of the node, in `Ok`. If a [`ToSelf`](MsgRouter::ToSelf) has a new [`HardState`], the store saves that
-    /// first. The item and everything after it wait until then.
+    /// Create one with [`TinyRaft::durable`](crate::TinyRaft::durable), or with [`new`](Self::new) for a custom node
+    /// type. The stream yields the items of the inner node, wrapped in `Ok`. When a [`ToSelf`](MsgRouter::ToSelf) item
+    /// carries a new [`HardState`], that item and all later ones are held back until the store has saved the state.
     ///
     /// ```
     /// use futures::StreamExt;
@@ -39,19 +39,21 @@ pin_project! {
     /// # Ok(()) }
     /// ```
     ///
-    /// - **Errors.** An error of the store comes out once, as the last item. The unsaved state and everything after it never leave
-    ///   the node. Then the stream ends, and the sink returns [`Error::Stopped`]. Restart the node from its store when the cause is
-    ///   gone. Meanwhile the other nodes elect a leader, and a lease that this node held runs out by itself.
-    /// - **A stalled store.** While a save is pending, the node is not polled: it neither campaigns nor sends heartbeats. Input still
-    ///   goes in. A leader whose disk stalls is replaced after the election timeout, and steps down as soon as the disk answers. A
-    ///   stall has no effect while there is nothing to save: a leader saves only when its membership changes, or when it is deposed.
-    /// - **At the start.** The first state is saved like any other. On an empty store, it has the new id of the disk. A `FileStore`
-    ///   that already holds the state writes nothing.
-    /// - **Wakes.** The node wakes the task that polls the stream, and so does the store while a save is pending. The sink is
-    ///   always ready.
-    /// - **Close.** The stream ends after the last state was saved and returned. If the store stalls, it ends 3 s after the stop.
-    /// - **Cancel safety.** `next()` and `send()` can be dropped at any await point. If this value is dropped during a save, the
-    ///   state may or may not be on disk, and nothing that depends on it has left.
+    /// - **Errors.** A store error is yielded once, as the last item. The unsaved state and all later items are never
+    ///   emitted. The stream then ends, and the sink returns [`Error::Stopped`]. Fix the cause and restart the node
+    ///   from its store. In the meantime, the other nodes elect a leader, and any lease that this node held expires.
+    /// - **A stalled store.** While a save is pending, the inner node is not polled, so it neither campaigns nor sends
+    ///   heartbeats. It still accepts input. A leader whose disk stalls is replaced after the election timeout, and
+    ///   steps down as soon as the disk responds. A stall has no effect while there is nothing to save, and a leader
+    ///   only saves when its membership changes or when it is deposed.
+    /// - **Startup.** The first state is saved like any other. If the store is empty, that state contains the newly
+    ///   generated disk id. A `FileStore` that already holds the state skips the write.
+    /// - **Wakeups.** The inner node wakes the task that polls the stream, and so does the store while a save is
+    ///   pending. The sink is always ready.
+    /// - **Closing.** The stream ends once the last state has been saved and yielded. If the store stalls, the stream
+    ///   ends 3 s after the node was stopped.
+    /// - **Cancel safety.** `next()` and `send()` are cancel safe. If this value is dropped during a save, the state
+    ///   may or may not be on disk, but nothing that depends on the state has been sent.
     #[derive(Debug)]
     #[must_use = "a node does nothing unless it is polled"]
     pub struct Durable<N: Node, S> {
@@ -90,8 +92,10 @@ where
     S: VoteStore<I>,
     I: Id,
 {
-    /// Makes a node of your own durable, such as a wrapper around a `TinyRaft`. Call [`Config::restore`](crate::Config::restore)
-    /// for that node, even if the store is empty. Call `new` before the node is polled, because earlier items were not saved.
+    /// Makes a custom node durable, such as a wrapper around a `TinyRaft`.
+    ///
+    /// Configure the node with [`Config::restore`](crate::Config::restore), even if the store is empty. Call `new`
+    /// before the node is first polled, because items that it has already yielded are not saved.
     pub fn new(node: N, store: S) -> Self {
         let shown = node.as_ref().clone();
         let hard_state = shown.hard_state();
@@ -116,27 +120,28 @@ where
 }
 
 impl<N: Node, S> Durable<N, S> {
-    /// The node. Its state may be newer than what was saved.
+    /// Returns a reference to the inner node, whose state may be newer than the saved one.
     pub fn get_ref(&self) -> &N {
         &self.node
     }
 
-    /// The node, mutably, for its methods. Items taken directly from its stream were not saved.
+    /// Returns a mutable reference to the inner node. Items taken directly from its stream bypass the store.
     pub fn get_mut(&mut self) -> &mut N {
         &mut self.node
     }
 
-    /// The node, pinned. Items taken directly from its stream were not saved.
+    /// Returns a pinned mutable reference to the inner node. Items taken directly from its stream bypass the store.
     pub fn get_pin_mut(self: Pin<&mut Self>) -> Pin<&mut N> {
         self.project().node
     }
 
-    /// The store.
+    /// Returns a reference to the store.
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// Returns the node and the store. A state that waits to be saved is lost, and unsaved items can leave the node from now on.
+    /// Returns the inner node and the store. A state that is waiting to be saved is lost, and the node's later items
+    /// are no longer saved before they are emitted.
     pub fn into_inner(self) -> (N, S) {
         (self.node, self.store)
     }
@@ -148,7 +153,7 @@ impl<N: Node, S> Durable<N, S> {
 }
 
 impl<N: Node + AsRef<NodeState<N::Id>>, S> Durable<N, S> {
-    /// The newest saved state. While a save is pending, this is the last state that the stream has returned.
+    /// Returns the latest saved state. While a save is pending, this is the last state that the stream has yielded.
     pub fn state(&self) -> &NodeState<N::Id> {
         let present = self.node.as_ref();
         let is_saved = present.hard_state() == self.shown.hard_state() && !self.has_failed();
@@ -220,7 +225,7 @@ where
     S: VoteStore<I>,
     I: Id,
 {
-    /// True only after the stream has returned `None`.
+    /// Returns `true` only after the stream has returned `None`.
     fn is_terminated(&self) -> bool {
         matches!(self.save, Save::Ended)
     }
@@ -229,10 +234,10 @@ where
 impl<N: Node, S> Sink<Inbound<N::Id, N::Message, N::Command>> for Durable<N, S> {
     type Error = Error;
 
-    /// Always ready.
+    /// Returns `Ready` immediately.
     ///
     /// # Errors
-    /// [`Error::Stopped`] after the node was stopped, or its store failed.
+    /// Returns [`Error::Stopped`] if the node was stopped or its store has failed.
     fn poll_ready(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if self.has_failed() {
             return Poll::Ready(Err(Error::Stopped));
@@ -254,7 +259,7 @@ impl<N: Node, S> Sink<Inbound<N::Id, N::Message, N::Command>> for Durable<N, S> 
         self.project().node.poll_flush(cx)
     }
 
-    /// Stops the node. Ready at once: the last messages leave through the stream.
+    /// Stops the node and returns `Ready` immediately. Keep polling the stream to send the last messages.
     fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         self.project().node.poll_close(cx)
     }

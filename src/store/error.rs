@@ -6,25 +6,27 @@ use std::{error, fmt};
 
 use crate::error::debug_as_display;
 
-/// A vote file could not be opened or written. After a failed write, the file holds the old state or the new one, never a
-/// mixture.
+/// An error opening or writing a vote file.
 ///
-/// The text of an error names the file and says what to do. Take special care with a [torn](Self::Torn) or
-/// [corrupt](Self::Corrupt) file, because its vote may still count. If you restore an older copy, the node can vote twice in one
-/// term. Delete the file instead. The other nodes notice that this node starts with an empty disk, and give it its vote back.
+/// After a failed write, the file holds either the old state or the new one, never a mixture.
+///
+/// The error message names the file and the fix. Take special care with a [torn](Self::Torn) or
+/// [corrupt](Self::Corrupt) file, because the vote in it may still count. Do not restore an older copy, which would let
+/// the node vote twice in one term. Delete the file instead: the other nodes detect that this node has started with an
+/// empty disk, and restore its right to vote.
 #[non_exhaustive]
 pub enum FileStoreError {
-    /// The operating system reported an error: the disk is full or broken, or the folder is missing or not writable.
+    /// The operating system reported an error: the disk is full or broken, or the directory is missing or not writable.
     Io {
         /// The vote file.
         path: PathBuf,
-        /// What the store tried to do.
+        /// The operation that failed.
         doing: &'static str,
         /// The error of the operating system.
         source: io::Error,
     },
-    /// Another `FileStore` has the file open, in this process or in another one. A store that was dropped keeps the file open
-    /// until its last write has finished.
+    /// Another `FileStore` holds the lock on the file, in this process or another. A dropped store holds the lock until
+    /// its last write has finished.
     Locked {
         /// The vote file.
         path: PathBuf,
@@ -34,7 +36,7 @@ pub enum FileStoreError {
         /// The vote file.
         path: PathBuf,
     },
-    /// The file is too short. A crash cannot cause this. The disk is damaged, or a copy was interrupted.
+    /// The file is truncated. A crash cannot cause this, so either the disk is damaged or a copy was interrupted.
     Torn {
         /// The vote file.
         path: PathBuf,
@@ -43,7 +45,7 @@ pub enum FileStoreError {
         /// The minimum length of a complete file, in bytes.
         need: usize,
     },
-    /// The content has changed since it was written, or it was written by a node with another type of id.
+    /// The content has changed since it was written, or it was written by a node with a different id type.
     Corrupt {
         /// The vote file.
         path: PathBuf,
@@ -75,8 +77,8 @@ pub enum FileStoreError {
         /// The id of this node.
         expected: String,
     },
-    /// The node was not restored from this file. The state to save has an older term, another vote in the same term, or the id of
-    /// another disk. Nothing was written.
+    /// The node was not restored from this file: the state to save has an older term, a different vote in the same
+    /// term, or a different disk id. Nothing was written.
     NotRestored {
         /// The vote file.
         path: PathBuf,
@@ -98,7 +100,7 @@ pub enum FileStoreError {
 }
 
 impl FileStoreError {
-    /// The vote file.
+    /// Returns the path of the vote file.
     #[must_use]
     pub fn path(&self) -> &Path {
         match self {
@@ -117,7 +119,7 @@ impl FileStoreError {
     }
 }
 
-/// The operator's cure for an error of the operating system.
+/// Returns the fix to suggest for an operating system error.
 fn remedy(kind: ErrorKind) -> &'static str {
     match kind {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
@@ -135,11 +137,11 @@ fn remedy(kind: ErrorKind) -> &'static str {
     }
 }
 
-/// The cure if the vote in a file is lost.
+/// The fix if the vote in a file is lost.
 const REJOIN: &str = "delete the file, and the other nodes will restore this node's right to vote (do not restore an older copy, because the node \
     could then vote twice)";
 
-/// The cure if a file belongs to another node or program.
+/// The fix if a file belongs to another node or program.
 const OWN_PATH: &str = "give this node its own path, or correct its settings";
 
 impl fmt::Display for FileStoreError {

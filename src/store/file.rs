@@ -19,7 +19,7 @@ use crate::blocking::{Answer, Worker};
 use crate::id::{Id, NodeId};
 use crate::state::HardState;
 
-/// A [`VoteStore`] in a file.
+/// A [`VoteStore`] backed by a file.
 ///
 /// ```
 /// use futures::StreamExt;
@@ -41,25 +41,27 @@ use crate::state::HardState;
 /// # Ok(()) }
 /// ```
 ///
-/// - **Crashes.** A crash at any instant leaves the old state or the new one. A save writes a temporary file (`<file>.tmp`),
-///   syncs it, renames it and syncs the folder. A temporary file from an earlier crash is ignored.
-/// - **Damage.** [`open`](Self::open) reports a damaged file, a file from another node, cluster or program, and one from a newer
-///   release. Only a missing file means that the node has never voted.
-/// - **Earlier releases.** `open` reads the file of an earlier release, and replaces it by one in today's format.
-/// - **Lock.** The store locks `<file>.lock` until it is dropped and its last write has finished. Leave the lock file in place.
-///   On some network file systems locks do not work, and `open` fails.
-/// - **NFS.** With the mount option `nolock` or `local_lock=all`, locks seem to work, but exclude nobody on other machines. Two processes
-///   with one id could then both vote. Use a local disk, or mount without these options.
-/// - **A child process** can hold the lock for a moment while it starts. If `open` fails right after a store was dropped, try
-///   again.
-/// - **Mistakes.** A node that was not restored from its file could vote twice. So the store refuses an older term, another vote
-///   in the same term, and a state of another disk ([`FileStoreError::NotRestored`]).
-/// - **Cost.** A save syncs twice. A state that is already in the file costs nothing.
-/// - **Cancel safety.** A dropped save finishes in the background or not at all. The next save waits for it, so an older state
-///   never overwrites a newer one.
+/// - **Crash safety.** A crash at any point leaves either the old state or the new one. A save writes a temporary file
+///   (`<file>.tmp`), syncs it, renames it, and syncs the directory. A temporary file left by an earlier crash is
+///   ignored.
+/// - **Corruption.** [`open`](Self::open) rejects a file that is damaged, belongs to another node, cluster or program,
+///   or was written by a newer release. Only a missing file means that the node has never voted.
+/// - **Upgrades.** `open` reads a file written by an earlier release and rewrites it in the current format.
+/// - **Locking.** The store locks `<file>.lock` until it is dropped and its last write has finished. Do not delete the
+///   lock file. On network file systems that do not support locks, `open` fails.
+/// - **NFS.** With the mount option `nolock` or `local_lock=all`, locking succeeds but does not exclude processes on
+///   other machines, so two processes with the same id could both vote. Use a local disk, or mount without these
+///   options.
+/// - **Child processes.** A child process can briefly inherit the lock while it starts. If `open` fails right after a
+///   store was dropped, try again.
+/// - **Misuse.** A node that was not restored from its file could vote twice. The store therefore rejects a state with
+///   an older term, a different vote in the same term, or a different disk id ([`FileStoreError::NotRestored`]).
+/// - **Cost.** A save takes two syncs. Saving a state that is already in the file does no I/O.
+/// - **Cancel safety.** A dropped save either completes in the background or has no effect. The next save waits for it,
+///   so an older state never overwrites a newer one.
 ///
-/// A power loss can bring back an older state in two cases: the disk only pretends to sync, or the platform cannot sync folders
-/// (Windows).
+/// A power loss can roll the file back to an older state in two cases: if the disk acknowledges a sync before the data
+/// is durable, and on platforms that cannot sync directories (Windows).
 #[derive(Debug)]
 pub struct FileStore<I = NodeId> {
     file: Arc<VoteFile>,
@@ -81,14 +83,17 @@ struct RunningWrite<I> {
 }
 
 impl<I: Id + Serialize + DeserializeOwned> FileStore<I> {
-    /// Opens and locks the vote file of this node in this cluster. Returns the store and the saved state, which you must give
-    /// to [`Config::restore`](crate::Config::restore). The state is `None` if there is no file yet.
+    /// Opens and locks the vote file of the given node and cluster.
     ///
-    /// The call blocks: it reads the file and syncs the folder. It needs no runtime. The folder must exist. A missing folder is
-    /// an error, because a node whose volume is not mounted would seem to have never voted.
+    /// Returns the store and the saved state, which you must pass to [`Config::restore`](crate::Config::restore). The
+    /// state is `None` if the file does not exist yet.
+    ///
+    /// This function blocks while it reads the file and syncs the directory. It does not need a runtime. The directory
+    /// must already exist, because a node whose volume is not mounted would otherwise appear never to have voted.
     ///
     /// # Errors
-    /// Any [`FileStoreError`] except `NotRestored` and `NoRuntime`, which only a save returns. The vote file is unchanged.
+    /// Returns any [`FileStoreError`] except `NotRestored` and `NoRuntime`, which only a save returns. The vote file is
+    /// left unchanged.
     pub fn open(
         path: impl AsRef<Path>,
         node_id: I,
@@ -121,7 +126,7 @@ impl<I: Id + Serialize + DeserializeOwned> FileStore<I> {
 }
 
 impl<I> FileStore<I> {
-    /// The absolute path of the vote file.
+    /// Returns the absolute path of the vote file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.file.path
@@ -252,7 +257,7 @@ impl VoteFile {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(self.error("reading the file", error)),
         };
-        // The last process may have been killed after it renamed the file and before it synced the folder. The node acts on
+        // The last process may have been killed after it renamed the file and before it synced the directory. The node acts on
         // this state from now on, so a power loss must not undo the rename.
         self.sync_folder()?;
         Ok(Some(bytes))

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 
 use crate::clock::{Alarm, now};
 
-/// A busy disk is done by then, so that the store can be opened again at once.
+/// Long enough for a slow disk to finish, so that the store can be reopened immediately.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The wait of a stopped node for its last write. The timer has no state that a panic could break.

@@ -9,10 +9,10 @@ use super::VoteStore;
 use crate::id::{Id, NodeId};
 use crate::state::HardState;
 
-/// A [`VoteStore`] in memory, for tests. In production, use `FileStore` (feature `file`).
+/// An in-memory [`VoteStore`] for tests. In production, use `FileStore` (feature `file`).
 ///
-/// Clones share one simulated disk. Give one clone to the node and keep another to restart the node from it. The test can make
-/// the disk [stall](Self::stall) or [fail](Self::fail).
+/// Clones share one simulated disk. Pass one clone to the node, and keep another so that you can restart the node from
+/// it. A test can make the disk [stall](Self::stall) or [fail](Self::fail).
 ///
 /// ```
 /// use futures::StreamExt;
@@ -30,8 +30,8 @@ use crate::state::HardState;
 /// # Ok(()) }
 /// ```
 ///
-/// - **Wakes.** [`recover`](Self::recover) and [`fail`](Self::fail) wake the task that waits for a stalled disk.
-/// - **Cancel safety.** A save that was dropped before it was ready has saved nothing.
+/// - **Wakeups.** [`recover`](Self::recover) and [`fail`](Self::fail) wake the task that waits for a stalled disk.
+/// - **Cancel safety.** A save that is dropped before it completes has no effect.
 #[derive(Debug)]
 pub struct MemoryStore<I = NodeId> {
     disk: Arc<Mutex<Disk<I>>>,
@@ -53,7 +53,7 @@ enum Health {
 }
 
 impl<I> MemoryStore<I> {
-    /// Creates an empty disk that works.
+    /// Creates a store with an empty, healthy disk.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -66,23 +66,23 @@ impl<I> MemoryStore<I> {
         }
     }
 
-    /// The number of saves that succeeded.
+    /// Returns the number of saves that succeeded.
     #[must_use]
     pub fn saves(&self) -> u64 {
         self.disk().saves
     }
 
-    /// From now on, saves stay pending until [`recover`](Self::recover) or [`fail`](Self::fail) is called.
+    /// Makes all saves stay pending until [`recover`](Self::recover) or [`fail`](Self::fail) is called.
     pub fn stall(&self) {
         self.set(Health::Stalled);
     }
 
-    /// From now on, every save fails, including a pending one. The disk keeps what it had.
+    /// Makes all saves fail from now on, including a pending one. The disk keeps its content.
     pub fn fail(&self) {
         self.set(Health::Failing);
     }
 
-    /// The disk works again. A pending save finishes.
+    /// Makes the disk healthy again, which lets a pending save complete.
     pub fn recover(&self) {
         self.set(Health::Working);
     }
@@ -102,7 +102,7 @@ impl<I> MemoryStore<I> {
 }
 
 impl<I: Id> MemoryStore<I> {
-    /// The last saved state, which a restarted node must restore.
+    /// Returns the last saved state, from which a restarted node must be restored.
     #[must_use]
     pub fn saved(&self) -> Option<HardState<I>> {
         self.disk().saved.clone()

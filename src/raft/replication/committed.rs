@@ -7,7 +7,8 @@ use crate::raft::entry::Batch;
 use crate::raft::store::LogStoreError;
 
 impl<I: Id> Replication<I> {
-    /// Committed entries from memory: the one at `first`, and as many of its batch as fit into `max_bytes`.
+    /// Returns committed entries from memory: the entry at `first`, and as many following entries of its batch as fit
+    /// into `max_bytes`.
     ///
     /// Returns `None` if the entry is not committed, or if it is no longer in memory. In the second case,
     /// [read](crate::raft::LogStore::poll_read) it from the store.
@@ -20,10 +21,10 @@ impl<I: Id> Replication<I> {
         batch.into_up_to(self.commit)
     }
 
-    /// Calls `apply` with the index and data of each committed proposal after the index `after`, as long as they are in
-    /// memory.
+    /// Calls `apply` with the index and data of each committed proposal after index `after`, stopping at the first
+    /// entry that is not in memory.
     ///
-    /// Returns the index of the last entry that it has reached. If that is below [`commit`](Self::commit),
+    /// Returns the index of the last entry that was reached. If that is below [`commit`](Self::commit),
     /// [read](crate::raft::LogStore::poll_read) the next entries from the store.
     ///
     /// ```

@@ -99,7 +99,8 @@ impl<I: Id> Replication<I> {
     /// Appends an entry to the log. Returns its index.
     ///
     /// # Errors
-    /// Any [`ClientError`] except `Unknown`, `NotApplied` and `AheadOfLog`. The entry was not appended, and nothing has changed.
+    /// Returns any [`ClientError`] except `Unknown`, `NotApplied` and `AheadOfLog`. The entry was then not appended,
+    /// and the log is unchanged.
     pub fn propose(&mut self, data: &[u8]) -> Result<u64, ClientError<I>> {
         let LogRole::Leader(_) = &self.role else {
             return Err(self.not_leader());
@@ -308,7 +309,7 @@ impl<I: Id> Replication<I> {
         leader.by_quorum(me, durable, |follower| follower.matched) >= self.commit
     }
 
-    /// Detects a follower that lacks entries that it has acknowledged, because its disk is new or its folder is an older copy. The
+    /// Detects a follower that lacks entries that it has acknowledged, because its disk is new or its directory is an older copy. The
     /// leader then sends them again.
     pub(super) fn check_acknowledged(&mut self, from: &I, message: &Message<I>) {
         let last = self.terms.last().index;
@@ -392,11 +393,11 @@ impl<I: Id> Replication<I> {
         None
     }
 
-    /// Sends the commit index at once to followers that get no other message. Call it when there are no more proposals
-    /// for now.
+    /// Sends the commit index immediately to followers for which no other message is pending. Call this when there are
+    /// no more proposals for the moment.
     ///
-    /// Otherwise followers learn the commit index with the next entries or the next heartbeat, and their state machines
-    /// lag until then. It costs one message per follower, without a response.
+    /// Without this call, followers only learn the commit index with the next entries or the next heartbeat, and their
+    /// state machines lag until then. The call costs one message per follower, which needs no response.
     pub fn announce_commit(&mut self) {
         if let LogRole::Leader(leader) = &mut self.role {
             leader.announces_commit = true;

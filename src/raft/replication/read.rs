@@ -40,8 +40,8 @@ impl ReadRounds {
 
 /// A read that [`Replication::read`] has accepted.
 ///
-/// Answer it from a state machine that has applied [`index`](Self::index), once [`Replication::confirm_read`] returns
-/// true.
+/// Once [`Replication::confirm_read`] returns `true`, serve the read from a state machine that has applied
+/// [`index`](Self::index).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct ReadIndex {
@@ -54,10 +54,13 @@ pub struct ReadIndex {
 }
 
 impl<I: Id> Replication<I> {
-    /// Begins a linearizable read. With a valid lease, the leader needs no other node. Otherwise it asks a quorum.
+    /// Starts a linearizable read.
+    ///
+    /// A leader with a valid lease does not contact other nodes. Otherwise it asks a quorum to confirm that it is still
+    /// the leader.
     ///
     /// # Errors
-    /// [`ClientError::NotLeader`] and [`ClientError::Stopped`].
+    /// Returns [`ClientError::NotLeader`] or [`ClientError::Stopped`].
     pub fn read(&mut self, now: Instant) -> Result<ReadIndex, ClientError<I>> {
         let has_lease = self.election.state().is_leader_at(now);
         if self.election.is_stopped() {
@@ -80,10 +83,10 @@ impl<I: Id> Replication<I> {
         })
     }
 
-    /// Whether a state machine that has applied the read's index may answer the read.
+    /// Returns `true` if the read is confirmed, so that a state machine that has applied the read's index may serve it.
     ///
     /// # Errors
-    /// [`ClientError::NotLeader`] if the leadership of the read is over.
+    /// Returns [`ClientError::NotLeader`] if this node is no longer the leader of the term in which the read started.
     pub fn confirm_read(&mut self, read: &ReadIndex) -> Result<bool, ClientError<I>> {
         let me = self.election.node_id();
         let leader = match &mut self.role {

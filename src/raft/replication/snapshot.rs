@@ -130,12 +130,13 @@ impl<I: Id> Replication<I> {
         self.commit = position.index;
     }
 
-    /// Takes a part of a snapshot of this node's own state machine. Pass the parts in order. The last part purges the
-    /// entries that the snapshot replaces.
+    /// Stores one part of a snapshot of this node's own state machine.
+    ///
+    /// Pass the parts in order. The last part purges the entries that the snapshot replaces.
     ///
     /// # Errors
-    /// The part was not taken. After [`CompactError::Busy`], try the same part again later. Otherwise, begin again with a newer
-    /// snapshot.
+    /// Returns an error if the part was not accepted. After [`CompactError::Busy`], retry the same part later. After
+    /// any other error, start over with a newer snapshot.
     pub fn compact(&mut self, part: &SnapshotPart) -> Result<(), CompactError> {
         let position = part.snapshot.position;
         let installed = self.snapshot.map_or(0, |snapshot| snapshot.position.index);
@@ -186,8 +187,9 @@ impl<I: Id> Replication<I> {
         Ok(())
     }
 
-    /// Whether [`compact`](Self::compact) takes another part. It takes one per flush, because a flush that syncs many parts would
-    /// delay the entries in it.
+    /// Returns `true` if [`compact`](Self::compact) can accept another part.
+    ///
+    /// It accepts one part per flush, because a flush that synced many parts would delay the entries in that flush.
     #[must_use]
     pub fn can_compact(&self) -> bool {
         self.store.has_durable_parts() && self.store.install.is_none()

@@ -25,7 +25,8 @@ const FIRST_FLUSH: usize = 256 << 10;
 pub(in crate::raft) const PER_NEW_BYTE: u64 = 2;
 
 impl<I: Id> Replication<I> {
-    /// Writes everything new to the store, as far as [one flush may hold it](Self::flushed_at). The writes are durable after a flush.
+    /// Passes pending writes to the store, up to [the size limit of one flush](Self::flushed_at). The writes become
+    /// durable with the next flush.
     pub fn write_to(&mut self, store: &mut impl LogStore<I>) {
         while let Some(write) = self.write_before_entries() {
             write.apply_to(store);
@@ -38,7 +39,7 @@ impl<I: Id> Replication<I> {
         }
     }
 
-    /// The next write as a value. [`write_to`](Self::write_to) does the same without copies.
+    /// Returns the next write as a value. [`write_to`](Self::write_to) does the same without copies.
     #[doc(hidden)]
     pub fn poll_write(&mut self) -> Option<Write<I>> {
         if let Some(write) = self.write_before_entries() {
@@ -105,20 +106,21 @@ impl<I: Id> Replication<I> {
         Some(Write::Purge(position))
     }
 
-    /// Whether there are writes to flush, and no flush is running.
+    /// Returns `true` if there are writes to flush, and no flush is running.
     #[must_use]
     pub fn wants_flush(&self) -> bool {
         self.store.wants_flush()
     }
 
-    /// Tells the node that the store now begins to flush everything that was written.
+    /// Reports that the store is starting to flush everything written so far.
     pub fn begin_flush(&mut self, now: Instant) {
         self.store.begin_flush(now);
     }
 
-    /// Tells the node that the flush has succeeded, and when. No effect if no flush is running.
+    /// Reports that the flush succeeded at `now`. Does nothing if no flush is in progress.
     ///
-    /// The node learns the speed of the disk from this, and keeps later flushes so small that a busy disk does not look like one that hangs.
+    /// The node uses the timing to estimate the speed of the disk, and keeps later flushes small enough that a loaded
+    /// disk is not mistaken for a stalled one.
     pub fn flushed_at(&mut self, now: Instant) {
         if let Some(began) = self.store.flush_began() {
             let first = || Pace::new(self.leadership_timeout / SHARE, self.first_flush());
@@ -130,7 +132,8 @@ impl<I: Id> Replication<I> {
         self.flushed();
     }
 
-    /// Tells the node that the flush has succeeded. Prefer [`flushed_at`](Self::flushed_at): without the time, flushes have no limit.
+    /// Reports that the flush succeeded. Prefer [`flushed_at`](Self::flushed_at), because the node cannot limit the
+    /// size of flushes without their timing.
     pub fn flushed(&mut self) {
         if self.store.end_flush() {
             let durable = self.store.durable;
@@ -140,7 +143,9 @@ impl<I: Id> Replication<I> {
         }
     }
 
-    /// Tells the node that the flush has failed. A leader steps down, and an unfinished snapshot is given up. The node then [wants another
+    /// Reports that the flush failed.
+    ///
+    /// A leader steps down, and an unfinished snapshot is abandoned. The node then [wants another
     /// flush](Self::wants_flush) of the same writes.
     pub fn flush_failed(&mut self, now: Instant) {
         self.store.fail_flush();
@@ -166,11 +171,12 @@ impl<I: Id> Replication<I> {
         began.checked_add(self.leadership_timeout.saturating_add(more))
     }
 
-    /// Reads entries and parts of the snapshot that followers need and that are no longer in memory. If a read takes
-    /// time, the store wakes the task of `cx`.
+    /// Reads the entries and snapshot parts that followers need and that are no longer in memory. If a read is pending,
+    /// the store wakes the task of `cx` when it can make progress.
     ///
     /// # Errors
-    /// The store failed, or returned data that was never written. The node cannot continue.
+    /// Returns an error if the store failed, or returned data that was never written. The node cannot continue after
+    /// that.
     pub fn read_from(
         &mut self,
         store: &mut impl LogStore<I>,
@@ -200,7 +206,7 @@ impl<I: Id> Replication<I> {
         Ok(())
     }
 
-    /// The next read for a follower. It stays the same until it is done or no longer needed.
+    /// Returns the next read for a follower. It stays the same until it is done or no longer needed.
     #[doc(hidden)]
     pub fn poll_read(&mut self) -> Option<Read> {
         let (leader, log) = self.leader_and_log()?;

@@ -23,9 +23,9 @@ const VERSION: u8 = 1;
 const WITH_RULES: u8 = 2;
 
 impl Sessions {
-    /// The sessions as bytes, for the snapshot. All nodes that have applied the same entries get the same bytes.
+    /// Encodes the sessions for a snapshot. All nodes that have applied the same entries produce the same bytes.
     ///
-    /// The bytes do not contain their length. Store it if other data follows.
+    /// The encoding does not include its own length, so store the length if other data follows.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let limits = self.limits();
@@ -58,7 +58,7 @@ impl Sessions {
     /// of `bytes`.
     ///
     /// # Errors
-    /// [`SessionError::Invalid`] if the bytes are damaged, or were written with other limits or newer rules.
+    /// Returns [`SessionError::Invalid`] if the bytes are damaged, or were written with other limits or newer rules.
     pub fn decode(limits: SessionLimits, bytes: &[u8]) -> Result<Self, SessionError> {
         let mut from = bytes;
         let version = from.try_get_u8().map_err(|_| cut_off())?;

@@ -2,7 +2,7 @@
 
 /// Limits on the sessions and answers that [`Sessions`](super::Sessions) store.
 ///
-/// All nodes of a cluster need the same limits. Otherwise they would evict different sessions, and run different
+/// All nodes of a cluster must use the same limits. Otherwise they would evict different sessions and run different
 /// commands. With the defaults, the answers of all sessions take at most 64 MiB, plus one answer per session.
 ///
 /// ```
@@ -32,55 +32,57 @@ impl Default for SessionLimits {
 }
 
 impl SessionLimits {
-    /// The maximum number of sessions. Opening another one evicts the least recently used session. The default is
+    /// Sets the maximum number of sessions. Opening another one evicts the least recently used session. The default is
     /// 4,096, and the minimum is 1.
     pub fn sessions(mut self, sessions: u64) -> Self {
         self.sessions = sessions.max(1);
         self
     }
 
-    /// The maximum number of answers per session, which is also the number of commands that it can have in progress.
-    /// Another command does not run until the client settles one. The default is 64, and the minimum is 1.
+    /// Sets the maximum number of answers stored per session, which is also the number of commands that a session can
+    /// have in flight. Further commands do not run until the client settles one. The default is 64, and the minimum is
+    /// 1.
     pub fn answers(mut self, answers: u64) -> Self {
         self.answers = answers.max(1);
         self
     }
 
-    /// The total size of the answers at which a session stops running commands until the client settles some.
+    /// Sets the total size of stored answers at which a session stops running commands until the client settles some.
     ///
-    /// The size of an answer is known only after its command has run. So a session holds less than this, plus one
-    /// answer. The default is 16 KiB, and the minimum is 1 byte.
+    /// The size of an answer is only known after its command has run, so a session can exceed this limit by one answer.
+    /// The default is 16 KiB, and the minimum is 1 byte.
     pub fn answer_bytes(mut self, bytes: u64) -> Self {
         self.answer_bytes = bytes.max(1);
         self
     }
 
-    /// The newest [rules](crate::guide::replicated_log#change-the-rules) that this release knows. An entry or a snapshot with newer ones is an error.
-    /// The default is 0. Only this limit may differ between nodes.
+    /// Sets the latest version of the [rules](crate::guide::replicated_log#change-the-rules) that this release
+    /// supports. An entry or a snapshot with newer rules is an error. The default is 0. This is the only limit that may
+    /// differ between nodes.
     pub fn rules(mut self, newest: u32) -> Self {
         self.rules = newest;
         self
     }
 
-    /// The value of [`rules`](Self::rules).
+    /// Returns the value of [`rules`](Self::rules).
     #[must_use]
     pub fn get_rules(&self) -> u32 {
         self.rules
     }
 
-    /// The value of [`sessions`](Self::sessions).
+    /// Returns the value of [`sessions`](Self::sessions).
     #[must_use]
     pub fn get_sessions(&self) -> u64 {
         self.sessions
     }
 
-    /// The value of [`answers`](Self::answers).
+    /// Returns the value of [`answers`](Self::answers).
     #[must_use]
     pub fn get_answers(&self) -> u64 {
         self.answers
     }
 
-    /// The value of [`answer_bytes`](Self::answer_bytes).
+    /// Returns the value of [`answer_bytes`](Self::answer_bytes).
     #[must_use]
     pub fn get_answer_bytes(&self) -> u64 {
         self.answer_bytes

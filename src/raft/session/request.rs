@@ -21,12 +21,12 @@ const COMMAND: u8 = 0xf9;
 const CLOSE: u8 = 0xfa;
 const RULES: u8 = 0xfc;
 
-/// A command of a [`Session`](super::Session), to be proposed as often as necessary.
+/// A command of a [`Session`](super::Session), which can be proposed as often as necessary.
 ///
-/// [`Session::request`](super::Session::request) creates it. Pass it to
+/// Create one with [`Session::request`](super::Session::request). Pass it to
 /// [`Client::propose`](crate::raft::Client::propose), and then to [`Sessions::answer`](super::Sessions::answer).
 ///
-/// A client that cannot hold a `Session`, for example one behind HTTP, sends the session's id and the serial numbers
+/// A client that cannot hold a `Session`, such as an HTTP client, sends the session id and the serial numbers along
 /// with the data. The node that receives them creates the request with [`new`](Self::new):
 ///
 /// ```
@@ -50,18 +50,18 @@ pub struct SessionRequest {
 }
 
 impl SessionRequest {
-    /// The number of bytes that a proposal has in addition to its data. They count towards
+    /// The number of bytes that a proposal takes in addition to its data. They count towards
     /// [`LogLimits::proposal`](crate::raft::LogLimits::proposal).
     pub const OVERHEAD: usize = 1 + 3 * size_of::<u64>();
 
-    /// A command with these numbers.
+    /// Creates a command from a session id and serial numbers.
     ///
-    /// The client numbers the commands of a session from 1. With `settled`, the client says that it needs no more
-    /// answers to the commands up to that number. Such a command never runs after this one. A client with one command
-    /// at a time passes `serial - 1`.
+    /// The client numbers a session's commands starting at 1. `settled` declares that the client no longer needs the
+    /// answers to commands up to that number, and none of those commands runs after this one. A client that sends one
+    /// command at a time passes `serial - 1`.
     ///
     /// # Errors
-    /// [`SessionError::Invalid`] unless `session` is above 0 and `serial` above `settled`.
+    /// Returns [`SessionError::Invalid`] if `session` is 0, or if `serial` is not greater than `settled`.
     pub fn new(
         session: u64,
         serial: u64,
@@ -97,26 +97,26 @@ impl SessionRequest {
         }
     }
 
-    /// The id of the session.
+    /// Returns the id of the session.
     #[must_use]
     pub fn session(&self) -> u64 {
         self.session
     }
 
-    /// The number of the command in its session. Proposals with the same session and serial number are the same
-    /// command.
+    /// Returns the serial number of the command within its session. Proposals with the same session and serial number
+    /// are the same command.
     #[must_use]
     pub fn serial(&self) -> u64 {
         self.serial
     }
 
-    /// The client needs no answer to commands up to this serial number.
+    /// Returns the serial number up to which the client no longer needs answers.
     #[must_use]
     pub fn settled(&self) -> u64 {
         self.settled
     }
 
-    /// The bytes to propose.
+    /// Returns the bytes to propose.
     #[must_use]
     pub fn proposal(&self) -> &Bytes {
         &self.proposal

@@ -13,9 +13,11 @@ use super::limits::SessionLimits;
 use super::request::{SessionProposal, SessionRequest};
 use crate::raft::entry::{Entry, unique_id};
 
-/// The state machine's side of sessions. It remembers the commands that have run, so that none runs twice (thesis 6.3).
+/// The state machine side of sessions.
 ///
-/// Keep this value beside the state, apply every entry through it, and [store it in the snapshot](Self::encode).
+/// It records which commands have run, so that no command runs twice (Raft thesis, section 6.3).
+///
+/// Keep this value alongside your state, apply every entry through it, and [store it in the snapshot](Self::encode).
 ///
 /// ```
 /// use streamraft::raft::{Batch, Session, SessionLimits, Sessions};
@@ -85,14 +87,14 @@ impl SessionState {
 }
 
 impl Default for Sessions {
-    /// No sessions, with the default limits.
+    /// Creates an empty session table with the default limits.
     fn default() -> Self {
         Self::new(SessionLimits::default())
     }
 }
 
 impl Sessions {
-    /// The sessions of a state machine that has applied nothing.
+    /// Creates an empty session table, for a state machine that has not applied any entries.
     #[must_use]
     pub fn new(limits: SessionLimits) -> Self {
         Self {
@@ -103,18 +105,21 @@ impl Sessions {
         }
     }
 
-    /// Applies a committed entry. If it holds a new command, `run` gets its data and returns the answer, which is
+    /// Applies a committed entry.
+    ///
+    /// If the entry holds a new command, `run` is called with the command's data, and the answer that it returns is
     /// stored.
     ///
-    /// Returns the answer if the command has run, now or earlier. Returns `None` if it does not run, and for an entry
-    /// that opens or closes a session, or changes the rules. [`answer`](Self::answer) tells the client why its command did not run.
+    /// Returns the answer if the command has run, now or earlier. Returns `None` if the command does not run, and for
+    /// an entry that opens or closes a session or changes the rules. Use [`answer`](Self::answer) to find out why a
+    /// command did not run.
     ///
-    /// Apply all entries, in order. The result of `run` must depend on the data and the state alone. If `run` panics, the
-    /// command counts as not run.
+    /// Apply every entry, in order. `run` must be deterministic: its result may depend only on the data and the state.
+    /// If `run` panics, the command counts as not having run.
     ///
     /// # Errors
-    /// [`SessionError::Invalid`] if no session wrote the entry. All nodes get the same error. Also if the entry has newer rules than
-    /// [`SessionLimits::rules`].
+    /// Returns [`SessionError::Invalid`] if the entry was not created by a session, in which case all nodes get the
+    /// same error. It is also returned if the entry activates newer rules than [`SessionLimits::rules`].
     pub fn apply(
         &mut self,
         entry: &Entry,
@@ -144,17 +149,20 @@ impl Sessions {
         })
     }
 
-    /// The [rules](crate::guide::replicated_log#change-the-rules) in force: the next command must run by them.
+    /// Returns the version of the active [rules](crate::guide::replicated_log#change-the-rules), under which the next
+    /// command must run.
     #[must_use]
     pub fn rules(&self) -> u32 {
         self.rules
     }
 
-    /// An id for something that this entry creates, such as a session or the version of a value. Call it when you apply the entry.
+    /// Returns an id for something that this entry creates, such as a session or a version of a value. Call it while
+    /// you apply the entry.
     ///
-    /// Under rules 0, the id is the entry's index, which is given again after a restore or [`force_nodes`](crate::raft::Raft::force_nodes).
-    /// Under later rules, it is a number from 2^52 to 2^53, so it fits into JSON. Such ids have no order. Two of them are equal with a
-    /// chance of 2^-52, even in different lives of the cluster.
+    /// Under rules 0, the id is the entry's index, which can be reused after a restore or
+    /// [`force_nodes`](crate::raft::Raft::force_nodes). Under later rules, it is a number between 2^52 and 2^53, so
+    /// JSON can represent it exactly. Such ids are not ordered. Two of them collide with a probability of 2^-52, even
+    /// if the cluster was restored in between.
     #[must_use]
     pub fn id_of(&self, entry: &Entry) -> u64 {
         match self.rules {
@@ -217,36 +225,36 @@ impl Sessions {
         }
     }
 
-    /// The answer to a command that this state machine has run. Call it after [`propose`](crate::raft::Client::propose)
-    /// has returned.
+    /// Returns the answer to a command that this state machine has run. Call it after
+    /// [`propose`](crate::raft::Client::propose) has returned.
     ///
     /// # Errors
-    /// [`SessionError::Expired`], [`SessionError::Settled`] or [`SessionError::NotRun`].
+    /// Returns [`SessionError::Expired`], [`SessionError::Settled`] or [`SessionError::NotRun`] if no answer is stored.
     pub fn answer(&self, request: &SessionRequest) -> Result<Bytes, SessionError> {
         let state = self.sessions.get(&request.session());
         state.ok_or(SessionError::Expired)?.answer(request.serial())
     }
 
-    /// Whether the session with this id exists. State that belongs to a session, such as a lock, can be removed when
-    /// the session no longer exists.
+    /// Returns `true` if a session with this id exists. State that belongs to a session, such as a lock, can be
+    /// removed when the session no longer exists.
     #[must_use]
     pub fn contains(&self, session: u64) -> bool {
         self.sessions.contains_key(&session)
     }
 
-    /// The number of sessions.
+    /// Returns the number of sessions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Whether there are no sessions.
+    /// Returns `true` if there are no sessions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 
-    /// The limits.
+    /// Returns the limits with which the table was created.
     pub fn limits(&self) -> SessionLimits {
         self.limits
     }

@@ -1,4 +1,4 @@
-//! A log in a folder: a redb database for the entries and the hard state, and one file per snapshot.
+//! A log in a directory: a redb database for the entries and the hard state, and one file per snapshot.
 //!
 //! Disks block, so threads of the store do the work (`disk/database.rs`). This module polls them.
 
@@ -41,7 +41,7 @@ use crate::message::LogPosition;
 use crate::raft::entry::Batch;
 use crate::state::HardState;
 
-/// A [`LogStore`] in a folder.
+/// A [`LogStore`] backed by a directory on disk.
 ///
 /// ```
 /// use std::future::poll_fn;
@@ -67,24 +67,26 @@ use crate::state::HardState;
 /// # Ok(()) }
 /// ```
 ///
-/// - **Flush.** One sync per flush, however many writes it has, and another one for parts of a snapshot. Later writes wait for
-///   the next flush.
-/// - **Files.** `log` is a [redb](https://www.redb.org) database. `journal` holds small flushes until a larger one moves them
-///   into the database. `snapshot-<term>-<index>-<checksum>` is the installed snapshot, and `snapshot.part` an incomplete one.
-///   `flushed` counts the durable flushes, `reserve` keeps room for a full disk, and `lock` is locked while the store is in use.
-/// - **Damage.** Opening checks every page and every entry. A file that is truncated, changed or missing is an error,
-///   and so is a folder of another node or cluster. Snapshots are checked when they are read.
-/// - **Earlier releases.** Opening the log of an earlier release changes it to today's format, in one transaction.
-/// - **Time.** Opening reads the whole log on the calling thread, which takes a few seconds per GiB. Dropping the store
-///   waits for the disk, at most 10 s.
-/// - **Full disk.** A flush fails with [`LogStoreError::Full`] and keeps its writes. The next flush continues with
-///   them, in the room of a discarded snapshot or of the reserve. Reads may have to wait.
-/// - **Size.** Purged entries make room for new ones. The file `log` may keep its size.
+/// - **Flushes.** A flush takes one sync regardless of how many writes it contains, plus one more if it contains
+///   snapshot parts. Writes that arrive during a flush wait for the next one.
+/// - **Files.** `log` is a [redb](https://www.redb.org) database. `journal` holds small flushes until a larger one
+///   moves them into the database. `snapshot-<term>-<index>-<checksum>` is the installed snapshot, and `snapshot.part`
+///   an incomplete one. `flushed` counts the durable flushes, `reserve` sets space aside for recovering from a full
+///   disk, and `lock` is locked while the store is in use.
+/// - **Corruption.** Opening the store verifies every page and every entry. It fails if a file is truncated, modified
+///   or missing, or if the directory belongs to another node or cluster. Snapshots are verified when they are read.
+/// - **Upgrades.** A log written by an earlier release is converted to the current format, in one transaction, when it
+///   is opened.
+/// - **Blocking.** Opening reads the whole log on the calling thread, which takes a few seconds per GiB. Dropping the
+///   store waits up to 10 s for the disk.
+/// - **Full disk.** A flush fails with [`LogStoreError::Full`] but keeps its writes. The next flush retries them, using
+///   the space of a discarded snapshot or of the reserve. Reads may have to wait in the meantime.
+/// - **Disk usage.** The space of purged entries is reused for new ones, but the file `log` may not shrink.
 /// - **Cancel safety.** A flush continues in the background if its future is dropped. The next flush waits for it.
 ///
-/// The file system must support locks, which some network file systems do not. A loss of power can undo a flush if the
-/// disk reports a sync too early, or on platforms that cannot sync folders (Windows). The store cannot recognise a
-/// folder that was restored from an older copy.
+/// The file system must support locks, which some network file systems do not. A power loss can undo a flush if the
+/// disk acknowledges a sync before the data is durable, and on platforms that cannot sync directories (Windows). The
+/// store cannot detect that its directory was restored from an older copy.
 ///
 #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/raft/store/disk.md"))]
 #[derive(Debug)]
@@ -137,13 +139,14 @@ type ReadAnswer<T> = Answer<Result<T, DiskLogError>>;
 struct PendingRead<T>(Option<(Option<Range>, ReadAnswer<T>)>);
 
 impl<I: Id + Serialize + DeserializeOwned> DiskLog<I> {
-    /// Opens, locks and checks the folder of a node. An empty folder becomes a new log.
+    /// Opens, locks and verifies a node's log directory. If the directory is empty, a new log is created in it.
     ///
-    /// This call blocks the calling thread, and needs no runtime. The folder must exist: it is never created, because
-    /// the folder of an unmounted volume would look like that of a new node.
+    /// This function blocks the calling thread, and does not need a runtime. The directory must already exist. It is
+    /// never created, because a node whose volume is not mounted would then look like a new node.
     ///
     /// # Errors
-    /// The error names the file and what to do. Nothing has changed, except that leftovers of a crash may be removed.
+    /// The error names the file and the fix. The directory is left unchanged, except that files left over from a crash
+    /// may have been removed.
     pub fn open(
         folder: impl AsRef<Path>,
         node_id: &I,
@@ -181,7 +184,7 @@ impl<I> DiskLog<I> {
         })
     }
 
-    /// The absolute path of the folder.
+    /// Returns the absolute path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.database.folder.path

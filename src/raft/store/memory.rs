@@ -10,12 +10,13 @@ use crate::message::LogPosition;
 use crate::raft::entry::Batch;
 use crate::state::HardState;
 
-/// A [`LogStore`] in memory, for tests and for state that may be lost with its process. Everything counts as durable at
-/// once.
+/// An in-memory [`LogStore`], for tests and for state that may be lost when the process exits. All writes count as
+/// durable immediately.
 ///
-/// A node that restarts with an empty store first gets all entries from the other nodes, and then its vote back. If a majority
-/// restarts like this at the same time, committed entries are lost. To keep the log of a node, restart it with the store from
-/// [`Raft::into_store`](crate::raft::Raft::into_store). A clone is an independent copy.
+/// A node that restarts with an empty store first receives all entries from the other nodes, and then regains its right
+/// to vote. If a majority restarts this way at the same time, committed entries are lost. To keep a node's log, restart
+/// the node with the store from [`Raft::into_store`](crate::raft::Raft::into_store). Cloning the store creates an
+/// independent copy.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct MemoryLog<I = NodeId> {
     hard_state: Option<HardState<I>>,
@@ -78,27 +79,27 @@ impl<I> Default for MemoryLog<I> {
 }
 
 impl<I> MemoryLog<I> {
-    /// An empty store.
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The last saved hard state.
+    /// Returns the last saved hard state.
     #[must_use]
     pub fn hard_state(&self) -> Option<&HardState<I>> {
         self.hard_state.as_ref()
     }
 
-    /// The installed snapshot, and its bytes.
+    /// Returns the installed snapshot, and its bytes.
     #[must_use]
     pub fn snapshot(&self) -> Option<(&Snapshot, &Bytes)> {
         let (snapshot, data) = self.snapshot.as_ref()?;
         Some((snapshot, data))
     }
 
-    /// All entries, in order. The batches can differ from the appended ones, and the first one may begin before the
-    /// [purged](Self::purged) position.
+    /// Returns all entries, in order. They may be batched differently than when they were appended, and the first batch
+    /// may start before the [purged](Self::purged) position.
     #[must_use]
     pub fn batches(&self) -> Vec<Batch> {
         let records = Bytes::copy_from_slice(&self.joined.records);
@@ -106,13 +107,13 @@ impl<I> MemoryLog<I> {
         self.batches.iter().cloned().chain(joined).collect()
     }
 
-    /// The position before the first entry.
+    /// Returns the position before the first entry.
     #[must_use]
     pub fn purged(&self) -> LogPosition {
         self.purged
     }
 
-    /// The index of the last entry.
+    /// Returns the index of the last entry.
     #[must_use]
     pub fn last(&self) -> u64 {
         let last = self.batches.last().map_or(self.purged.index, Batch::last);

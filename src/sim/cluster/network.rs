@@ -15,7 +15,7 @@ impl<P: Protocol> Cluster<P> {
 
     /// Cuts the link from one node to another. The opposite direction stays intact.
     ///
-    /// Half of the messages that are on their way still arrive.
+    /// Half of the messages that are in flight still arrive.
     pub fn cut(&mut self, from: &P::Id, to: &P::Id) {
         self.record("cut", format_args!("cut {from:?} to {to:?}"));
         self.set_links(true, |a, b| a == from && b == to);
@@ -32,7 +32,7 @@ impl<P: Protocol> Cluster<P> {
         });
     }
 
-    /// Ends the connection between two nodes, and restores it at once. Both nodes learn that it ended.
+    /// Closes the connection between two nodes and immediately reopens it. Both nodes are notified of the disconnect.
     pub fn reconnect(&mut self, one: &P::Id, other: &P::Id) {
         self.record("reconnect", format_args!("reconnect {one:?} and {other:?}"));
         if let (Some(one), Some(other)) = (self.world.position(one), self.world.position(other)) {
@@ -41,13 +41,13 @@ impl<P: Protocol> Cluster<P> {
         }
     }
 
-    /// Cuts all links from a node. It still receives messages, but nobody receives its own.
+    /// Cuts all links from a node. The node still receives messages, but the messages that it sends are lost.
     pub fn mute(&mut self, id: &P::Id) {
         self.record("mute", format_args!("mute {id:?}"));
         self.set_links(true, |from, _| from == id);
     }
 
-    /// Cuts all links to a node. Others still receive its messages, but it receives none.
+    /// Cuts all links to a node. The node can still send messages, but receives none.
     pub fn deafen(&mut self, id: &P::Id) {
         self.record("deafen", format_args!("deafen {id:?}"));
         self.set_links(true, |_, to| to == id);
@@ -59,7 +59,7 @@ impl<P: Protocol> Cluster<P> {
         self.set_links(true, |from, to| from == id || to == id);
     }
 
-    /// Cuts all links between these nodes and the others.
+    /// Cuts all links between the given nodes and the rest of the cluster.
     pub fn partition(&mut self, nodes: &[P::Id]) {
         self.record(
             "partition",

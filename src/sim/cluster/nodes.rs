@@ -13,21 +13,21 @@ use crate::state::{HardState, Request};
 
 /// Requests to nodes, and node faults.
 impl<P: Protocol> Cluster<P> {
-    /// Sends a request to a running node as its owner. Returns whether the node accepts the request, or `None` if the node does
-    /// not run.
+    /// Sends a request to a running node, as the application that owns the node would. Returns whether the node
+    /// accepted the request, or `None` if the node is not running.
     ///
     /// # Errors
-    /// An invariant that broke.
+    /// Returns a [`Failure`] if an invariant is violated.
     pub fn ask(&mut self, id: &P::Id, input: P::Input) -> Result<Option<bool>, Failure> {
         self.record("ask", format_args!("ask {id:?}: {input:?}"));
         self.request(id, input)
     }
 
-    /// Calls `act` with a running node and the time on its clock, and then takes its output. Returns `None` if the node does not
-    /// run.
+    /// Calls `act` with a running node and the time on its clock, and then drains the node's output. Returns `None` if
+    /// the node is not running.
     ///
     /// # Errors
-    /// An invariant that broke.
+    /// Returns a [`Failure`] if an invariant is violated.
     pub fn call<T>(
         &mut self,
         id: &P::Id,
@@ -50,57 +50,57 @@ impl<P: Protocol> Cluster<P> {
     /// Starts a stopped node from its disk.
     ///
     /// # Errors
-    /// An invariant that broke, or that the node cannot start.
+    /// Returns a [`Failure`] if an invariant is violated or the node cannot start.
     pub fn start(&mut self, id: &P::Id) -> Result<(), Failure> {
         self.record("start", format_args!("start {id:?}"));
         self.start_node(id)
     }
 
-    /// Starts all stopped nodes, except unused spares and nodes that have lost their disk forever.
+    /// Starts all stopped nodes, except unused spares and nodes that have permanently lost their disks.
     ///
     /// # Errors
-    /// An invariant that broke, or that a node cannot start.
+    /// Returns a [`Failure`] if an invariant is violated or a node cannot start.
     pub fn start_all(&mut self) -> Result<(), Failure> {
         self.record("start", format_args!("start all"));
         self.start_nodes()
     }
 
-    /// Crashes a node. Its disk keeps what was saved, and perhaps writes in progress. The other nodes learn that their
-    /// connections with this node have ended.
+    /// Crashes a node. Its disk keeps all completed writes, and may keep writes that were in progress. The other nodes
+    /// are notified that their connections to the node have closed.
     ///
     /// # Errors
-    /// An invariant that broke.
+    /// Returns a [`Failure`] if an invariant is violated.
     pub fn crash(&mut self, id: &P::Id) -> Result<(), Failure> {
         self.record("crash", format_args!("crash {id:?}"));
         self.stop_node(id, true)
     }
 
-    /// Crashes a node because its machine loses power. The other nodes learn nothing of it.
+    /// Crashes a node as if its machine had lost power. The other nodes are not notified.
     ///
     /// # Errors
-    /// An invariant that broke.
+    /// Returns a [`Failure`] if an invariant is violated.
     pub fn lose_power(&mut self, id: &P::Id) -> Result<(), Failure> {
         self.record("lose-power", format_args!("cut the power of {id:?}"));
         self.stop_node(id, false)
     }
 
-    /// Crashes a node and starts it again at once.
+    /// Crashes a node and immediately restarts it.
     ///
     /// # Errors
-    /// An invariant that broke, or that the node cannot start.
+    /// Returns a [`Failure`] if an invariant is violated or the node cannot start.
     pub fn restart(&mut self, id: &P::Id) -> Result<(), Failure> {
         self.record("restart", format_args!("restart {id:?}"));
         self.stop_node(id, true)?;
         self.start_node(id)
     }
 
-    /// Crashes a node and empties its disk.
+    /// Crashes a node and erases its disk.
     ///
-    /// If you start the node again, it gets its vote back when it has caught up. If you wipe a majority at the same time,
-    /// committed entries are lost, and the simulator reports a failure.
+    /// If you start the node again, it regains its right to vote once it has caught up. If you wipe a majority at the
+    /// same time, committed entries are lost, and the simulator reports a failure.
     ///
     /// # Errors
-    /// An invariant that broke.
+    /// Returns a [`Failure`] if an invariant is violated.
     pub fn wipe(&mut self, id: &P::Id) -> Result<(), Failure> {
         self.record("wipe", format_args!("wipe {id:?}"));
         self.wipe_node(id)
@@ -186,15 +186,16 @@ impl<P: Protocol> Cluster<P> {
         self.start_node(id)
     }
 
-    /// Crashes a node whose disk is lost forever. The node never starts again, and a spare node starts in its place.
+    /// Crashes a node and permanently destroys its disk. The node never starts again, and a spare node starts in its
+    /// place.
     ///
     /// This call has no effect in three cases:
     /// - At least half of the voters in a known membership would then be without their disks.
     /// - The cluster is not founded yet.
-    /// - The cluster began with fewer than three voters.
+    /// - The cluster started with fewer than three voters.
     ///
     /// # Errors
-    /// An invariant that broke, or that the spare node cannot start.
+    /// Returns a [`Failure`] if an invariant is violated or the spare node cannot start.
     pub fn lose_disk(&mut self, id: &P::Id) -> Result<(), Failure> {
         self.record("lose-disk", format_args!("lose the disk of {id:?}"));
         if self.world.is_gone(id) || !self.can_lose_disk(id) {
@@ -214,7 +215,7 @@ impl<P: Protocol> Cluster<P> {
         }
     }
 
-    /// Pauses a node for this time. Messages to the node wait, and its application still sees its lease.
+    /// Pauses a node for the given time. Messages to the node are queued, and its application still sees its lease.
     pub fn pause(&mut self, id: &P::Id, time: Duration) {
         let now = self.world.now;
         if let Some((_, node)) = self.world.find_mut(id) {
@@ -225,7 +226,8 @@ impl<P: Protocol> Cluster<P> {
         self.record("pause", format_args!("pause {id:?} for {time:?}"));
     }
 
-    /// Stalls a node's disk. The disk completes no write for this time, or until [`recover`](Self::recover).
+    /// Stalls a node's disk, so that it completes no writes for the given time or until [`recover`](Self::recover) is
+    /// called.
     pub fn stall(&mut self, id: &P::Id, time: Duration) {
         if time == Duration::MAX {
             self.record("stuck", format_args!("stall the disk of {id:?} forever"));
@@ -252,13 +254,13 @@ impl<P: Protocol> Cluster<P> {
         }
     }
 
-    /// Ends all faults, except clock rates and lost disks.
+    /// Clears all faults, except for clock rates and lost disks.
     ///
-    /// All links are restored, paused nodes and stalled disks continue, and stopped nodes start. The network and the disks get
-    /// the conditions from the beginning of the run.
+    /// All links are restored, paused nodes and stalled disks resume, and stopped nodes start. The network and the
+    /// disks return to the conditions from the start of the run.
     ///
     /// # Errors
-    /// An invariant that broke, or that a node cannot start.
+    /// Returns a [`Failure`] if an invariant is violated or a node cannot start.
     pub fn recover(&mut self) -> Result<(), Failure> {
         self.record("recover", format_args!("recover from all faults"));
         self.heal_links();
@@ -316,7 +318,7 @@ impl<P: Protocol> Cluster<P> {
         let mut rng = Rng::of(seed, Purpose::Start, [at as u64, node.starts]);
         let is_empty = P::hard_states(&node.saved).next().is_none();
         let has_lost_disk = node.disks > 1 && is_empty && !node.founds;
-        // As a date does: a cluster that is founded later gets higher tokens.
+        // Like wall-clock time, this gives higher tokens to a cluster that is founded later.
         let first_term = (node.disks > 1).then_some(now / 1_000);
         let started = self
             .builder

@@ -10,7 +10,7 @@ use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
 use crate::state::NodeType;
 
-/// A leader keeps leading if it and a quorum have been healthy and connected in calm conditions for two campaigns.
+/// A leader keeps leading if it and a quorum have been healthy and connected in stable conditions for two campaigns.
 ///
 /// A leader may still step down when it transfers leadership, or when its owner has asked it something. It must also step down
 /// for a higher term that existed before. But no new term may begin while the leader is healthy.

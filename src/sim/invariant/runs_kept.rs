@@ -21,7 +21,7 @@ pub(in crate::sim) struct RunsKept<I> {
 struct History {
     begun: BTreeSet<u64>,
     done: BTreeSet<u64>,
-    /// The last mark in the register.
+    /// The last watermark in the register.
     mark: u64,
 }
 
@@ -55,7 +55,7 @@ impl History {
                 "the run for {time} started, although the watermark in the register is {mark}"
             ));
         }
-        // The first mark is the beginning of the schedule.
+        // The first watermark is the start of the schedule.
         if before == 0 {
             return Ok(());
         }

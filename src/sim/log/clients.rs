@@ -16,18 +16,18 @@ pub enum LogInput<I> {
     Command(Command<I>),
     /// Proposes an entry with this data.
     Propose(Bytes),
-    /// Proposes entries until one is refused. The first number generates their data, and the second is the maximum
-    /// number of entries.
+    /// Proposes entries until one is rejected. The first number seeds their data, and the second is the maximum number
+    /// of entries.
     ProposeMany(u64, u64),
     /// Begins a linearizable read. [`LogNode::reads_answered`] tells when it is answered.
     Read,
     /// Takes a snapshot, so that the log can drop the entries in it.
     Compact,
-    /// Sets the size of the node's disk in bytes. While entries and snapshot take more, every flush fails, and the node takes a
-    /// snapshot and tries again. By default, the disk has room for everything.
+    /// Sets the size of the node's disk in bytes. While the entries and the snapshot exceed it, every flush fails, and
+    /// the node takes a snapshot and retries. By default, the size is unlimited.
     DiskSize(u64),
-    /// Makes room on the disk again, sends a command, begins a read, takes a snapshot, and proposes one entry with data generated
-    /// from a number.
+    /// Removes the limit on the disk size, sends a command, starts a read, takes a snapshot, and proposes one entry
+    /// whose data is generated from the number.
     All(Command<I>, u64),
 }
 
@@ -47,10 +47,10 @@ const PAUSE: Duration = Duration::from_millis(1);
 const MOST_SERVED: u32 = 40;
 
 impl<I: Id> LogNode<I> {
-    /// Adds random clients to the node. The three numbers are the chances, per thousand, that they propose, read, and take a
-    /// snapshot.
+    /// Adds random clients to the node. The three numbers are the probabilities, per thousand, that they propose, read
+    /// and take a snapshot.
     ///
-    /// The clients act when the node receives a message, but at most once per millisecond and 40 times in all.
+    /// The clients act when the node receives a message, but at most once per millisecond and 40 times in total.
     #[must_use]
     pub fn with_clients(mut self, chances: [u16; 3]) -> Self {
         self.clients.chances = chances;

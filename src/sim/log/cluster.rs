@@ -34,7 +34,7 @@ fn random_input<I: Id>(rng: &mut Rng, ids: &[I]) -> Option<LogInput<I>> {
 }
 
 impl<I: Id> Cluster<LogNode<I>> {
-    /// Describes a cluster with a replicated log, random clients and small [`LogLimits`].
+    /// Returns a builder for a cluster with a replicated log, random clients and small [`LogLimits`].
     ///
     /// Random runs also propose, read, take snapshots, fill disks, transfer leadership, resign, and change priorities and voters.
     pub fn logs(voters: impl IntoIterator<Item = I>) -> Builder<LogNode<I>> {

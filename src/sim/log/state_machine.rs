@@ -74,7 +74,7 @@ impl<I: Id> LogNode<I> {
         self
     }
 
-    /// The node's state machine, if it has this type.
+    /// Returns the node's state machine, if it has this type.
     #[must_use]
     pub fn state<S: StateMachine>(&self) -> Option<&S> {
         let state: &dyn Any = self.state.as_deref()?;

@@ -341,7 +341,7 @@ impl<P: Protocol> Draw<'_, P> {
         self.each(target, move |cluster, id| cluster.pause(id, time));
     }
 
-    /// A busy machine: one node or all of them stand still several times in a row.
+    /// Simulates an overloaded host: one node or all of them stall several times in a row.
     fn busy(&mut self) {
         let target = if self.rng.chance(500) {
             Target::Running

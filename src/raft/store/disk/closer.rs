@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::blocking;
 
-/// Generous, because the folder stays locked until the database is closed, and the owner may open it again at once.
+/// Generous, because the directory stays locked until the database is closed, and the owner may open it again at once.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Drops its value on another thread, and waits for that for a limited time.

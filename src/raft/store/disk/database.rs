@@ -71,7 +71,7 @@ pub(super) fn open<I: Id + Serialize + DeserializeOwned>(
     if !folder.has_log()? {
         create(&folder, node_id, cluster)?;
     }
-    // The process that created the log may have been killed before it synced the folder.
+    // The process that created the log may have been killed before it synced the directory.
     folder.sync()?;
     let (waiter, blocked_writes) = FullDiskWaiter::new(&folder);
     let path = &folder.log;

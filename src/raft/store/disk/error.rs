@@ -1,4 +1,4 @@
-//! Errors of a log's folder. Each error names the file and what to do.
+//! Errors of a log's directory. Each error names the file and what to do.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -7,37 +7,39 @@ use std::{error, fmt};
 use crate::error::debug_as_display;
 use crate::raft::LogStoreError;
 
-/// The folder of a [`DiskLog`](super::DiskLog) could not be opened, read or written.
+/// An error opening, reading or writing the directory of a [`DiskLog`](super::DiskLog).
 ///
-/// The message names the file and what to do. Flushed data is intact unless the error is [`Damaged`](Self::Damaged).
+/// The message names the file and the fix. Flushed data is intact unless the error is [`Damaged`](Self::Damaged).
 ///
-/// A damaged log may have lost committed entries, or a vote that still counts. **Do not restore an older copy**: acknowledged
-/// writes could be lost. Start the node with a new, empty folder. It gets all entries from the other nodes, and then its vote.
+/// A damaged log may have lost committed entries, or a vote that still counts. **Do not restore an older copy**,
+/// because acknowledged writes could be lost. Start the node with a new, empty directory instead. The other nodes send
+/// it all entries, and then restore its right to vote.
 #[non_exhaustive]
 pub enum DiskLogError {
-    /// The operating system returned an error: a missing folder, a missing permission, a full disk, a broken device.
+    /// The operating system returned an error, for example because of a missing directory, missing permissions, a full
+    /// disk or a failed device.
     Io {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// The operation that failed.
         action: &'static str,
         /// The error of the operating system.
         source: io::Error,
     },
-    /// There is no room to flush. The writes are kept, and the next flush tries again.
+    /// There is not enough disk space to flush. The writes are kept, and the next flush retries them.
     Full {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The folder is in use by another process or another `DiskLog`. A `DiskLog` that was dropped may need a moment to
+    /// The directory is in use by another process or another `DiskLog`. A `DiskLog` that was dropped may need a moment to
     /// close.
     Locked {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// No `DiskLog` has written this file. The path is wrong, or another program uses it.
+    /// The file was not written by a `DiskLog`. The path is wrong, or another program uses it.
     NotALog {
         /// The file.
         path: PathBuf,
@@ -56,26 +58,26 @@ pub enum DiskLogError {
         /// The version of its format.
         found: u8,
     },
-    /// The folder belongs to a node of another cluster.
+    /// The directory belongs to a node of another cluster.
     ForeignCluster {
         /// The file that names the cluster.
         path: PathBuf,
-        /// The cluster of the folder.
+        /// The cluster of the directory.
         found: String,
         /// The cluster of this node.
         expected: String,
     },
-    /// The folder belongs to another node.
+    /// The directory belongs to another node.
     ForeignNode {
         /// The file that names the node.
         path: PathBuf,
-        /// The id of the node to which the folder belongs.
+        /// The id of the node to which the directory belongs.
         found: String,
         /// The id of this node.
         expected: String,
     },
-    /// The writes are inconsistent, for example entries after a gap or a snapshot without its parts. This is a bug in the
-    /// caller. Nothing of the flush was written.
+    /// The writes are inconsistent, such as entries after a gap or a snapshot without its parts. This is a bug in the
+    /// caller. No part of the flush was written.
     OutOfOrder {
         /// The file.
         path: PathBuf,
@@ -89,18 +91,18 @@ pub enum DiskLogError {
     },
     /// The store was polled outside a tokio runtime.
     NoRuntime {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// An earlier operation has failed, and the store no longer works.
+    /// An earlier operation failed, so the store can no longer be used.
     Failed {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
     },
 }
 
 impl DiskLogError {
-    /// The file or folder with the problem.
+    /// Returns the path of the affected file or directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         match self {
@@ -183,7 +185,7 @@ impl From<DiskLogError> for LogStoreError {
     }
 }
 
-/// The operator's cure for an error of the system.
+/// Returns the fix to suggest for an operating system error.
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         _ if is_full(error) => "free up disk space, then restart the node",

@@ -1,4 +1,4 @@
-//! The folder of a log: its lock, and the names of its files.
+//! The directory of a log: its lock, and the names of its files.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read};
@@ -16,7 +16,7 @@ const MAGIC: [u8; 9] = *b"redb\x1a\x0a\xa9\x0d\x0a";
 const REDB_VERSION_AT: [usize; 2] = [64, 192];
 const REDB_VERSION: u8 = 3;
 
-/// A locked folder.
+/// A locked directory.
 #[derive(Debug)]
 pub(super) struct LogFolder {
     pub(super) path: PathBuf,
@@ -31,12 +31,12 @@ pub(super) struct LogFolder {
     /// An incomplete snapshot.
     pub(super) part: PathBuf,
     pub(super) reserve: Reserve,
-    /// A flush can outlive its store. The lock is held until then, so that no other store can open the folder.
+    /// A flush can outlive its store. The lock is held until then, so that no other store can open the directory.
     _lock: File,
 }
 
 impl LogFolder {
-    /// Locks the folder.
+    /// Locks the directory.
     pub(super) fn open(folder: &Path) -> Result<Self, DiskLogError> {
         let folder = fs::canonicalize(folder)
             .map_err(|error| DiskLogError::io(folder, "resolving the directory", error))?;

@@ -6,8 +6,8 @@
 //! | `state` | `owner` | the format version (1 byte), the cluster, the node's id |
 //! | | `hard state`, `purged`, `snapshot`, `flushes` | as postcard writes them |
 //!
-//! The format version covers all files of the folder: this database, the journal, the flush count and the snapshots. So one
-//! transaction can change the format of everything, and an older release refuses the folder before it reads the other files.
+//! The format version covers all files of the directory: this database, the journal, the flush count and the snapshots. So one
+//! transaction can change the format of everything, and an older release refuses the directory before it reads the other files.
 //!
 //! Numbers are little-endian. Pieces follow each other without gaps. A piece has entries of one term and at most
 //! [`PIECE`] bytes, or one longer entry. The first piece may begin before the purged position.
@@ -339,7 +339,7 @@ pub(super) struct TableContent<I> {
     pub(super) recovered: Recovered<I>,
     pub(super) range: LogRange,
     pub(super) installed: Option<InstalledSnapshot>,
-    /// An earlier release wrote the hard state, so it must be [saved](TableWriter::save) anew.
+    /// An earlier release wrote the hard state, so it must be [saved](TableWriter::save) again.
     pub(super) is_outdated: bool,
 }
 

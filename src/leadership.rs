@@ -42,29 +42,32 @@ pub(crate) use threads::Threads;
 pub(crate) use tracker::LeadershipTracker;
 pub use while_leader::WhileLeader;
 
-/// A fencing token: a number that identifies one leadership, and one lease. Send it along with every write.
+/// A fencing token: a number that identifies one term of leadership and its lease. Send it with every write.
 ///
-/// Let the receiver refuse every token that is smaller than the greatest one it has seen. Then no late write of an old leader
-/// gets through. The token is the term of the leadership, so each leadership in the cluster has a greater token than all before
-/// it.
+/// The receiver should reject any token that is lower than the highest one it has seen, so that a delayed write from an
+/// old leader cannot succeed. The token is the term of the leadership, so each leader in the cluster has a higher token
+/// than all earlier ones.
 ///
-/// Send it [as text](Self::to_text), unless the receiver has integers of 64 bits. With serde, a token is that text.
+/// Send the token [as text](Self::to_text) unless the receiver supports 64-bit integers. serde serializes it as that
+/// text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(u64);
 
 impl Token {
-    /// The token as a number. Never zero.
+    /// Returns the token as a number, which is never zero.
     ///
-    /// **Never send this number in JSON.** The token of a share is above 2^53, so JavaScript, `jq` and scripts in Redis round it.
-    /// The tokens of two owners then look equal, and a late write passes. Send [`to_text`](Self::to_text) there.
+    /// **Never send this number in JSON.** The token of a share exceeds 2^53, so JavaScript, `jq` and Redis scripts
+    /// round it. The tokens of two owners then compare equal, and a delayed write is accepted. Send
+    /// [`to_text`](Self::to_text) instead.
     #[must_use]
     pub fn get(self) -> u64 {
         self.0
     }
 
-    /// The token as 20 digits, with zeros in front. These strings sort like the numbers, so the receiver compares them as text.
+    /// Returns the token as 20 zero-padded digits. These strings sort in the same order as the numbers, so the receiver
+    /// can compare them as text.
     ///
-    /// Pad a token that was stored as a number in the same way before you compare it.
+    /// If a token was stored as a number, pad it in the same way before you compare it.
     #[must_use]
     pub fn to_text(self) -> String {
         format!("{:020}", self.0)
@@ -85,9 +88,11 @@ impl fmt::Display for Token {
     }
 }
 
-/// A view of one node's leadership. Give a clone to every part of the program that must know whether this node leads.
+/// A view of one node's leadership. Give a clone to every part of the program that needs to know whether this node is
+/// the leader.
 ///
-/// Made by [`TinyRaft::leadership`](crate::TinyRaft::leadership). The view does not drive the node, so keep polling the node.
+/// Created by [`TinyRaft::leadership`](crate::TinyRaft::leadership). The view does not drive the node, so keep polling
+/// the node.
 ///
 /// ```
 /// use futures::StreamExt;
@@ -108,19 +113,20 @@ impl fmt::Display for Token {
 /// # Ok(()) }
 /// ```
 ///
-/// - **Never too long.** Leadership ends with its lease, even if nobody polls the node because its task is starved or gone.
-/// - **Alone.** The only voter of a cluster leads even if nobody polls it, since no other node can. So a blocked thread does not
-///   end its jobs. As soon as a second voter is installed, leadership ends with its lease again.
-/// - **One token per lease.** When a lease has run out, the token never comes back, even if the same node leads on. So no two runs of a
-///   job get the same token.
-/// - **Never too early.** A view shows a new leadership only after you have taken the leader's state from the node and polled the
-///   node again. By then that state is saved, if you save states.
-/// - **Cost.** [`is_leader`](Self::is_leader), [`token`](Self::token) and [`lease`](Self::lease) read the clock and take no
-///   lock, so you can call them before every write.
-/// - **As a [`Stream`]**, the view gives the current state first, then newer ones. It skips states that are outdated by the
-///   time it is polled, and ends when the node is dropped.
+/// - **Leadership ends when the lease expires**, even if the node is not polled because its task is starved or gone.
+/// - **A sole voter is the exception.** It remains the leader without being polled, because no other node can be
+///   elected, so a blocked thread does not end its jobs. As soon as a second voter is added, leadership expires with
+///   the lease again.
+/// - **Each lease has its own token.** Once a lease has expired, its token is never used again, even if the same node
+///   remains the leader. No two runs of a job get the same token.
+/// - **Leadership is never visible too early.** A view shows a new leadership only after you have taken the leader
+///   state from the node's stream and polled the node again. If you persist states, that state has been saved by then.
+/// - **Queries are cheap.** [`is_leader`](Self::is_leader), [`token`](Self::token) and [`lease`](Self::lease) read the
+///   clock and take no lock, so you can call them before every write.
+/// - **As a [`Stream`]**, the view yields the current state first, then newer ones. It skips states that are outdated
+///   by the time it is polled, and ends when the node is dropped.
 #[derive(Debug)]
-#[must_use = "a view does nothing unless it is asked"]
+#[must_use = "a view does nothing unless it is queried"]
 pub struct Leadership<I = NodeId> {
     lease: Arc<LeaseCell>,
     states: States<I>,
@@ -157,42 +163,45 @@ impl<I: Id> Leadership<I> {
         }
     }
 
-    /// Whether the node leads now.
+    /// Returns `true` if the node is currently the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.token().is_some()
     }
 
-    /// The fencing token, if the node leads now.
+    /// Returns the fencing token if the node is currently the leader.
     #[must_use]
     pub fn token(&self) -> Option<Token> {
         self.lease.token_at(now())
     }
 
-    /// The end of the current lease, if the node leads now. Every heartbeat that a quorum answers extends the lease.
+    /// Returns when the current lease expires, if the node is the leader. Every heartbeat that a quorum acknowledges
+    /// extends the lease.
     #[must_use]
     pub fn lease(&self) -> Option<Instant> {
         let (_, end) = self.lease.held_at(now())?;
         Some(end)
     }
 
-    /// The last state that the node showed.
+    /// Returns the latest state that the node has published.
     #[must_use]
     pub fn state(&self) -> NodeState<I> {
         self.states.borrow().clone()
     }
 
-    /// Waits until the node's state or its leadership changes, and returns the state. `None`: the node was dropped. The end of
-    /// the lease does not wake the caller: use [`lost`](Self::lost) for that.
+    /// Waits until the node's state or its leadership changes, and returns the state, or `None` if the node was
+    /// dropped. Expiry of the lease does not wake the caller; use [`lost`](Self::lost) for that.
     ///
-    /// The first call waits for a change after the view was made. A clone also returns changes that its original has not
-    /// returned. Cancel safe: the next call returns a change that a cancelled call has missed.
+    /// The first call waits for a change that happened after the view was created. A clone also returns changes that
+    /// its original has not returned yet.
+    ///
+    /// This method is cancel safe: if a call is cancelled, the next call returns the change that it missed.
     pub async fn changed(&mut self) -> Option<NodeState<I>> {
         self.states.changed().await.ok()?;
         Some(self.states.borrow_and_update().clone())
     }
 
-    /// Whether the node still exists. `false` after it was dropped: then it never leads again.
+    /// Returns `true` until the node is dropped. A dropped node never becomes the leader again.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.states.has_changed().is_ok()
@@ -231,9 +240,10 @@ impl<I: Id> Leadership<I> {
         &self.lease.threads
     }
 
-    /// Waits until the node leads. Returns at once if it leads already, and never if the node was dropped.
+    /// Waits until the node is the leader, and returns its token. Completes immediately if the node is already the
+    /// leader, and never if the node was dropped.
     ///
-    /// Cancel safe. Woken when leadership begins.
+    /// This method is cancel safe. The task is woken when leadership begins.
     pub async fn elected(&self) -> Token {
         match self.next_token(|_| true).await {
             Some(token) => token,
@@ -253,10 +263,10 @@ impl<I: Id> Leadership<I> {
         }
     }
 
-    /// Waits until this leadership has ended: the node resigned or was deposed, or its lease ran out. Returns at once if it has
-    /// ended already.
+    /// Waits until the leadership with this token has ended, because the node resigned, was deposed, or its lease
+    /// expired. Completes immediately if that has already happened.
     ///
-    /// Cancel safe. Woken by the loss, and by a timer at the end of the lease.
+    /// This method is cancel safe. The task is woken when leadership is lost, and by a timer when the lease expires.
     pub async fn lost(&self, token: Token) {
         let mut states = self.states.clone();
         let mut timer = pin!(async {
@@ -279,13 +289,15 @@ impl<I: Id> Leadership<I> {
         .await;
     }
 
-    /// Waits until the node leads, then runs a future while this leadership lasts.
+    /// Waits until the node is the leader, then runs a future for as long as that leadership lasts.
     ///
-    /// Returns `Some` output if the future finished, and `None` if leadership was lost first or the node was dropped. The future
-    /// is dropped when leadership is lost. For work that must begin again with each leadership, see [`each`](Self::each).
+    /// Returns the future's output if it completes, or `None` if leadership is lost first or the node is dropped. The
+    /// future is dropped when leadership is lost. For work that should restart with each leadership, see
+    /// [`each`](Self::each).
     ///
-    /// Use it for work that must run on one node at a time: a consumer, a scheduler, a writer. The future can be dropped too late
-    /// to stop a write that it has begun. So send the [`Token`] along with every write, and let the receiver refuse old tokens.
+    /// Use this for work that must run on one node at a time, such as a consumer, a scheduler or a writer. Dropping the
+    /// future cannot recall a write that is already in flight, so send the [`Token`] with every write and have the
+    /// receiver reject old tokens.
     ///
     /// ```
     /// use futures::{FutureExt, StreamExt};
@@ -351,14 +363,14 @@ impl<I: Id> Stream for Leadership<I> {
 }
 
 impl<I: Id> FusedStream for Leadership<I> {
-    /// True only after the stream has returned `None`.
+    /// Returns `true` once the stream has returned `None`.
     fn is_terminated(&self) -> bool {
         matches!(self.next, Next::Ended)
     }
 }
 
 impl<I: Id> Clone for Leadership<I> {
-    /// Another view of the same node. As a stream, it gives the current state first.
+    /// Returns another view of the same node. As a stream, the new view yields the current state first.
     fn clone(&self) -> Self {
         Self::new(Arc::clone(&self.lease), self.states.clone())
     }

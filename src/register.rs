@@ -1,84 +1,97 @@
-//! Small values that several processes share: ready ones, and the trait for your own.
+//! Compare-and-swap registers: the built-in ones, and the trait for custom ones.
 //!
-//! A register holds one value, which changes only by compare-and-swap. Replicas [find each other](crate::guide::registers) through one,
-//! and the third vote of [two replicas](crate::guide::peer_list#two-replicas) is stored in one. [`open`] chooses a ready one by its address:
+//! A register holds one small value that several processes share and that changes only by compare-and-swap. Replicas
+//! [discover each other and elect their leader](crate::guide::registers) through a register, and a cluster of
+//! [two replicas](crate::guide::peer_list#two-replicas) stores its third vote in one. [`open`] selects a built-in register by its
+//! address:
 //!
-//! | address | where the value is | feature |
+//! | address | where the value is stored | feature |
 //! |---|---|---|
 //! | `postgres://user@host/database` | a row of a table | `postgres` |
 //! | `s3://bucket/orders`, `az://container/orders`, `gs://bucket/orders` | an object in S3, Azure or Google Cloud | `object-store` |
 //! | `kubernetes:orders`, `kubernetes:namespace/orders` | a Lease | `kubernetes` |
-//! | `file:/tmp/orders`, `/tmp/orders` | a file, to try it out on one machine | `file` |
+//! | `file:/tmp/orders`, `/tmp/orders` | a file, for trying the crate on one machine | `file` |
 //!
-//! [`check`] tests a register of your own.
+//! [`check`] tests a custom register.
 //!
 //! # What a register must do
 //!
-//! Two replicas can lead at once if it breaks one of these rules:
+//! If a register violates one of these rules, two replicas can lead at the same time:
 //!
-//! - **It never loses a confirmed write, and a read returns the newest one.**
-//! - **No version is used twice**, even after a deletion. A plain counter breaks this rule, because it starts again.
-//! - **One step compares the version and writes.** Two statements let another write in between.
-//! - **An error is never a conflict.** After a time-out, nobody knows whether the write was carried out.
+//! - **An acknowledged write is never lost, and a read returns the latest one.**
+//! - **A version is never reused**, even after a deletion. A plain counter violates this rule, because it restarts.
+//! - **The comparison and the write are atomic.** With two separate statements, another write can slip in between.
+//! - **An error is never reported as a conflict.** After a timeout, it is unknown whether the write took effect.
 //!
-//! [The guide](crate::guide::registers#what-the-register-must-do) tells operators what that means for backups and deletions.
+//! [The guide](crate::guide::registers#what-the-register-must-do) explains what these rules mean for backups and
+//! deletions.
 //!
-//! **Each replica tests the conditions** before it first leads, with two writes that the register must refuse. One creates a value
-//! although there is one, and one names an old version. If the register accepts them, the log names the rule at `ERROR`, and that
-//! process never leads. A witness gives no lease then. No such test can show that a confirmed write is never lost.
+//! **Each replica tests conditional writes** before it first becomes the leader, with two writes that the register must
+//! reject: one tries to create a value that already exists, and the other uses an outdated version. If the register
+//! accepts them, the replica logs the violated rule at `ERROR` and that process never leads; a witness grants no lease.
+//! No such test can prove that an acknowledged write is never lost.
 //!
-//! **An empty value** says that nobody leads yet. Only somebody who knows that may write it: the transaction that creates the table, a
-//! manifest, or an operator. A replica that finds no value does not know it.
+//! **An empty value** declares that there is no leader yet. Only a party that knows this may write it: the transaction
+//! that creates the table, a manifest, or an operator. A replica that finds no value at all cannot know it, because the
+//! value may have been deleted under a running leader.
 //!
-//! A dropped operation may still be carried out, in each of the ready registers.
+//! In all built-in registers, an operation whose future was dropped may still take effect.
 //!
 //! # Rotate credentials
 //!
-//! Put the address into a file, and set `ORDERS_REGISTER_FILE` in place of `ORDERS_REGISTER`, or call [`Opened::from_file`]. The file is
-//! read again for each new connection to Postgres, and for each request to an object store.
+//! Put the address in a file, and set `ORDERS_REGISTER_FILE` instead of `ORDERS_REGISTER`, or call
+//! [`Opened::from_file`]. The file is reread for each new connection to Postgres and for each request to an object
+//! store.
 //!
-//! - **Only credentials may change:** the user, the password, `sslcert` and `sslkey`, or the keys and tokens of an object store. Any
-//!   other change fails operations until it is undone, because replicas that used two registers would have two leaders.
+//! - **Only credentials may change:** the user, the password, `sslcert` and `sslkey`, or the keys and tokens of an
+//!   object store. Any other change makes operations fail until it is reverted, because replicas that used two
+//!   registers would have two leaders.
 //! - **While the file is missing or empty**, the last credentials stay in use.
-//! - **A changed Postgres user must find the same row**, so grant it the rights first. It never creates a row or a table. If the row is
-//!   deleted after such a change, restart the replicas.
+//! - **A new Postgres user must find the same row**, so grant its privileges first. The new user never creates a row or
+//!   a table. If the row is deleted after such a change, restart the replicas.
 //! - **For IAM tokens** and other short-lived Postgres passwords, pass an async callback to `Opened::with_password`.
-//! - **Renewed files** in `sslcert`, `sslkey`, `sslrootcert` and `AWS_CA_BUNDLE` are picked up without any setting.
+//! - **Renewed files** in `sslcert`, `sslkey`, `sslrootcert` and `AWS_CA_BUNDLE` are picked up automatically.
 //!
 //! A register never shares the application's connection pool, where slow queries could cost the leader its lease.
 //!
-//! Errors, log lines and `Debug` output never show a password. If a malformed address may have moved a part of one into the host or the
-//! database name, that part appears as `***`. Serialized settings do contain the address, so that they can be read again.
+//! Errors, log lines and `Debug` output never show a password. If a malformed address may have put part of a password
+//! into the host or the database name, that part appears as `***`. Serialized settings do contain the address, so that
+//! they can be loaded again.
 //!
 //! # Postgres
 //!
-//! All services of a database share the table `streamraft_registers`, with a row for each. The first replica creates the table, in the
-//! first schema of its `search_path` or in the one of `?schema=shop`. If its user may not do that, the error shows the statement for an
-//! administrator.
+//! All services in a database share the table `streamraft_registers`, with one row per service. The first replica
+//! creates the table, in the first schema of its `search_path` or in the schema given by `?schema=shop`. If its user
+//! lacks the privilege, the error shows the statement for an administrator to run.
 //!
-//! - **Connect to the primary.** A standby is refused. The standby that takes over after a failover must be a synchronous one. Each
-//!   write asks for `synchronous_commit`, whatever the server's default is. A commit that is cancelled while it waits for the standby
-//!   counts as failed, and its writer does not read it back until the standby has it.
-//! - **Exclude the table from migration tools** that drop unknown tables. If it is dropped anyway, a starting replica sees by their
-//!   connections that others still run, and waits for one lifetime. It cannot see them while they are disconnected, or once a transaction pooler has
-//!   closed the server connections that they used. It then leads at once, beside the old leader. To reset a service, delete its row.
-//! - **Only the leader and its up to three standbys keep a connection**, and a few more while operations hang. Other replicas close
-//!   theirs a second after each use. A successor that is no standby connects while the leader stops, so a login that takes more than
-//!   250 ms delays a planned handover. An open connection sends a TCP keepalive every 30 s (`keepalives_idle`). If the server has
-//!   closed it or a NAT has forgotten it, the next operation replaces it.
-//! - **The pooler `pgbouncer`** may stand in between, also with `pool_mode = transaction`, because each operation is one transaction.
-//! - **The password** can be in the address or in `PGPASSWORD`. Other variables and `~/.postgresql` are not read.
-//! - **The row holds the secrets** by which replicas admit each other. They are sent as parameters, so the server does not log them with
-//!   a failed statement. If it logs successful or slow statements, set `log_parameter_max_length = 0` for the role, and leave
-//!   `log_parameter_max_length_on_error` at 0.
-//! - **On Supabase**, create a private schema and name it: `?schema=streamraft`. The Data API can expose tables in `public`, and with
-//!   them those secrets.
-//! - **TLS** follows `sslmode` in the address, as in `psql`. Only `sslmode=verify-full` protects against somebody between the replica
-//!   and the database. `sslrootcert=/path/ca.pem` names the CA or a self-signed certificate. By default, the CAs of the system count.
-//!   `sslrootcert=system` means `verify-full`, unless `sslmode` is `disable`. `sslnegotiation=direct` needs Postgres 17.
-//!   `sslcert` and `sslkey` name a client's certificate. Unlike `psql`, a replica never tries again without TLS after a refusal.
-//! - **Options of other tools** for pools and time-outs are ignored, such as `pgbouncer` and `connection_limit`. `ssl=true` means
-//!   `sslmode=verify-full`.
+//! - **Connect to the primary.** A Postgres standby is rejected, and the one that is promoted in a failover must be
+//!   synchronous. Each write enables `synchronous_commit`, regardless of the server's default. A commit that is
+//!   cancelled while it waits for the synchronous standby counts as failed, and its writer does not read it back until
+//!   it has been replicated.
+//! - **Exclude the table from migration tools** that drop unknown tables. If the table is dropped anyway, a starting
+//!   replica detects the running ones by their connections and waits for one lifetime. It cannot detect them while they
+//!   are disconnected, or after a transaction pooler has closed the server connections that they used. It then becomes
+//!   the leader immediately, alongside the old one. To reset a service, delete its row.
+//! - **Only the leader and its standbys (at most three) keep a connection open**, plus a few more while operations
+//!   hang. Other replicas close theirs one second after each use. A successor that is not a standby connects while the
+//!   leader is stopping, so a login that takes more than 250 ms delays a planned handover. An open connection sends a
+//!   TCP keepalive every 30 s (`keepalives_idle`). If the server or a NAT has dropped the connection, the next
+//!   operation replaces it.
+//! - **`pgbouncer` is supported**, including `pool_mode = transaction`, because each operation is one transaction.
+//! - **The password** can be in the address or in `PGPASSWORD`. Other environment variables and `~/.postgresql` are not
+//!   read.
+//! - **The row holds the secrets** with which replicas authenticate each other. They are sent as bind parameters, so
+//!   the server does not log them with a failed statement. If the server logs successful or slow statements, set
+//!   `log_parameter_max_length = 0` for the role, and leave `log_parameter_max_length_on_error` at 0.
+//! - **On Supabase**, create a private schema and select it with `?schema=streamraft`, because the Data API can expose
+//!   tables in `public`, and with them those secrets.
+//! - **TLS** follows `sslmode` in the address, as in `psql`. Only `sslmode=verify-full` protects against a
+//!   man-in-the-middle attack. `sslrootcert=/path/ca.pem` specifies the CA or a self-signed certificate; by default,
+//!   the system's CAs are trusted. `sslrootcert=system` implies `verify-full`, unless `sslmode` is `disable`.
+//!   `sslnegotiation=direct` requires Postgres 17. `sslcert` and `sslkey` specify a client certificate. Unlike `psql`,
+//!   a replica never retries without TLS after it was rejected.
+//! - **Pool and timeout options of other tools**, such as `pgbouncer` and `connection_limit`, are ignored. `ssl=true`
+//!   means `sslmode=verify-full`.
 //!
 //! ## Hosts and forms of the address
 //!
@@ -88,31 +101,36 @@
 //! | `postgres://orders@db/orders?port=5433&hostaddr=10.0.0.5` | as in `psql`: connects to `10.0.0.5:5433`, and TLS verifies the name `db` |
 //! | `host=db dbname=orders user=orders` | libpq's keywords |
 //! | `jdbc:postgresql://db/orders?user=orders`, `postgresql+asyncpg://orders@db/orders` | the same as `postgres://` |
-//! | `postgres://orders@h1/orders?host=h2` | `h1`, and `h2` only if `h1` refuses. `psql` would use `h2`, so the log warns |
+//! | `postgres://orders@h1/orders?host=h2` | `h1`, and `h2` only if `h1` refuses. `psql` would use `h2`, so a warning is logged |
 //!
-//! Hosts, and the IP addresses of each name, are tried 250 ms apart, beginning with the one that worked last. While one is silent, those
-//! that have refused are retried twice a second, so a promoted standby is found at once. `connect_timeout` limits each attempt, in
-//! seconds. Its default is 6 s if there are several candidates. An operation takes at most 10 s.
+//! Connection attempts to the hosts, and to the IP addresses of each name, start 250 ms apart, beginning with the one
+//! that last worked. While one attempt hangs, the servers that refused are retried twice a second, so a promoted
+//! standby is found quickly. `connect_timeout` limits each attempt, in seconds, and defaults to 6 s if there are
+//! several candidates. An operation takes at most 10 s.
 //!
 //! ## Several schemas or roles
 //!
-//! A name means one service in the whole database. Each operation looks for its row in all schemas, whatever the `search_path` is.
+//! A service name is unique in the whole database: each operation looks for the service's row in all schemas,
+//! regardless of `search_path`.
 //!
-//! - **If several tables have a row for the service**, its operations fail. The error names the tables and the cure. So give staging
-//!   and production different names or databases, and give a copy of the table another name.
-//! - **Services with a role and a schema of their own** each get a table. Its owner lists the services in a comment on the column
-//!   `name`, which every role can read. A replica stops if a table that it may not read lists its service.
-//! - **A table has no such list** until a replica has used it as its owner. A replica that may not read it creates no table then. If
-//!   it has one, it logs a warning, and stops while replicas of its service hold an advisory lock for the other table. That lock ends
-//!   with their connections, so two can still lead after a disconnect. Give all replicas of a service one role.
-//! - **An exclusive lock on any of these tables** blocks all replicas that may read it.
-//! - **Trust every role that may create tables** in the database, because replicas look into its tables of that name. Do not connect
-//!   as a superuser.
+//! - **If several tables have a row for the service**, its operations fail, and the error names the tables and the fix.
+//!   Give staging and production different names or databases, and give any copy of the table a different name.
+//! - **Services that have their own role and schema** each get their own table. The table's owner lists its services in
+//!   a comment on the column `name`, which every role can read. A replica stops if a table that it cannot read lists
+//!   its service.
+//! - **A table lacks that list** until a replica has used the table as its owner. A replica that cannot read such a
+//!   table does not create its own. If the replica already has a table, it logs a warning, and stops while replicas of
+//!   its service hold an advisory lock for the other table. That lock is released when their connections close, so
+//!   there can still be two leaders after a disconnect. Use one role for all replicas of a service.
+//! - **An exclusive lock on any of these tables** blocks all replicas that can read that table.
+//! - **You must trust every role that can create tables** in the database, because replicas query any table with that
+//!   name. Do not connect as a superuser.
 //!
 //! # S3, Azure and Google Cloud
 //!
-//! Credentials and settings come from the variables that the tools of each cloud use, or from the identity of the machine. An address
-//! can also hold settings: `s3://bucket/orders?region=eu-central-1&endpoint=http://minio:9000`. An empty variable counts as not set.
+//! Credentials and settings come from the environment variables that each cloud's own tools use, or from the machine's
+//! identity. The address can also contain settings:
+//! `s3://bucket/orders?region=eu-central-1&endpoint=http://minio:9000`. An empty variable counts as unset.
 //!
 //! | cloud | usual variables |
 //! |---|---|
@@ -120,48 +138,56 @@
 //! | Azure | `AZURE_STORAGE_CONNECTION_STRING`, or `AZURE_STORAGE_ACCOUNT` with `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN` |
 //! | Google Cloud | `GOOGLE_APPLICATION_CREDENTIALS` |
 //!
-//! - **Rights.** The replicas read and write the object. In S3 they also need `s3:ListBucket`. Without it, S3 does not tell whether the
-//!   object exists.
-//! - **An endpoint** begins with `http://` or `https://`. `AWS_ENDPOINT_URL_S3` overrides every other endpoint, even one in the address.
-//! - **Azure's account** can also be in `account_name` in the address, or in `AZURE_STORAGE_ACCOUNT_NAME`. Both take precedence. A
-//!   connection string then adds only its credentials, and only for the same account.
-//! - **TLS** trusts the CAs of the system, or those in `SSL_CERT_FILE`. For S3, `AWS_CA_BUNDLE` adds more.
-//!   `allow_invalid_certificates=true` turns the check off, so anybody on the network can pose as the store.
-//! - **The client** follows `timeout` (10 s by default), `connect_timeout`, `read_timeout`, `pool_idle_timeout`, `pool_max_idle_per_host`,
-//!   `proxy_url`, `proxy_excludes`, `proxy_ca_certificate`, `disable_system_certificates` and `user_agent`. It logs a warning for an
-//!   option that it cannot follow, such as those for HTTP/2.
-//! - **A name with several IP addresses** is tried like those of Postgres, until one accepts a TCP connection.
-//! - **Use a bucket without versioning**, or expire old versions by a lifecycle rule. The leader's renewals create 8,640 versions a day,
-//!   and some `MinIO` releases refuse writes once an object has 10,000.
-//! - **Cloudflare R2** allows one write per second to an object. A replica retries a refused write, so starts and failovers take longer.
-//! - **Other stores that speak S3** must support conditional writes. [`check`] shows whether one does.
-//! - **In `MinIO`, do not delete the object while replicas run.** Its release of January 2025 ignores the version if there is no
-//!   object. So a replica without a lease reads before it writes. A deletion while an outdated write is on its way can still cause
-//!   two leaders.
-//! - **Azurite**, the emulator of Azure, serves only for tests. A crash loses its writes of the last seconds.
-//! - **Write no value twice.** The version in S3 is a digest of the value. The values of this crate all differ.
+//! - **Permissions.** The replicas read and write the object. In S3 they also need `s3:ListBucket`, without which S3
+//!   does not reveal whether the object exists.
+//! - **An endpoint** starts with `http://` or `https://`. `AWS_ENDPOINT_URL_S3` overrides every other endpoint, even
+//!   one in the address.
+//! - **The Azure account** can also be set by `account_name` in the address or by `AZURE_STORAGE_ACCOUNT_NAME`, both of
+//!   which take precedence. A connection string then contributes only its credentials, and only if it is for the same
+//!   account.
+//! - **TLS** trusts the system's CAs, or those in `SSL_CERT_FILE`. For S3, `AWS_CA_BUNDLE` adds more.
+//!   `allow_invalid_certificates=true` disables verification, which lets anyone on the network impersonate the store.
+//! - **The HTTP client** honors `timeout` (10 s by default), `connect_timeout`, `read_timeout`, `pool_idle_timeout`,
+//!   `pool_max_idle_per_host`, `proxy_url`, `proxy_excludes`, `proxy_ca_certificate`, `disable_system_certificates` and
+//!   `user_agent`. It logs a warning for an unsupported option, such as those for HTTP/2.
+//! - **If a host name has several IP addresses**, they are tried as for Postgres, until one accepts a TCP connection.
+//! - **Use a bucket without versioning**, or expire old versions with a lifecycle rule. The leader's renewals create
+//!   8,640 versions a day, and some `MinIO` releases reject writes once an object has 10,000 versions.
+//! - **Cloudflare R2** allows one write per second to an object. A replica retries a throttled write, so startup and
+//!   failover take longer.
+//! - **Other S3-compatible stores** must support conditional writes. [`check`] tests whether a store does.
+//! - **In `MinIO`, do not delete the object while replicas are running.** Its January 2025 release ignores the version
+//!   condition if the object does not exist, so a replica without a lease reads before it writes. A deletion while an
+//!   outdated write is in flight can still result in two leaders.
+//! - **Azurite**, the Azure emulator, is suitable only for tests, because a crash loses the last few seconds of writes.
+//! - **Never write the same value twice**, because the version in S3 is a digest of the value. This crate never repeats
+//!   a value.
 //!
 //! # Kubernetes
 //!
-//! The value is in the annotation `streamraft/value` of a Lease. `kubectl get lease orders` shows the leader.
+//! The value is stored in the `streamraft/value` annotation of a Lease. `kubectl get lease orders` shows the leader.
 //!
-//! - **Rights.** The service account needs `get`, `create` and `update` on `leases` in the group `coordination.k8s.io`.
-//! - **A Lease from a manifest**, without that annotation and without a holder, is an empty value. After the Lease was deleted, do not apply
-//!   the manifest again while replicas run.
-//! - **Programs with client-go** can [share the Lease](crate::guide::migration#from-a-kubernetes-lease) with replicas. A witness needs its own.
-//! - **The token and `ca.crt`** are read for each request, so both can change while a replica runs.
-//! - **`Retry-After`** of an overloaded API server is followed for up to 5 s, so that the leader can try again before its lease ends.
-//! - **Outside a cluster**, run `kubectl proxy`, and write `kubernetes://127.0.0.1:8001/namespace/orders`.
+//! - **Permissions.** The service account needs `get`, `create` and `update` on `leases` in the group
+//!   `coordination.k8s.io`.
+//! - **A Lease created from a manifest**, without that annotation and without a holder, counts as an empty value. If
+//!   the Lease has been deleted, do not reapply the manifest while replicas are running.
+//! - **Programs that use client-go** can [share the Lease](crate::guide::migration#from-a-kubernetes-lease) with replicas.
+//!   A witness needs its own Lease.
+//! - **The token and `ca.crt`** are reread for each request, so both can be rotated while a replica runs.
+//! - **`Retry-After`** from an overloaded API server is honored for up to 5 s, so that the leader can retry before its
+//!   lease expires.
+//! - **Outside a cluster**, run `kubectl proxy` and use the address `kubernetes://127.0.0.1:8001/namespace/orders`.
 //!
 //! # A file
 //!
-//! It ends with its machine, so it only serves to try something out. Its folder must exist. `<file>.lock` appears beside it, and
-//! during a write the folder `<file>.tmps`.
+//! A file does not survive the loss of its machine, so use it only for trying the crate. Its directory must exist. The
+//! register creates `<file>.lock` next to the file and, during a write, the directory `<file>.tmps`.
 //!
-//! A path that begins with `/` or `.` needs no `file:`. If the path names a folder, the file is inside it and has the name of the service.
+//! A path that starts with `/` or `.` needs no `file:` prefix. If the path is a directory, the file is created inside
+//! it and named after the service.
 //!
-//! A replica that is frozen or killed during a write does not block the others. The exception is a replica of version 0.1.1: it
-//! waits for a frozen writer, and blocks all writers if it is frozen itself.
+//! A replica that is paused or killed during a write does not block the others. Replicas of version 0.1.1 are the
+//! exception: they wait for a paused writer, and block all writers while they are paused themselves.
 
 mod address;
 mod check;
@@ -199,24 +225,24 @@ pub use check::check;
 use crate::clock::seed;
 use crate::error::debug_as_display;
 
-/// A small value that several processes share, and that changes only by compare-and-swap.
+/// A small value that several processes share and that changes only by compare-and-swap.
 ///
-/// Two rules must hold, or two nodes can lead at once:
-/// - **A confirmed write is never lost.** So never use an asynchronous standby or a read replica. After you have restored a
-///   backup, delete the value: a deleted value is safe, an old one is not.
-/// - **A read returns the newest confirmed write.**
+/// An implementation must uphold two rules, or two nodes can lead at the same time:
+/// - **An acknowledged write is never lost.** Never use an asynchronous standby or a read replica. After restoring a
+///   backup, delete the value, because a deleted value is safe but an outdated one is not.
+/// - **A read returns the latest acknowledged write.**
 ///
-/// Operations can run at the same time, and can be dropped at any point.
+/// Operations may run concurrently, and their futures may be dropped at any point.
 pub trait Register: Send + Sync + 'static {
-    /// The error of a failed operation. The operation may still have been carried out.
+    /// The error of a failed operation. A failed operation may still have taken effect.
     type Error: Into<Box<dyn Error + Send + Sync>>;
 
-    /// Reads the value and its version. `None`: there is no value.
+    /// Reads the value and its version, or returns `None` if there is no value.
     fn read(&self) -> impl Future<Output = Result<Option<Versioned>, Self::Error>> + Send;
 
     /// Writes `value` if the register still has the version `before`. If `before` is `None`, writes only if there is no value.
     ///
-    /// Returns the new version. Returns `None`, and writes nothing, if the register has another version.
+    /// Returns the new version, or `None` without writing if the register has a different version.
     fn swap(
         &self,
         before: Option<String>,
@@ -228,9 +254,9 @@ pub trait Register: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "registers create it")]
 pub struct Versioned {
-    /// The version must change with every write and never repeat, even if the value was deleted in between. A digest of the value
-    /// is enough, because no value is written twice. A counter that starts again after a deletion is unsafe: two nodes could lead
-    /// at once.
+    /// The version, which must change with every write and never repeat, even after the value was deleted. A digest of
+    /// the value is sufficient, because no value is written twice. A counter that restarts after a deletion is unsafe,
+    /// because it could let two nodes lead at the same time.
     pub version: String,
     /// The value, as it was written.
     pub value: Vec<u8>,
@@ -255,10 +281,10 @@ impl Others {
     }
 }
 
-/// A ready register that could not be opened, or an operation that failed. The text is one line that names the register, the cause
-/// and the cure. It never holds a password.
+/// An error from opening a built-in register or from one of its operations. The message is a single line that names the
+/// register, the cause and the fix, and it never contains a password.
 ///
-/// A failed write may still have been carried out.
+/// A failed write may still have taken effect.
 pub struct RegisterError {
     /// The words before `detail`. A log line that has already named the register leaves them out.
     subject: &'static str,

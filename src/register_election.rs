@@ -1,9 +1,12 @@
 //! Leader election through a compare-and-swap register. Replicas need no peer list, stable identity or disk.
 //!
-//! All that they share is a [`Register`](crate::Register): one small value that names the leader and the standbys that may take over.
-//! The replicas find each other through it, and then exchange heartbeats directly. This module is the protocol, without a clock, I/O
-//! or randomness. [`RegisterNode`](crate::RegisterNode) polls it, and [`Replica`](crate::Replica) runs it for a service.
-//! [The contributor's page](crate::guide::contributing::register_election) explains the protocol, and why two leases never overlap.
+//! The replicas share only a [`Register`](crate::Register): one small value that names the leader and the standbys that
+//! may take over. They discover each other through the register, and then exchange heartbeats directly.
+//!
+//! This module contains the protocol as a state machine without a clock, I/O or randomness.
+//! [`RegisterNode`](crate::RegisterNode) drives it, and [`Replica`](crate::Replica) runs it for a service.
+//! [The contributor's page](crate::guide::contributing::register_election) explains the protocol and why two leases
+//! never overlap.
 
 mod adaptive_lease;
 mod admission;
@@ -44,58 +47,60 @@ pub use shares::{Assignment, AssignmentAck};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Message<I> {
-    /// From the leader to all others.
+    /// A heartbeat, which the leader sends to all other replicas.
     Heartbeat {
-        /// Counts the leader's heartbeats.
+        /// The sequence number of the heartbeat.
         round: u64,
-        /// The value of the register and its version. The promise in it is that of this heartbeat.
+        /// The register's value and version. The promise in the record is the one that this heartbeat asks for.
         entry: Arc<VersionedRecord<I>>,
-        /// The leader has released its lease, and the receiver may take over.
+        /// Whether the leader has released its lease, so that the receiver may take over.
         is_over: bool,
     },
-    /// The receiver of a heartbeat promises not to take over for a while.
+    /// Acknowledges a heartbeat. The sender promises not to take over for a while.
     Answer {
         /// The round of the heartbeat.
         round: u64,
-        /// How well the sender could lead.
+        /// How suitable the sender is as a leader.
         standing: Standing,
     },
     /// Asks a leader for heartbeats.
     Hello,
-    /// From the leader: the assignment of shares to the receiver.
+    /// The leader's assignment of shares to the receiver.
     Order(Box<Assignment>),
-    /// Acknowledges an assignment: which shares the sender owns.
+    /// Acknowledges an assignment, and lists the shares that the sender owns.
     Report(Box<AssignmentAck>),
-    /// In place of a message: the transport reports that the process of the sender has certainly exited. If that is wrong, two
-    /// replicas can lead at once.
+    /// A report from the transport, never sent by a peer, that the peer's process has certainly exited. A false report
+    /// can cause two replicas to lead at the same time.
     Ended,
-    /// A kind that only a newer release knows.
+    /// A kind of message that only a newer release understands.
     Unknown,
-    /// From a leader that hands over: its successor, so that the followers find the next leader without reading the register.
+    /// Names the successor of a leader that is handing over, so that the followers find the next leader without reading
+    /// the register.
     Heir(Arc<I>),
-    /// To the leader: the [machine](Election::set_machine) on which the sender runs.
+    /// Tells the leader on which [machine](Election::set_machine) the sender runs.
     Machine(u64),
-    /// From a new replica that has read the record with this token and number: asks the leader to write a newer one. Reading that
-    /// one shows that both use the same register.
+    /// Asks the leader to write a record newer than the one with this token and number, which a new replica has read.
+    /// When the replica reads the newer record, it knows that both use the same register.
     RequestWrite(u64, u64),
-    /// From a leader that cannot reach the register: asks a standby to show that it can write.
+    /// Asks a standby to prove that it can write. Sent by a leader that cannot reach the register.
     CheckRegister,
     /// Answers [`CheckRegister`](Self::CheckRegister) with the round of heartbeats in which the sender's last write succeeded.
     RegisterChecked(Option<u64>),
 }
 
-/// How well a replica can lead.
+/// How suitable a replica is as a leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[expect(clippy::exhaustive_structs, reason = "a part of a message")]
 pub struct Standing {
-    /// It is stopping or may never lead, so it must not become a standby.
+    /// Whether the replica is stopping or may never lead, and so must not become a standby.
     pub is_leaving: bool,
-    /// Whether it can do the work.
+    /// Whether the replica is healthy enough to do the work.
     pub is_fit: bool,
-    /// Higher ones are preferred.
+    /// The replica's priority. Higher values are preferred.
     pub priority: u64,
-    /// How long it has run, in milliseconds. A deployment stops the oldest replicas first, so the youngest is preferred.
+    /// The replica's uptime in milliseconds. The youngest replica is preferred, because a deployment stops the oldest
+    /// ones first.
     pub age: u64,
 }
 
@@ -147,7 +152,7 @@ impl<I> Message<I> {
 pub enum Action<I> {
     /// Read the value.
     Read,
-    /// Write the record if the register still has this version. `None`: if it holds no value.
+    /// Write the record if the register still has this version or, for `None`, if the register holds no value.
     Swap(Option<Arc<str>>, Record<I>),
 }
 
@@ -159,46 +164,49 @@ pub enum Outcome<I> {
     Read(Option<Arc<VersionedRecord<I>>>),
     /// The record was written, and this is its version.
     Swapped(Arc<str>),
-    /// The register has another version, and nothing was written.
+    /// The register has a different version, so nothing was written.
     Conflict,
-    /// It is not known whether the operation took effect. Every error and every time-out is of this kind.
+    /// The operation may or may not have taken effect. Report every error and timeout as this outcome.
     Unknown,
 }
 
-/// An input of an [`Election`].
+/// An input to an [`Election`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Input<I> {
-    /// A message from another replica. The transport must make sure that nobody else can use its id.
+    /// A message from another replica. The transport must ensure that the sender's id cannot be forged.
     Message(I, Message<I>),
-    /// The operation with this number has ended.
+    /// The operation with this number has completed.
     Done(u64, Outcome<I>),
-    /// Whether this replica can do the work.
+    /// Whether this replica is healthy enough to do the work.
     SetFit(bool),
-    /// Whether the leader's own job can work here. If not, another replica is preferred as leader, but this one keeps its shares.
+    /// Whether the leader's job can run on this replica. If not, another replica is preferred as leader, but this one
+    /// keeps its shares.
     SetJobFit(bool),
     /// Replicas with a higher priority are preferred as leader.
     SetPriority(u64),
     /// Hand over to another replica.
     Resign,
-    /// Hand over, and exit. The second time, without waiting for the work.
+    /// Hand over and stop. A second `Stop` skips waiting for the work.
     Stop,
     /// The work of a leader that is [draining](Election::is_draining) has finished.
     WorkDone,
-    /// The work on these shares has ended, each under this token. If it should go on, it needs another token.
+    /// The work on these shares has finished, each under the given token. To continue, the work needs a new token.
     SharesDone(Vec<(u32, u64)>),
-    /// The work on these shares must finish now, because it needs another token.
+    /// The work on these shares must finish now, because it needs a new token.
     FinishShares(Vec<u32>),
-    /// The shares whose work keeps failing on this replica. Another one gets them, if there is any.
+    /// The shares whose work keeps failing on this replica. They move to another replica, if there is one.
     SetUnfitShares(Vec<u32>),
-    /// Another thread has read the clock and has seen the lease end.
+    /// Another thread has read the clock and observed that the lease has expired.
     LeaseSeenToEnd,
     /// A message from an unauthenticated sender. It is ignored.
     #[doc(hidden)]
     Guest(I, Message<I>),
-    /// Raises a watermark: the register should hold at least this number under this name. This replica writes it as soon as it leads, and
-    /// [`Election::watermark`] shows it. With 0, the watermark is only watched. Ignored for a name that
-    /// [a schedule](crate::guide::schedules) cannot have, and beyond 100 names.
+    /// Raises a watermark: the register should store at least this number under this name.
+    ///
+    /// This replica writes the number as soon as it is the leader, and [`Election::watermark`] returns it. A value of 0
+    /// only watches the watermark. The input is ignored if the name is not valid for
+    /// [a schedule](crate::guide::schedules), or if there are already 100 names.
     RaiseMark(String, u64),
 }
 
@@ -208,6 +216,7 @@ pub enum Input<I> {
 pub enum Output<I> {
     /// Send a message.
     Send(I, Message<I>),
-    /// Carry out an operation on the register, and report it under this number. Only the newest one counts.
+    /// Perform an operation on the register, and report its outcome under this number. Only the newest operation
+    /// matters.
     Operate(u64, Action<I>),
 }

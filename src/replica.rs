@@ -1,4 +1,4 @@
-//! One replica of a service, which elects its leader through a register, or among a static peer list.
+//! A replica of a service, which elects its leader through a register or among a static list of peers.
 //!
 //! ```text
 //!   Replica ──▶ Service ──▶ PeersBackend:     TinyRaft, vote file, witness, mesh
@@ -50,7 +50,7 @@ pub use register::{RegisterMessage, RegisterNode};
 pub use schedule::Schedule;
 pub use shares::Shares;
 
-/// One replica of a service in which exactly one replica does the job.
+/// One replica of a service in which at most one replica runs the job at a time.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -69,19 +69,21 @@ pub use shares::Shares;
 /// # async fn send_invoices(_: Token) {}
 /// ```
 ///
-/// - **Settings** come from the environment, or from a [`ReplicaConfig`]. They choose how the replicas elect their leader:
-///   - **With a register**, such as a Kubernetes Lease or a row in Postgres, there may be up to 1,000 replicas, with any names and
-///     without a disk. They find each other through the register.
-///   - **With a static peer list**, the replicas vote among themselves. Each keeps its vote in a directory, and needs nothing else. To
-///     add, remove or replace a replica, edit the list and restart the replicas one after the other.
-/// - **Deployments.** A stopping replica lets its job finish, hands over to another one, and then exits.
-/// - **Metrics** go to the `metrics` facade with the feature `metrics`.
-/// - **Health.** A [handle](Self::handle) says whether the replica is alive and where the leader is, and takes the result of a health
-///   check.
+/// - **Settings** come from environment variables or from a [`ReplicaConfig`]. They select one of two kinds of
+///   election:
+///   - **With a register**, a compare-and-swap value such as a Kubernetes Lease or a row in Postgres, there can be up
+///     to 1,000 replicas. They need neither stable names nor a disk, and they discover each other through the register.
+///   - **With a static peer list**, the replicas vote among themselves and need no external service. Each replica
+///     persists its vote in a directory. To add, remove or replace a replica, edit the list and do a rolling restart.
+/// - **Deployments.** A replica that is shutting down lets its job finish, hands over to another replica, and then
+///   exits.
+/// - **Metrics** are reported to the `metrics` facade if the `metrics` feature is enabled.
+/// - **Health.** A [handle](Self::handle) reports whether the replica is alive and where the leader is, and accepts the
+///   result of your health check.
 ///
-/// A replica spawns no task, but the HTTP client for Kubernetes and object stores does.
-/// As a [`Stream`] a replica gives the states of its node, and as a [`Sink`] it takes [`Command`]s.
-/// [`run`](Self::run) polls it for you. Dropping it stops the node, and a leader hands over.
+/// A replica spawns no tasks, although the HTTP client for Kubernetes and object stores does. It is a [`Stream`] of its
+/// node's states and a [`Sink`] of [`Command`]s, and [`run`](Self::run) polls it for you. Dropping a replica stops the
+/// node; if the node is the leader, it hands over.
 ///
 #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica.md"))]
 #[derive(Debug)]
@@ -89,18 +91,23 @@ pub use shares::Shares;
 pub struct Replica(Box<Service>);
 
 impl Replica {
-    /// Creates a replica from environment variables. Their names begin with `prefix`; see [`ReplicaConfig::from_env`].
+    /// Creates a replica from the environment variables whose names start with `prefix`. See
+    /// [`ReplicaConfig::from_env`].
     ///
     /// # Errors
-    /// A variable is missing or wrong, the directory or its vote file cannot be used, or the replica cannot listen.
+    /// Fails if a variable is missing or invalid, if the data directory or its vote file is unusable, or if the
+    /// listener cannot be bound.
     pub fn from_env(prefix: &str) -> Result<Self, ReplicaError> {
         Self::new(ReplicaConfig::from_env(prefix)?)
     }
 
-    /// Creates a replica with these settings. Blocks while it reads the vote file and binds the listener. Needs no runtime.
+    /// Creates a replica with the given settings.
+    ///
+    /// This function blocks while it reads the vote file and binds the listener. It does not need a runtime.
     ///
     /// # Errors
-    /// A setting is wrong, the directory or its vote file cannot be used, or the replica cannot listen.
+    /// Fails if a setting is invalid, if the data directory or its vote file is unusable, or if the listener cannot be
+    /// bound.
     pub fn new(config: ReplicaConfig) -> Result<Self, ReplicaError> {
         let config = config.tidied();
         let register = service::span(config.service_name()).in_scope(|| config.open_register());
@@ -111,7 +118,7 @@ impl Replica {
         Ok(Self(RegisterBackend::open(&config, register, is_trial)?))
     }
 
-    /// Creates a replica with a custom register. Every replica of the service needs the same one.
+    /// Creates a replica with a custom register. All replicas of the service must use the same register.
     ///
     /// ```
     /// use streamraft::{Register, Replica, ReplicaConfig, ReplicaError};
@@ -122,12 +129,14 @@ impl Replica {
     /// }
     /// ```
     ///
-    /// Set [`address`](ReplicaConfig::address) unless the other replicas reach this one at the address of its default route.
+    /// Set [`address`](ReplicaConfig::address) unless the other replicas can reach this one at the address of its
+    /// default route.
     ///
-    /// If the register accepts a write that it must refuse, the log says so, and the replica never leads.
+    /// If the register accepts a write that it should have rejected, the replica logs an error and never becomes the
+    /// leader.
     ///
     /// # Errors
-    /// A setting is wrong, or the replica cannot listen.
+    /// Fails if a setting is invalid or the listener cannot be bound.
     pub fn with_register<R: Register>(
         config: &ReplicaConfig,
         register: R,
@@ -136,8 +145,9 @@ impl Replica {
         Ok(Self(RegisterBackend::open(config, register, false)?))
     }
 
-    /// Creates a replica with a static peer list, and lets you change the [`Config`] of its election. `tune` gets that `Config` with all
-    /// settings of the replica, and returns the changed one.
+    /// Creates a replica with a static peer list and a customized election [`Config`].
+    ///
+    /// `tune` receives the `Config` that results from the replica's settings, and returns the one to use.
     ///
     /// ```no_run
     /// use std::time::Duration;
@@ -149,7 +159,8 @@ impl Replica {
     /// ```
     ///
     /// # Errors
-    /// A setting is wrong or names a register, the directory or its vote file cannot be used, or the replica cannot listen.
+    /// Fails if a setting is invalid or names a register, if the data directory or its vote file is unusable, or if the
+    /// listener cannot be bound.
     pub fn tuned(
         config: ReplicaConfig,
         tune: impl FnOnce(Config) -> Config,
@@ -157,14 +168,15 @@ impl Replica {
         Ok(Self(PeersBackend::open(config, tune)?))
     }
 
-    /// Creates one of two replicas in a static peer list, with a [witness](crate::Witnessed) as the third vote. Either replica can then
-    /// continue without the other.
+    /// Creates one of two replicas in a static peer list, with a [witness](crate::Witnessed) as the third voter, so
+    /// that either replica can continue without the other.
     ///
-    /// Give both replicas the same register. Use `tune` to set a [`lease_duration`](Config::lease_duration) of at least four times the
-    /// register's slowest answer; see [`tuned`](Self::tuned).
+    /// Give both replicas the same register. Use `tune` to set a [`lease_duration`](Config::lease_duration) of at least
+    /// four times the register's worst-case latency. See [`tuned`](Self::tuned).
     ///
     /// # Errors
-    /// A setting is wrong or names a register, the directory or its vote file cannot be used, or the replica cannot listen.
+    /// Fails if a setting is invalid or names a register, if the data directory or its vote file is unusable, or if the
+    /// listener cannot be bound.
     pub fn with_witness<R: Register>(
         config: ReplicaConfig,
         register: R,
@@ -174,12 +186,14 @@ impl Replica {
         Ok(Self(service))
     }
 
-    /// A view of this replica's leadership. [`each`](Leadership::each) runs your job in every leadership.
+    /// Returns a view of this replica's leadership. Call [`each`](Leadership::each) on it to run your job whenever this
+    /// replica is the leader.
     pub fn leadership(&self) -> Leadership {
         self.0.leadership.clone()
     }
 
-    /// Divides the work of the service into this many shares, for all replicas to do their part. Each share has one owner at a time.
+    /// Divides the work of the service into `count` shares, which the leader assigns to the replicas. Each share has at
+    /// most one owner at a time.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -196,24 +210,26 @@ impl Replica {
     /// # async fn consume(_: u32, _: Token) {}
     /// ```
     ///
-    /// [The guide](crate::guide::shares) says when shares move, and how to change their number.
+    /// [The guide](crate::guide::shares) explains when shares move and how to change their number.
     ///
     /// # Errors
-    /// There is no register, the number is 0 or above 10,000, or the replica has been polled already.
+    /// Fails if the replica has no register, if `count` is 0 or above 10,000, or if the replica has already been
+    /// polled.
     pub fn shares(&mut self, count: u32) -> Result<Shares, ReplicaError> {
         let backend = self.register_backend("shares", "divide their work")?;
         let shares = backend.node.get_mut().shares(count)?;
         Ok(backend.shares.insert(shares).clone())
     }
 
-    /// Creates a schedule: work that the leader runs at given times. The register remembers the last one under `name`.
+    /// Creates a schedule, which runs work on the leader at given times. The register stores the time of the last run
+    /// under `name`.
     ///
-    /// `calendar` returns the next time after the given one, or `None` at its end. [The guide](crate::guide::schedules) has an example,
-    /// and says what is promised.
+    /// `calendar` returns the first scheduled time after its argument, or `None` if there is none.
+    /// [The guide](crate::guide::schedules) has an example and describes the guarantees.
     ///
     /// # Errors
-    /// There is no register, or this replica has 100 schedules or one of this name. A name has 1 to 40 ASCII characters, without
-    /// spaces, `=`, `"` and `\`.
+    /// Fails if the replica has no register, already has 100 schedules or one with this name, or if the name is
+    /// invalid. A name consists of 1 to 40 ASCII characters other than spaces, `=`, `"` and `\`.
     pub fn schedule(
         &mut self,
         name: &str,
@@ -231,7 +247,7 @@ impl Replica {
     ) -> Result<&mut RegisterBackend, ReplicaError> {
         self.0.backend.as_register().ok_or_else(|| {
             let problem = format!(
-                "replicas with a list of peers cannot {task}: set a register instead of the list"
+                "replicas with a static peer list cannot {task}: set a register instead of the peer list"
             );
             invalid_setting(name.to_owned(), problem)
         })
@@ -243,7 +259,7 @@ impl Replica {
         self.0.handle()
     }
 
-    /// The last state of the node.
+    /// Returns the latest state of the node.
     #[must_use]
     pub fn state(&self) -> &NodeState {
         self.0.backend.state()
@@ -261,19 +277,19 @@ impl Stream for Replica {
 impl Sink<Command> for Replica {
     type Error = Error;
 
-    /// Always ready.
+    /// The sink is always ready.
     ///
     /// # Errors
-    /// [`Error::Stopped`] after the node was stopped, or its vote could not be saved.
+    /// Returns [`Error::Stopped`] if the node has stopped or its vote could not be saved.
     fn poll_ready(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         self.0.backend.poll_ready(cx)
     }
 
-    /// Hands the command to the node, which acts on it at once.
+    /// Passes the command to the node, which acts on it immediately.
     ///
     /// # Errors
-    /// A command that cannot be carried out, or any command after the node was stopped. Nothing has changed. With a register, a
-    /// command that names other replicas is [`Error::NoList`].
+    /// Fails without any effect if the command cannot be carried out or the node has stopped. With a register, a
+    /// command that names other replicas fails with [`Error::NoList`].
     fn start_send(mut self: Pin<&mut Self>, command: Command) -> Result<(), Error> {
         self.0.backend.start_send(command)
     }
@@ -282,8 +298,8 @@ impl Sink<Command> for Replica {
         Poll::Ready(Ok(()))
     }
 
-    /// Stops the replica. A leader's job can finish, and another replica takes over. This method is ready at once, so keep
-    /// polling the stream until it ends.
+    /// Starts a graceful shutdown: a leader lets its job finish and hands over to another replica. This method
+    /// completes immediately, so keep polling the stream until it ends.
     fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         self.0.backend.stop();
         Poll::Ready(Ok(()))

@@ -29,7 +29,8 @@ const STEP: Duration = Duration::from_millis(10);
 /// Tokens are as large as those of shares, so a test notices a receiver that rounds them.
 static NEXT_TOKEN: AtomicU64 = AtomicU64::new(1 << 60);
 
-/// A leadership that your test grants, ends and revokes. It needs no node and no socket, so it runs on tokio's paused clock.
+/// A leadership that your test grants, hands over and revokes. It needs no node or socket, so it works with tokio's
+/// paused clock.
 ///
 /// ```
 /// use std::time::Duration;
@@ -53,10 +54,11 @@ static NEXT_TOKEN: AtomicU64 = AtomicU64::new(1 << 60);
 /// # }
 /// ```
 ///
-/// Work that fails is tried again with a new token, as on a replica that is alone. Each token is greater than all earlier ones in the
-/// process, so two values can stand for two replicas.
+/// Failed work is retried with a new token, as it would be on a lone replica. Each token is higher than all earlier
+/// ones in the process, so two values of this type can represent two replicas.
 ///
-/// A paused clock stands still during [blocking work](crate::Term::spawn_blocking). Use the real clock if that work waits for your test.
+/// A paused clock does not advance during [blocking work](crate::Term::spawn_blocking). Use the real clock if that work
+/// waits for your test.
 #[derive(Debug)]
 pub struct ManualLeadership(Arc<Control>);
 
@@ -81,19 +83,19 @@ impl ManualLeadership {
         Self(control)
     }
 
-    /// The view for the job under test.
+    /// Returns the view to pass to the job under test.
     pub fn leadership(&self) -> Leadership {
         self.0.publisher.view()
     }
 
-    /// Begins a leadership with a new token, and revokes the one before. The job begins when it is polled next.
+    /// Starts a leadership with a new token, revoking any previous one. The job starts when it is next polled.
     pub fn grant(&self) -> Token {
         self.0.is_leaving.store(false, Ordering::Relaxed);
         self.0.grant()
     }
 
-    /// Tells the work to finish, as in a deployment, and ends the leadership when it has. Returns `false` if the work took longer than
-    /// `drain_timeout`, and was cut off.
+    /// Asks the work to finish, as a deployment would, and then ends the leadership. Returns `false` if the work took
+    /// longer than `drain_timeout` and was cancelled.
     pub async fn hand_over(&self, drain_timeout: Duration) -> bool {
         self.0.is_leaving.store(true, Ordering::Relaxed);
         let has_finished = self.0.drain(drain_timeout).await;
@@ -101,7 +103,7 @@ impl ManualLeadership {
         has_finished
     }
 
-    /// Ends the leadership at once, as a lost connection does. The work is dropped when its job is polled next.
+    /// Ends the leadership immediately, as a network partition would. The work is dropped when its job is next polled.
     pub fn revoke(&self) {
         self.0.show(&follower());
     }

@@ -23,10 +23,10 @@ use crate::state::NodeState;
 /// A century, for periods that no clock can measure.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-/// One leadership, as seen by the work that runs in it. [`Leadership::each`] passes it to your work.
+/// One term of leadership, as seen by the work that runs in it. [`Leadership::each`] passes it to your work.
 ///
-/// In a planned handover, the leader waits for up to [`drain_timeout`](crate::Config::drain_timeout) while a `Term` exists. It
-/// hands over within a heartbeat interval after the last `Term` was dropped.
+/// In a planned handover, the leader waits for up to [`drain_timeout`](crate::Config::drain_timeout) while any `Term`
+/// exists. It hands over within one heartbeat interval after the last `Term` is dropped.
 ///
 /// Work that blocks its thread belongs in [`spawn_blocking`](Self::spawn_blocking).
 #[must_use = "dropping this value lets a planned handover go ahead"]
@@ -65,7 +65,7 @@ impl<I: Id> Term<I> {
         }
     }
 
-    /// The fencing token. Send it along with every write, and let the receiver refuse older ones.
+    /// Returns the fencing token. Send it with every write, and have the receiver reject older tokens.
     #[must_use]
     pub fn token(&self) -> Token {
         self.token
@@ -74,17 +74,19 @@ impl<I: Id> Term<I> {
     /// Waits until the work should finish: a handover is planned, leadership was lost, another job
     /// [needs a new token](Leadership::try_each), or the node was dropped. Returns at once if that has already happened.
     ///
-    /// Cancel safe. For a library that takes such a future, use [`shutdown_signal`](Self::shutdown_signal).
+    /// This method is cancel safe. To pass such a future to a library, use [`shutdown_signal`](Self::shutdown_signal).
     pub async fn ending(&mut self) {
         let _break = self.round_timeout.map(|it| Break::new(&self.run, it));
         await_ending(self.token, &self.lease, &mut self.states).await;
         self.run.was_told_to_finish.store(true, Ordering::Relaxed);
     }
 
-    /// A future that resolves when the work should finish: for axum's `with_graceful_shutdown`, kube's `graceful_shutdown_on` and the like.
+    /// Returns a future that resolves when the work should finish, for use with axum's `with_graceful_shutdown`, kube's
+    /// `graceful_shutdown_on` and similar APIs.
     ///
-    /// After this call, a planned handover waits until the work has returned, even if the `Term` and this future are gone. So await
-    /// your server within the work. [`drain_timeout`](crate::Config::drain_timeout) still limits the wait.
+    /// After this call, a planned handover waits until the work has returned, even if the `Term` and this future have
+    /// been dropped, so await your server inside the work. [`drain_timeout`](crate::Config::drain_timeout) still limits
+    /// the wait.
     ///
     /// ```
     /// # async fn serve_until(_: impl Future<Output = ()> + Send + Sync + 'static) {}
@@ -105,21 +107,24 @@ impl<I: Id> Term<I> {
         }
     }
 
-    /// Limits how long a round of the work may take. Without a limit, work that hangs keeps the leadership forever.
+    /// Limits how long one round of the work may take. Without a limit, work that hangs holds on to leadership forever.
     ///
-    /// A round begins now, and after each [`tick`](Self::tick) or [`ending`](Self::ending). The time within these two does not count. Work
-    /// without them calls this method again after each step. The limit ends with this `Term`. Set it on only one `Term` of a run.
+    /// A round starts with this call, and again after each [`tick`](Self::tick) or [`ending`](Self::ending). Time spent
+    /// waiting in those two methods does not count. Work that uses neither should call this method again after each
+    /// step. The limit is removed when this `Term` is dropped. Set it on only one `Term` per run.
     ///
-    /// A future that runs beside `tick` or `ending` in a `select!` has no limit. Do the work in the body of a branch.
+    /// A future that runs concurrently with `tick` or `ending` in a `select!` is not limited, so do the work in the
+    /// body of a branch.
     ///
-    /// Work that takes longer is dropped, and another fit replica takes over. Without one, the work is tried again here, with a new token.
+    /// Work that exceeds the limit is dropped, and another fit replica takes over. If there is none, the work is
+    /// retried on this replica with a new token.
     pub fn set_round_timeout(&mut self, limit: Duration) {
         self.round_timeout = Some(limit);
         drop(Break::new(&self.run, limit));
     }
 
-    /// Whether the work should finish now: a handover is planned, leadership was lost, the node was dropped, or nobody waits for
-    /// the result of this [blocking work](Self::spawn_blocking) any more.
+    /// Returns `true` if the work should finish now: a handover is planned, leadership was lost, the node was dropped,
+    /// or the caller of this [blocking work](Self::spawn_blocking) no longer awaits its result.
     #[must_use]
     pub fn is_ending(&self) -> bool {
         if self.states.borrow().is_draining() {
@@ -146,10 +151,11 @@ impl<I: Id> Term<I> {
         (self.run.began.unwrap_or_else(Instant::now), promise)
     }
 
-    /// Runs work that blocks, on a thread of its own, and returns its result. The work begins at once.
+    /// Runs blocking work on a dedicated thread, and returns a future of its result. The work starts immediately.
     ///
-    /// The work gets a `Term` of its own. **Nothing can stop a thread from outside.** So ask [`is_ending`](Self::is_ending)
-    /// between two steps, and send the [`token`](Self::token) along with every write: the work may go on after leadership is lost.
+    /// The work gets its own `Term`. **A thread cannot be cancelled from outside**, so the work may continue after
+    /// leadership is lost. Check [`is_ending`](Self::is_ending) between steps, and send the [`token`](Self::token) with
+    /// every write.
     ///
     /// ```
     /// use std::time::Duration;
@@ -175,15 +181,16 @@ impl<I: Id> Term<I> {
     /// }
     /// ```
     ///
-    /// - **A planned handover** waits for the work, as for any other.
-    /// - **The next run** of the job on this node waits until the work has ended.
-    /// - **The end of the process** does not wait for the thread, unlike for one of `tokio::task::spawn_blocking`.
-    ///   [`Replica::run`](crate::Replica::run) waits for it until `drain_timeout` is over.
-    /// - **Dropping the returned future** tells the work to finish. If the work panics, the future does too.
-    /// - **Inside a runtime**, the work can use it, for example by `Handle::current().block_on(...)`.
+    /// - **A planned handover** waits for blocking work, as it does for any other work.
+    /// - **The next run** of the job on this node waits until the blocking work has finished.
+    /// - **Process exit** does not wait for the thread, unlike with `tokio::task::spawn_blocking`.
+    ///   [`Replica::run`](crate::Replica::run) waits for it until `drain_timeout` has elapsed.
+    /// - **Dropping the returned future** asks the work to finish. If the work panics, the future resumes the panic.
+    /// - **If called inside a runtime**, the work can use that runtime, for example through
+    ///   `Handle::current().block_on(...)`.
     ///
     /// # Panics
-    /// The system cannot start another thread.
+    /// Panics if the operating system cannot start another thread.
     pub fn spawn_blocking<T, F>(&self, work: F) -> impl Future<Output = T> + Send + use<T, F, I>
     where
         T: Send + 'static,
@@ -215,10 +222,11 @@ impl<I: Id> Term<I> {
         }
     }
 
-    /// Waits until the next round of repeated work is due: one `period` after the last round began. The first call does not wait.
+    /// Waits until the next round of periodic work is due, one `period` after the previous round started. The first
+    /// call does not wait.
     ///
-    /// Returns `true` when the round is due, and `false` as soon as the work should finish. If a round takes longer than
-    /// `period`, the next one begins at once. Cancel safe.
+    /// Returns `true` when the round is due, and `false` as soon as the work should finish. If a round takes longer
+    /// than `period`, the next one starts immediately. This method is cancel safe.
     pub async fn tick(&mut self, period: Duration) -> bool {
         let due = self.next.unwrap_or_else(Instant::now);
         if due <= Instant::now() {

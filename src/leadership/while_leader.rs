@@ -1,4 +1,4 @@
-//! A stream that gives items only while a node leads.
+//! A stream that yields items only while a node is the leader.
 
 use std::fmt;
 use std::future::Future;
@@ -12,10 +12,11 @@ use super::{Leadership, Token};
 use crate::id::Id;
 
 impl<I: Id> Leadership<I> {
-    /// Passes on the items of a stream while this node leads.
+    /// Forwards the items of `stream` while this node is the leader.
     ///
-    /// The returned stream waits until the node leads, and ends when leadership is lost, even if `stream` has more items. It
-    /// does not poll `stream` before or after. If the node is dropped before it leads, the returned stream waits forever.
+    /// The returned stream waits until the node becomes the leader, and ends when leadership is lost, even if `stream`
+    /// has more items. It polls `stream` only during that time. If the node is dropped before it becomes the leader,
+    /// the returned stream waits forever.
     ///
     /// ```
     /// use futures::{StreamExt, stream};
@@ -60,10 +61,10 @@ enum Phase {
 }
 
 pin_project! {
-    /// The items of a stream while a node leads. Made by [`Leadership::while_leader`].
+    /// A stream that yields items while a node is the leader. Created by [`Leadership::while_leader`].
     ///
-    /// - **Wakes.** The stream, the election and the loss of leadership wake the task that polled last.
-    /// - **Cancel safety.** `next()` can be dropped at any await point without loss.
+    /// - **Wakeups.** The inner stream, the election and the loss of leadership wake the task that polled last.
+    /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing an item.
     #[must_use = "streams do nothing unless polled"]
     pub struct WhileLeader<S> {
         #[pin]
@@ -73,7 +74,8 @@ pin_project! {
 }
 
 impl<S> WhileLeader<S> {
-    /// The fencing token of the leadership in which items pass. `None` before and after that leadership.
+    /// Returns the fencing token of the leadership during which items are forwarded, or `None` before and after that
+    /// leadership.
     #[must_use]
     pub fn token(&self) -> Option<Token> {
         match self.phase {
@@ -82,22 +84,22 @@ impl<S> WhileLeader<S> {
         }
     }
 
-    /// The inner stream.
+    /// Returns a reference to the inner stream.
     pub fn get_ref(&self) -> &S {
         &self.stream
     }
 
-    /// The inner stream, mutably. Items taken directly from it come even if the node does not lead.
+    /// Returns a mutable reference to the inner stream. Polling it directly bypasses the leadership check.
     pub fn get_mut(&mut self) -> &mut S {
         &mut self.stream
     }
 
-    /// The inner stream, pinned. Items taken directly from it come even if the node does not lead.
+    /// Returns a pinned mutable reference to the inner stream. Polling it directly bypasses the leadership check.
     pub fn get_pin_mut(self: Pin<&mut Self>) -> Pin<&mut S> {
         self.project().stream
     }
 
-    /// Returns the inner stream with all items that are left.
+    /// Returns the inner stream with its remaining items.
     pub fn into_inner(self) -> S {
         self.stream
     }
@@ -131,7 +133,7 @@ impl<S: Stream> Stream for WhileLeader<S> {
 }
 
 impl<S: Stream> FusedStream for WhileLeader<S> {
-    /// True only after the stream has returned `None`.
+    /// Returns `true` once the stream has returned `None`.
     fn is_terminated(&self) -> bool {
         matches!(self.phase, Phase::Ended)
     }

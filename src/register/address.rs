@@ -15,17 +15,18 @@ use super::source::Source;
 use super::{Register, RegisterError, Versioned};
 
 const EXAMPLES: &str = "write file:/tmp/orders, postgres://user@host/database, s3://bucket/orders, az://container/orders, \
-    gs://bucket/orders or kubernetes:orders";
+     gs://bucket/orders or kubernetes:orders";
 
-/// Opens the register at this address, which usually comes from the environment. `name` is the name of the service. It names the
-/// value wherever the address does not.
+/// Opens the register at `address`, which usually comes from the environment. `name` is the name of the service, which
+/// identifies the value unless the address does.
 ///
-/// The [module's page](crate::register) lists the kinds of addresses.
+/// The [module documentation](crate::register) lists the supported addresses.
 ///
-/// Waits for nothing: the first operation connects. Spaces and quotes around the address are ignored.
+/// This function does not connect; the first operation does. Spaces and quotes around the address are ignored.
 ///
 /// # Errors
-/// The address is incomplete, or its kind is unknown or needs another feature. The error never shows a password.
+/// Fails if the address is incomplete, or if its scheme is unknown or requires a feature that is not enabled. The error
+/// never shows a password.
 ///
 /// ```
 /// use streamraft::register::open;
@@ -66,10 +67,10 @@ fn open_kind(source: &Arc<Source>, name: &str) -> Result<Kind, RegisterError> {
         ))),
         // The text may be anything, even a password, so the errors do not quote it.
         "" => Err(RegisterError::new(format!(
-            "the address of a register begins with its kind: {EXAMPLES}"
+            "the address of the register has no scheme: {EXAMPLES}"
         ))),
         _ => Err(RegisterError::new(format!(
-            "there is no register of this kind: {EXAMPLES}"
+            "the address of the register has an unknown scheme: {EXAMPLES}"
         ))),
     }
 }
@@ -102,7 +103,8 @@ fn split_scheme(address: &str) -> (String, &str) {
 #[cfg(not(all(feature = "postgres", feature = "object-store", feature = "kubernetes")))]
 fn lacks(feature: &str) -> RegisterError {
     RegisterError::new(format!(
-        "this program was built without this kind of register: run `cargo add streamraft --features {feature}` and build it again"
+        "this program was built without support for this kind of register: run `cargo add streamraft --features \
+         {feature}` and rebuild it"
     ))
 }
 
@@ -116,11 +118,11 @@ fn open_file(path: &str, name: &str) -> Result<Kind, RegisterError> {
         None => path,
     };
     if path.is_empty() {
-        let text = "file: names no file: write file:/tmp/orders";
+        let text = "file: has no path: write file:/tmp/orders";
         return Err(RegisterError::new(text));
     }
     if path.starts_with('~') {
-        let text = format!("file:{path}: write the whole path, because only a shell knows `~`");
+        let text = format!("file:{path}: write the full path, because only a shell expands `~`");
         return Err(RegisterError::new(text));
     }
     let path = Path::new(path);
@@ -132,7 +134,7 @@ fn open_file(path: &str, name: &str) -> Result<Kind, RegisterError> {
     Ok(Kind::File(file))
 }
 
-/// A register of any kind, opened by [`open`].
+/// A built-in register of any kind, returned by [`open`].
 pub struct Opened {
     kind: Kind,
     source: Arc<Source>,
@@ -170,18 +172,19 @@ impl Opened {
         })
     }
 
-    /// Like [`open`], with the address in a file, such as a mounted secret. The file is read again for each new connection to Postgres
-    /// and for each request to another store, so [credentials can rotate](crate::register#rotate-credentials) without a restart.
+    /// Like [`open`], but reads the address from a file, such as a mounted secret. The file is reread for each new
+    /// connection to Postgres and for each request to any other store, so
+    /// [credentials can be rotated](crate::register#rotate-credentials) without a restart.
     ///
     /// # Errors
-    /// The file cannot be read, or [`open`] would refuse its content. Later, operations fail while the file differs from its first
-    /// content in more than the credentials.
+    /// Fails if the file cannot be read or [`open`] would reject its content. Later, operations fail for as long as the
+    /// file differs from its initial content in anything but the credentials.
     pub fn from_file(path: impl AsRef<Path>, name: &str) -> Result<Self, RegisterError> {
         Self::new(Arc::new(Source::file(path.as_ref())?), name)
     }
 
-    /// Calls `password` before each new connection to Postgres, and logs in with the result. Use it for short-lived passwords such as
-    /// IAM tokens. If the callback fails, so does the operation, and a replica retries it.
+    /// Sets a callback that supplies the password for each new connection to Postgres. Use it for short-lived passwords
+    /// such as IAM tokens. If the callback fails, so does the operation, and a replica retries it.
     ///
     /// ```
     /// use streamraft::register::open;
@@ -194,7 +197,7 @@ impl Opened {
     /// ```
     ///
     /// # Errors
-    /// The register is not in Postgres.
+    /// Fails if this is not a Postgres register.
     #[cfg(feature = "postgres")]
     pub fn with_password<F, E>(
         mut self,
@@ -206,7 +209,7 @@ impl Opened {
     {
         let Kind::Postgres(row) = &mut self.kind else {
             let text =
-                "only a register in Postgres has a password: remove the call of `with_password`";
+                "only a Postgres register has a password: remove the call to `with_password`";
             return Err(RegisterError::new(text));
         };
         row.password = Some(Arc::new(move || {
@@ -216,7 +219,8 @@ impl Opened {
         Ok(self)
     }
 
-    /// The address of the register's server, as `HOST:PORT`: the first one if there are several. `None` for a file and for a Unix socket.
+    /// Returns the address of the register's server as `HOST:PORT`, or the first one if there are several. Returns
+    /// `None` for a file or a Unix socket.
     #[must_use]
     pub fn server(&self) -> Option<&str> {
         self.servers.first().map(String::as_str)
@@ -251,7 +255,7 @@ impl Opened {
         done.map_err(|error| self.source.mask_error(&error))
     }
 
-    /// Whether the register is a file, which serves only to try something out on one machine.
+    /// Returns `true` if the register is a file, which is suitable only for trying the crate on one machine.
     #[must_use]
     pub const fn is_trial(&self) -> bool {
         matches!(self.kind, Kind::File(_))
@@ -405,7 +409,7 @@ mod tests {
             ("redis://user:secret@host", "write file:/tmp/orders"),
             ("file:", "write file:/tmp/orders"),
             ("file://tmp/orders", "write file:/tmp/orders"),
-            ("file:~/orders", "write the whole path"),
+            ("file:~/orders", "write the full path"),
             #[cfg(not(feature = "postgres"))]
             ("postgres://user:secret@host/orders", "--features postgres"),
         ] {

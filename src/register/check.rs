@@ -1,4 +1,4 @@
-//! [`check`]: what everybody relies on who uses a register.
+//! [`check`]: a conformance test for registers.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -9,10 +9,11 @@ use super::{Register, RegisterError, Versioned};
 /// How often each register adds one to the shared number.
 const ROUNDS: u64 = 20;
 
-/// Checks that a register keeps its rules. Use it in a test of your own register, or to try out a store that you do not know.
+/// Checks that a register follows the rules. Use it to test a custom register, or to evaluate an unfamiliar store.
 ///
-/// `registers` are several connections to the same place, which must be empty. They write to it at the same time. `delete` deletes
-/// the value, as an operator would. The check cannot show that a confirmed write survives the loss of a disk or a machine.
+/// `registers` are several connections to the same location, which must hold no value. The check writes through them
+/// concurrently. `delete` must delete the value, as an operator would. The check cannot prove that an acknowledged
+/// write survives the loss of a disk or a machine.
 ///
 /// ```
 /// use streamraft::register::{check, open};
@@ -27,16 +28,18 @@ const ROUNDS: u64 = 20;
 /// ```
 ///
 /// # Errors
-/// The register breaks a rule, which the error names, or an operation failed.
+/// Fails if an operation fails, or if the register violates a rule. The error states that rule.
 pub async fn check<R: Register>(
     registers: &[R],
     delete: impl AsyncFn(),
 ) -> Result<(), RegisterError> {
     let [register, ..] = registers else {
-        return Err(RegisterError::new("give at least one register"));
+        return Err(RegisterError::new(
+            "`registers` is empty: pass at least one register",
+        ));
     };
     let is_empty = read(register).await?.is_none();
-    holds("the check begins without a value", is_empty)?;
+    holds("there must be no value when the check starts", is_empty)?;
 
     let created = all(registers
         .iter()
@@ -45,7 +48,7 @@ pub async fn check<R: Register>(
     let created: Vec<String> = created.into_iter().flatten().collect();
     let [first] = created.as_slice() else {
         let rule = format!(
-            "only one of several writers creates the value, not {}",
+            "exactly one of several concurrent writers must create the value, but {} did",
             created.len()
         );
         return holds(&rule, false);
@@ -56,14 +59,14 @@ pub async fn check<R: Register>(
         value: number(0),
     });
     holds(
-        "a read returns what was written, with its version",
+        "a read must return the last written value and its version",
         found == written,
     )?;
 
     refuses(
         register,
         None,
-        "a swap without a version writes nothing if there is a value",
+        "a swap without a version must write nothing if a value exists",
     )
     .await?;
 
@@ -71,11 +74,14 @@ pub async fn check<R: Register>(
     let found = read(register).await?;
     let value = found.as_ref().map(|found| found.value.clone());
     let sum = ROUNDS * u64::try_from(registers.len()).unwrap_or(0);
-    holds("no write is lost", value == Some(number(sum)))?;
+    holds(
+        "concurrent swaps must not lose a write",
+        value == Some(number(sum)),
+    )?;
     refuses(
         register,
         Some(first),
-        "a swap from an old version writes nothing",
+        "a swap from an outdated version must write nothing",
     )
     .await?;
     let last = found.map(|found| found.version);
@@ -84,17 +90,25 @@ pub async fn check<R: Register>(
     for (old, value) in [(Some(first.as_str()), 2), (last.as_deref(), 3)] {
         delete().await;
         let is_empty = read(register).await?.is_none();
-        holds("a deleted value is gone", is_empty)?;
+        holds("a read must return no value after a deletion", is_empty)?;
         // The version is a real one. A register may refuse a made-up one without asking its server.
         refuses(
             register,
             old,
-            "a swap from a version writes nothing if there is no value",
+            "a swap from a version must write nothing if no value exists",
         )
         .await?;
         let new = swap(register, None, vec![value]).await?;
-        holds("a value can be created after a deletion", new.is_some())?;
-        refuses(register, old, "no version comes back after a deletion").await?;
+        holds(
+            "a swap without a version must create the value after a deletion",
+            new.is_some(),
+        )?;
+        refuses(
+            register,
+            old,
+            "a version must not be reused after a deletion",
+        )
+        .await?;
     }
     delete().await;
     Ok(())
@@ -103,7 +117,9 @@ pub async fn check<R: Register>(
 fn holds(rule: &str, holds: bool) -> Result<(), RegisterError> {
     match holds {
         true => Ok(()),
-        false => Err(RegisterError::new(format!("a broken rule: {rule}"))),
+        false => Err(RegisterError::new(format!(
+            "the register violates a rule: {rule}"
+        ))),
     }
 }
 
@@ -127,7 +143,9 @@ async fn count<R: Register>(register: &R) -> Result<(), RegisterError> {
     let mut done = 0;
     while done < ROUNDS {
         let Some(found) = read(register).await? else {
-            return Err(RegisterError::new("a broken rule: no value disappears"));
+            return Err(RegisterError::new(
+                "the register violates a rule: a value must not disappear unless it is deleted",
+            ));
         };
         let before = String::from_utf8_lossy(&found.value).parse().unwrap_or(0);
         // Others get their turn, even if the register answers at once.

@@ -42,7 +42,7 @@ impl File {
     pub(super) fn new(path: impl AsRef<Path>) -> Result<Self, RegisterError> {
         let path = path.as_ref();
         if path.file_name().is_none() || path.is_dir() {
-            let text = format!("{}: it is a folder: add the name of a file", path.display());
+            let text = format!("{} is a directory: append a file name", path.display());
             return Err(RegisterError::new(text));
         }
         // A later change of the working directory has no effect.
@@ -113,7 +113,7 @@ impl Lane {
         });
         let ended = |_| {
             Err(io::Error::other(
-                "its thread has ended: restart the process",
+                "its I/O thread has exited: restart the process",
             ))
         };
         answer.await.unwrap_or_else(ended)
@@ -123,9 +123,9 @@ impl Lane {
 fn failed(path: &Path, error: &io::Error) -> RegisterError {
     let folder = path.parent().unwrap_or(path);
     let remedy = match error.kind() {
-        ErrorKind::NotFound => format!(": create the folder {}", folder.display()),
+        ErrorKind::NotFound => format!(": create the directory {}", folder.display()),
         ErrorKind::PermissionDenied => format!(
-            ": let this user write to the folder {} and its files",
+            ": give this user write access to the directory {} and its files",
             folder.display()
         ),
         _ => String::new(),
@@ -182,7 +182,8 @@ fn attempt(path: &Path, before: Option<&str>, value: &[u8], locked: &AtomicU32) 
         locked.store(0, Ordering::Relaxed);
     } else if locked.fetch_add(1, Ordering::Relaxed) >= ATTEMPTS {
         return Err(io::Error::other(format!(
-            "another process keeps {} locked, probably a frozen replica of an earlier release: resume or end that process",
+            "another process keeps {} locked, probably a paused replica of an earlier release: resume or terminate \
+             that process",
             with_suffix(path, ".lock").display()
         )));
     }

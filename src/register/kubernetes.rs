@@ -65,7 +65,8 @@ impl Kubernetes {
             variable("KUBERNETES_SERVICE_PORT"),
         ) else {
             return Err(RegisterError::new(
-                "kubernetes: this program does not run in a pod: run `kubectl proxy`, and write kubernetes://127.0.0.1:8001/default/orders",
+                "kubernetes: this program is not running in a pod: run `kubectl proxy`, and use the address \
+                 kubernetes://127.0.0.1:8001/default/orders",
             ));
         };
         let host = match host.contains(':') {
@@ -99,7 +100,8 @@ impl Kubernetes {
                 |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-.".contains(c);
             if name.is_empty() || !name.chars().all(is_valid) {
                 let text = format!(
-                    "kubernetes: {name:?} cannot be the name of a {kind}: use lower-case letters, digits and `-`, as in kubernetes:orders"
+                    "kubernetes: {name:?} is not a valid name for a {kind}: use lowercase letters, digits and `-`, as \
+                     in kubernetes:orders"
                 );
                 return Err(RegisterError::new(text));
             }
@@ -170,7 +172,8 @@ impl Kubernetes {
         if status.is_success() || matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
             self.allowed.fetch_or(verb, Relaxed);
         } else if status == StatusCode::FORBIDDEN && self.allowed.load(Relaxed) & verb != 0 {
-            let remedy = "this was allowed before, so the API server may be starting; if it lasts, look for a change of the pod's role";
+            let remedy = "this request was allowed before, so the API server may be starting; if the error persists, check \
+                 whether the pod's role has changed";
             return Err(self.explain(&reason(status, &answer), remedy));
         } else if let Some(pause) = pause {
             let error = self.refused(status, &answer).to_string();
@@ -191,7 +194,7 @@ impl Kubernetes {
     }
 
     fn decode(&self, mut lease: Value) -> Result<(Versioned, Others), RegisterError> {
-        let broken = || self.explain("the answer is no Lease", "");
+        let broken = || self.explain("the response is not a Lease", "");
         let metadata = lease.get_mut("metadata").and_then(Value::as_object_mut);
         let metadata = metadata.ok_or_else(broken)?;
         metadata.remove("managedFields");

@@ -160,7 +160,7 @@ impl Postgres {
         let mut config = settings.config.clone();
         if let Some(password) = &self.password {
             config.password(password().await.map_err(|error| {
-                let failure = Failure::Local(format!("the callback gave no password: {error}"));
+                let failure = Failure::Local(format!("the password callback failed: {error}"));
                 self.explain(&hosts::list(&settings.hosts), failure)
             })?);
         }
@@ -226,8 +226,9 @@ impl Postgres {
             && !std::mem::replace(&mut state.has_warned, true)
         {
             tracing::warn!(
-                "the register in Postgres: this user cannot tell whether {tables} has a row for {:?}, too. If replicas of this \
-                 service use that table, two can lead at once: give all replicas one user and one search_path",
+                "the register in Postgres: this user cannot tell whether {tables} also has a row for {:?}. If \
+                 replicas of this service use that table, there can be two leaders: give all replicas the same user \
+                 and search_path",
                 self.name
             );
         }

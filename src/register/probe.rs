@@ -16,12 +16,13 @@ use std::time::{Duration, Instant};
 use super::{Register, swap_or_restore};
 use crate::clock::now;
 
-const CREATES_AGAIN: &str = "it ignores the condition of a write: it has replaced a value by a write that may only create one \
-    (If-None-Match). Two replicas could lead at once, so this one never leads through it: use a store with conditional writes, \
-    and restart this replica";
+const CREATES_AGAIN: &str = "the store ignores the condition of a write: a create-only write (If-None-Match) replaced an existing value. This \
+     could result in two leaders, so this replica will not lead through it: use a store with conditional writes, and \
+     restart this replica";
 
-const IGNORES_VERSIONS: &str = "it ignores the condition of a write: it has accepted a write from an old version (If-Match). \
-    Two replicas could lead at once, so this one never leads through it: use a store with conditional writes, and restart this replica";
+const IGNORES_VERSIONS: &str = "the store ignores the condition of a write: it accepted a write from an old version (If-Match). This could \
+     result in two leaders, so this replica will not lead through it: use a store with conditional writes, and \
+     restart this replica";
 
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 

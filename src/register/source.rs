@@ -50,7 +50,8 @@ impl Source {
     /// The error for a file that now names another place. Replicas notice a change at different times, so following it would split them.
     pub(super) fn moved(&self) -> RegisterError {
         self.unusable(
-            "more than the credentials has changed: undo the change. To move the register, stop all replicas first",
+            "something other than the credentials has changed: undo the change. To move the register, stop all \
+             replicas first",
         )
     }
 
@@ -83,7 +84,7 @@ fn read(path: &Path) -> Result<String, String> {
     // The address itself may have been given in place of the path.
     let shown = path.to_str().filter(|it| !it.contains(['@', '=', ':']));
     let shown = shown.unwrap_or("the file");
-    let remedy = "name a file that contains only the address of the register";
+    let remedy = "specify a file that contains only the address of the register";
     let mut text = String::new();
     match File::open(path).and_then(|it| it.take(MAX_FILE_LEN).read_to_string(&mut text)) {
         Err(error) => Err(format!("cannot read {shown}: {error}: {remedy}")),

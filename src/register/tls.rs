@@ -27,7 +27,8 @@ pub(super) fn roots(path: Option<&Path>) -> Result<RootCertStore, RegisterError>
     let mut roots = RootCertStore::empty();
     if roots.add_parsable_certificates(found).0 == 0 {
         let text = format!(
-            "there is no certificate of a CA in {place}: install the package `ca-certificates`, or name a file in PEM format"
+            "there is no CA certificate in {place}: install the package `ca-certificates`, or specify a file in PEM \
+             format"
         );
         return Err(RegisterError::new(text));
     }

@@ -40,12 +40,14 @@ impl Advertised {
         let ip = host.split('%').next().unwrap_or(host).parse::<IpAddr>();
         let is_name = |c: char| c.is_alphanumeric() || "-._".contains(c);
         if text.contains(['@', '=']) || ip.is_err() && host != "*" && !host.chars().all(is_name) {
-            let problem = "this is not a host, so the address is detected instead";
+            let problem = "not a valid host, so the address is detected automatically";
             return (Self::default(), vec![problem]);
         }
         let is_any = matches!(host, "" | "*") || ip.is_ok_and(|ip| ip.is_unspecified());
         if is_any {
-            problems.push("it names no host that other replicas can dial, so one is detected");
+            problems.push(
+                "other replicas cannot dial this host, so the host is detected automatically",
+            );
         }
         let mut number = port.and_then(|it| it.parse().ok()).filter(|it| *it != 0);
         if port.is_some() && number.is_none() {
@@ -56,7 +58,7 @@ impl Advertised {
             number = None;
             problems.push("replicas do not speak HTTP to each other, so only the host is used");
         } else if text.contains('/') {
-            problems.push("only its host and its port are used");
+            problems.push("only the host and the port are used");
         }
         let host = (!is_any).then(|| host.to_owned());
         (Self { host, port: number }, problems)

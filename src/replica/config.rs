@@ -92,13 +92,13 @@ fn default_can_lead() -> bool {
 }
 
 impl ReplicaConfig {
-    /// Settings for one replica.
+    /// Creates the settings for a replica with a static peer list.
     ///
-    /// - `cluster` names the service. Replicas of another cluster are refused.
-    /// - `peers` lists all replicas, this one included. The list is the same on each of them. Write an entry as `HOST:PORT`, such
-    ///   as `orders-0.orders:7000`. The id of a replica is then the first part of its host name. For IP addresses, and for
-    ///   several replicas on one host, write `ID=HOST:PORT`.
-    /// - `data_dir` is a folder that survives restarts. It must exist.
+    /// - `cluster` is the name of the service. Connections from replicas of another cluster are rejected.
+    /// - `peers` lists all replicas, including this one, and must be the same on each of them. An entry has the form
+    ///   `HOST:PORT`, such as `orders-0.orders:7000`, and the first label of the host name is the replica's id. For IP
+    ///   addresses, or for several replicas on one host, write `ID=HOST:PORT`.
+    /// - `data_dir` is an existing directory that survives restarts.
     pub fn new<S: Into<String>>(
         cluster: impl Into<String>,
         peers: impl IntoIterator<Item = S>,
@@ -126,8 +126,8 @@ impl ReplicaConfig {
         }
     }
 
-    /// Settings for a [`Replica`](crate::Replica) without a list of peers and without a folder. Its leader is elected through a
-    /// register, which [`register::open`](crate::register::open) opens at this address.
+    /// Creates the settings for a [`Replica`](crate::Replica) that elects its leader through a register, and so needs
+    /// no peer list or data directory. `register` is an address that [`register::open`](crate::register::open) accepts.
     ///
     /// ```
     /// use streamraft::ReplicaConfig;
@@ -144,41 +144,43 @@ impl ReplicaConfig {
         }
     }
 
-    /// Settings that have only the name of the service. Use them if you pass the register as a value, to
+    /// Creates settings that contain only the name of the service. Use them when you pass the register as a value to
     /// [`Replica::with_register`](crate::Replica::with_register) or to a [`RegisterNode`](crate::RegisterNode).
     pub fn named(cluster: impl Into<String>) -> Self {
         Self::new(cluster, Vec::<String>::new(), "")
     }
 
-    /// [`named`](Self::named) settings from the environment: like [`from_env`](Self::from_env), but no variable is required.
+    /// Reads [`named`](Self::named) settings from the environment. Unlike in [`from_env`](Self::from_env), all
+    /// variables are optional.
     ///
     /// # Errors
-    /// A variable is malformed.
+    /// Fails if a variable is malformed.
     pub fn named_from_env(prefix: &str) -> Result<Self, ReplicaError> {
         misspelled::warn(prefix);
         Self::read_variables(prefix, env_var, true)
     }
 
-    /// Settings from the environment. [`ReplicaConfig`] lists the variables, for the prefix `ORDERS`.
+    /// Reads the settings from environment variables. [`ReplicaConfig`] lists them, with `ORDERS` as an example prefix.
     ///
-    /// Without `ORDERS_ID`, the first part of `POD_NAME` or `HOSTNAME` is the id. Without `ORDERS_ADDRESS`, `POD_IP` is the address.
+    /// If `ORDERS_ID` is not set, the id is the first label of `POD_NAME` or `HOSTNAME`. If `ORDERS_ADDRESS` is not
+    /// set, the address is `POD_IP`.
     ///
-    /// A misspelled variable, such as `ORDERS_DRAIN_TIMOUT`, is ignored with a warning in the log. So install your `tracing` subscriber
-    /// first. Your own variables can share the prefix.
+    /// A misspelled variable, such as `ORDERS_DRAIN_TIMOUT`, is ignored and logged as a warning, so install your
+    /// `tracing` subscriber first. Your own variables can share the prefix.
     ///
     /// # Errors
-    /// `ORDERS_PEERS` or `ORDERS_DATA_DIR` is missing, although there is no `ORDERS_REGISTER`, or a variable is malformed. An empty
-    /// variable counts as missing, but a replica with an empty secret does not start.
+    /// Fails if a variable is malformed, or if no register is set and `ORDERS_PEERS` or `ORDERS_DATA_DIR` is missing.
+    /// An empty variable counts as missing, except that an empty secret prevents the replica from starting.
     pub fn from_env(prefix: &str) -> Result<Self, ReplicaError> {
         misspelled::warn(prefix);
         Self::from_variables(prefix, env_var)
     }
 
-    /// Settings from the variables that [`ReplicaConfig`] lists. `get` returns the value of a variable, for example
-    /// from a map in a test.
+    /// Reads the variables that [`ReplicaConfig`] lists through `get`, which can look them up in a map in a test, for
+    /// example.
     ///
     /// # Errors
-    /// A required variable is missing, or a variable is malformed.
+    /// Fails if a required variable is missing or a variable is malformed.
     pub fn from_variables(
         prefix: &str,
         get: impl Fn(&str) -> Option<String>,
@@ -196,7 +198,7 @@ impl ReplicaConfig {
         let (secret, secret_file) = (get(&name("PEERS_SECRET")), get(&name("PEERS_SECRET_FILE")));
         let get = |name: &str| get(name).filter(|value| !tidy(value).is_empty());
         let required = |field, problem: &str| {
-            let missing = || invalid_setting(name(field), format!("it is not set: {problem}"));
+            let missing = || invalid_setting(name(field), format!("not set: {problem}"));
             get(&name(field)).ok_or_else(missing)
         };
         let flag = |field, default| match get(&name(field)) {
@@ -212,7 +214,7 @@ impl ReplicaConfig {
                     "list all replicas as HOST:PORT, separated by commas, or set {}",
                     name("REGISTER")
                 );
-                let data_dir = "name a folder that survives restarts";
+                let data_dir = "specify a directory that survives restarts";
                 (required("PEERS", &peers)?, required("DATA_DIR", data_dir)?)
             } else {
                 (get(&name("PEERS")).unwrap_or_default(), String::new())
@@ -279,31 +281,36 @@ impl ReplicaConfig {
     pub(crate) fn limited_drain_timeout(&self) -> Duration {
         if self.drain_timeout > MAX_DRAIN_TIMEOUT {
             let (name, value) = (self.name("drain_timeout"), self.drain_timeout);
-            tracing::warn!("{name}: {value:?}: it must be at most 1 day, so 1 day is used");
+            tracing::warn!("{name}: {value:?} exceeds the maximum of 1 day, so 1 day is used");
         }
         self.drain_timeout.min(MAX_DRAIN_TIMEOUT)
     }
 
-    /// The id of this replica, as in the list. Default: the first part of the host name, which in Kubernetes is the name of the pod.
+    /// Sets the id of this replica, as it appears in the peer list. Defaults to the first label of the host name, which
+    /// in Kubernetes is the name of the pod.
     ///
-    /// With a register, each process adds a suffix of its own.
+    /// With a register, each process appends a unique suffix.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.id = Some(id.into());
         self
     }
 
-    /// With a register: the address at which the other replicas reach this one, as `HOST` or `HOST:PORT`. Default: the address by
-    /// which this host reaches the register, and the port on which the replica listens. With a register of your own, it is the address
-    /// on the host's default route. If [`listen`](Self::listen) names one IP address, that one counts.
+    /// Sets the address that this replica advertises to the others through the register, as `HOST` or `HOST:PORT`.
     ///
-    /// A mistake such as a URL, `0.0.0.0` or an impossible port is corrected, with a warning in the log.
+    /// The host defaults to the local address that is used to reach the register or, with a custom register, to the
+    /// address of the default route. If [`listen`](Self::listen) names a specific IP address, that address is the
+    /// default instead. The port defaults to the one on which the replica listens.
+    ///
+    /// A mistake such as a URL, `0.0.0.0` or an out-of-range port is corrected and logged as a warning.
     pub fn address(mut self, address: impl Into<String>) -> Self {
         self.address = Some(address.into());
         self
     }
 
-    /// The address on which this replica listens for the other replicas. Default: all addresses of the host, with the port from the
-    /// replica's entry in the list. If that entry is a loopback address, the replica listens only there.
+    /// Sets the address on which this replica listens for the other replicas.
+    ///
+    /// With a static peer list, the default is all interfaces, with the port from this replica's entry. If that entry
+    /// is a loopback address, the replica listens only on that address.
     ///
     /// With a register, the default is the port in [`address`](Self::address), or else a free port.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
@@ -311,42 +318,46 @@ impl ReplicaConfig {
         self
     }
 
-    /// The address at which clients reach this replica, such as `http://orders-0.orders:8080`. Default: none.
+    /// Sets the address at which clients reach this replica, such as `http://orders-0.orders:8080`. Not set by default.
     ///
-    /// The other replicas learn this address. [`leader_address`](crate::ReplicaHandle::leader_address) returns the address of the
-    /// leader.
+    /// The address is shared with the other replicas, so that [`leader_address`](crate::ReplicaHandle::leader_address)
+    /// can return the leader's.
     pub fn service(mut self, address: impl Into<String>) -> Self {
         self.service = Some(address.into());
         self
     }
 
-    /// A folder with the certificates of this replica. Set it on all replicas: they then encrypt their connections and refuse
-    /// everybody without a certificate. Default: none. Needs the feature `tls`.
+    /// Sets the directory that contains this replica's certificates. Not set by default. Requires the `tls` feature.
     ///
-    /// The files are `ca.pem`, `ID.pem` and `ID.key`, where `ID` is this replica's id, or with a register the name of the service.
-    /// Or they are `ca.crt`, `tls.crt` and `tls.key`. New connections use [renewed files](crate::guide::security#certificates).
+    /// Set it on all replicas. They then encrypt their connections and reject any client without a certificate.
+    ///
+    /// The directory contains either `ca.crt`, `tls.crt` and `tls.key`, or `ca.pem`, `ID.pem` and `ID.key`. `ID` is the
+    /// id of this replica or, with a register, the name of the service. New connections pick up
+    /// [renewed files](crate::guide::security#certificates).
     pub fn tls_dir(mut self, folder: impl Into<PathBuf>) -> Self {
         self.tls_dir = Some(folder.into());
         self
     }
 
-    /// How long the job may take to finish before another replica takes over; see
-    /// [`Config::drain_timeout`](crate::Config::drain_timeout). Default 20 s, at most 1 day.
+    /// Sets how long the job may take to finish before another replica takes over. Defaults to 20 s; the maximum is 1
+    /// day. See [`Config::drain_timeout`](crate::Config::drain_timeout).
     ///
-    /// Choose less than the time after which the platform kills the process. In Kubernetes, that is 30 s by default.
+    /// Keep it below the grace period after which your platform kills the process, which is 30 s by default in
+    /// Kubernetes.
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
         self.drain_timeout = timeout;
         self
     }
 
-    /// Whether this replica may lead; see [`Config::can_lead`](crate::Config::can_lead). Default: yes.
+    /// Sets whether this replica may become the leader. Defaults to `true`. See
+    /// [`Config::can_lead`](crate::Config::can_lead).
     pub fn can_lead(mut self, can_lead: bool) -> Self {
         self.can_lead = can_lead;
         self
     }
 
-    /// Promises that no proxy or NAT stands between the replicas, so that a killed leader is replaced within milliseconds; see
-    /// [`MeshBuilder::no_proxies`](crate::transport::MeshBuilder::no_proxies). Default: no.
+    /// Declares that there is no proxy or NAT between the replicas, which allows a killed leader to be replaced within
+    /// milliseconds. Defaults to `false`. See [`MeshBuilder::no_proxies`](crate::transport::MeshBuilder::no_proxies).
     pub fn no_proxies(mut self, no_proxies: bool) -> Self {
         self.no_proxies = no_proxies;
         self

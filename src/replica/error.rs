@@ -7,21 +7,21 @@ use crate::error::debug_as_display;
 use crate::store::FileStoreError;
 use crate::transport::MeshBuildError;
 
-/// An error that keeps a replica from starting or from going on.
+/// An error that prevents a replica from starting or continuing.
 #[non_exhaustive]
 pub enum ReplicaError {
-    /// A setting is missing or wrong.
+    /// A setting is missing or invalid.
     Setting {
         /// The name of the environment variable, or of the field.
         name: String,
         /// The problem, and how to fix it.
         problem: String,
     },
-    /// A setting of the election is wrong.
+    /// An election setting is invalid.
     Config(ConfigError),
-    /// The file with the vote cannot be used.
+    /// The vote file is unusable.
     Store(FileStoreError),
-    /// The node cannot listen on the address, or the certificates are wrong.
+    /// The listener cannot be bound, or the certificates are invalid.
     Transport(MeshBuildError),
 }
 

@@ -7,10 +7,10 @@ use tokio::sync::watch;
 
 use crate::leadership::Leadership;
 
-/// A handle for the endpoints of a service. It says whether this replica is alive and where the leader is. With
-/// [`set_fit`](Self::set_fit), your service says whether this replica can do the job.
+/// A handle to a replica, for use in the endpoints of a service. It reports whether the replica is alive and where the
+/// leader is, and accepts the result of your health check through [`set_fit`](Self::set_fit).
 ///
-/// Made by [`Replica::handle`](crate::Replica::handle). Clone it freely.
+/// Created by [`Replica::handle`](crate::Replica::handle), and cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ReplicaHandle {
     leadership: Leadership,
@@ -22,30 +22,33 @@ impl ReplicaHandle {
         Self { leadership, shared }
     }
 
-    /// Whether the replica still runs. `false` after it has ended.
+    /// Returns `true` until the replica has stopped.
     ///
-    /// Use it for a liveness probe. A readiness probe must not depend on who leads, or a rollout waits forever.
+    /// Use it for a liveness probe. Do not make a readiness probe depend on leadership, because a rollout would then
+    /// wait forever.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.leadership.is_alive()
     }
 
-    /// A future that resolves when the replica has ended. Stop your web server by it; see [the guide](crate::guide::jobs#end-the-whole-service).
+    /// Returns a future that resolves when the replica has stopped. Use it to shut down your web server; see
+    /// [the guide](crate::guide::jobs#end-the-whole-service).
     pub fn ended(&self) -> impl Future<Output = ()> + Send + Sync + 'static + use<> {
         let mut leadership = self.leadership.clone();
         async move { while leadership.changed().await.is_some() {} }
     }
 
-    /// A view of this replica's leadership: whether it leads, its token and its state.
+    /// Returns a view of this replica's leadership: whether it is the leader, its fencing token and its state.
     pub fn leadership(&self) -> &Leadership {
         &self.leadership
     }
 
-    /// The address at which clients reach the leader, from the leader's [`service`](crate::ReplicaConfig::service) setting. `None`: this
-    /// replica knows no leader, or the leader has no such setting.
+    /// Returns the address at which clients reach the leader, taken from the leader's
+    /// [`service`](crate::ReplicaConfig::service) setting. Returns `None` if this replica knows no leader or the leader
+    /// lacks that setting.
     ///
-    /// A replica names itself only while it [leads](Leadership::is_leader). For a moment after its election and during a handover,
-    /// it does not, because a client that is redirected to it would be redirected in a loop.
+    /// A replica returns its own address only while it [is the leader](Leadership::is_leader). Just after its election
+    /// and during a handover it returns `None`, because a client that was redirected to it would enter a redirect loop.
     #[must_use]
     pub fn leader_address(&self) -> Option<String> {
         let leader = self.shared.leader.borrow();
@@ -54,7 +57,8 @@ impl ReplicaHandle {
         leader.map(|it| it.address.clone())
     }
 
-    /// Says whether this replica can do the job; see [`TinyRaft::set_fit`](crate::TinyRaft::set_fit). The node hears of it within a heartbeat interval.
+    /// Reports whether this replica is healthy enough to run the job. The node picks up the value within one heartbeat
+    /// interval. See [`TinyRaft::set_fit`](crate::TinyRaft::set_fit).
     pub fn set_fit(&self, is_fit: bool) {
         self.shared.is_fit.store(is_fit, Ordering::Relaxed);
     }

@@ -18,11 +18,13 @@ const COMPLETED: &str = "(completed)";
 const MAX_CLOCK_SKEW: u64 = 60 * TOKENS_PER_SECOND;
 
 impl Replica {
-    /// Runs the replica until its job is complete, here or on another replica, and returns the job's status. `None`: `shutdown` came first.
+    /// Runs the replica until the job has completed on any replica, and returns the job's status. Returns `None` if
+    /// `shutdown` resolves first.
     ///
-    /// The work runs as in [`try_each`](crate::Leadership::try_each). It returns `Some` status when it is complete, and `None` if it has
-    /// stopped early for a handover. The register tells that status to all replicas that run at that time. A replica that starts later
-    /// does the job again. So does the next leader, if this one dies before the register has the status.
+    /// `work` runs as in [`try_each`](crate::Leadership::try_each). It returns `Some(status)` when it has completed,
+    /// and `None` if it stopped early for a handover. The status is published through the register to all replicas that
+    /// are running at that time. A replica that starts later runs the job again, and so does the next leader if this
+    /// one dies before it has written the status.
     ///
     /// ```no_run
     /// # use streamraft::{Replica, ReplicaError, Token};
@@ -37,7 +39,7 @@ impl Replica {
     /// ```
     ///
     /// # Errors
-    /// There is no register.
+    /// Fails if the replica has no register.
     pub async fn run_once<W>(
         mut self,
         mut work: W,

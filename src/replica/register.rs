@@ -120,7 +120,7 @@ impl Backend for RegisterBackend {
         if let Some(Poll::Ready(parts)) = self.startup.as_mut().map(|it| it.as_mut().poll(cx)) {
             self.startup = None;
             let (node, mesh) = parts?;
-            tracing::info!(address = %node.node_id().address, "this replica joins the election");
+            tracing::info!(address = %node.node_id().address, "this replica is joining the election");
             self.node.get_mut().replace_election(node);
             *self.node.transport_mut() = mesh;
         }

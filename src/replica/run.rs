@@ -17,21 +17,25 @@ use crate::clock::now;
 impl Replica {
     /// Runs the replica and its job until `shutdown` resolves.
     ///
-    /// Then the job can finish ([`drain_timeout`](crate::ReplicaConfig::drain_timeout)), another replica takes over, and this
-    /// function returns. If `job` returns early, the replica keeps running and voting. If `job` has not returned at the end, it
-    /// is dropped. A second [signal](Self::stop_signal) ends all waiting.
+    /// The replica then gives the job up to [`drain_timeout`](crate::ReplicaConfig::drain_timeout) to finish, hands
+    /// over to another replica, and returns. A job that is still running at that point is dropped. A second
+    /// [signal](Self::stop_signal) skips all waiting. If `job` returns before the shutdown, the replica keeps running
+    /// and voting.
     ///
-    /// The job runs in the same task as the node, so it must not block its thread. Otherwise the replica loses leadership. Use
-    /// [`Term::spawn_blocking`](crate::Term::spawn_blocking) for such work. If most replicas of a static peer list stop at the same
-    /// time, the leader loses its quorum, and its job is dropped before it has finished.
+    /// The job runs in the same task as the node, so it must not block the thread, or the replica loses leadership. Use
+    /// [`Term::spawn_blocking`](crate::Term::spawn_blocking) for blocking work.
     ///
-    /// Not cancel safe: dropping the future stops the replica at once.
+    /// If a majority of a static peer list stops at the same time, the leader loses its quorum and its job is dropped
+    /// before it finishes.
+    ///
+    /// This method is not cancel safe: dropping the future stops the replica immediately.
     ///
     /// # Errors
-    /// The vote cannot be saved. Exit the process, and let the platform restart it.
+    /// Fails if the vote cannot be saved. Exit the process and let the platform restart it.
     ///
     /// # Panics
-    /// `job` has panicked. The replica gives leadership up first, so that the next one need not wait.
+    /// Resumes the panic if `job` panics. The replica gives up leadership first, so that its successor does not have to
+    /// wait.
     pub async fn run(
         mut self,
         job: impl Future,
@@ -64,7 +68,7 @@ impl Replica {
                 job.set(None);
                 panic = Some(payload);
                 let _span = span.enter();
-                tracing::error!("the job has panicked: this replica hands over, and stops");
+                tracing::error!("the job has panicked: this replica is handing over and stopping");
                 // The second call skips the wait for other work, such as the threads of the job.
                 self.0.backend.stop();
                 self.0.backend.stop();
@@ -112,12 +116,12 @@ fn begin_stop(replica: &mut Replica, is_repeated: bool, cx: &mut Context<'_>) ->
     // ready: a signal that arrives at once counts as a copy of the first one.
     let _ = stop.again.as_mut().poll(cx);
     if is_repeated {
-        tracing::warn!("stopping at once: nothing is waited for any more");
+        tracing::warn!("stopping at once, without waiting for the job");
         return stop;
     }
     if replica.0.backend.has_work() || replica.0.leadership.has_work() {
         let hint = if are_caught() {
-            "; another signal ends it at once"
+            "; send another signal to stop immediately"
         } else {
             ""
         };
@@ -132,7 +136,7 @@ async fn finish(replica: &mut Replica, until: Instant) {
     let threads = replica.0.leadership.threads();
     if timeout_at(until, threads.idle()).await.is_err() {
         tracing::warn!(
-            "blocking work of the job has not ended: the end of the process cuts it off"
+            "the job's blocking work is still running, and will be aborted when the process exits"
         );
     }
 }
@@ -147,7 +151,8 @@ fn warn_if_stalled(stalls: &mut u32, time: Duration, lease_span: Duration) {
         let time = Duration::from_millis(time.as_millis().try_into().unwrap_or(u64::MAX));
         tracing::warn!(
             times = *stalls,
-            "the job has blocked its thread for {time:?}, and with it this replica: use `Term::spawn_blocking` for such work, unless the whole process was short of CPU"
+            "the job has blocked its thread for {time:?}, which stalls this replica: move blocking work to \
+             `Term::spawn_blocking`, unless the whole process was starved of CPU"
         );
     }
 }

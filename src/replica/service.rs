@@ -83,7 +83,7 @@ impl<B: Backend> Service<B> {
     pub(super) fn new(backend: B, leadership: Leadership, drain_timeout: Duration) -> Box<Self> {
         let jobs = leadership.jobs();
         jobs.is_unstarted.store(true, Ordering::Relaxed);
-        tracing::info!("this replica is set up, and waits for `run`");
+        tracing::info!("this replica is set up, and starts when `run` is called");
         Box::new(Self {
             #[cfg(feature = "metrics")]
             reporter: Reporter::new(jobs),

@@ -30,9 +30,10 @@ static HAS_RUN: AtomicBool = AtomicBool::new(false);
 impl Replica {
     /// Waits for SIGTERM, which Kubernetes and systemd send to stop a process, or for Ctrl-C.
     ///
-    /// After the first call, these signals do not end the process by themselves. [`run`](Self::run) takes a second signal as a
-    /// request to return at once. When every `run` has returned and nobody waits here, the next signal ends the process, even if it hangs.
-    /// A later call catches the signals again.
+    /// After the first call, these signals no longer terminate the process by themselves. [`run`](Self::run) treats a
+    /// second signal as a request to return immediately. Once every `run` has returned and no task is waiting in this
+    /// function, the next signal terminates the process, even if the process hangs. Calling this function again resumes
+    /// catching the signals.
     pub async fn stop_signal() {
         let _listener = Listener::new();
         let mut interrupt = pin!(tokio::signal::ctrl_c());

@@ -71,7 +71,7 @@ fn an_incomplete_file_gets_an_error_that_names_the_missing_keys() {
         "{error}"
     );
     let error = start("peers = ['a=127.0.0.1:0']").unwrap_err();
-    assert!(error.starts_with("data_dir: it is not set"), "{error}");
+    assert!(error.starts_with("data_dir: not set"), "{error}");
     if cfg!(unix) {
         let folder = Folder::new();
         drop(start(&format!("register = '{}/foo'", folder.display())).unwrap());
@@ -102,7 +102,7 @@ fn only_misspelled_variables_get_a_warning() {
     }
     let check = |typed: &str, right: &str| {
         let lines = warnings([typed]);
-        let text = format!("{typed:?} is ignored: did you mean {right}?");
+        let text = format!("variable {typed:?}: did you mean {right}?");
         assert!(
             lines.len() == 1 && lines[0].contains(&text),
             "{typed}: {lines:?}"

@@ -69,7 +69,7 @@ fn config_errors_name_the_variable_the_value_and_the_fix() {
         ),
         (
             &[("ORDERS_DATA_DIR", "")],
-            &["ORDERS_DATA_DIR", "not set", "folder"],
+            &["ORDERS_DATA_DIR", "not set", "directory"],
         ),
         (
             &[("ORDERS_DATA_DIR", file)],
@@ -81,7 +81,11 @@ fn config_errors_name_the_variable_the_value_and_the_fix() {
         ),
         (
             &[("ORDERS_DATA_DIR", data), ("ORDERS_TLS_DIR", "/nowhere")],
-            &["ORDERS_TLS_DIR", "/nowhere", "the folder needs ca.crt"],
+            &[
+                "ORDERS_TLS_DIR",
+                "/nowhere",
+                "the directory must contain ca.crt",
+            ],
         ),
         (
             &[("ORDERS_ID", "a b")],
@@ -338,7 +342,7 @@ fn a_hanging_thread_delays_the_end_only_until_the_drain_timeout() {
             ended.expect("the folder can be written");
         });
         drop(runtime);
-        assert_eq!(log.count("blocking work of the job has not ended"), 1);
+        assert_eq!(log.count("blocking work is still running"), 1);
         end.send(()).expect("it is awaited");
     });
     ended.recv_timeout(PATIENCE).expect("in time");

@@ -25,7 +25,7 @@ async fn a_file_is_a_register() {
     assert_eq!(registers[0].read().await.unwrap(), None);
     drop(folder);
     let error = registers[0].read().await.unwrap_err().to_string();
-    assert!(error.contains("create the folder"), "{error}");
+    assert!(error.contains("create the directory"), "{error}");
 }
 
 #[tokio::test]
@@ -149,7 +149,11 @@ async fn a_frozen_writer_of_an_earlier_release_blocks_only_writes_and_the_error_
         }
     })
     .await;
-    for part in ["orders.lock", "an earlier release", "end that process"] {
+    for part in [
+        "orders.lock",
+        "an earlier release",
+        "terminate that process",
+    ] {
         assert!(error.contains(part), "{error}");
     }
 

@@ -368,7 +368,7 @@ async fn a_replica_that_stops_without_a_register_says_what_it_waits_for() {
         .collect();
     assert_eq!(stops.len(), 2, "{lines:#?}");
     assert!(stops[0].contains("the job to finish"), "{lines:#?}");
-    assert!(stops[1].contains("the register to show"), "{lines:#?}");
+    assert!(stops[1].contains("the register to record"), "{lines:#?}");
 }
 
 /// Replicas get a new id at every start, so no certificate can contain it.
@@ -410,7 +410,7 @@ fn settings_with_a_register_are_taken_as_typed_or_refused_with_the_cure() {
     for (variables, parts) in [
         (
             &[register, ("ORDERS_PEERS", "a=127.0.0.1:7001")][..],
-            &["ORDERS_PEERS", "ORDERS_REGISTER", "choose one"][..],
+            &["ORDERS_PEERS", "ORDERS_REGISTER", "cannot be combined"][..],
         ),
         (
             &[("ORDERS_REGISTER", "postgress://db/orders")],
@@ -422,7 +422,11 @@ fn settings_with_a_register_are_taken_as_typed_or_refused_with_the_cure() {
         ),
         (
             &[register, ("ORDERS_TLS_DIR", "/nowhere")],
-            &["ORDERS_TLS_DIR", "/nowhere", "the folder needs ca.crt"],
+            &[
+                "ORDERS_TLS_DIR",
+                "/nowhere",
+                "the directory must contain ca.crt",
+            ],
         ),
     ] {
         let error = settings(variables).and_then(Replica::new).unwrap_err();

@@ -89,7 +89,7 @@ fn values_without_one_meaning_are_refused_with_an_example() {
         (
             "ORDERS_PEERS",
             "a=0.0.0.0:7501,b=0.0.0.0:7502",
-            "write the one at which the others reach it",
+            "use the address at which the other replicas reach this one",
         ),
         (
             "ORDERS_PEERS",

@@ -105,7 +105,7 @@ async fn edits_by_hand(server: &Server) {
         server.kubectl("get lease edited -o yaml").contains(text)
     };
     server.kubectl("annotate lease edited streamraft/value-");
-    replica.says("removed or replaced the annotation").await;
+    replica.says("annotation was removed or replaced").await;
     replica
         .until(async || shows("streamraft/value").await)
         .await;

@@ -192,7 +192,7 @@ pub(crate) async fn the_log_names_a_server_that_hangs(server: &Server) {
     let line = format!("s: the register: {} does not answer", server.socket());
     replica.says(&line).await;
     server.thaw();
-    replica.says("the register answers again").await;
+    replica.says("the register is available again").await;
 }
 
 pub(crate) async fn nobody_leads_without_conditions(server: &Server) {
@@ -200,7 +200,7 @@ pub(crate) async fn nobody_leads_without_conditions(server: &Server) {
     prepare(&address).await;
     for replica in [(); 2].map(|()| Running::start(&address)) {
         replica
-            .says("s: the register: it ignores the condition")
+            .says("s: the register: the store ignores the condition")
             .await;
         replica.has_not_worked();
     }

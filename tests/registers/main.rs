@@ -52,9 +52,9 @@ fn a_wrong_address_is_refused_with_the_cure_and_without_its_password() {
         ),
         ("s3:orders", "s3://bucket"),
         ("s3://", "s3://bucket"),
-        ("s3://bucket?secret=1", "no setting"),
+        ("s3://bucket?secret=1", "unknown setting"),
         ("kubernetes:orders", "kubectl proxy"),
-        ("kubernetes://localhost:1/default/Orders_1", "lower-case"),
+        ("kubernetes://localhost:1/default/Orders_1", "lowercase"),
     ] {
         let error = open(address, "orders").expect_err(address).to_string();
         assert!(error.contains(cure), "{address}: {error}");

@@ -65,7 +65,7 @@ async fn only_the_credentials_in_a_file_may_change(server: &Server) {
     for (old, new) in [("rotated", "other"), ("us-east-1", "eu-west-1")] {
         write(&address.replace(old, new));
         let error = register.swap(None, vec![2]).await.unwrap_err().to_string();
-        assert!(error.contains("more than the credentials"), "{error}");
+        assert!(error.contains("other than the credentials"), "{error}");
     }
     write("");
     assert_eq!(register.read().await.unwrap().map(|it| it.version), version);
@@ -115,7 +115,7 @@ async fn an_error_has_a_cure_and_one_text(server: &mut Server) {
     server.freeze();
     fails(&format!("{address}&timeout=50ms"), "timed out").await;
     server.crash();
-    fails(&address, "check that the server runs").await;
+    fails(&address, "check that the server is running").await;
     fails(&address, &server.socket().to_string()).await;
 }
 
@@ -125,8 +125,8 @@ async fn a_store_without_conditions_has_no_leader_and_fails_the_check() {
     leaders::nobody_leads_without_conditions(&server).await;
     let registers = connect(&server.address("orders"));
     for (writers, rule) in [
-        (1, "a broken rule: a swap without a version writes nothing"),
-        (2, "a broken rule: only one of several writers creates"),
+        (1, "a swap without a version must write nothing"),
+        (2, "exactly one of several concurrent writers must create"),
     ] {
         let checked = check(&registers[..writers], async || server.delete("orders")).await;
         let error = checked.unwrap_err().to_string();

@@ -70,7 +70,7 @@ async fn assert_cure(address: &str, cure: &str) {
 
 /// Runs the statements that an error suggests.
 async fn follow(admin: &Client, error: &str) {
-    let (_, cure) = error.split_once("administrator run: ").expect(error);
+    let (_, cure) = error.split_once("administrator to run: ").expect(error);
     run(admin, cure.split(". ").next().unwrap()).await;
 }
 
@@ -126,7 +126,7 @@ async fn a_mistake_gets_one_line_with_the_cure() {
     for (address, cure) in [
         (address(&server, "nobody"), "check the user"),
         (format!("{test}x"), "create the database"),
-        (poor.clone(), "let an administrator run: create table"),
+        (poor.clone(), "ask an administrator to run: create table"),
         (address(&server, "reader"), "default_transaction_read_only"),
         (
             address(&server, "limited"),
@@ -177,13 +177,13 @@ async fn a_mistake_gets_one_line_with_the_cure() {
 #[test]
 fn an_option_that_cannot_work_is_refused_with_the_cure() {
     for (options, cure) in [
-        ("target_session_attrs=standby", "write primary"),
+        ("target_session_attrs=standby", "set it to primary"),
         ("sslmode=verify", "verify-full"),
         ("sslmode", "NAME=VALUE"),
         ("sslkey=/key", "sslcert="),
         ("sslcert=/no&sslkey=/key", "sslcert=/no"),
         ("sslpassword=secret", "openssl pkey"),
-        ("sslcrl=/list", "revoked"),
+        ("sslcrl=/list", "revocation"),
         ("gssencmode=require", "sslmode=verify-full"),
         ("passfile=/file", "PGPASSWORD"),
         ("pasword=secret", "remove it"),

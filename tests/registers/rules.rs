@@ -94,5 +94,5 @@ async fn the_check_tries_a_real_version_after_a_deletion() {
     let register = Careless(open(path.to_str().unwrap(), "orders").unwrap());
     let checked = check(&[register], async || std::fs::remove_file(&path).unwrap()).await;
     let error = checked.unwrap_err().to_string();
-    assert!(error.contains("if there is no value"), "{error}");
+    assert!(error.contains("if no value exists"), "{error}");
 }

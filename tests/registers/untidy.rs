@@ -54,7 +54,7 @@ pub(crate) async fn a_name_that_is_in_use_is_kept(address: &str) {
                 .unwrap()
                 .is_none()
         {
-            replicas[0].says("keeps using it").await;
+            replicas[0].says("keeps using that name").await;
         }
     }
 }

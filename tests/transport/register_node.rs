@@ -185,8 +185,8 @@ async fn shares_and_schedules_run_while_only_the_stream_is_polled() {
 fn a_node_for_a_custom_transport_refuses_settings_that_it_cannot_follow() {
     let named = || ReplicaConfig::named("orders").id("a");
     for (config, start) in [
-        (named(), "address: it is not set"),
-        (named().address(" \"\" "), "address: it is not set"),
+        (named(), "address: not set"),
+        (named().address(" \"\" "), "address: not set"),
         (
             named().address("a").tls_dir("/certs"),
             "tls_dir: only a mesh",
@@ -194,7 +194,7 @@ fn a_node_for_a_custom_transport_refuses_settings_that_it_cannot_follow() {
         (named().address("a").peers_secret("x"), "peers_secret: "),
         (
             ReplicaConfig::new("orders", ["a:1"], ""),
-            "peers: there is a register",
+            "peers: a peer list cannot be combined with a register",
         ),
     ] {
         let error = RegisterNode::new(&config, Row::new(Vec::new())).unwrap_err();

@@ -2,7 +2,7 @@
 //!
 //! A writer prepares a draft of the new file, removes the drafts of all others, compares the version, and renames its draft.
 //! Take any two writers. When the one with the younger draft compares, the older draft is gone: renamed, or removed for good.
-//! So no write comes between a comparison and a rename that succeeds, however long a writer stands still.
+//! So no write comes between a comparison and a rename that succeeds, however long a writer stalls.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write};

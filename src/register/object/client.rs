@@ -111,12 +111,12 @@ fn with_options(mut http: ClientBuilder, settings: &Settings) -> ClientBuilder {
     let range = Duration::from_millis(1)..=Duration::from_secs(86_400);
     let duration = |text: &str| parse_duration(text).ok().filter(|it| range.contains(it));
     for (key, set) in limits {
-        if let Some(limit) = settings.option(key, "write a time from 1ms to 24h", duration) {
+        if let Some(limit) = settings.option(key, "use a duration from 1ms to 24h", duration) {
             http = set(http, limit);
         }
     }
     let number = |text: &str| text.parse().ok();
-    if let Some(count) = settings.option("pool_max_idle_per_host", "write a number", number) {
+    if let Some(count) = settings.option("pool_max_idle_per_host", "use a number", number) {
         http = http.pool_max_idle_per_host(count);
     }
     if let Some(agent) = settings.get("user_agent") {
@@ -132,12 +132,12 @@ fn with_options(mut http: ClientBuilder, settings: &Settings) -> ClientBuilder {
 }
 
 fn warn_of_unsupported(settings: &Settings, is_plain: bool) {
-    const HTTP1: &str = "a register speaks only HTTP/1.1";
+    const HTTP1: &str = "a register supports only HTTP/1.1";
     for (key, setting) in settings.iter() {
         let is_off = flag(&setting.value) == Some(false);
         setting.ignore(match key {
-            "allow_http" if is_off && is_plain => "write an endpoint with https:// instead",
-            "randomize_addresses" if !is_off => "a register prefers the address that has worked",
+            "allow_http" if is_off && is_plain => "use an https:// endpoint instead",
+            "randomize_addresses" if !is_off => "a register prefers the address that last worked",
             "http1_only" if is_off => HTTP1,
             _ if key.starts_with("http2_") && !is_off => HTTP1,
             _ => continue,

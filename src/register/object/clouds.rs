@@ -95,7 +95,8 @@ pub(super) fn azure(container: &str, query: &str) -> Result<(Settings, String), 
     }
     let Some(account) = settings.get(Azure::AccountName) else {
         return Err(wrong(
-            "no account is named: set AZURE_STORAGE_ACCOUNT, or AZURE_STORAGE_CONNECTION_STRING with `AccountName=`",
+            "no storage account is set: set AZURE_STORAGE_ACCOUNT, or AZURE_STORAGE_CONNECTION_STRING with \
+             `AccountName=`",
         ));
     };
     account.check_after("https://account", "mystorage")?;

@@ -13,7 +13,7 @@ use crate::register::http::in_full;
 const CURES: &[(&[&str], &str)] = &[
     (
         &["from 169.254.169.254:", "from metadata.google.internal:"],
-        "set the variables with the credentials, or give this machine an identity",
+        "set the credentials in environment variables, or assign an identity to this machine",
     ),
     (
         NO_BUCKET,
@@ -41,12 +41,12 @@ const CURES: &[(&[&str], &str)] = &[
     ),
     (
         &["403 Forbidden"],
-        "check the credentials, and allow to read and write this object; S3 also needs the right s3:ListBucket, \
-         or it does not tell whether the object exists",
+        "check the credentials, and grant read and write access to this object; S3 also requires s3:ListBucket to \
+         reveal whether the object exists",
     ),
     (
         &["UnknownIssuer", "CaUsedAsEndEntity"],
-        "name the file with the server's CA in AWS_CA_BUNDLE (only S3) or SSL_CERT_FILE",
+        "set AWS_CA_BUNDLE (S3 only) or SSL_CERT_FILE to a file with the server's CA",
     ),
     (
         &["invalid peer certificate"],
@@ -54,16 +54,16 @@ const CURES: &[(&[&str], &str)] = &[
     ),
     (
         &["corrupt message"],
-        "the server speaks no TLS: write http:// in the endpoint",
+        "the server does not use TLS: write http:// in the endpoint",
     ),
     (&[NEEDS_TLS], "write https:// in the endpoint"),
     (
         &["dns error"],
-        "check the endpoint, the region or the account's name, and this machine's DNS",
+        "check the endpoint, the region or the account name, and this machine's DNS",
     ),
     (
         &["no answer from"],
-        "check that the server runs, and that the endpoint has the right host and port",
+        "check that the server is running, and that the endpoint has the right host and port",
     ),
 ];
 

@@ -61,8 +61,8 @@ impl Settings {
                     false => "",
                 };
                 return Err(wrong(match may_be_secret {
-                    true => format!("there is no setting for a name after a credential{remedy}"),
-                    false => format!("there is no setting {name:?}{remedy}"),
+                    true => format!("an unknown setting follows a credential{remedy}"),
+                    false => format!("unknown setting {name:?}{remedy}"),
                 }));
             };
             may_be_secret |= is_credential(name) || value.contains("://") && !is_url(value);
@@ -158,7 +158,7 @@ impl Setting {
     pub(super) fn check_line(&self) -> Result<(), RegisterError> {
         match self.value.contains(|c: char| c.is_ascii_control()) {
             true => Err(wrong(format!(
-                "{} holds a line break or another control character: remove it",
+                "{} contains a line break or another control character: remove it",
                 self.name
             ))),
             false => Ok(()),
@@ -170,7 +170,7 @@ impl Setting {
         match is_url(&format!("{start}{}", self.value)) {
             true => Ok(()),
             false => Err(wrong(format!(
-                "{self} does not fit into a URL: write it like {example}"
+                "{self} is not valid in a URL: use a value like {example}"
             ))),
         }
     }
@@ -187,7 +187,7 @@ impl Setting {
             false => "host:port",
         };
         Err(wrong(format!(
-            "{self} is no URL: write http://{host} or https://{host}"
+            "{self} is not a URL: write http://{host} or https://{host}"
         )))
     }
 

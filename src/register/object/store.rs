@@ -45,7 +45,7 @@ impl Store {
         }
         if !is_url(&format!("http://host/{bucket}")) {
             return Err(wrong(
-                "the name of a bucket has only letters, digits, `-`, `_` and `.`",
+                "a bucket name may contain only letters, digits, `-`, `_` and `.`",
             ));
         }
         let path = match path.trim_matches('/') {
@@ -114,8 +114,8 @@ fn without_user<'a>(
     bucket: &'a str,
     address: &str,
 ) -> Result<&'a str, RegisterError> {
-    let remedy = "credentials before the bucket have no effect: remove them, and set variables such as AWS_ACCESS_KEY_ID and \
-        AWS_SECRET_ACCESS_KEY";
+    let remedy = "credentials before the bucket name are not used: remove them, and set environment variables such as \
+         AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
     let Some((_, after_colon)) = bucket.split_once(':') else {
         return Ok(bucket);
     };

@@ -25,12 +25,12 @@ pub(super) fn config(settings: &Settings, is_plain: bool) -> Result<ClientConfig
     let is_on = |key| settings.option(key, "write true or false", flag) == Some(true);
     let file = |path: &str| certificates(&fs::read(path).ok()?);
     let text = |text: &str| certificates(text.as_bytes());
-    let bundle = settings.option("ca_bundle", "name a readable file in PEM format", file);
+    let bundle = settings.option("ca_bundle", "specify a readable file in PEM format", file);
     let proxy = settings.option("proxy_ca_certificate", "write it in PEM format", text);
     let named: Vec<_> = bundle.into_iter().chain(proxy).flatten().collect();
     let accepts_all = is_on("allow_invalid_certificates");
     let alone = |text: &str| flag(text).filter(|is_on| !is_on || !named.is_empty());
-    let remedy = "write true, and name your own CAs in AWS_CA_BUNDLE";
+    let remedy = "write true, and put your own CAs in AWS_CA_BUNDLE";
     let is_alone = settings.option("disable_system_certificates", remedy, alone) == Some(true);
     let mut roots = match tls::roots(None) {
         Ok(roots) if !is_alone => roots,

@@ -35,7 +35,7 @@ const REQUIRE_PRIMARY: &str = "do $$ begin \
     if pg_is_in_recovery() then \
       raise 'this server is a standby, which can lose writes' using hint = 'give the address of the primary'; \
     elsif current_setting('transaction_read_only')::bool then \
-      raise 'the database is read-only for this user' using hint = 'switch off default_transaction_read_only for the role, \
+      raise 'the database is read-only for this user' using hint = 'turn off default_transaction_read_only for the role, \
         the database or the server. A provider may set it when the disk is full'; \
     end if; end $$";
 
@@ -57,7 +57,8 @@ impl Connection {
         // Hashing the password takes 0.4 s in a debug build, which would cost a leader its lease if it ran on the caller's thread.
         let connect = async move { config.connect(MakeRustlsConnect::new(tls)).await };
         let connected = blocking::drive("streamraft-postgres", connect).await;
-        let no_thread = |error| Failure::Local(format!("no thread to connect with: {error}"));
+        let no_thread =
+            |error| Failure::Local(format!("cannot start a thread for connecting: {error}"));
         let (client, driver) = connected.map_err(no_thread)??;
         let mut connection = Self {
             client,

@@ -14,16 +14,17 @@ use crate::register::RegisterError;
 /// `operation.sql` raises this code if it has found a table, but cannot go on.
 const TABLE_UNUSABLE: &str = "SR001";
 
-const CLIENT_CERTIFICATE: &str = "name a certificate for this user, from a CA that the server trusts: &sslcert=/path/user.crt&sslkey=/path/user.key";
+const CLIENT_CERTIFICATE: &str = "specify a client certificate for this user from a CA that the server trusts: \
+     &sslcert=/path/user.crt&sslkey=/path/user.key";
 const POOLER_LOGIN: &str = "check the user and the password, and the auth_file of pgbouncer";
 const POOLER_SERVER: &str =
-    "check that pgbouncer reaches Postgres and can log in: its log tells more";
+    "check that pgbouncer can reach Postgres and log in; its log has the details";
 
 /// A part of an error's text, and the remedy. The client's errors have no code, and those of pgbouncer all have the same.
 const CURES: &[(&str, &str)] = &[
     (
         "does not support TLS",
-        "switch on TLS in the server, or write sslmode=disable",
+        "enable TLS on the server, or write sslmode=disable",
     ),
     ("UnknownCA", CLIENT_CERTIFICATE),
     ("CertificateRequired", CLIENT_CERTIFICATE),
@@ -37,7 +38,7 @@ const CURES: &[(&str, &str)] = &[
     ),
     (
         "error connecting",
-        "check the host and the port, and that the server runs",
+        "check the host and the port, and that the server is running",
     ),
     (
         "no such database",
@@ -48,7 +49,7 @@ const CURES: &[(&str, &str)] = &[
     ("SSL required", "write sslmode=require"),
     (
         "unsupported startup parameter",
-        "remove `options` from the address, because pgbouncer refuses it. ?schema=NAME chooses a schema",
+        "remove `options` from the address, because pgbouncer rejects it. Use ?schema=NAME to select a schema",
     ),
     (
         "no more connections allowed",
@@ -135,7 +136,7 @@ impl Failure {
                 "no answer within {limit:?}: check the host, the port and the firewall. With a pooler, check that pgbouncer reaches \
                  Postgres and has a free connection"
             ),
-            Self::Dns(error) => format!("{error}: check the host's name, and this machine's DNS"),
+            Self::Dns(error) => format!("{error}: check the host name and this machine's DNS"),
             Self::Unreplicated => "the commit was cancelled before the synchronous standby confirmed it, so a failover may lose \
                 the write: bring the standby back, or remove it from synchronous_standby_names"
                 .to_owned(),
@@ -173,7 +174,7 @@ fn remedy(error: &DbError, settings: &Settings) -> Option<String> {
     let of_role = error.routine() == Some("InitializeSessionUserId");
     let of_database = error.routine() == Some("CheckMyDatabase");
     let has = |part| error.message().contains(part);
-    let run = |sql: String| format!("let an administrator run: {sql}");
+    let run = |sql: String| format!("ask an administrator to run: {sql}");
     let remedy = match *error.code() {
         SqlState::TOO_MANY_CONNECTIONS if of_role || of_database => {
             let (kind, name) = if of_role {
@@ -209,10 +210,10 @@ fn remedy(error: &DbError, settings: &Settings) -> Option<String> {
         }
         SqlState::INVALID_CATALOG_NAME => "create the database, or correct its name in the address",
         SqlState::CANNOT_CONNECT_NOW => {
-            "wait for the server. If it is a standby, give the address of the primary"
+            "wait for the server to start. If it is a standby, use the address of the primary"
         }
         SqlState::QUERY_CANCELED | SqlState::LOCK_NOT_AVAILABLE => {
-            "another session may hold a lock on a table streamraft_registers"
+            "another session may hold a lock on a streamraft_registers table"
         }
         _ => error.hint()?,
     };

@@ -73,7 +73,7 @@ pub(super) fn combine(mut entries: Vec<Entry>, options: &HostOptions) -> Result<
     let ips = items(&options.hostaddr).map(|ip| (!ip.is_empty()).then(|| ip.parse()).transpose());
     let ips: Vec<Option<IpAddr>> = ips
         .collect::<Result<_, _>>()
-        .map_err(|_| "the option `hostaddr`: write an IP address, and a name in `host`")?;
+        .map_err(|_| "the option `hostaddr`: write an IP address, and put host names in `host`")?;
     if entries.is_empty() {
         entries.resize(ips.len(), (String::new(), None));
     }
@@ -106,7 +106,7 @@ pub(super) fn combine(mut entries: Vec<Entry>, options: &HostOptions) -> Result<
     });
     let hosts = Vec::from_iter(hosts.filter(|host| !host.name.is_empty()));
     match hosts.is_empty() {
-        true => Err("the address names no host: write postgres://user@host/database".to_owned()),
+        true => Err("the address has no host: write postgres://user@host/database".to_owned()),
         false => Ok(hosts),
     }
 }
@@ -137,7 +137,9 @@ fn split_port(entry: &str) -> Result<(&str, &str), String> {
 /// The error does not quote the text, which is a password if the `@host` after it was left out.
 fn parse_port(text: &str) -> Result<Option<u16>, String> {
     let port = (!text.is_empty()).then(|| text.parse()).transpose();
-    port.map_err(|_| "a port is not a number up to 65535: write user:password@host:5432".to_owned())
+    port.map_err(|_| {
+        "a port must be a number up to 65535: write user:password@host:5432".to_owned()
+    })
 }
 
 fn decode(text: &str) -> String {

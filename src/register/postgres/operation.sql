@@ -74,11 +74,11 @@ begin
 
       -- Every role can read comments. So the owner of a table lists its services in one.
       cure := case when t.may_read then format('add %s to the search_path', t.space)
-        else 'let an administrator run: ' || format(rights, t.space, current_user) end;
+        else 'ask an administrator to run: ' || format(rights, t.space, current_user) end;
       if strpos(t.list, to_json(service)::text) > 0 then
         raise 'the service % has a row in %, which this user cannot use', to_json(service), t.name
           using errcode = 'SR001', hint = format(
-            '%s. If that is another service, give one of the two another name. If the row is gone, run: comment on column %s.name is null',
+            '%s. If that is another service, give one of the two a different name. If the row is gone, run: comment on column %s.name is null',
             cure, t.name);
       elsif strpos(t.list, heading) <> 1 then
         unknown := unknown || t.name; unknown_cure := cure;
@@ -95,20 +95,20 @@ begin
     -- All rows must go. One that stayed would be trusted, although a leader may still rely on another.
     raise 'the service % has a row in several tables: %', to_json(service), array_to_string(holders, ', ') using errcode = 'SR001', hint = format(
       'rename a table that is only a copy, and give different services different names. '
-      'Otherwise give all replicas one search_path, and let an administrator run: begin; %s commit',
+      'Otherwise give all replicas the same search_path, and ask an administrator to run: begin; %s commit',
       (select string_agg(format('delete from %s where name = %L;', it, service), ' ') from unnest(holders) it));
   elsif required_home is not null and (holders is null or home <> required_home) then
     -- The row may be hidden from the new user. A second row would give the service a second leader.
     raise 'the user has changed to %, who does not find the row of the service % in %.streamraft_registers',
       quote_ident(current_user), to_json(service), required_home using errcode = 'SR001', hint = format(
-        'if the row was deleted, restart the replicas. Otherwise let an administrator run: %s', format(rights, required_home, current_user));
+        'if the row was deleted, restart the replicas. Otherwise ask an administrator to run: %s', format(rights, required_home, current_user));
   elsif holders is null and unknown is not null and not has_own then
     raise 'the service % may have a row in %, which this user cannot use', to_json(service), array_to_string(unknown, ', ')
       using errcode = 'SR001', hint = format('%s. If only other services are there, run as this user: create table %I.streamraft_registers %s',
         unknown_cure, coalesce(path[1], 'public'), definition);
   elsif home is null and path[1] is null then
     raise 'the search_path (%) has no schema that this user may use', current_setting('search_path')
-      using hint = 'create the schema and grant usage on it, or name another one in the address: ?schema=public';
+      using hint = 'create the schema and grant usage on it, or select another one in the address: ?schema=public';
   end if;
 
   if unknown is not null and home is not null then
@@ -119,7 +119,7 @@ begin
         and objid::regnamespace || '.streamraft_registers' = any(unknown);
     if content is not null then
       raise 'replicas of the service % use %.streamraft_registers, and this one would use %.streamraft_registers', to_json(service), content, home
-        using errcode = 'SR001', hint = 'give all replicas one user and one search_path, and give different services different names';
+        using errcode = 'SR001', hint = 'give all replicas the same user and search_path, and give different services different names';
     end if;
     perform pg_advisory_lock_shared(hashtext(heading || service), home::regnamespace::oid::int);
   end if;
@@ -167,7 +167,7 @@ begin
     get diagnostics written = row_count;
   exception when insufficient_privilege then
     raise '%', sqlerrm using errcode = case when is_first then 'P0001' else 'SR001' end, hint = format(
-      'let an administrator run: create table if not exists %s %s; %s', target, definition, format(rights, home, current_user));
+      'ask an administrator to run: create table if not exists %s %s; %s', target, definition, format(rights, home, current_user));
   end;
   if operation <> 'read' then
     answer := case when written > 0 then new_version end;

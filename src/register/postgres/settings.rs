@@ -51,7 +51,9 @@ impl Settings {
         let (authority, database) = place.split_once('/').unwrap_or((place, ""));
         let in_url = hosts::in_url(authority);
         if authority.contains('@') || in_url.is_err() && place.contains('@') {
-            return Err("the user name or the password holds an @: write %40 instead".to_owned());
+            return Err(
+                "the user name or the password contains an @: write %40 instead".to_owned(),
+            );
         }
         let (in_url, mut options) = (in_url?, Options::parse(query)?);
         let hosts = hosts::combine(in_url, &options.hosts)?;
@@ -209,7 +211,7 @@ impl Options {
             | ("gssencmode", "disable" | "prefer")
             | ("sslminprotocolversion", "tlsv1" | "tlsv1.1" | "tlsv1.2") => {}
             ("targetsessionattrs" | "targetservertype", _) => {
-                return Err("a standby can lose writes: write primary");
+                return Err("a standby can lose writes, so set it to primary");
             }
             ("gssencmode" | "sslaccept" | "sslfactory", _) => {
                 return Err("write sslmode=verify-full or sslmode=require instead");
@@ -220,11 +222,11 @@ impl Options {
             ("sslpassword", _) => return Err("remove it, and decrypt the key with `openssl pkey`"),
             ("sslidentity", _) => {
                 return Err(
-                    "name files in PEM format instead: sslcert=/path/user.crt&sslkey=/path/user.key",
+                    "specify files in PEM format instead: sslcert=/path/user.crt&sslkey=/path/user.key",
                 );
             }
             ("sslcrl" | "sslcrldir", _) => {
-                return Err("lists of revoked certificates are not supported: remove it");
+                return Err("certificate revocation lists are not supported: remove the option");
             }
             ("passfile" | "service", _) => {
                 return Err(

@@ -81,7 +81,7 @@ fn certificates(option: &str, path: &str) -> Result<Vec<CertificateDer<'static>>
     let found = Vec::from_iter(CertificateDer::pem_slice_iter(&bytes).flatten());
     match found.is_empty() {
         true => Err(format!(
-            "{option}={path} holds no certificate: name a file in PEM format"
+            "{option}={path} contains no certificate: specify a file in PEM format"
         )),
         false => Ok(found),
     }
@@ -98,12 +98,12 @@ fn identity(
     let secret = PrivateKeyDer::from_pem_file(path).map_err(|error| match (key, error) {
         (None, _) => format!("sslcert={path} needs its key: add &sslkey=/path/user.key. If it is the server's CA, write sslrootcert instead"),
         (_, pem::Error::Io(error)) => format!("sslkey={path}: {error}"),
-        _ => format!("sslkey={path} holds no unencrypted key in PEM format: convert it with `openssl pkey`"),
+        _ => format!("sslkey={path} contains no unencrypted key in PEM format: convert it with `openssl pkey`"),
     })?;
     match CertifiedKey::from_der(chain.iter().map(only_key).collect(), secret, provider) {
         Ok(matching) => Ok(CertifiedKey::new(chain, matching.key)),
         Err(Error::InconsistentKeys(_)) => Err(format!(
-            "sslkey={path} does not belong to sslcert={certificate}: name its own key"
+            "sslkey={path} does not match sslcert={certificate}: specify the key of that certificate"
         )),
         Err(error) => Err(format!("sslkey={path}: {error}")),
     }
@@ -167,16 +167,17 @@ impl Verifier {
                 &format!("{cause}: use a name that is in the certificate, or sslmode=verify-ca")
             }
             _ if self.named.is_none() => &format!(
-                "the system does not trust the server's certificate ({cause}): name a file with its CA in the address, or with the certificate itself if it is self-signed: &sslrootcert=/path/ca.pem"
+                "the system does not trust the server's certificate ({cause}): add a file with its CA, or with the \
+                 certificate itself if it is self-signed, to the address: &sslrootcert=/path/ca.pem"
             ),
             E::UnknownIssuer
             | E::BadSignature
             | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-                "the valid root CAs in sslrootcert did not issue the server's certificate: put its whole chain of CAs into that file, \
-                 or the certificate itself if it is self-signed"
+                "the server's certificate was not issued by a valid root CA in sslrootcert: put its whole CA chain \
+                 into that file, or the certificate itself if it is self-signed"
             }
             _ => &format!(
-                "the server's certificate is refused ({cause}): give the server a new certificate"
+                "the server's certificate was rejected ({cause}): give the server a new certificate"
             ),
         };
         Error::General(text.to_owned())

@@ -9,13 +9,16 @@ const MIN_LIFETIME: Duration = Duration::from_secs(5);
 const MAX_LIFETIME: Duration = Duration::from_secs(3_600);
 
 impl ReplicaConfig {
-    /// How long the leader's record in the register counts without a renewal, from 5 s to an hour. Default 30 s, or 2 s with `file:`.
+    /// Sets how long the leader's record in the register stays valid without being renewed, from 5 s to 1 hour.
+    /// Defaults to 30 s, or to 2 s with a `file:` register.
     ///
-    /// The job and all shares outlast an outage of the register for 90 % of the lifetime, less up to 10 s. With 5 minutes, that is over
-    /// 4 minutes. A crash of the leader still costs half a second, because its standbys watch it directly.
+    /// During an outage of the register, the job and all shares keep running for 90 % of the lifetime, minus up to 10
+    /// s. With a lifetime of 5 minutes, that is over 4 minutes. Failover after a leader crash still takes half a
+    /// second, because the standbys monitor the leader directly.
     ///
-    /// **The price:** nobody leads for a whole lifetime at a first start without an empty value, and after the leader has died together with all its
-    /// standbys. If the replicas cannot reach each other, every crash costs a lifetime, so choose a short one there.
+    /// **The trade-off:** there is no leader for a full lifetime on the first start, unless the register was
+    /// initialized with an empty value, and after the leader has died together with all its standbys. If the replicas
+    /// cannot reach each other, every failover after a crash takes a full lifetime, so choose a short one in that case.
     ///
     /// [The guide](crate::guide::registers#when-the-register-is-down) covers outages, and changing the lifetime of a running service.
     pub fn lifetime(mut self, lifetime: Duration) -> Self {
@@ -26,7 +29,8 @@ impl ReplicaConfig {
     pub(crate) fn checked_lifetime(&self) -> Result<Option<Duration>, ReplicaError> {
         match self.lifetime {
             Some(lifetime) if !(MIN_LIFETIME..=MAX_LIFETIME).contains(&lifetime) => {
-                let problem = format!("{lifetime:?}: choose 5s to 1h, or remove the setting");
+                let problem =
+                    format!("{lifetime:?} is out of range: choose 5s to 1h, or remove the setting");
                 Err(invalid_setting(self.name("lifetime"), problem))
             }
             lifetime => Ok(lifetime),

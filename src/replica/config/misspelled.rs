@@ -34,7 +34,7 @@ pub(super) fn warn(prefix: &str) {
         };
         // Windows ignores the case of names.
         if !(cfg!(windows) && name.eq_ignore_ascii_case(&right)) {
-            tracing::warn!("the variable {name:?} is ignored: did you mean {right}?");
+            tracing::warn!("ignoring the environment variable {name:?}: did you mean {right}?");
         }
     }
 }

@@ -24,8 +24,8 @@ impl ReplicaConfig {
         self.listed()?.tidied().open_tidied(tune)
     }
 
-    /// Turns these settings into the parts of a node of your own, such as a `Raft`: the settings of its election, the builder of its
-    /// connections, and a folder of its own in the data folder.
+    /// Converts these settings into the parts for a custom node, such as a `Raft`: the election settings, the mesh
+    /// builder, and a subdirectory of the data directory for this node.
     ///
     /// ```no_run
     /// # #[cfg(feature = "raft-redb")]
@@ -42,7 +42,7 @@ impl ReplicaConfig {
     /// ```
     ///
     /// # Errors
-    /// A setting is wrong, or the folder cannot be used.
+    /// Fails if a setting is invalid or the data directory is unusable.
     pub fn parts(self) -> Result<(Config, MeshBuilder, PathBuf), ReplicaError> {
         let mut this = self.listed()?.tidied();
         this.cluster = parse::tidy(&this.cluster).to_owned();
@@ -58,7 +58,8 @@ impl ReplicaConfig {
         Ok((election, this.mesh(&me, peers)?, folder))
     }
 
-    /// The ids and the addresses of the replicas in the list. A client can write the addresses at which they serve it in the same form:
+    /// Returns the ids and addresses in the peer list. A client can use the same syntax for the addresses at which the
+    /// replicas serve it:
     ///
     /// ```
     /// use streamraft::{ReplicaConfig, NodeId};
@@ -71,7 +72,7 @@ impl ReplicaConfig {
     /// ```
     ///
     /// # Errors
-    /// An entry is malformed, or two replicas have the same id.
+    /// Fails if an entry is malformed or two replicas have the same id.
     pub fn peers(&self) -> Result<BTreeMap<NodeId, String>, ReplicaError> {
         let this = self.clone().tidied();
         let mut peers = BTreeMap::new();
@@ -89,7 +90,8 @@ impl ReplicaConfig {
         let Some(field) = self.register_field() else {
             return Ok(self);
         };
-        let problem = "this constructor needs a list of peers: create the `Replica` with `new`, or remove this setting, because a witness gets its register as an argument";
+        let problem = "this constructor needs a static peer list: use `Replica::new`, or remove this setting (a witness takes \
+             its register as an argument)";
         Err(invalid_setting(self.name(field), problem.to_owned()))
     }
 
@@ -97,7 +99,8 @@ impl ReplicaConfig {
     fn listed_id(&self, peers: &[Peer]) -> Result<NodeId, ReplicaError> {
         if peers.is_empty() {
             let problem = format!(
-                "the list is empty: list all replicas as HOST:PORT, or set {} for a `Replica` without a list",
+                "the peer list is empty: list all replicas as HOST:PORT, or set {} to run a `Replica` without a peer \
+                 list",
                 self.name("register")
             );
             return Err(invalid_setting(self.name("peers"), problem));
@@ -187,7 +190,10 @@ impl ReplicaConfig {
         certificates(folder, name).map(Some).map_err(|error| {
             let files =
                 format!("ca.crt, tls.crt and tls.key, or ca.pem, {name}.pem and {name}.key");
-            let problem = format!("{}: {error}: the folder needs {files}", folder.display());
+            let problem = format!(
+                "{}: {error}: the directory must contain {files}",
+                folder.display()
+            );
             invalid_setting(self.name("tls_dir"), problem)
         })
     }
@@ -197,7 +203,7 @@ impl ReplicaConfig {
         if self.tls_dir.is_none() {
             return Ok(());
         }
-        let problem = "this program was built without the feature `tls` of streamraft";
+        let problem = "this program was built without streamraft's `tls` feature: enable the feature, or remove this setting";
         Err(invalid_setting(self.name("tls_dir"), problem.to_owned()))
     }
 
@@ -218,7 +224,8 @@ impl ReplicaConfig {
         let host = || hostname::get().ok()?.into_string().ok();
         let host = || host().map(|host| first_label(&host).to_owned());
         let Some(id) = self.id.clone().or_else(host) else {
-            let problem = "it is not set, and this host has no name: set the id as in the list";
+            let problem =
+                "not set, and this host has no name: set it to this replica's id in the peer list";
             return Err(invalid_setting(self.name("id"), problem.to_owned()));
         };
         NodeId::new(id).map_err(|error| invalid_setting(self.name("id"), error.to_string()))
@@ -228,7 +235,7 @@ impl ReplicaConfig {
         let problem = |text: &str, problem| {
             // The address of a register may have been put here, with its password.
             let problem = match text.contains('@') && text.contains("://") {
-                true => format!("it holds a URL: set {} instead", self.name("register")),
+                true => format!("an entry is a URL: set {} instead", self.name("register")),
                 false => format!("{text:?}: {problem}"),
             };
             invalid_setting(self.name("peers"), problem)
@@ -252,16 +259,19 @@ impl ReplicaConfig {
         let mut parts = Path::new(&name).components();
         let is_plain = matches!(parts.next(), Some(Component::Normal(_))) && parts.next().is_none();
         if !is_plain {
-            let problem = format!("{:?}: it must be usable as a file name", me.as_str());
+            let problem = format!(
+                "{:?} is not usable as a file name: choose an id without path separators",
+                me.as_str()
+            );
             return Err(invalid_setting(self.name("id"), problem));
         }
         if self.data_dir.as_os_str().is_empty() {
-            let problem = "it is not set: name a folder that survives restarts";
+            let problem = "not set: specify a directory that survives restarts";
             return Err(invalid_setting(self.name("data_dir"), problem.to_owned()));
         }
         if !self.data_dir.is_dir() {
             let problem = format!(
-                "{} is not a folder: create it, or mount the volume; the folder must survive restarts",
+                "{} is not a directory: create it or mount the volume; the directory must survive restarts",
                 self.data_dir.display()
             );
             return Err(invalid_setting(self.name("data_dir"), problem));
@@ -275,7 +285,7 @@ impl ReplicaConfig {
             ConfigError::SelfMissing { node_id } => invalid_setting(
                 self.name("peers"),
                 format!(
-                    "{} is missing, the id of this replica: add it to the list, or set {} to an id from the list",
+                    "this replica's id {} is missing: add it to the list, or set {} to an id from the list",
                     node_id.escape_debug(),
                     self.name("id")
                 ),
@@ -287,7 +297,7 @@ impl ReplicaConfig {
             ConfigError::TooManyNodes { count } => invalid_setting(
                 self.name("peers"),
                 format!(
-                    "{count} nodes: there must be at most {}",
+                    "{count} nodes exceed the maximum of {}",
                     Membership::<NodeId>::MAX_NODES
                 ),
             ),

@@ -29,7 +29,7 @@ pub(super) fn flag(value: &str) -> Result<bool, String> {
     match value.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" | "y" | "t" => Ok(true),
         "false" | "no" | "off" | "0" | "n" | "f" => Ok(false),
-        _ => Err(format!("{value:?}: it must be true or false")),
+        _ => Err(format!("{value:?}: expected true or false")),
     }
 }
 
@@ -41,7 +41,8 @@ pub(super) fn duration(value: &str) -> Result<Duration, String> {
     // Earlier releases start with this, and a month is beyond every limit.
     if date.is_some_and(|date| date.contains('m')) {
         tracing::warn!(
-            "the duration {value:?} is read with M as minutes, although ISO 8601 means months before a T: write PT1M or 1m for a minute"
+            "the M in the duration {value:?} is read as minutes, although in ISO 8601 an M before the T means months: \
+             write PT1M or 1m for one minute"
         );
     }
     let parsed = parse_duration(iso.as_deref().unwrap_or(&lower));
@@ -49,7 +50,7 @@ pub(super) fn duration(value: &str) -> Result<Duration, String> {
         if value.parse::<f64>().is_ok() {
             return format!("{value}: a duration needs a unit, such as {value}s or {value}ms");
         }
-        format!("{value:?}: it must be a duration like 20s: {error}")
+        format!("{value:?}: expected a duration like 20s: {error}")
     })
 }
 
@@ -98,7 +99,7 @@ impl<'a> Peer<'a> {
             Some((id, address)) => (Some(id.trim()), address.trim()),
             None => (None, text),
         };
-        let form = "it must have the form HOST:PORT or ID=HOST:PORT";
+        let form = "expected HOST:PORT or ID=HOST:PORT";
         let Some((host, port)) = address
             .rsplit_once(':')
             .filter(|(host, _)| !host.is_empty())
@@ -121,7 +122,7 @@ impl<'a> Peer<'a> {
         };
         if !bare.map_or_else(|| is_host(host), |host| host.parse::<IpAddr>().is_ok()) {
             return Err(format!(
-                "{host:?} is not a host name: the form is HOST:PORT or ID=HOST:PORT"
+                "{host:?} is not a host name: expected HOST:PORT or ID=HOST:PORT"
             ));
         }
         let host = bare.unwrap_or(host);
@@ -142,7 +143,7 @@ impl<'a> Peer<'a> {
         let is_any = host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
         is_any.then(|| {
             format!(
-                "{host} means all addresses of a host: write the one at which the others reach it"
+                "{host} is a wildcard address: use the address at which the other replicas reach this one"
             )
         })
     }

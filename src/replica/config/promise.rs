@@ -14,21 +14,24 @@ const SHORTEST: Duration = Duration::from_millis(100);
 const LONGEST: Duration = Duration::from_secs(60);
 
 impl ReplicaConfig {
-    /// How long the other replicas wait for a silent leader. Default 500 ms. It gets
-    /// [longer by itself](crate::guide::failover) on a busy machine or a slow network.
+    /// Sets how long the other replicas wait for an unresponsive leader before they take over. Defaults to 500 ms. The
+    /// wait is [extended automatically](crate::guide::failover) on an overloaded host or a slow network.
     ///
-    /// With a longer promise, the job survives even the first pause of up to about 80 % of it. **The price:** after each crash of the
-    /// leader, nobody works for that long. A planned handover takes no longer. The leader's value counts, so a rolling update can change it.
+    /// With a longer promise, the job survives a stall of up to about 80 % of the promise, even before any automatic
+    /// extension.
     ///
-    /// | replicas with | from 100 ms to |
+    /// **The trade-off:** after each leader crash, the job is down for the length of the promise. Planned handovers are
+    /// not affected. The leader's value applies to all replicas, so you can change it with a rolling update.
+    ///
+    /// | configuration | allowed range |
     /// |---|---|
-    /// | a register | 15 s, which is half of the lifetime of its record |
-    /// | a `file:` register, or shares | 1 s |
-    /// | a list of peers | 60 s |
+    /// | a register | 100 ms to 15 s, which is half the lifetime of the record |
+    /// | a `file:` register, or shares | 100 ms to 1 s |
+    /// | a static peer list | 100 ms to 60 s |
     ///
-    /// With a list, this is the [`lease_duration`](Config::lease_duration). A promise above 1 s is also the
-    /// [`election_timeout`](Config::election_timeout), so a leader that is cut off, or whose disk hangs, steps down as late.
-    /// After a restart of all replicas, nobody leads for that long either.
+    /// With a static peer list, the promise is the [`lease_duration`](Config::lease_duration). A promise above 1 s also
+    /// becomes the [`election_timeout`](Config::election_timeout), so a leader that is partitioned or whose disk hangs
+    /// takes that long to step down. After all replicas restart, there is also no leader for that long.
     pub fn promise(mut self, promise: Duration) -> Self {
         self.promise = Some(promise);
         self
@@ -43,7 +46,8 @@ impl ReplicaConfig {
         match self.promise {
             Some(promise) if !(SHORTEST..=longest).contains(&promise) => {
                 let problem = format!(
-                    "{promise:?}: with {with}, choose {SHORTEST:?} to {longest:?}, or remove the setting"
+                    "{promise:?} is out of range: with {with}, choose {SHORTEST:?} to {longest:?}, or remove the \
+                     setting"
                 );
                 Err(invalid_setting(self.name("promise"), problem))
             }
@@ -52,7 +56,7 @@ impl ReplicaConfig {
     }
 
     pub(super) fn add_promise(&self, config: Config) -> Result<Config, ReplicaError> {
-        let Some(promise) = self.promise_up_to(LONGEST, "a list of peers")? else {
+        let Some(promise) = self.promise_up_to(LONGEST, "a static peer list")? else {
             return Ok(config);
         };
         let heartbeat = config.get_heartbeat_interval().min(promise / 5);

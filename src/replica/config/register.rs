@@ -20,8 +20,8 @@ impl<T> fmt::Debug for Hidden<T> {
 }
 
 impl ReplicaConfig {
-    /// A file that contains the address of the register, in place of the address itself. [`Opened::from_file`] reads it again for new
-    /// connections, so the credentials in it can rotate while the replica runs.
+    /// Sets a file from which the address of the register is read. [`Opened::from_file`] rereads the file for new
+    /// connections, so the credentials in it can be rotated while the replica runs.
     ///
     /// ```
     /// use streamraft::ReplicaConfig;
@@ -49,7 +49,7 @@ impl ReplicaConfig {
                 Opened::from_file(file, name).map_err(|it| it.to_string())
             }
             (Some(_), Some(_)) => Err(format!(
-                "{} is set, too: remove one of the two",
+                "{} is also set: remove one of the two",
                 self.name("register")
             )),
         };

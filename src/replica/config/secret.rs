@@ -39,7 +39,7 @@ impl Secret {
     /// Reads a text or a list from a configuration file. Unlike serde's own errors, this one does not quote a wrong value.
     pub(super) fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Self>, D::Error> {
         #[derive(Deserialize)]
-        #[serde(untagged, expecting = "peers_secret must be a text in quotes")]
+        #[serde(untagged, expecting = "peers_secret must be a quoted string")]
         enum Typed {
             Text(String),
             List(Vec<String>),
@@ -53,17 +53,20 @@ impl Secret {
 }
 
 impl ReplicaConfig {
-    /// A secret that all replicas in the list share. They then encrypt their connections and refuse everybody without it. Default: none.
-    /// Needs the feature `tls`. It cannot be combined with [`tls_dir`](Self::tls_dir) or with a register.
+    /// Sets a secret that all replicas in the peer list share. They then encrypt their connections and reject any
+    /// client that lacks the secret. Not set by default.
     ///
-    /// Create one with `openssl rand -hex 32`. [`MeshBuilder::secret`] shows the rolling updates that turn it on, change it and turn it
-    /// off. `Debug` and serde write `<hidden>` in its place.
+    /// Requires the `tls` feature, and cannot be combined with [`tls_dir`](Self::tls_dir) or with a register.
+    ///
+    /// Generate a secret with `openssl rand -hex 32`. [`MeshBuilder::secret`] describes the rolling updates that
+    /// enable, rotate and disable it. `Debug` and serde write `<hidden>` instead of the secret.
     pub fn peers_secret(mut self, secret: impl Into<String>) -> Self {
         self.peers_secret = Some(Secret(secret.into()));
         self
     }
 
-    /// A file that contains the [`peers_secret`](Self::peers_secret). Set only one of the two. The file is read once, at the start.
+    /// Sets a file that contains the [`peers_secret`](Self::peers_secret). Set only one of the two. The file is read
+    /// once, at startup.
     pub fn peers_secret_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.peers_secret_file = Some(file.into());
         self
@@ -71,7 +74,8 @@ impl ReplicaConfig {
 
     /// Refuses a secret in the settings of a replica with a register.
     pub(crate) fn refuse_secret(&self) -> Result<(), ReplicaError> {
-        let problem = "replicas with a register need no secret, because the register admits them: remove this setting";
+        let problem = "replicas with a register need no secret, because they authenticate each other through the register: \
+             remove this setting";
         let refused = |field| Err(invalid_setting(self.name(field), problem.to_owned()));
         self.secret_field().map_or(Ok(()), refused)
     }
@@ -84,7 +88,7 @@ impl ReplicaConfig {
             (None, None) => return Ok(mesh),
             (None, Some(file)) => read_file(file),
             (Some(_), Some(_)) => Err(format!(
-                "{} is set, too: remove one of the two",
+                "{} is also set: remove one of the two",
                 self.name(FILE)
             )),
             (Some(Secret(text)), None) if text == HIDDEN => Err(format!(
@@ -92,7 +96,7 @@ impl ReplicaConfig {
             )),
             // All replicas would agree on the path as their secret, and anybody could guess it.
             (Some(Secret(text)), None) if Path::new(parse::tidy(text)).is_file() => Err(format!(
-                "it is the path of a file: set {} instead",
+                "the value is the path of a file: set {} instead",
                 self.name(FILE)
             )),
             (Some(Secret(text)), None) => Ok(text.clone()),

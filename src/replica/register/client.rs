@@ -30,7 +30,8 @@ struct RefusesOwnVersion;
 
 impl fmt::Display for RefusesOwnVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("it refuses writes from the very version that it shows: look for a lock on the value, or for a cache in between")
+        f.write_str("a write was rejected although it was based on the current version: look for a lock on the value, or for \
+             a cache in front of the register")
     }
 }
 
@@ -150,9 +151,9 @@ impl Client {
     }
 
     fn timeout_reason(&self) -> String {
-        let server = self.server.as_deref().unwrap_or("it");
+        let server = self.server.as_deref().unwrap_or("the server");
         format!(
-            "{server} does not answer in time: check its address, its load, and the network on the way to it"
+            "{server} does not answer in time: check its address, its load and the network path to it"
         )
     }
 
@@ -338,7 +339,7 @@ impl Client {
                 if std::mem::take(&mut self.failures).since.is_none() {
                     self.latency = now() - running.began;
                 } else if self.broken_rule().is_none() {
-                    tracing::info!("the register answers again");
+                    tracing::info!("the register is available again");
                 }
                 outcome
             }
@@ -402,7 +403,8 @@ fn interpret(
         None => record,
         Some((name, _)) if name == me.id.as_str() => {
             tracing::warn!(
-                "the register: somebody has removed or replaced the annotation streamraft/value of the Lease, so this replica writes it anew"
+                "the register: the Lease's streamraft/value annotation was removed or replaced externally, so this \
+                 replica is rewriting it"
             );
             Record::first(false, lifetime)
         }

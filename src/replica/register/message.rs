@@ -7,25 +7,29 @@ use crate::contract::NodeMessage;
 use crate::message::{Contacts, Payload, Queueing};
 use crate::register_election::{Kind, Message, ReplicaId};
 
-/// An item between a [`RegisterNode`](crate::RegisterNode) and its transport. It implements [`Wire`], so a `Mesh` and the
-/// [codecs](crate::codec) carry it.
+/// An item that passes between a [`RegisterNode`](crate::RegisterNode) and its transport. It implements [`Wire`], so a
+/// `Mesh` and the [codecs](crate::codec) can carry it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RegisterMessage {
     /// A message to or from another replica.
     Election(Message<ReplicaId>),
-    /// From the node to its own transport: whom to dial, and which secrets to accept. The node addresses it to its own id after every
-    /// change. It is never sent, and never repeated. A sink that fails may lose it, so read it from the node's stream, with `inspect`.
+    /// Tells the node's own transport which peers to dial and which secrets to accept.
+    ///
+    /// The node addresses this item to its own id after every change. It never goes over the network and is never
+    /// repeated. A failing sink may lose it, so read it from the node's stream with `inspect`.
     Contacts(Contacts<ReplicaId>),
-    /// From the transport to its own node: the connection with this peer has ended. It is never sent. The report is only a hint, which
-    /// speeds up a failover if the leader ran on the same host.
+    /// Tells the node that its transport has lost the connection to this peer.
+    ///
+    /// This item never goes over the network. It is only a hint, which speeds up failover if the leader ran on the same
+    /// host.
     Disconnected,
 }
 
 impl Payload for RegisterMessage {
     type Key = Kind;
 
-    /// A newer message replaces a waiting one of the same kind.
+    /// A newer message replaces a queued one of the same kind.
     fn queueing(&self) -> Queueing<Kind> {
         match self {
             Self::Election(message) => message.queueing(),
@@ -47,7 +51,7 @@ impl Wire for RegisterMessage {
         match self {
             Self::Election(message) => message.encode(to),
             Self::Contacts(_) | Self::Disconnected => Err(CodecError::NotSendable {
-                reason: "it passes only between a node and its own transport",
+                reason: "this item only passes between a node and its own transport",
             }),
         }
     }

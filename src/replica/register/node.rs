@@ -42,9 +42,10 @@ type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
 /// One node of an election through a [`Register`]: a `Stream` of [`MsgRouter`] and a `Sink` of [`Inbound`], like a
 /// [`TinyRaft`](crate::TinyRaft).
 ///
-/// The node reads and writes the register while its stream is polled. It spawns no task, and leaves the connections with other nodes to
-/// a transport. A [`Replica`](crate::Replica) is this node [over](Self::over) its [mesh](Self::with_mesh). The
-/// [guide](crate::guide::compose#the-register-node) drives it with `forward`, and over your own sockets.
+/// The node reads and writes the register while its stream is polled. It spawns no tasks, and leaves connections to
+/// other nodes to a transport. A [`Replica`](crate::Replica) is this node running [over](Self::over) its
+/// [mesh](Self::with_mesh). The [guide](crate::guide::compose#the-register-node) shows how to drive it with `forward`
+/// and over your own sockets.
 ///
 /// ```no_run
 /// use streamraft::{RegisterNode, Replica, ReplicaConfig, register};
@@ -57,32 +58,35 @@ type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
 /// # Ok(()) }
 /// ```
 ///
-/// # What your own transport must guarantee
+/// # Requirements for a custom transport
 ///
-/// The node believes the id in [`Inbound::FromNode`]. A sender that can use another node's id can answer heartbeats in its name, so
-/// that two leases overlap. A sender that can invent an id can become a standby, and then keep the service without a leader. So:
+/// The node trusts the id in [`Inbound::FromNode`]. A sender that can impersonate another node can answer heartbeats in
+/// its name, which lets two leases overlap. A sender that can invent an id can become a standby, and then keep the
+/// service without a leader. A transport must therefore follow these rules:
 ///
-/// 1. **Admit only the nodes of this service.** Use certificates, a private network, or a challenge that proves one of the
-///    [secrets](Contacts::secrets) in the register. A [`Hello`](crate::codec::Hello) alone is only a claim.
-/// 2. **Report the sender's own [id](Self::node_id), unchanged.** Take it from the peer's handshake, and never from the address that you
-///    have dialled. After a restart, another process with another id answers at the same address.
-/// 3. **Report [`Message::Ended`](crate::register_election::Message::Ended) only for a process that has certainly exited.** A closed
-///    connection proves nothing: report [`RegisterMessage::Disconnected`] for it, or nothing.
+/// 1. **Admit only the nodes of this service.** Use certificates, a private network, or a challenge that proves
+///    knowledge of one of the [secrets](Contacts::secrets) in the register. A [`Hello`](crate::codec::Hello) alone
+///    authenticates nothing.
+/// 2. **Report the sender's own [id](Self::node_id), unchanged.** Take it from the peer's handshake, never from the
+///    address that you dialed, because after a restart a new process with a new id answers at the same address.
+/// 3. **Report [`Message::Ended`](crate::register_election::Message::Ended) only for a process that has certainly
+///    exited.** A closed connection does not prove that, so report it as [`RegisterMessage::Disconnected`] or not at
+///    all.
 ///
 /// Messages may be lost, duplicated, delayed and reordered. A node that cannot reach the leader is safe, but it takes over only after the
 /// leader's record has expired.
 ///
 /// # Polling
 ///
-/// - **Order.** A new state comes first, then new [contacts](RegisterMessage::Contacts), then the messages for other nodes. The state's
-///   term is the fencing token, and it has no voters.
-/// - **Wakes.** Input, the timer and the register wake the task that polled the stream last. Polling needs a tokio runtime with time
-///   enabled, and whatever the register needs.
-/// - **The sink** is always ready. It takes the commands `Stop`, `Resign`, `SetFit` and `SetPriority`, and refuses the others with
-///   [`Error::NoList`]. After the stream has ended, it returns [`Error::Stopped`].
+/// - **Order.** The stream yields a new state first, then new [contacts](RegisterMessage::Contacts), then messages for
+///   other nodes. The state's term is the fencing token, and the state lists no voters.
+/// - **Wakeups.** Input, the timer and the register wake the task that last polled the stream. Polling requires a tokio
+///   runtime with the time driver enabled, plus whatever the register requires.
+/// - **The sink** is always ready. It accepts the commands `Stop`, `Resign`, `SetFit` and `SetPriority`, and rejects
+///   all others with [`Error::NoList`]. After the stream has ended, it returns [`Error::Stopped`].
 /// - **Closing** the sink [stops](Self::stop) the node. Keep polling the stream until it ends.
-/// - **Errors** of the register are logged, and the node keeps trying. It also logs why it has no leader.
-/// - **Cancel safety.** `next()`, `send()` and `close()` can be dropped at any await point.
+/// - **Errors** from the register are logged, and the node retries. The node also logs why it has no leader.
+/// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point.
 ///
 #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica/register/node.md"))]
 #[must_use = "a node does nothing unless it is polled"]
@@ -196,51 +200,55 @@ impl RegisterNode {
         })
     }
 
-    /// The id of this node, which is new at every start, and its address. Your transport sends it to each peer.
+    /// Returns the id and address of this node. The id is new on every start. A custom transport must send this value
+    /// to each peer.
     #[must_use]
     pub const fn node_id(&self) -> &ReplicaId {
         &self.me
     }
 
-    /// The last state of the node.
+    /// Returns the latest state of the node.
     #[must_use]
     pub const fn state(&self) -> &NodeState {
         &self.state
     }
 
-    /// Whether this node leads and its lease has not ended.
+    /// Returns `true` if this node is the leader and its lease has not expired.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.state.leads_at(now())
     }
 
-    /// The id and the address of the leader: this node while it has a lease, or another node whose heartbeats arrive.
+    /// Returns the id and address of the leader, which is either this node while it holds a lease, or another node
+    /// whose heartbeats are arriving.
     #[must_use]
     pub fn leader(&self) -> Option<&ReplicaId> {
         self.election.leader()
     }
 
-    /// How long the standbys currently wait for a silent leader; see [`ReplicaConfig::promise`].
+    /// Returns how long the standbys currently wait for an unresponsive leader. See [`ReplicaConfig::promise`].
     #[must_use]
     pub fn promise(&self) -> Duration {
         self.election.promise()
     }
 
-    /// When the job stops unless the register answers again. `None`: this node has no lease, or its last operation has succeeded.
+    /// Returns the time at which the job will stop unless the register becomes available again. Returns `None` if this
+    /// node holds no lease or its last register operation succeeded.
     #[must_use]
     pub fn outage_deadline(&self) -> Option<Instant> {
         self.election.outage_deadline()
     }
 
-    /// A view of this node's leadership. [`each`](Leadership::each) runs your job in every leadership.
+    /// Returns a view of this node's leadership. Call [`each`](Leadership::each) on it to run your job whenever this
+    /// node is the leader.
     pub fn leadership(&self) -> Leadership {
         self.leadership.clone()
     }
 
-    /// Divides the work of the service into this many shares; see [`Replica::shares`](crate::Replica::shares).
+    /// Divides the work of the service into `count` shares. See [`Replica::shares`](crate::Replica::shares).
     ///
     /// # Errors
-    /// The number is 0 or above 10,000, or the node has been polled already.
+    /// Fails if `count` is 0 or above 10,000, or if the node has already been polled.
     pub fn shares(&mut self, count: u32) -> Result<Shares, ReplicaError> {
         let divided = Settings {
             shares: count,
@@ -251,7 +259,8 @@ impl RegisterNode {
         let refused = |problem: &str| invalid_setting("shares".to_owned(), problem.to_owned());
         if !(1..=MAX_SHARES).contains(&count) {
             return Err(refused(&format!(
-                "there can be 1 to {MAX_SHARES}, and not {count}: let each share stand for many keys"
+                "the count must be 1 to {MAX_SHARES}, but is {count}: if you have more keys, map many keys to each \
+                 share"
             )));
         }
         if self.shares.is_none() && !self.has_started {
@@ -263,15 +272,16 @@ impl RegisterNode {
         match &self.shares {
             Some(views) if self.settings.shares == count => Ok(views.shares()),
             _ => Err(refused(
-                "ask for them once, before you poll or run the replica",
+                "call `shares` only once, before you poll or run the replica",
             )),
         }
     }
 
-    /// Creates a schedule: work that the leader runs at given times; see [`Replica::schedule`](crate::Replica::schedule).
+    /// Creates a schedule, which runs work on the leader at given times. See
+    /// [`Replica::schedule`](crate::Replica::schedule).
     ///
     /// # Errors
-    /// The name is malformed or in use, or this node has 100 schedules.
+    /// Fails if the name is invalid or already in use, or if this node already has 100 schedules.
     pub fn schedule(
         &mut self,
         name: &str,
@@ -292,20 +302,21 @@ impl RegisterNode {
         Ok(watermark)
     }
 
-    /// Says whether this node can do its work. An unfit node hands leadership and shares over to a fit one, if there is any.
+    /// Reports whether this node is healthy enough to do its work. An unfit node hands its leadership and shares over
+    /// to a fit node, if there is one.
     pub fn set_fit(&mut self, is_fit: bool) {
         self.handle(Input::SetFit(is_fit));
     }
 
-    /// Lets the work finish for up to [`drain_timeout`](ReplicaConfig::drain_timeout), hands over, and ends the stream. A second call
-    /// does not wait for the work.
+    /// Starts a graceful shutdown: the node waits up to [`drain_timeout`](ReplicaConfig::drain_timeout) for the work to
+    /// finish, hands over, and ends the stream. A second call skips the wait.
     pub fn stop(&mut self) {
         if !self.has_ended {
             self.handle(Input::Stop);
         }
     }
 
-    /// Connects the node with a transport. The result is a stream of the node's states.
+    /// Connects the node to a transport, and returns a stream of the node's states.
     pub fn over<T, R>(self, transport: T) -> Over<Self, T>
     where
         T: Stream<Item = Result<(ReplicaId, RegisterMessage), R>>,
@@ -324,7 +335,7 @@ impl Stream for RegisterNode {
 }
 
 impl FusedStream for RegisterNode {
-    /// True after the stream has returned `None`.
+    /// Returns `true` once the stream has returned `None`.
     fn is_terminated(&self) -> bool {
         self.has_ended
     }

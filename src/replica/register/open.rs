@@ -18,22 +18,24 @@ use crate::transport::{Guard, Mesh};
 pub(super) const MAX_FOLLOWERS: usize = 1_000;
 
 impl RegisterNode {
-    /// Creates a node for a transport of your own. Needs no runtime.
+    /// Creates a node for use with a custom transport. This function does not need a runtime.
     ///
-    /// Set [`address`](ReplicaConfig::address) to whatever your transport needs to reach this node, such as `HOST:PORT`. The other nodes
-    /// get that text unchanged. The settings `listen`, `service` and `no_proxies` concern only a mesh, and are not used.
+    /// Set [`address`](ReplicaConfig::address) to whatever your transport needs to reach this node, such as
+    /// `HOST:PORT`. The other nodes receive that string unchanged. The settings `listen`, `service` and `no_proxies`
+    /// apply only to a mesh and are ignored.
     ///
     /// # Errors
-    /// `address` is not set, or a setting is wrong. `tls_dir` is refused, because this node cannot make your transport use it.
+    /// Fails if `address` is not set or a setting is invalid. `tls_dir` is rejected, because the node cannot make your
+    /// transport use it.
     pub fn new<R: Register>(config: &ReplicaConfig, register: R) -> Result<Self, ReplicaError> {
         let config = checked(config)?;
         if config.tls_dir.is_some() {
-            let problem = "only a mesh uses it: call `RegisterNode::with_mesh`, or remove this setting and secure your own transport";
+            let problem = "only a mesh uses this setting: call `RegisterNode::with_mesh`, or remove the setting and secure your \
+                 own transport";
             return Err(invalid_setting(config.name("tls_dir"), problem.to_owned()));
         }
         let Some(address) = config.address.clone().filter(|it| !it.is_empty()) else {
-            let problem =
-                "it is not set: set the address at which the other replicas reach this one";
+            let problem = "not set: specify the address at which the other replicas reach this one";
             return Err(invalid_setting(config.name("address"), problem.to_owned()));
         };
         let me = ReplicaId {
@@ -51,14 +53,15 @@ impl RegisterNode {
         )
     }
 
-    /// Creates a node and the mesh that a [`Replica`](crate::Replica) would use, so the node can share a cluster with replicas. The mesh
-    /// dials the node's contacts, and admits only peers that have read the register or have a [certificate](ReplicaConfig::tls_dir).
+    /// Creates a node together with the mesh that a [`Replica`](crate::Replica) would use, so that the node can join a
+    /// cluster of replicas. The mesh dials the node's contacts, and admits only peers that have read the register or
+    /// have a [certificate](ReplicaConfig::tls_dir).
     ///
-    /// Blocks while it binds the listener. Needs no runtime.
+    /// This function blocks while it binds the listener. It does not need a runtime.
     ///
     /// # Errors
-    /// A setting is wrong, or the mesh cannot listen. Without the setting `address`, it is also an error if there is no route to the
-    /// register yet, for which a `Replica` would wait.
+    /// Fails if a setting is invalid or the listener cannot be bound. If `address` is not set, it also fails when there
+    /// is no route to the register yet, whereas a `Replica` would wait for one.
     pub fn with_mesh<R: Register>(
         config: &ReplicaConfig,
         register: R,
@@ -111,7 +114,7 @@ impl Plan {
         // Certificates already prove that a peer belongs to the service, so they replace the guard's keys and secrets.
         let guard = tls.is_none().then(|| Guard::new(ReplicaId::suffix));
         let guard = guard.transpose().map_err(|error| {
-            let problem = format!("this process cannot make its key: {error}");
+            let problem = format!("cannot generate the key of this process: {error}");
             invalid_setting(config.name("register"), problem)
         })?;
         Ok(Self {
@@ -166,7 +169,7 @@ fn checked(config: &ReplicaConfig) -> Result<ReplicaConfig, ReplicaError> {
     let mut config = config.clone().tidied();
     if !config.peers.iter().all(|peer| peer.trim().is_empty()) {
         let problem = format!(
-            "there is a register, too: choose one of them, and remove {} or {}",
+            "a peer list cannot be combined with a register: remove {} or {}",
             config.name("peers"),
             config.name(config.register_field().unwrap_or("register"))
         );

@@ -102,8 +102,8 @@ async fn detect_host(
     };
     detected.await.map_err(|error| {
         format!(
-            "there is no route to its server yet ({error}): check the host's name, DNS and the network. If only a proxy reaches \
-             the server, set {setting}"
+            "there is no route to its server yet ({error}): check the host name, DNS and the network. If the server \
+             is reachable only through a proxy, set {setting}"
         )
     })
 }
@@ -132,13 +132,14 @@ async fn is_typed_name_in_use<R: Register>(
     if is_in_use {
         let both = match as_typed.is_some() && of_name.is_some() {
             true => {
-                " There is also a value under the tidy name: if other replicas use it, two can lead at once."
+                " There is also a value under the trimmed name: if other replicas use it, there can be two leaders."
             }
             false => "",
         };
         tracing::warn!(
-            "{} is {typed:?} instead of {name:?}. The register has a value under that untidy name, so this replica keeps using it.{both} \
-             To correct the name, stop all replicas, change the setting, and delete that value",
+            "{} is {typed:?} instead of {name:?}. The register has a value under the untrimmed name, so this replica \
+             keeps using that name.{both} To correct the name, stop all replicas, change the setting, and delete that \
+             value",
             config.name("cluster")
         );
     }

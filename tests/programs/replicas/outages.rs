@@ -141,7 +141,7 @@ async fn the_log_and_a_metric_say_when_an_outage_will_stop_the_job() {
     assert!((269..=270).contains(&began.elapsed().as_secs()));
     is_down.store(false, Relaxed);
     sleep(Duration::from_secs(2)).await;
-    assert_eq!(log.count("the job has stopped here"), 1);
+    assert_eq!(log.count("the job has stopped on this replica"), 1);
     assert!(leadership.is_leader() && remaining() == 0.0);
 }
 

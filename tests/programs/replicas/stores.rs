@@ -217,7 +217,7 @@ async fn a_slow_register_may_need_two_requests_for_a_write() {
 #[tokio::test(start_paused = true)]
 async fn an_outage_is_named_in_few_lines_and_the_job_resumes_within_a_second() {
     for (fault, reason) in [
-        (Fault::Hangs, "s: the register: it does not answer"),
+        (Fault::Hangs, "s: the register: the server does not answer"),
         (Fault::Fails, "s: the register: request "),
     ] {
         for seconds in [60, 62, 64, 66] {

@@ -104,7 +104,7 @@ fn a_setting_that_fits_no_request_is_named() {
     let address = format!("s3://b?{S3}&endpoint={host}");
     expect(&address, "", &format!("write http://{host}"));
     let address = format!("s3://`b`?{S3}&endpoint=http://{host}");
-    expect(&address, "", "name of a bucket");
+    expect(&address, "", "a bucket name may contain");
     expect("az://b", "", "set AZURE_STORAGE_ACCOUNT");
 }
 

@@ -14,7 +14,7 @@ use tokio_postgres::Client;
 use super::{assert_cure, count, listen_on, run, session, until};
 use crate::servers::installed;
 
-const ISSUER: Option<&str> = Some("did not issue");
+const ISSUER: Option<&str> = Some("was not issued by");
 const NAME: Option<&str> = Some("a name that is in the certificate");
 const UNFIT: Option<&str> = Some("a new certificate");
 const EXPIRED: Option<&str> = Some("renew");
@@ -179,7 +179,7 @@ async fn tls_checks_what_psql_checks() {
         compare(&server, &with("number", "number"), Some("sslcert=")).await;
     }
     let error = open(&with("client", "number"), "orders").unwrap_err();
-    assert!(error.to_string().contains("does not belong"), "{error}");
+    assert!(error.to_string().contains("does not match"), "{error}");
 
     // A renewed certificate needs no restart.
     let register = open(&with("own_v1", "own_v1"), "orders").unwrap();

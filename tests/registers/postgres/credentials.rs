@@ -60,7 +60,7 @@ async fn only_the_credentials_in_a_file_may_change() {
     ] {
         write(&moved);
         let error = reconnect(&register).await.unwrap_err();
-        assert!(error.contains("more than the credentials"), "{error}");
+        assert!(error.contains("other than the credentials"), "{error}");
     }
     write(&address(&server, "a:x@hunter2/hunter2"));
     let error = reconnect(&register).await.unwrap_err();

@@ -92,7 +92,7 @@ fn a_wrong_setting_is_named_with_its_cause_and_without_the_secret() {
         ),
         (&[(TEXT, five)], "more than 4"),
         (&[(TEXT, &empty)], "_FILE instead"),
-        (&[(TEXT, secret), (FILE, &empty)], "_FILE is set, too"),
+        (&[(TEXT, secret), (FILE, &empty)], "_FILE is also set"),
         (
             &[
                 (TEXT, secret),
@@ -124,7 +124,7 @@ fn a_wrong_setting_is_named_with_its_cause_and_without_the_secret() {
     assert!(refusal(serde_json::from_value(saved).unwrap()).contains("saved without"));
     for value in [json!(12345), Value::Null] {
         let error = from_json(folder, value).unwrap_err().to_string();
-        assert_eq!(error, "peers_secret must be a text in quotes");
+        assert_eq!(error, "peers_secret must be a quoted string");
     }
     let both = builder(1).secret(secret).tls_named(Ca::new().tls(1), name);
     let error = both.build().unwrap_err().to_string();

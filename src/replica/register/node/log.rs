@@ -77,7 +77,7 @@ impl RegisterNode {
         let Some(deadline) = self.election.outage_deadline() else {
             if self.log.outage_at.take().is_some() && self.state.lease.is_none() {
                 tracing::warn!(
-                    "the job has stopped here, because the lease has ended during an outage of the register"
+                    "the job has stopped on this replica, because the lease expired during an outage of the register"
                 );
             }
             return;
@@ -86,7 +86,8 @@ impl RegisterNode {
         if *self.log.outage_at.get_or_insert(time) <= time {
             let seconds = (deadline - time).as_secs();
             tracing::warn!(
-                "the register is unavailable: the job stops in {seconds}s, unless the register is back or a standby can reach it by then"
+                "the register is unavailable: the job stops in {seconds}s unless the register recovers or a standby \
+                 can reach it by then"
             );
             self.log.outage_at = Some(time + OUTAGE_REPEAT);
         }
@@ -125,12 +126,13 @@ impl RegisterNode {
         {
             let lifetime = record.lifetime;
             let hint = if is_loopback(&leader.address) {
-                "if it runs on another machine, it needs the setting `address`"
+                "if the leader runs on another machine, it needs the setting `address`"
             } else {
-                "open its port, or shorten the setting `lifetime`"
+                "open the leader's port, or shorten the setting `lifetime`"
             };
             tracing::warn!(
-                "the leader {leader:?} is unreachable, so this replica gets no shares, and takes over only {lifetime:?} after its last write: {hint}"
+                "the leader {leader:?} is unreachable, so this replica gets no shares and cannot take over until \
+                 {lifetime:?} after the leader's last write: {hint}"
             );
         }
     }
@@ -145,7 +147,7 @@ impl RegisterNode {
         if *self.log.slow_stop_at.get_or_insert(time + SETTLE_TIME) <= time {
             let seconds = (until - time).as_secs_f32().ceil();
             tracing::info!(
-                "stopping: waiting for the register to show that this replica leaves, at most {seconds}s"
+                "stopping: waiting for the register to record that this replica is leaving, at most {seconds}s"
             );
             // The node has ended by then, so the line is not repeated.
             self.log.slow_stop_at = Some(until + SETTLE_TIME);

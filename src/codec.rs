@@ -1,4 +1,4 @@
-//! Messages as bytes: [`MessageCodec`] for tokio-util's [`Framed`], and the [`Hello`] that opens a connection.
+//! The wire format: [`MessageCodec`] for tokio-util's [`Framed`], and the [`Hello`] that opens a connection.
 //!
 //! ```
 //! use futures::{SinkExt, StreamExt};
@@ -34,35 +34,36 @@
 //! | kind | varint: the index of the variant in [`MessageKind`](crate::MessageKind), from 0 |
 //! | fields | the fields of that kind |
 //!
-//! A message of one of many groups, `(K, Message<I>)`, has the group's key between the wire version and the cluster. The body of
-//! any other message is the wire version, then what [`Wire::encode`] writes.
+//! A multi-group message, `(K, Message<I>)`, has the group's key between the wire version and the cluster. The body of
+//! any other message is the wire version followed by what [`Wire::encode`] writes.
 //!
-//! A frame with an empty body is a keep-alive. [`FrameCodec`] reads and writes them, and [`MessageCodec`] skips them. A body of the one
-//! byte `ff` announces that the sender closes the connection. `Mesh` sends it only to peers whose [`Hello`] promises the same.
+//! A frame with an empty body is a keep-alive. [`FrameCodec`] reads and writes keep-alives, and [`MessageCodec`] skips
+//! them. A body that consists of the single byte `ff` announces that the sender is closing the connection. A `Mesh`
+//! sends it only to peers whose [`Hello`] promises to do the same.
 //!
 //! Varints, options, lists and ids are encoded by [postcard]. With the default settings, a heartbeat takes less than 40 bytes,
 //! length included. Neither writing nor reading a heartbeat allocates once the buffers have grown.
 //!
 //! # Versions
-//! - The length and the version byte have the same form in every version.
-//! - A frame of another major version is [`CodecError::Version`].
-//! - A connection speaks the lower of the two versions that the [`Hello`]s name. So a newer minor version may add fields anywhere,
-//!   and leaves them out for an older peer; see [`Writer::version`]. Without a hello, a codec writes version 1.0.
-//! - A newer minor version may append fields to a body, even for a peer of unknown version. This version skips them. In a frame of
-//!   this exact version, bytes after the last field are an error.
-//! - A newer minor version may add kinds. An unknown kind is read as [`MessageKind::Unknown`](crate::MessageKind::Unknown), with
-//!   the term and the membership that came with it. The node counts the message and never treats it as a refusal. Unknown messages
-//!   about a log are counted and dropped.
-//! - The high bits of a version byte are never `1111`, because a [`Hello`] begins with them.
+//! - The length and the version byte have the same format in every version.
+//! - A frame of a different major version fails with [`CodecError::Version`].
+//! - A connection uses the lower of the two versions in the [`Hello`]s. A newer minor version may therefore add fields
+//!   anywhere, and omits them for an older peer; see [`Writer::version`]. Without a hello, a codec writes version 1.0.
+//! - A newer minor version may append fields to a body, even for a peer of unknown version, and this version skips
+//!   them. In a frame of exactly this version, trailing bytes are an error.
+//! - A newer minor version may add kinds. An unknown kind is decoded as
+//!   [`MessageKind::Unknown`](crate::MessageKind::Unknown), together with its term and membership. The node counts such
+//!   a message and never treats it as a rejection. Unknown log messages are counted and dropped.
+//! - The high bits of a version byte are never `1111`, because a [`Hello`] starts with them.
 //!
 //! # What is checked
-//! The codec checks only the form: lengths, ranges and valid ids. The node checks whether a message makes sense (its cluster, its
-//! term, a sorted membership). It counts what it drops in its [`stats`](crate::TinyRaft::stats).
+//! The codec validates only the syntax: lengths, ranges and ids. The node validates the meaning of a message (its
+//! cluster, its term, a sorted membership), and counts what it drops in its [`stats`](crate::TinyRaft::stats).
 //!
 //! # After an error
-//! Close the connection and open another one: nodes repeat every message that matters. [`CodecError`] says for each
-//! variant what happened to the bytes. A [`Framed`] returns `None` once after an error, even if the connection still
-//! works.
+//! Close the connection and open a new one, because nodes retransmit every message that matters. [`CodecError`]
+//! documents what happens to the buffer for each variant. A [`Framed`] returns `None` once after an error, even if the
+//! connection still works.
 //!
 //! [postcard]: https://postcard.jamesmunns.com/wire-format
 //! [`Framed`]: tokio_util::codec::Framed
@@ -92,7 +93,8 @@ pub use wire::Wire;
 
 use crate::message::Message;
 
-/// The highest wire version that this crate speaks: 1.0. The major version is in the high four bits, the minor in the low four.
+/// The highest wire version that this crate supports, which is 1.0. The major version is in the high four bits, and the
+/// minor version in the low four.
 pub const WIRE_VERSION: u8 = 0x10;
 
 /// The first minor version, which every node of this major version understands.
@@ -110,10 +112,10 @@ const HIGHEST_MAX_FRAME_LEN: usize = 1 << 30;
 
 /// Reads and writes messages as frames, for tokio-util's [`Framed`](tokio_util::codec::Framed).
 ///
-/// `M` is the type of the messages: a node's [`Message`], those of many groups or of a log, or any type that implements
-/// [`Wire`]. The [module](self) has an example and describes the form on the wire.
+/// `M` is the message type: a node's [`Message`], a multi-group or log message, or any other type that implements
+/// [`Wire`]. The [module documentation](self) has an example and describes the wire format.
 ///
-/// The codec has no state except its settings. So it can be used again after an error.
+/// The codec is stateless apart from its settings, so it can be reused after an error.
 ///
 /// # Errors
 /// Encoding leaves the buffer unchanged if it returns one of these errors:
@@ -131,7 +133,7 @@ pub struct MessageCodec<M = Message> {
 }
 
 impl<M> MessageCodec<M> {
-    /// A codec with the default limit, [`DEFAULT_MAX_FRAME_LEN`].
+    /// Creates a codec with the default limit, [`DEFAULT_MAX_FRAME_LEN`].
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -141,12 +143,12 @@ impl<M> MessageCodec<M> {
         }
     }
 
-    /// Sets the maximum length of a frame's body, in bytes, for both directions. Default: [`DEFAULT_MAX_FRAME_LEN`].
-    /// Values above 1 GiB count as 1 GiB.
+    /// Sets the maximum length of a frame's body in bytes, for both directions. Defaults to [`DEFAULT_MAX_FRAME_LEN`].
+    /// Values above 1 GiB are clamped to 1 GiB.
     ///
-    /// A message that does not fit is an error, so a limit of 0 allows none. The limit bounds the memory that a peer
-    /// can make this node use. A read buffer can have this size, and the message in it can take several times as much
-    /// memory.
+    /// A longer message is an error, so a limit of 0 rejects all messages. The limit bounds the memory that a peer can
+    /// make this node use: the read buffer can grow to this size, and the decoded message can take several times as
+    /// much.
     #[must_use]
     pub const fn max_frame_len(mut self, bytes: usize) -> Self {
         self.max_frame_len = if bytes < HIGHEST_MAX_FRAME_LEN {
@@ -157,8 +159,9 @@ impl<M> MessageCodec<M> {
         self
     }
 
-    /// Sets the [version](Hello::version) that the peer has named in its hello. Messages are written in the highest version that both
-    /// nodes know. Default: 1.0, which every peer understands. [`Hello::handshake`] sets it.
+    /// Sets the [version](Hello::version) that the peer announced in its hello. Messages are written in the highest
+    /// version that both nodes support. Defaults to 1.0, which every peer understands. [`Hello::handshake`] sets it for
+    /// you.
     #[must_use]
     pub const fn peer_version(mut self, version: u8) -> Self {
         self.version = if version < WIRE_VERSION {

@@ -1,4 +1,4 @@
-//! [`Error`]: a refused command.
+//! [`Error`]: a rejected command.
 //!
 //! All errors of this crate follow two rules. Their `Debug` text is their `Display` text, because that is what a program prints
 //! if its `main` returns the error. And `source` is `None`, because the text already names the cause: a program that prints the
@@ -20,50 +20,50 @@ macro_rules! debug_as_display {
 }
 pub(crate) use debug_as_display;
 
-/// A refused command. The command has no effect on the node.
+/// The reason why a command was rejected. A rejected command has no effect on the node.
 ///
-/// Until the node is stopped, messages from other nodes are never an error. A wrong message is discarded and counted in
-/// [`Stats`](crate::Stats).
+/// Messages from other nodes never cause an error while the node is running. An invalid message is discarded and
+/// counted in [`Stats`](crate::Stats).
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Error {
-    /// The node was stopped, so it takes no input.
+    /// The node has stopped and accepts no more input.
     Stopped,
-    /// `set_nodes` or `force_nodes` got an empty list. A cluster needs a voter.
+    /// `set_nodes` or `force_nodes` was given an empty list. A cluster needs at least one voter.
     NoNodes,
-    /// `set_nodes` or `force_nodes` got a list with a duplicate.
+    /// `set_nodes` or `force_nodes` was given a list with a duplicate id.
     DuplicateNode {
         /// The id that is listed twice.
         node: String,
     },
-    /// `set_nodes` or `force_nodes` got more than [`Membership::MAX_NODES`] nodes.
+    /// `set_nodes` or `force_nodes` was given more than [`Membership::MAX_NODES`] nodes.
     TooManyNodes {
         /// The number of nodes.
         count: usize,
     },
-    /// `set_nodes` was called on a node that has yet to join the cluster, is about to leave it, or has left it. Such a node may have
-    /// an old list, so the cluster ignores its requests.
+    /// `set_nodes` was called on a node that has not joined the cluster yet, is about to leave it, or has left it. Such
+    /// a node may have an outdated list, so the cluster ignores its requests.
     NoSay,
-    /// `transfer` was called on a node that does not lead.
+    /// `transfer` was called on a node that is not the leader.
     NotLeader {
-        /// The leader that the node knows.
+        /// The current leader, if the node knows it.
         leader: Option<String>,
     },
     /// `transfer` named the leader itself.
     TransferToSelf,
-    /// `transfer` named a node without a vote: a learner, or no member at all.
+    /// `transfer` named a non-voter: a learner, or a node that is not a member.
     TransferToNonVoter {
         /// The id of that node.
         node: String,
     },
-    /// `transfer` named a node that is unfit or never leads.
+    /// `transfer` named a node that is unfit or may never lead.
     TransferToUnfit {
         /// The id of that node.
         node: String,
     },
-    /// `transfer` was called while another transfer is running.
+    /// `transfer` was called while another transfer is in progress.
     TransferRunning {
-        /// The receiver of the running transfer.
+        /// The target of the transfer in progress.
         to: String,
     },
     /// The command is for a group that this node does not have.
@@ -72,16 +72,17 @@ pub enum Error {
         /// The key of the group.
         group: String,
     },
-    /// `force_nodes` needs a higher term, and there is none. Only forged messages can raise a term that far.
+    /// `force_nodes` needs a higher term, but the term counter is exhausted. Only forged messages can raise a term that
+    /// far.
     LastTerm,
-    /// A command about the list of voters went to a replica that has a register instead of a list.
+    /// A command that refers to the voters was sent to a replica that uses a register instead of a static peer list.
     NoList,
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Stopped => f.write_str("the node was stopped, so it takes no input"),
+            Self::Stopped => f.write_str("the node has stopped and accepts no more input"),
             Self::NoNodes => {
                 f.write_str("nodes: the list is empty: a cluster needs at least one voter")
             }
@@ -91,38 +92,39 @@ impl fmt::Display for Error {
             ),
             Self::TooManyNodes { count } => write!(
                 f,
-                "nodes: {count} nodes: there must be at most {}",
+                "nodes: {count} nodes exceed the maximum of {}",
                 Membership::<u64>::MAX_NODES
             ),
             Self::NoSay => f.write_str(
-                "set_nodes: this node is not a voter or is about to leave, so its requests do not count: call set_nodes on \
-                 another voter",
+                "set_nodes: this node is not a voter or is about to leave, so the cluster ignores its requests: call \
+                 set_nodes on another voter",
             ),
             Self::NotLeader {
                 leader: Some(leader),
-            } => write!(f, "transfer: this node does not lead; {leader} does"),
+            } => write!(f, "transfer: this node is not the leader: call transfer on {leader}"),
             Self::NotLeader { leader: None } => {
-                f.write_str("transfer: this node does not lead, and it knows no leader")
+                f.write_str("transfer: this node is not the leader, and knows no leader")
             }
-            Self::TransferToSelf => f.write_str("transfer: this node leads already"),
+            Self::TransferToSelf => f.write_str("transfer: this node is already the leader"),
             Self::TransferToNonVoter { node } => {
-                write!(f, "transfer: {node} has no vote, so it cannot lead")
+                write!(f, "transfer: {node} is not a voter, so it cannot lead")
             }
             Self::TransferToUnfit { node } => {
-                write!(f, "transfer: {node} is unfit, or never leads")
+                write!(f, "transfer: {node} is unfit or may never lead")
             }
             Self::TransferRunning { to } => {
-                write!(f, "transfer: a transfer to {to} is already running")
+                write!(f, "transfer: a transfer to {to} is already in progress")
             }
             #[cfg(feature = "groups")]
             Self::UnknownGroup { group } => {
                 write!(f, "group {group}: this node has no such group")
             }
             Self::LastTerm => f.write_str(
-                "force_nodes: there is no higher term: forged messages have used up the counter",
+                "force_nodes: there is no higher term: forged messages have exhausted the term counter",
             ),
             Self::NoList => f.write_str(
-                "this replica has a register instead of a list: the leader adds and removes replicas by itself",
+                "this replica uses a register instead of a peer list: the leader adds and removes replicas \
+                 automatically",
             ),
         }
     }

@@ -5,15 +5,15 @@ use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// A type that can name nodes, such as [`NodeId`], `u64`, a UUID or a `SocketAddr`.
+/// A type that can identify nodes, such as [`NodeId`], `u64`, a UUID or a `SocketAddr`.
 ///
-/// You never implement this trait: every type with these bounds has it. Ids are cloned often, so cloning should be cheap. The
-/// order breaks ties between nodes that are otherwise equal, so it must be the same on every node.
+/// This trait has a blanket implementation for every type with these bounds. Ids are cloned often, so cloning should be
+/// cheap. Their order breaks ties between otherwise equal nodes, so it must be the same on every node.
 pub trait Id: Clone + Eq + Ord + Hash + fmt::Debug + Send + Sync + Unpin + 'static {}
 
 impl<T: Clone + Eq + Ord + Hash + fmt::Debug + Send + Sync + Unpin + 'static> Id for T {}
 
-/// A node's name: 1 to 63 bytes of text without white space. Cloning it is one atomic increment.
+/// A node's name: 1 to 63 bytes of text without whitespace. Cloning it costs one atomic increment.
 ///
 /// ```
 /// use streamraft::NodeId;
@@ -30,7 +30,7 @@ impl<T: Clone + Eq + Ord + Hash + fmt::Debug + Send + Sync + Unpin + 'static> Id
 pub struct NodeId(Arc<str>);
 
 impl NodeId {
-    /// The maximum length of a name, in bytes. A label in a host name has the same limit, so the host name of a Kubernetes pod
+    /// The maximum length of a name, in bytes. A DNS label has the same limit, so the host name of a Kubernetes pod
     /// fits.
     pub const MAX_LEN: usize = 63;
 
@@ -41,7 +41,7 @@ impl NodeId {
         is_valid.then(|| Self(name.into()))
     }
 
-    /// The name as text.
+    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -32,14 +32,14 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// Builds a position from its two parts.
+    /// Creates a position from a term and an index.
     #[must_use]
     pub const fn new(term: u64, index: u64) -> Self {
         Self { term, index }
     }
 }
 
-/// Identifies a cluster in every message. A node discards messages with another tag.
+/// Identifies a cluster in every message. A node discards messages with a different tag.
 ///
 /// The tag is a 32-bit digest (FNV-1a) of the cluster's name. It protects against mistakes, not against forged messages. A `Mesh`
 /// also compares the whole names when two nodes connect.
@@ -48,7 +48,7 @@ impl LogPosition {
 pub struct ClusterTag(u32);
 
 impl ClusterTag {
-    /// The tag for a cluster's name. The empty name has the default tag.
+    /// Returns the tag for a cluster name. The empty name has the default tag.
     #[must_use]
     pub fn new(cluster: &str) -> Self {
         if cluster.is_empty() {
@@ -84,15 +84,15 @@ impl ClusterTag {
 pub struct Message<I = NodeId> {
     /// The tag of the sender's cluster name.
     pub cluster: ClusterTag,
-    /// The id of the cluster to which the sender belongs. 0 if it belongs to none yet, or has no store.
+    /// The id of the sender's cluster, or 0 if the sender belongs to none yet or has no store.
     pub cluster_id: u32,
-    /// The disk on which the sender runs. 0 if it has no store.
+    /// The id of the sender's disk, or 0 if it has no store.
     pub disk: u32,
     /// The sender's term. A [`MessageKind::PreVoteRequest`] carries the current term, and asks about the next one.
     pub term: u64,
     /// The version of the sender's membership.
     pub membership_version: MembershipVersion,
-    /// The sender's membership. `None` once the sender knows that the receiver has it.
+    /// The sender's membership, or `None` once the sender knows that the recipient has it.
     pub membership: Option<SharedMembership<I>>,
     /// The content.
     pub kind: MessageKind<I>,
@@ -113,16 +113,16 @@ impl<I> Message<I> {
         }
     }
 
-    /// Reports that the connection with a peer has ended. A transport gives this to its node in place of a message, so that the
-    /// node replaces a lost leader faster.
+    /// Creates a report that the connection to a peer has closed. A transport passes it to its node in place of a
+    /// message, so that the node replaces a lost leader sooner.
     ///
-    /// With `exited: false`, the report is only a hint. Nothing breaks if the peer is still alive.
+    /// With `exited: false`, the report is only a hint, and is harmless if the peer is still alive.
     ///
-    /// With `exited: true`, the transport guarantees that the peer's process has ended. The node then frees its vote at once. If
-    /// the guarantee is wrong, two nodes can hold a lease at the same time.
+    /// With `exited: true`, the transport guarantees that the peer's process has exited, and the node stops withholding
+    /// its vote immediately. If the guarantee is false, two nodes can hold a lease at the same time.
     ///
-    /// The node must get the report after all messages from that connection, and before all messages from the peer's next
-    /// connection.
+    /// The node must receive the report after all messages from that connection, and before any message from the peer's
+    /// next connection.
     #[must_use]
     pub fn disconnected(exited: bool) -> Self {
         let kind = MessageKind::Disconnected { exited };
@@ -153,21 +153,23 @@ impl<I> Message<I> {
 
 /// The content of a [`Message`].
 ///
-/// Every response carries its sender's term and membership version, even if it refuses. A response to a candidate also names the
-/// leader that its sender knows. So a candidate that reaches only a follower still learns who leads.
+/// Every response carries its sender's term and membership version, even if it is a rejection. A response to a
+/// candidate also names the leader that its sender knows, so a candidate that can reach only a follower still learns
+/// who the leader is.
 ///
 /// Below, *paper* is the extended Raft paper, and *thesis* is Ongaro's *Consensus: Bridging Theory and Practice*.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum MessageKind<I = NodeId> {
-    /// Asks whether the receiver would vote for the sender in the next term. It changes nobody's term (thesis 9.6).
+    /// Asks whether the recipient would vote for the sender in the next term, without changing any node's term (thesis
+    /// 9.6).
     PreVoteRequest {
-        /// The number of the sender's campaign. The response repeats it.
+        /// The number of the sender's campaign, which the response echoes.
         round: u64,
         /// The end of the sender's log.
         position: LogPosition,
-        /// The sender's `leader_priority`. `None`: the sender is unfit, or never leads.
+        /// The sender's `leader_priority`, or `None` if the sender is unfit or may never lead.
         priority: Option<u64>,
     },
     /// Answers a `PreVoteRequest`.
@@ -183,47 +185,47 @@ pub enum MessageKind<I = NodeId> {
     VoteRequest {
         /// The end of the sender's log.
         position: LogPosition,
-        /// Whether the old leader ordered the campaign by `TimeoutNow`, or campaigns itself because that transfer has failed.
-        /// Then voters need not protect that leader (thesis 4.2.3).
+        /// Whether the old leader requested this campaign with `TimeoutNow`, or is campaigning itself because that
+        /// transfer failed. In both cases, voters need not protect that leader (thesis 4.2.3).
         transfer: bool,
     },
-    /// Answers a `VoteRequest`. A refusal in an older term than the candidate's means that the vote is withheld. The voter may
-    /// still give it later.
+    /// Answers a `VoteRequest`. A rejection with a lower term than the candidate's means that the vote is only
+    /// withheld, and the voter may still grant it later.
     VoteResponse {
         /// Whether the sender voted for the receiver in the message's term.
         granted: bool,
         /// The leader that the sender knows.
         leader: Option<I>,
     },
-    /// The leader is alive.
+    /// Asserts that the leader is alive.
     Heartbeat {
-        /// When it was sent, in microseconds since the sender began to lead. The response repeats it.
+        /// When the heartbeat was sent, in microseconds since the sender became the leader. The response echoes it.
         round: u64,
-        /// The receiver's rank among the successors. The first is 0. `None`: the receiver is no successor.
+        /// The recipient's rank among the successors, starting at 0, or `None` if it is not a successor.
         succession: Option<u32>,
-        /// How long the receiver must withhold its vote from other candidates, in milliseconds from the receipt. The sender's
-        /// lease relies on it. 0 stands for the receiver's own `election_timeout`. At most 1 day.
+        /// How long the recipient must withhold its vote from other candidates, in milliseconds from receipt and at
+        /// most 1 day. The sender's lease relies on this. 0 means the recipient's own `election_timeout`.
         lease_ms: u32,
     },
     /// Answers a `Heartbeat`.
     HeartbeatResponse {
-        /// The round of the newest `Heartbeat` that has arrived. `u64::MAX` if the heartbeat came from an older term: then the
-        /// response only tells the old leader that its term is over.
+        /// The round of the latest `Heartbeat` received, or `u64::MAX` if the heartbeat came from an older term. In
+        /// that case, the response only tells the old leader that its term is over.
         round: u64,
         /// The end of the sender's log.
         position: LogPosition,
-        /// The sender's `leader_priority`. `None`: the sender is unfit, or never leads.
+        /// The sender's `leader_priority`, or `None` if the sender is unfit or may never lead.
         priority: Option<u64>,
     },
-    /// The leader hands over to the receiver, which must campaign at once (thesis 3.10).
+    /// Hands leadership over to the recipient, which must campaign immediately (thesis 3.10).
     TimeoutNow,
     /// A message between two `Groups` about their shared heartbeats. Only `Groups` create and read it.
     Link(LinkMessage),
-    /// The connection with the sender has ended. Never sent: the receiver's own transport reports it; see
-    /// [`Message::disconnected`].
+    /// Reports that the connection to the sender has closed. It never goes over the network, but comes from the
+    /// recipient's own transport. See [`Message::disconnected`].
     #[cfg_attr(feature = "serde", serde(skip))]
     Disconnected {
-        /// Whether the sender's process has certainly ended.
+        /// Whether the sender's process has certainly exited.
         exited: bool,
     },
     /// A kind that this version does not know. A codec returns it for a message from a newer version. A node counts it in
@@ -269,7 +271,8 @@ pub(crate) enum Slot {
 impl<I> Payload for Message<I> {
     type Key = u8;
 
-    /// One request and one reply can wait. The protocol tolerates loss and gains nothing from stale messages.
+    /// At most one request and one reply are queued, because the protocol tolerates loss and gains nothing from stale
+    /// messages.
     fn queueing(&self) -> Queueing<u8> {
         Queueing::Latest(self.kind.slot() as u8)
     }
@@ -279,7 +282,7 @@ impl<I> Payload for Message<I> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum MsgRouter<I = NodeId, M = Message<I>, S = NodeState<I>> {
-    /// The node's new state, for its owner. It comes out before every `ToNode` that depends on it.
+    /// The node's new state, for its owner. It is yielded before every `ToNode` that depends on it.
     ToSelf(S),
     /// A message for another node. The protocol tolerates its loss.
     ToNode(I, M),
@@ -289,7 +292,7 @@ pub enum MsgRouter<I = NodeId, M = Message<I>, S = NodeState<I>> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Inbound<I = NodeId, M = Message<I>, C = Command<I>> {
-    /// A message from another node. The node trusts the transport to name the right sender.
+    /// A message from another node. The node trusts the transport to identify the sender correctly.
     FromNode(I, M),
     /// A command from this node's owner.
     FromSelf(C),
@@ -301,19 +304,21 @@ pub enum Inbound<I = NodeId, M = Message<I>, C = Command<I>> {
 pub enum Command<I = NodeId> {
     /// Requests these voters in place of the current ones; see [`TinyRaft::set_nodes`](crate::TinyRaft::set_nodes).
     SetNodes(Vec<I>),
-    /// Restores a cluster that lost its majority forever; see [`TinyRaft::force_nodes`](crate::TinyRaft::force_nodes).
+    /// Recovers a cluster that has permanently lost its majority; see
+    /// [`TinyRaft::force_nodes`](crate::TinyRaft::force_nodes).
     ForceNodes(Vec<I>),
-    /// Another layer heard from the leader. Resets the election timer, like a heartbeat.
+    /// Reports that another layer has heard from the leader, which resets the election timer as a heartbeat would.
     MarkAlive,
     /// Sets this node's `leader_priority`.
     SetPriority(u64),
-    /// Says whether this node can do a leader's work; see [`TinyRaft::set_fit`](crate::TinyRaft::set_fit).
+    /// Sets whether this node is healthy enough to do a leader's work; see
+    /// [`TinyRaft::set_fit`](crate::TinyRaft::set_fit).
     SetFit(bool),
     /// Hands leadership over to this voter.
     Transfer(I),
-    /// Gives up leadership and hands it over to the best successor. No effect on a node that does not lead.
+    /// Hands leadership over to the best successor. Has no effect on a node that is not the leader.
     Resign,
-    /// Resigns, lets the last messages leave, and ends the node.
+    /// Resigns, sends the final messages, and stops the node.
     Stop,
 }
 

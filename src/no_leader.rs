@@ -62,16 +62,19 @@ impl fmt::Display for NoLeader {
             Self::RegisterIsSilent => f.write_str("the register has not answered yet"),
             Self::RegisterWasEmpty(lifetime) => write!(
                 f,
-                "the register was empty, so somebody may still lead: waiting for its lifetime of {lifetime:?} in all, which is normal at the first start"
+                "the register was empty, so somebody may still lead: waiting for a full lifetime of {lifetime:?}, \
+                 which is normal on the first start"
             ),
             Self::RegisterIsACopy(leader, lifetime) => write!(
                 f,
-                "the register names {leader}, but lacks its writes, so it is probably a copy: electing a leader here after {lifetime:?} in all"
+                "the register names {leader}, but lacks its writes, so it is probably a copy: electing a separate \
+                 leader after {lifetime:?} in total"
             ),
             Self::ForeignHolder(holder, lifetime) => write!(
                 f,
-                "{holder} holds the Lease, which is normal during a move from another library: waiting until it releases it or is \
-                 silent for {lifetime:?}; if it belongs to another service, choose another name for the Lease"
+                "{holder} holds the Lease, which is normal during a migration from another library: waiting until the \
+                 holder releases the Lease or is silent for {lifetime:?}; if the holder belongs to another service, \
+                 choose another name for the Lease"
             ),
             Self::StandbysAreSilent => {
                 f.write_str("this replica waits for answers from its standbys")
@@ -96,7 +99,8 @@ impl fmt::Display for NoLeader {
                 }
                 write!(
                     f,
-                    "runs, this replica cannot reach that address, or {max_followers} others follow it already"
+                    "is running, either this replica cannot reach that address or the leader already has \
+                     {max_followers} followers"
                 )
             }
             Self::FoundersAreSilent(silent) => write!(
@@ -110,8 +114,8 @@ impl fmt::Display for NoLeader {
                 answering,
             } => write!(
                 f,
-                "no answer from {silent}; {quorum} of {all} voters must answer, and {answering} can: start the silent ones, or \
-                 repair the network"
+                "no answer from {silent}; {quorum} of {all} voters must answer, and {answering} can: start the \
+                 unreachable voters, or repair the network"
             ),
             Self::SomeRefuse { silent } => write!(
                 f,
@@ -121,7 +125,8 @@ impl fmt::Display for NoLeader {
             Self::NotConnected(missing) => write!(f, "no connection with {missing}"),
             Self::Restarted(span) => write!(
                 f,
-                "this node withholds its vote for {span:?} after its start, because so long a lease may still run"
+                "this node withholds its vote for {span:?} after startup, because a lease of that length may still be \
+                 valid"
             ),
             Self::DisksAreLost {
                 lost,
@@ -132,21 +137,22 @@ impl fmt::Display for NoLeader {
                 let remedy = if *has_log {
                     "call `force_nodes` on this node"
                 } else {
-                    "start this node on an empty disk, too: then the nodes found a new cluster"
+                    "restart this node on an empty disk as well, so that the nodes form a new cluster"
                 };
                 write!(
                     f,
-                    "these voters lost their disks, and with them their votes: {lost}. {quorum} of {all} voters must have theirs. \
-                     Bring the disks back. If they are lost forever, {remedy}"
+                    "these voters lost their disks, and with them their votes: {lost}. {quorum} of {all} voters must \
+                     have their disks. Restore the disks. If they are permanently lost, {remedy}"
                 )
             }
             Self::NoVote { waits_for } => {
-                f.write_str("this node started on an empty disk, and gets its vote from the next leader. If there can be none, ")?;
+                f.write_str("this node started on an empty disk, and cannot vote until a leader restores its vote. If no \
+                     leader can be elected, ")?;
                 match waits_for {
                     Some(nodes) => write!(
                         f,
-                        "a new cluster is founded when these nodes run on empty disks, too: {nodes}. If they were removed, delete \
-                         the store of this node"
+                        "a new cluster forms once these nodes also run on empty disks: {nodes}. If they were removed, \
+                         delete the store of this node"
                     ),
                     None => f.write_str("call `force_nodes` on this node to keep its log"),
                 }

@@ -22,9 +22,9 @@ use crate::store::{Durable, VoteStore};
 
 /// One node of a cluster that elects a leader: a [`Stream`] of its outputs and a [`Sink`] for its inputs.
 ///
-/// A node spawns no task, takes no lock and owns no socket. Its owner polls the stream, sends every
-/// [`ToNode`](MsgRouter::ToNode) over a transport, and puts what the transport receives into the sink. [`over`](Self::over)
-/// does all three.
+/// A node spawns no tasks, takes no locks and owns no sockets. Its owner polls the stream, sends every
+/// [`ToNode`](MsgRouter::ToNode) over a transport, and feeds what the transport receives into the sink.
+/// [`over`](Self::over) does all three for you.
 ///
 /// ```
 /// use futures::StreamExt;
@@ -38,21 +38,24 @@ use crate::store::{Durable, VoteStore};
 /// # Ok(()) }
 /// ```
 ///
-/// - **Order.** A [`ToSelf`](MsgRouter::ToSelf) comes out before every `ToNode` that depends on it. To write ahead, save its
-///   [`hard_state`](NodeState::hard_state) before you take the next item; [`durable`](Self::durable) does that.
-/// - **Bounds.** There is no queue. The newest state can wait, and one request and one reply per peer. A newer message replaces
-///   an older one, so the sink is always ready, and memory depends only on the number of nodes.
-/// - **Time.** A leader that was not polled for a while checks the clock at its next poll. It steps down if no quorum has
-///   answered for `leadership_timeout`. [`is_leader`](Self::is_leader) is false after the end of the lease, even if nobody polls,
-///   unless the node is the only voter.
-/// - **Bad input** from other nodes never ends a node. It is discarded and counted in [`stats`](Self::stats).
-/// - **Wakes.** Every input, by the sink or by a method, wakes the task that polled the stream last.
-/// - **Close.** [`stop`](Self::stop), [`Command::Stop`] and closing the sink do the same. A leader first shows itself as a
-///   follower, then hands over to its best successor; then the stream ends. Dropping a node is safe: the others elect a leader
-///   after their timeouts.
-/// - **Cancel safety.** `next()` and `send()` can be dropped at any await point without loss.
+/// - **Order.** The stream yields a [`ToSelf`](MsgRouter::ToSelf) before every `ToNode` that depends on it. For
+///   write-ahead persistence, save its [`hard_state`](NodeState::hard_state) before you take the next item.
+///   [`durable`](Self::durable) does that for you.
+/// - **Bounded memory.** There is no queue. The node holds only its latest state, and one request and one reply per
+///   peer. A newer message replaces an older one, so the sink is always ready and memory use depends only on the number
+///   of nodes.
+/// - **Time.** A leader that has not been polled for a while checks the clock on its next poll, and steps down if no
+///   quorum has responded for `leadership_timeout`. [`is_leader`](Self::is_leader) returns `false` once the lease has
+///   expired, even if the node is not polled, unless the node is the only voter.
+/// - **Invalid messages** from other nodes never stop a node. They are discarded and counted in [`stats`](Self::stats).
+/// - **Wakeups.** Every input, through the sink or a method, wakes the task that last polled the stream.
+/// - **Closing.** [`stop`](Self::stop), [`Command::Stop`] and closing the sink are equivalent. A leader first yields a
+///   follower state, then hands over to its best successor, and then the stream ends. Dropping a node is safe: the
+///   other nodes elect a leader after their timeouts.
+/// - **Cancel safety.** The futures of `next()` and `send()` can be dropped at any await point without losing an item.
 ///
-/// A node can be created outside a runtime. Polling it needs a tokio runtime with time enabled; without one, tokio panics.
+/// A node can be created outside a runtime. Polling it requires a tokio runtime with the time driver enabled, and
+/// panics without one.
 ///
 #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/node.md"))]
 #[must_use = "a node does nothing unless it is polled"]
@@ -68,7 +71,7 @@ impl<I: Id> TinyRaft<I> {
     /// Creates a node. Its election timeout starts now.
     ///
     /// # Errors
-    /// The first invalid setting; see [`Config`].
+    /// Returns an error for the first invalid setting. See [`Config`].
     pub fn new(config: Config<I>) -> Result<Self, ConfigError> {
         let election = Election::new(seeded(config), now())?;
         Ok(Self {
@@ -79,35 +82,39 @@ impl<I: Id> TinyRaft<I> {
         })
     }
 
-    /// The node's current state. It may be newer than the last `ToSelf`; no message that depends on it has left the node yet.
+    /// Returns the node's current state. It may be newer than the last `ToSelf`, in which case no message that depends
+    /// on it has left the node yet.
     ///
-    /// The state does not know the time. Before you act as the leader, ask [`is_leader`](Self::is_leader).
+    /// The state does not account for the passage of time, so call [`is_leader`](Self::is_leader) before you act as the
+    /// leader.
     #[must_use]
     pub fn state(&self) -> &NodeState<I> {
         self.election.state()
     }
 
-    /// Whether this node leads now: it was elected, and its lease holds or it is the only voter.
+    /// Returns `true` if this node is currently the leader: it was elected, and either its lease is valid or it is the
+    /// only voter.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.election.state().leads_at(now())
     }
 
-    /// A view of this node's leadership for the rest of the program. The view stays valid if the node moves, and does not keep
-    /// the node alive.
+    /// Returns a view of this node's leadership for the rest of the program. The view stays valid if the node is moved,
+    /// and does not keep the node alive.
     pub fn leadership(&self) -> Leadership<I> {
         self.tracker.view(self.state())
     }
 
-    /// Saves every changed [`HardState`](crate::HardState) before anything that depends on it leaves the node; see [`Durable`].
+    /// Wraps the node so that every changed [`HardState`](crate::HardState) is saved before any output that depends on
+    /// it leaves the node. See [`Durable`].
     ///
-    /// Call it before the node is polled: what came out earlier was not saved.
+    /// Call this method before the node is first polled, because earlier outputs have not been saved.
     pub fn durable<S: VoteStore<I>>(mut self, store: S) -> Durable<Self, S> {
         self.election.attach_store(now());
         Durable::new(self, store)
     }
 
-    /// Drives the node and a transport together; see [`Over`].
+    /// Connects the node to a transport, and returns a driver that polls both. See [`Over`].
     pub fn over<T, R>(self, transport: T) -> Over<Self, T>
     where
         T: Stream<Item = Result<(I, Message<I>), R>> + Sink<(I, Message<I>)>,
@@ -115,7 +122,7 @@ impl<I: Id> TinyRaft<I> {
         Over::new(self, transport)
     }
 
-    /// The number of discarded messages, by reason.
+    /// Returns the number of discarded messages, by reason.
     #[must_use]
     pub fn stats(&self) -> &Stats {
         self.election.stats()
@@ -145,92 +152,98 @@ impl<I: Id> TinyRaft<I> {
         self.election.drain_timeout()
     }
 
-    /// This node's id.
+    /// Returns this node's id.
     #[must_use]
     pub fn node_id(&self) -> &I {
         self.election.node_id()
     }
 
-    /// Takes a message from another node, as the sink does with [`Inbound::FromNode`]. A wrong message is discarded and counted
-    /// ([`stats`](Self::stats)). No effect after the node was stopped.
+    /// Handles a message from another node, as the sink does for [`Inbound::FromNode`]. An invalid message is discarded
+    /// and counted in [`stats`](Self::stats). Has no effect once the node has stopped.
     pub fn on_receive(&mut self, from: I, message: Message<I>) {
         self.put_or_ignore(Inbound::FromNode(from, message));
     }
 
-    /// Requests a new list of voters, in any order. The leader changes one voter at a time. Any other voter passes the request on
-    /// to the leader. The newest request that reaches the leader wins.
+    /// Requests a new list of voters, in any order. The leader changes one voter at a time, and any other voter
+    /// forwards the request to the leader. The latest request to reach the leader wins.
     ///
     /// `Ok` means that the request was accepted, not that it is complete. [`NodeState::voters`], [`target`](NodeState::target)
     /// and [`waiting_for`](NodeState::waiting_for) show the progress.
     ///
     /// # Errors
-    /// An empty list, a duplicate id, too many nodes, or a stopped node. Also [`Error::NoSay`], if this node is not a voter or is
-    /// about to leave the cluster.
+    /// Fails if the list is empty, has a duplicate id or too many nodes, or if the node has stopped. Returns
+    /// [`Error::NoSay`] if this node is not a voter or is about to leave the cluster.
     pub fn set_nodes(&mut self, nodes: impl IntoIterator<Item = I>) -> Result<(), Error> {
         self.put(Inbound::FromSelf(Command::SetNodes(
             nodes.into_iter().collect(),
         )))
     }
 
-    /// Restores a cluster that lost its majority forever. These nodes become the voters at once, without anybody's consent.
+    /// Recovers a cluster that has permanently lost its majority. The given nodes become the voters immediately,
+    /// without consensus.
     ///
-    /// Call it on **one** survivor, with the list of all survivors; the others learn the list from that node. The term jumps by
-    /// about a million, so that no survivor can hold a newer one.
+    /// Call this method on **one** survivor, with the list of all survivors. The others learn the list from that node.
+    /// The term jumps by about a million, so that no survivor can have a higher one.
     ///
-    /// **Unsafe for exclusivity**: if the lost nodes still run, they can have a leader of their own at the same time. Make sure
-    /// that they do not run.
+    /// **This can cause a split brain:** if the lost nodes are still running, they can have their own leader at the
+    /// same time. Make sure that they are down.
     ///
     /// # Errors
-    /// An empty list, a duplicate id, too many nodes, a stopped node, no term left.
+    /// Fails if the list is empty, has a duplicate id or too many nodes, if the node has stopped, or if the term
+    /// counter is exhausted.
     pub fn force_nodes(&mut self, nodes: impl IntoIterator<Item = I>) -> Result<(), Error> {
         self.put(Inbound::FromSelf(Command::ForceNodes(
             nodes.into_iter().collect(),
         )))
     }
 
-    /// Sets this node's priority. Nodes with a higher priority are preferred as leader. No effect after the node was stopped.
+    /// Sets this node's priority. Nodes with a higher priority are preferred as leader. Has no effect once the node has
+    /// stopped.
     pub fn set_priority(&mut self, priority: u64) {
         self.put_or_ignore(Inbound::FromSelf(Command::SetPriority(priority)));
     }
 
-    /// Sets whether this node can do a leader's work. Default: yes. No effect after the node was stopped.
+    /// Sets whether this node is healthy enough to do a leader's work. Defaults to `true`. Has no effect once the node
+    /// has stopped.
     ///
     /// Call this method with `false` when a health check fails, or before you replace the node. An unfit leader hands over to a
     /// fit voter that has been alive and up to date for an `election_timeout`.
     ///
-    /// An unfit node campaigns only after all others. A leader hands over to an unfit node only if that leader must leave the
-    /// cluster and no fit node takes over. If a node becomes unfit again and again, the next transfer to it waits longer each
-    /// time.
+    /// An unfit node campaigns only after all other nodes. A leader hands over to an unfit node only if the leader must
+    /// leave the cluster and no fit node takes over. If a node's fitness flaps, transfers to it are delayed for longer
+    /// each time.
     pub fn set_fit(&mut self, is_fit: bool) {
         self.put_or_ignore(Inbound::FromSelf(Command::SetFit(is_fit)));
     }
 
-    /// Tells the node that another layer heard from the leader. Resets the election timer, like a heartbeat. No effect on a
-    /// node that follows no leader.
+    /// Tells the node that another layer has heard from the leader. This resets the election timer, as a heartbeat
+    /// would. Has no effect unless the node is following a leader.
     pub fn mark_alive(&mut self) {
         self.put_or_ignore(Inbound::FromSelf(Command::MarkAlive));
     }
 
-    /// Hands leadership over to this voter. [`NodeState::transferring_to`] names the voter until the transfer is over.
+    /// Transfers leadership to the given voter. [`NodeState::transferring_to`] returns that voter until the transfer is
+    /// over.
     ///
-    /// The leader lets its work finish (see [`drain_timeout`](Config::drain_timeout)) and gives up its lease. If nobody has taken
-    /// over one election timeout later, this node campaigns again, in a higher term. No effect if the leader's work is already
-    /// finishing because of [`resign`](Self::resign) or [`stop`](Self::stop).
+    /// The leader lets its work finish (see [`drain_timeout`](Config::drain_timeout)) and gives up its lease. If no
+    /// node has taken over one election timeout later, this node campaigns again in a higher term. Has no effect if the
+    /// leader is already draining because of [`resign`](Self::resign) or [`stop`](Self::stop).
     ///
     /// # Errors
-    /// This node does not lead; the receiver is this node, has no vote or is unfit; a transfer is running; the node was stopped.
+    /// Fails if this node is not the leader or has stopped, if the target is this node, a non-voter or unfit, or if
+    /// another transfer is in progress.
     pub fn transfer(&mut self, to: I) -> Result<(), Error> {
         self.put(Inbound::FromSelf(Command::Transfer(to)))
     }
 
-    /// Hands leadership over to the best successor, after the leader's work has finished; see
-    /// [`drain_timeout`](Config::drain_timeout). No effect on a node that does not lead.
+    /// Hands leadership over to the best successor once the leader's work has finished. Has no effect on a node that is
+    /// not the leader. See [`drain_timeout`](Config::drain_timeout).
     pub fn resign(&mut self) {
         self.put_or_ignore(Inbound::FromSelf(Command::Resign));
     }
 
-    /// Resigns, sends the last messages, and ends the stream. A leader's work can finish first; see
-    /// [`drain_timeout`](Config::drain_timeout). A second call does not wait for it.
+    /// Resigns, sends the final messages, and ends the stream. A leader first waits up to
+    /// [`drain_timeout`](Config::drain_timeout) for its work to finish. A second call skips that wait.
     pub fn stop(&mut self) {
         self.put_or_ignore(Inbound::FromSelf(Command::Stop));
     }
@@ -311,7 +324,7 @@ impl<I: Id> Stream for TinyRaft<I> {
 }
 
 impl<I: Id> FusedStream for TinyRaft<I> {
-    /// True only after the stream has returned `None`.
+    /// Returns `true` once the stream has returned `None`.
     fn is_terminated(&self) -> bool {
         self.has_ended
     }
@@ -323,7 +336,7 @@ impl<I: Id> Sink<Inbound<I>> for TinyRaft<I> {
     /// Always ready, because there is no queue that could be full.
     ///
     /// # Errors
-    /// [`Error::Stopped`] after the node was stopped.
+    /// Returns [`Error::Stopped`] if the node has stopped.
     fn poll_ready(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         Poll::Ready(if self.election.is_stopped() {
             Err(Error::Stopped)
@@ -332,20 +345,20 @@ impl<I: Id> Sink<Inbound<I>> for TinyRaft<I> {
         })
     }
 
-    /// Acts on the input at once and wakes the task that polls the stream.
+    /// Handles the input immediately, and wakes the task that polls the stream.
     ///
     /// # Errors
-    /// A command that cannot be carried out, or any input after the node was stopped. The node's state is unchanged.
+    /// Fails without changing the node's state if a command cannot be carried out or the node has stopped.
     fn start_send(mut self: Pin<&mut Self>, input: Inbound<I>) -> Result<(), Error> {
         self.put(input)
     }
 
-    /// Always ready, because inputs do not wait.
+    /// Always ready, because inputs are not buffered.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         Poll::Ready(Ok(()))
     }
 
-    /// [Stops](Self::stop) the node. Ready at once: the last messages leave through the stream.
+    /// [Stops](Self::stop) the node. Completes immediately; the stream then yields the final messages.
     fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         self.stop();
         Poll::Ready(Ok(()))

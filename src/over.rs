@@ -20,13 +20,14 @@ use crate::transport::outgoing::{Outgoing, ROUNDS};
 pin_project! {
     /// A node together with its transport. Poll this value to run the election.
     ///
-    /// Made by the node's `over` method, such as [`TinyRaft::over`](crate::TinyRaft::over).
+    /// Created by the node's `over` method, such as [`TinyRaft::over`](crate::TinyRaft::over).
     ///
-    /// - **The transport** is any value, such as a `Mesh`, that is both a `Stream` and a `Sink`. The stream yields the sender and its
-    ///   message, as `Result<(I, M), R>`. The sink takes the receiver and the message for it, as `(I, M)`. To poll the
-    ///   node yourself, with `forward` or `select!`, put the same transport into an [`Adapter`](crate::transport::Adapter).
-    /// - **The result** is a stream of the node's states: first the current state, then each new one. Commands go into the sink, or
-    ///   to the node's methods through [`get_mut`](Self::get_mut).
+    /// - **The transport** is any value that is both a `Stream` and a `Sink`, such as a `Mesh`. Its stream yields a
+    ///   sender and a message as `Result<(I, M), R>`, and its sink accepts a recipient and a message as `(I, M)`. To
+    ///   poll the node yourself with `forward` or `select!`, wrap the same transport in an
+    ///   [`Adapter`](crate::transport::Adapter) instead.
+    /// - **`Over` itself** is a stream of the node's states: first the current state, then each new one. Send commands
+    ///   into its sink, or call the node's methods through [`get_mut`](Self::get_mut).
     ///
     /// ```
     /// use futures::{SinkExt, TryStreamExt, future};
@@ -58,27 +59,27 @@ pin_project! {
     /// # Ok(()) }
     /// ```
     ///
-    /// - **Order.** A message that depends on a state is sent after that state was taken from this stream. With a store, the
-    ///   state is saved first.
-    /// - **A full transport** stops neither timers nor states. Messages that do not fit wait in a bounded queue per peer; see
-    ///   [`Payload`](crate::transport::Payload).
-    /// - **Fairness.** Each round handles one message in (`Groups`: up to 8), one output of the node, and everything that waits to
-    ///   leave. After 64 rounds a poll wakes its own task and lets others run.
+    /// - **Order.** A message that depends on a state is sent only after that state has been taken from this stream.
+    ///   With a store, the state is saved first.
+    /// - **Backpressure** from the transport stops neither timers nor states. Messages that the transport cannot accept
+    ///   wait in a bounded queue per peer; see [`Payload`](crate::transport::Payload).
+    /// - **Fairness.** Each round handles one incoming message (up to 8 for `Groups`), one output of the node, and all
+    ///   queued outgoing messages. After 64 rounds, a poll wakes its own task and yields.
     /// - **Errors** are items of the stream:
-    ///   - [`OverError::Receive`] and [`OverError::Send`]: the transport failed, and the stream goes on. `Send` discards the messages
-    ///     that wait, or only the one that the transport refused. `Mesh` repairs lost connections by itself and does not report them,
-    ///     so a loop with `?` does not end because of them.
-    ///   - [`OverError::Node`]: the node's store failed. The documentation of the node says whether the node can go on.
+    ///   - [`OverError::Receive`] and [`OverError::Send`]: the transport failed, and the stream continues. `Send`
+    ///     discards the queued messages, or only the one that the transport rejected. A `Mesh` reconnects by itself and
+    ///     does not report lost connections, so they do not end a loop that uses `?`.
+    ///   - [`OverError::Node`]: the node's store failed. The node's documentation says whether it can continue.
     ///   - [`OverError::Ended`]: the transport's stream has ended, so the node stops.
-    /// - **Stopping.** Stop the node or close this sink, and keep polling. The stream yields the last state, sends the last messages,
-    ///   and ends with `None`. A transport that accepts nothing can delay the end, so use a timeout. The transport is not closed:
-    ///   close it through [`transport_mut`](Self::transport_mut).
-    /// - **Dropping** this value stops the node. A leader hands over to its best successor, even if its task panics or is cancelled.
-    ///   Its lease ends at once: [`Leadership`](crate::Leadership) shows that, but a [`NodeState`](crate::NodeState) that was taken
-    ///   earlier does not. Dropping waits for nothing. If the store is still saving, or the transport is full, the other nodes
-    ///   elect a leader after their timeouts.
-    /// - **Wakes.** The node and the transport wake the task that polled this stream last. The sink is always ready.
-    /// - **Cancel safety.** `next()` and `send()` can be dropped at any await point.
+    /// - **Stopping.** Stop the node or close this sink, and keep polling. The stream yields the final state, sends the
+    ///   final messages, and ends with `None`. A transport that accepts nothing can delay the end, so use a timeout.
+    ///   The transport is left open; close it through [`transport_mut`](Self::transport_mut).
+    /// - **Dropping** this value stops the node. A leader hands over to its best successor, even if its task panics or
+    ///   is cancelled. Its lease ends immediately, which [`Leadership`](crate::Leadership) reflects but an earlier
+    ///   [`NodeState`](crate::NodeState) does not. Dropping never blocks, so if the store is still saving or the
+    ///   transport is full, the other nodes elect a leader after their timeouts instead.
+    /// - **Wakeups.** The node and the transport wake the task that last polled this stream. The sink is always ready.
+    /// - **Cancel safety.** The futures of `next()` and `send()` can be dropped at any await point.
     #[must_use = "a node does nothing unless it is polled"]
     pub struct Over<N: Node, T: Sink<(N::Id, N::Message)>> {
         #[pin]
@@ -123,7 +124,7 @@ type Fault<N, R, W> = OverError<<N as Node>::Failure, R, W>;
 type Received<N, R, W> = Result<(), Fault<N, R, W>>;
 
 impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
-    /// Drives a node of any kind over a transport.
+    /// Creates a driver for any kind of node and a transport.
     pub fn new<R>(node: N, transport: T) -> Self
     where
         T: Stream<Item = Result<(N::Id, N::Message), R>>,
@@ -139,28 +140,29 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
         }
     }
 
-    /// The node.
+    /// Returns a reference to the node.
     pub const fn get_ref(&self) -> &N {
         &self.node
     }
 
-    /// The node, mutably, for its methods. Items taken directly from its stream are not sent.
+    /// Returns a mutable reference to the node, for calling its methods. Items taken directly from its stream are not
+    /// sent.
     pub const fn get_mut(&mut self) -> &mut N {
         &mut self.node
     }
 
-    /// The node, pinned. Items taken directly from its stream are not sent.
+    /// Returns a pinned mutable reference to the node. Items taken directly from its stream are not sent.
     pub fn get_pin_mut(self: Pin<&mut Self>) -> Pin<&mut N> {
         self.project().node
     }
 
-    /// The transport.
+    /// Returns a reference to the transport.
     pub const fn transport(&self) -> &T {
         &self.transport
     }
 
-    /// The transport, mutably, to add or remove a peer, or to close it after the node has stopped. Items taken directly from
-    /// its stream do not reach the node.
+    /// Returns a mutable reference to the transport, for adding or removing a peer, or for closing the transport after
+    /// the node has stopped. Items taken directly from its stream do not reach the node.
     pub const fn transport_mut(&mut self) -> &mut T {
         &mut self.transport
     }
@@ -201,14 +203,16 @@ where
     N: Node,
     T: Stream<Item = Result<(N::Id, N::Message), R>> + Sink<(N::Id, N::Message)>,
 {
-    /// Runs the node until `shutdown` resolves. Then a leader hands over, and this function returns.
+    /// Runs the node until `shutdown` resolves, then hands over if the node is the leader, and returns.
     ///
-    /// Views such as [`Leadership`](crate::Leadership) show the states. An error of the transport is logged, and the node goes on.
+    /// Observe the node's states through a view such as [`Leadership`](crate::Leadership). Transport errors are logged,
+    /// and the node continues.
     ///
-    /// Not cancel safe: dropping the future drops the node.
+    /// This method is not cancel safe: dropping the future drops the node.
     ///
     /// # Errors
-    /// The node cannot go on, because its store has failed. End the process, and let the platform restart it.
+    /// Fails if the node cannot continue because its store has failed. Exit the process and let the platform restart
+    /// it.
     pub async fn run(self, shutdown: impl Future) -> Result<(), N::Failure>
     where
         N::Failure: fmt::Display,
@@ -236,7 +240,7 @@ where
         // Tells the peers that this node has gone.
         let closed = poll_fn(|cx| this.as_mut().project().transport.poll_close(cx));
         if let Err(error) = closed.await {
-            tracing::debug!("the transport was not closed: {error}");
+            tracing::debug!("failed to close the transport: {error}");
         }
         failure.map_or(Ok(()), Err)
     }
@@ -288,7 +292,7 @@ where
         let this = self.project();
         let sent = this.outgoing.poll_send(this.transport, cx);
         if matches!(sent, Poll::Ready(Err(_))) {
-            tracing::debug!("the transport could not send");
+            tracing::debug!("the transport failed to send");
         }
         sent
     }
@@ -313,7 +317,7 @@ where
                 if *this.progress == Progress::Draining {
                     return Poll::Ready(Ok(()));
                 }
-                tracing::warn!("the transport has ended: the node stops");
+                tracing::warn!("the transport has ended, so the node stops");
                 let _ = this.node.poll_close(cx);
                 Err(OverError::Ended)
             }
@@ -383,7 +387,7 @@ where
     N: Node,
     T: Stream<Item = Result<(N::Id, N::Message), R>> + Sink<(N::Id, N::Message)>,
 {
-    /// True when the stream returns only `None` from now on.
+    /// Returns `true` if the stream will only return `None` from now on.
     fn is_terminated(&self) -> bool {
         self.progress == Progress::Ended
     }
@@ -395,15 +399,15 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Sink<N::Command> for Over<N, T> {
     /// Always ready.
     ///
     /// # Errors
-    /// [`Error::Stopped`] after the node was stopped, or its store failed.
+    /// Returns [`Error::Stopped`] if the node has stopped or its store has failed.
     fn poll_ready(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         self.get_pin_mut().poll_ready(cx)
     }
 
-    /// Hands the command to the node, which acts on it at once.
+    /// Passes the command to the node, which acts on it immediately.
     ///
     /// # Errors
-    /// A command that cannot be carried out, or any command after the node was stopped. The node's state is unchanged.
+    /// Fails without changing the node's state if the command cannot be carried out or the node has stopped.
     fn start_send(self: Pin<&mut Self>, command: N::Command) -> Result<(), Error> {
         self.get_pin_mut().start_send(Inbound::FromSelf(command))
     }
@@ -412,7 +416,7 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Sink<N::Command> for Over<N, T> {
         self.get_pin_mut().poll_flush(cx)
     }
 
-    /// Stops the node. Ready at once: the last messages leave as the stream is polled.
+    /// Stops the node. Completes immediately; the final messages are sent as the stream is polled.
     fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         self.get_pin_mut().poll_close(cx)
     }
@@ -432,17 +436,17 @@ where
     }
 }
 
-/// An error of a node or of its transport. The stream of [`Over`] yields it.
+/// An error from a node or its transport, yielded by the stream of [`Over`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OverError<F, R, W = R> {
-    /// The node's store failed. Nothing unsaved has left the node.
+    /// The node's store failed. No output that depends on unsaved state has left the node.
     Node(F),
-    /// The transport's stream returned an error. The stream goes on.
+    /// The transport's stream returned an error. The stream of [`Over`] continues.
     Receive(R),
-    /// The transport failed to send. The node repeats what still matters, and the stream goes on.
+    /// The transport failed to send. The node retransmits what still matters, and the stream continues.
     Send(W),
-    /// The transport will not receive anything any more. The node is stopped, and the stream ends.
+    /// The transport's stream has ended. The node is stopped, and the stream of [`Over`] ends.
     Ended,
 }
 
@@ -470,7 +474,7 @@ impl<F: fmt::Display, R: fmt::Display, W: fmt::Display> fmt::Display for OverErr
     }
 }
 
-/// Writes the sentence of `Display`. The errors of the store and of the transport need only `Debug` for it.
+/// Writes the same message as `Display`, but requires only `Debug` of the store's and the transport's errors.
 impl<F: fmt::Debug, R: fmt::Debug, W: fmt::Debug> fmt::Debug for OverError<F, R, W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.failure())?;

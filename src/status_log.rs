@@ -115,14 +115,14 @@ impl<I: Id> StatusLog<I> {
         for id in before.voters.iter().filter(|id| !membership.is_voter(id)) {
             if membership.target.contains(id) {
                 tracing::info!(
-                    "{id:?} has no vote until it has caught up: it runs on another disk"
+                    "{id:?} is not a voter until it has caught up, because it runs on a different disk"
                 );
             } else {
-                tracing::info!("{id:?} has no vote any more: it was removed from the list");
+                tracing::info!("{id:?} is no longer a voter: it was removed from the list");
             }
         }
         for id in membership.voters.iter().filter(|id| !before.is_voter(id)) {
-            tracing::info!("{id:?} has a vote now: it is in the list, and has caught up");
+            tracing::info!("{id:?} has a vote now: it is in the list and has caught up");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Transports: they carry messages between nodes, and queue them while a peer is slow.
+//! Transports, which carry messages between nodes and queue them while a peer is slow.
 //!
 //! A transport is a `Stream` of `Result<(sender, message), _>` and a `Sink` of `(receiver, message)`.
 //!
@@ -8,11 +8,11 @@
 //! | your own listener, dialler and codec | `Router::from_connections` (feature `codec`) takes a stream of connections |
 //! | a stream and a sink, such as a subscriber and a publisher | [`Both`] joins them |
 //!
-//! [`Over`](crate::Over) polls a node together with its transport. To poll the node yourself, with `forward` or `select!`, wrap
-//! the transport in an [`Adapter`]. If you also read the sockets yourself, a [`Router`] sends to one sink per peer, and [`Lossy`] to the one
-//! peer of a cluster of two.
+//! [`Over`](crate::Over) polls a node together with its transport. To poll the node yourself with `forward` or
+//! `select!`, wrap the transport in an [`Adapter`]. If you also read the sockets yourself, use a [`Router`] to send to
+//! one sink per peer, or [`Lossy`] for the only peer in a two-node cluster.
 //!
-//! Every transport carries a node's messages, and any other type that implements [`Payload`]. A `Mesh` also needs
+//! Every transport can carry a node's messages and any other type that implements [`Payload`]. A `Mesh` also requires
 //! `Wire`.
 //!
 #![doc = include_str!(concat!(env!("OUT_DIR"), "/src/transport.md"))]

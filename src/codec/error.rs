@@ -7,8 +7,8 @@ use crate::error::debug_as_display;
 
 /// A message could not be read from or written to a connection.
 ///
-/// Close the connection after any error in reading: nodes repeat every message that matters. The codec itself can be
-/// used again:
+/// Close the connection after any read error, because nodes retransmit every message that matters. The codec itself can
+/// be reused:
 ///
 /// - After [`Malformed`](Self::Malformed) and [`Version`](Self::Version) the bad frame is removed from the buffer. The
 ///   next call reads the next frame.
@@ -20,8 +20,8 @@ pub enum CodecError {
     Io(io::Error),
     /// A frame is longer than [`max_frame_len`](super::MessageCodec::max_frame_len) allows.
     ///
-    /// When sending, nothing was written, and only this message is lost. When receiving, the peer has a higher limit,
-    /// or is not a node.
+    /// When sending, nothing was written and only this message is lost. When receiving, the peer has a higher limit or
+    /// is not a node.
     FrameTooLong {
         /// The length of the frame's body in bytes.
         len: usize,
@@ -36,19 +36,20 @@ pub enum CodecError {
         /// How many bytes the frame has, including its length. 4 if not even the length arrived.
         need: usize,
     },
-    /// The peer speaks another major version. Upgrade the older of the two nodes.
+    /// The peer uses a different major version. Upgrade the older of the two nodes.
     Version {
         /// The peer's version: major in the high four bits, minor in the low four.
         found: u8,
     },
-    /// A frame that no node of this version sends. The peer has a bug, or the two nodes use ids of different types.
+    /// The frame is not one that a node of this version would send. The peer has a bug, or the two nodes use different
+    /// id types.
     Malformed {
         /// The reason.
         reason: &'static str,
         /// How many bytes of the frame's body were read.
         offset: usize,
     },
-    /// The value cannot be written as bytes. This is a mistake of the caller. Nothing was written.
+    /// The value cannot be encoded, which is a bug in the caller. Nothing was written.
     NotSendable {
         /// The reason.
         reason: &'static str,
@@ -66,8 +67,8 @@ pub enum CodecError {
         /// This node's cluster.
         expected: String,
     },
-    /// The peer sends another type of message than this node, such as those of many groups. One of the two nodes has a
-    /// wrong address or runs an old program.
+    /// The peer sends a different message type than this node, such as multi-group messages. One of the two nodes has a
+    /// wrong address or runs an outdated program.
     ForeignPayload {
         /// The [name](super::Wire::NAME) of the peer's messages. `""` stands for [`Message`](crate::Message).
         found: String,
@@ -84,8 +85,8 @@ impl fmt::Display for CodecError {
             Self::Io(error) => write!(f, "the connection failed: {error}"),
             Self::FrameTooLong { len, max } => write!(
                 f,
-                "a frame has {len} bytes, and at most {max} are allowed: raise max_frame_len on every node, unless the \
-                 peer is not a node"
+                "a frame of {len} bytes exceeds the limit of {max}: if the peer is a node, raise max_frame_len on \
+                 every node"
             ),
             Self::Truncated { have, need } => write!(
                 f,
@@ -93,14 +94,14 @@ impl fmt::Display for CodecError {
             ),
             Self::Version { found } => write!(
                 f,
-                "the peer speaks wire version {}.{}, and this node {}.x: upgrade the older of the two",
+                "the peer uses wire version {}.{}, but this node uses {}.x: upgrade the older of the two",
                 found >> 4,
                 found & 0x0f,
                 WIRE_VERSION >> 4
             ),
             Self::Malformed { reason, offset } => write!(
                 f,
-                "malformed frame, read up to byte {offset}: {reason} (a bug in the peer, or ids of another type)"
+                "malformed frame, read up to byte {offset}: {reason} (the peer has a bug or uses a different id type)"
             ),
             Self::NotSendable { reason } => write!(f, "the message cannot be sent: {reason}"),
             Self::NotHello { start } => write!(
@@ -110,12 +111,13 @@ impl fmt::Display for CodecError {
             ),
             Self::ForeignCluster { found, expected } => write!(
                 f,
-                "the peer belongs to cluster {found:?}, and this node to {expected:?}: one of them has a wrong address \
-                 or cluster name"
+                "the peer belongs to cluster {found:?}, but this node belongs to {expected:?}: one of them has a \
+                 wrong address or cluster name"
             ),
             Self::ForeignPayload { found, expected } => write!(
                 f,
-                "the peer sends {}, and this node {}: one of them has a wrong address or an old program",
+                "the peer sends {}, but this node sends {}: one of them has a wrong address or runs an outdated \
+                 program",
                 message_type(found),
                 message_type(expected)
             ),

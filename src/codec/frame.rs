@@ -36,7 +36,7 @@ impl<'a> RawFrame<'a> {
         let Some(len) = announced(src) else {
             return Ok(None);
         };
-        // Any stranger can send four bytes that announce 4 GiB, so this check comes before memory is reserved.
+        // Any unauthenticated client can send four bytes that announce 4 GiB, so this check comes before memory is reserved.
         if len > max {
             return Err(CodecError::FrameTooLong { len, max });
         }
@@ -116,8 +116,8 @@ const ROOM: usize = 96;
 
 /// Writes the body of a frame. [`Wire::encode`](super::Wire::encode) receives a `Writer`.
 ///
-/// Beyond the maximum length of a frame, bytes are counted but not stored, so that [`CodecError::FrameTooLong`] can
-/// name the whole length.
+/// Bytes beyond the maximum frame length are counted but not stored, so that [`CodecError::FrameTooLong`] can report
+/// the full length.
 pub struct Writer<'a> {
     /// Has room after `end`. postcard writes single bytes, and the capacity would be checked for each of them.
     dst: &'a mut BytesMut,
@@ -144,14 +144,15 @@ impl Writer<'_> {
         }
     }
 
-    /// The version of the frame, in the form of [`WIRE_VERSION`]: the highest one that this node and the peer both know. Leave out
-    /// what a later version has added. [`Reader::version`] tells the peer which fields to expect.
+    /// Returns the version of the frame, in the format of [`WIRE_VERSION`]. It is the highest version that both this
+    /// node and the peer support, so omit any field that a later version added. [`Reader::version`] tells the peer
+    /// which fields to expect.
     #[must_use]
     pub fn version(&self) -> u8 {
         self.version
     }
 
-    /// Writes bytes without their length. So the reader must know how many there are, or they must be the last field.
+    /// Writes bytes without a length prefix. The reader must know their length, or they must be the last field.
     #[inline]
     pub fn bytes(&mut self, bytes: &[u8]) {
         let end = self.end + bytes.len();
@@ -357,19 +358,20 @@ impl<'a> Reader<'a> {
         Ok(*array)
     }
 
-    /// Takes all bytes that are left.
+    /// Takes all remaining bytes.
     pub fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }
 
-    /// The version of the frame, in the form of [`WIRE_VERSION`]. The major version is always that of this crate. With
-    /// a newer minor version, the frame may end with fields that this crate does not know. The codec skips them.
+    /// Returns the version of the frame, in the format of [`WIRE_VERSION`]. The major version is always that of this
+    /// crate. A frame of a newer minor version may end with unknown fields, which the codec skips.
     #[must_use]
     pub fn version(&self) -> u8 {
         self.version
     }
 
-    /// Creates a [`CodecError::Malformed`] with this reason and the current offset, for a value that makes no sense.
+    /// Creates a [`CodecError::Malformed`] with this reason and the current offset, for a value that decodes but is
+    /// invalid.
     #[inline(always)]
     #[must_use]
     pub fn malformed(&self, reason: &'static str) -> CodecError {
@@ -432,7 +434,7 @@ fn reason(error: &Postcard) -> &'static str {
         Postcard::DeserializeBadVarint => "an integer is out of range",
         Postcard::DeserializeBadBool => "a bool is neither 0 nor 1",
         Postcard::DeserializeBadOption => "an option is neither 0 nor 1",
-        Postcard::DeserializeBadUtf8 | Postcard::DeserializeBadChar => "a text is not UTF-8",
+        Postcard::DeserializeBadUtf8 | Postcard::DeserializeBadChar => "a string is not UTF-8",
         Postcard::SerdeDeCustom => "a value is invalid, such as a node id with a space",
         Postcard::SerializeSeqLengthUnknown
         | Postcard::SerdeSerCustom

@@ -46,9 +46,9 @@ const MAX_HELLO_LEN: usize = 1024;
 /// How many bytes [`CodecError::NotHello`] shows.
 const SHOWN: usize = 8;
 
-/// The first thing that a node says on a connection: who it is, and for which cluster it speaks.
+/// The first frame that a node sends on a connection, which states its id and its cluster.
 ///
-/// [`handshake`](Self::handshake) sends and checks hellos over any socket. A `Mesh` does that by itself.
+/// [`handshake`](Self::handshake) exchanges and validates hellos over any socket. A `Mesh` does that automatically.
 ///
 /// ```
 /// use std::time::Duration;
@@ -76,11 +76,11 @@ const SHOWN: usize = 8;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Hello<I = NodeId> {
-    /// The name of the cluster. `""` if it has none.
+    /// The name of the cluster, or `""` if it has none.
     pub cluster: String,
     /// The id of the sender.
     pub node_id: I,
-    /// The version that the node speaks, in the form of [`WIRE_VERSION`].
+    /// The highest wire version that the node supports, in the format of [`WIRE_VERSION`].
     pub version: u8,
     /// The [name](Wire::NAME) of the messages that the node sends on this connection. `""` stands for [`Message`].
     pub payload: String,
@@ -113,7 +113,7 @@ pub(crate) struct Agreement {
 }
 
 impl<I> Hello<I> {
-    /// A hello for a connection that carries [`Message`]s.
+    /// Creates a hello for a connection that carries [`Message`]s.
     #[must_use]
     pub fn new(cluster: impl Into<String>, node_id: I) -> Self {
         Self {
@@ -137,8 +137,8 @@ impl<I> Hello<I> {
 }
 
 impl<I: Id> Hello<I> {
-    /// Checks the hello of a peer against this one, and returns the peer's id. Only for connections that do not use
-    /// [`handshake`](Self::handshake), such as a `WebSocket`.
+    /// Validates a peer's hello against this one, and returns the peer's id. Needed only for connections that do not
+    /// use [`handshake`](Self::handshake), such as a `WebSocket`.
     ///
     /// # Errors
     /// [`CodecError::ForeignCluster`], [`CodecError::ForeignPayload`] or [`CodecError::OwnId`].
@@ -166,10 +166,10 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
     /// Opens a connection: sends this hello and reads the peer's. Returns the peer's id, and a stream and sink of
     /// [`Message`]s.
     ///
-    /// - **The id is not authenticated.** Check that you know the id. If there are two connections to one peer, close
-    ///   one of them.
-    /// - **A silent peer** delays this forever: put a timeout around it.
-    /// - **The limit of a frame** is [`DEFAULT_MAX_FRAME_LEN`](super::DEFAULT_MAX_FRAME_LEN). Set another one with
+    /// - **The id is not authenticated.** Check that it is an id that you know. If there are two connections to one
+    ///   peer, close one of them.
+    /// - **An unresponsive peer** can block the handshake forever, so wrap the call in a timeout.
+    /// - **The frame limit** is [`DEFAULT_MAX_FRAME_LEN`](super::DEFAULT_MAX_FRAME_LEN). Change it with
     ///   `connection.map_codec(|codec| codec.max_frame_len(..))`.
     ///
     /// # Errors
@@ -182,7 +182,8 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
     /// - This hello itself cannot be sent: [`CodecError::FrameTooLong`], [`CodecError::NotSendable`].
     ///
     /// # Cancel safety
-    /// Not cancel safe. Dropping the future closes the connection, on which a part of the hello may have been sent.
+    /// This method is not cancel safe. Dropping the future closes the connection, possibly after part of the hello was
+    /// sent.
     pub async fn handshake<T>(
         &self,
         socket: T,
@@ -220,10 +221,10 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
     /// ```
     ///
     /// # Errors
-    /// The errors of [`handshake`](Self::handshake).
+    /// Returns the same errors as [`handshake`](Self::handshake).
     ///
     /// # Cancel safety
-    /// Not cancel safe. Dropping the future closes the connection.
+    /// This method is not cancel safe. Dropping the future closes the connection.
     pub async fn handshake_carrying<M, T>(
         &self,
         socket: T,
@@ -319,8 +320,8 @@ fn poll_hello<I: Id + DeserializeOwned, T: AsyncRead + Unpin>(
     Poll::Ready(hello.unwrap_or(Err(CodecError::Truncated { have, need })))
 }
 
-/// Reads and writes [`Hello`]s as frames of at most 1 KiB. Only for connections that do not use [`Hello::handshake`],
-/// such as a `WebSocket`.
+/// Reads and writes [`Hello`]s as frames of at most 1 KiB. Needed only for connections that do not use
+/// [`Hello::handshake`], such as a `WebSocket`.
 ///
 /// The body of the frame has these fields, in postcard's format:
 /// 1. the bytes `f5 73 72 68`, or `f5 73 72 6e` if the connection carries other messages than [`Message`]s;
@@ -347,7 +348,7 @@ pub struct HelloCodec<I = NodeId> {
 }
 
 impl<I> HelloCodec<I> {
-    /// A codec for hellos.
+    /// Creates a codec for hellos.
     #[must_use]
     pub const fn new() -> Self {
         Self { id: PhantomData }

@@ -10,23 +10,25 @@ use crate::message::{Message, Payload, Queueing};
 
 /// An item on a connection between two nodes: a message, or a keep-alive.
 ///
-/// [`FrameCodec`] reads and writes frames. They implement serde's traits if their messages do, so a codec of your own can carry them, too.
+/// [`FrameCodec`] reads and writes frames. A frame implements serde's traits if its message type does, so a custom
+/// codec can carry frames too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Frame<M = Message> {
     /// A message of a node.
     Message(M),
-    /// Shows that the sender is alive. Two followers have no messages for each other, so without keep-alives a healthy
-    /// connection between them looks like a dead one.
+    /// Shows that the sender is alive. Two followers exchange no messages, so without keep-alives a healthy connection
+    /// between them would look dead.
     KeepAlive,
-    /// The sender closes the connection, and its process keeps running. Only two meshes with `no_proxies` exchange this frame.
+    /// Announces that the sender is closing the connection although its process keeps running. Only meshes with
+    /// `no_proxies` exchange this frame.
     Closing,
 }
 
 impl<M: Payload> Payload for Frame<M> {
     type Key = Option<M::Key>;
 
-    /// A message waits as it would by itself. One other frame can wait beside the messages.
+    /// A message is queued as it would be without the frame. At most one other frame is queued alongside the messages.
     fn queueing(&self) -> Queueing<Self::Key> {
         match self {
             Self::Message(message) => match message.queueing() {
@@ -72,7 +74,7 @@ pub struct FrameCodec<M = Message> {
 }
 
 impl<M> FrameCodec<M> {
-    /// Adds keep-alives to a codec, and keeps its settings.
+    /// Adds keep-alives to a codec, keeping its settings.
     #[must_use]
     pub fn new(messages: MessageCodec<M>) -> Self {
         Self::agreed(messages, Agreement::default())

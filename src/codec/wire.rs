@@ -13,12 +13,11 @@ use crate::id::Id;
 use crate::membership::{Membership, MembershipVersion, SharedMembership};
 use crate::message::{ClusterTag, Contacts, Message, MessageKind, Payload};
 
-/// A message that can be sent as bytes. A `Mesh` and a [`MessageCodec`](super::MessageCodec) carry every type that
+/// A message that can be encoded as bytes. A `Mesh` and a [`MessageCodec`](super::MessageCodec) can carry any type that
 /// implements this trait.
 ///
-/// A node's [`Message`] implements it, and so do the messages of many groups, `(K, Message<I>)`, and of a log,
-/// `RaftMessage`. Implement it to send messages of your own. If the type implements serde's traits, each method is one
-/// line:
+/// It is implemented by a node's [`Message`], by multi-group messages, `(K, Message<I>)`, and by a log's `RaftMessage`.
+/// Implement it to send custom messages. If the type implements serde's traits, each method is one line:
 ///
 /// ```
 /// use serde::{Deserialize, Serialize};
@@ -49,48 +48,52 @@ use crate::message::{ClusterTag, Contacts, Message, MessageKind, Payload};
 /// }
 /// ```
 pub trait Wire: Payload + 'static {
-    /// The name of this type in the [`Hello`](super::Hello) of a connection. Nodes refuse a peer that names another
-    /// type. Choose a new name when old programs could not read the new form. Only [`Message`] has the empty name.
+    /// The name of this type in the [`Hello`](super::Hello) of a connection. Nodes reject a peer that announces a
+    /// different type, so choose a new name whenever old programs cannot read a new format. Only [`Message`] has the
+    /// empty name.
     const NAME: &'static str;
 
     /// Writes the message into a frame.
     ///
     /// # Errors
-    /// [`CodecError::NotSendable`] if the value cannot be written as bytes. Nothing is sent then.
+    /// Returns [`CodecError::NotSendable`] if the value cannot be encoded, in which case nothing is sent.
     fn encode(&self, to: &mut Writer<'_>) -> Result<(), CodecError>;
 
-    /// Returns a message that reports the end of the connection with this message's sender; see [`Message::disconnected`]. With
-    /// `exited`, the sender's process has certainly ended, too. Default: `None`, and the node is not told.
+    /// Returns a message that reports that the connection to this message's sender has closed; see
+    /// [`Message::disconnected`]. If `exited` is `true`, the sender's process has also certainly exited. The default
+    /// returns `None`, so the node is not notified.
     fn disconnected(&self, exited: bool) -> Option<Self> {
         let _ = exited;
         None
     }
 
-    /// The instruction in a message that a node addresses to itself, for a transport whose ids have the type `I`. A `Mesh` then replaces
-    /// its peers. Default: `None`.
+    /// Returns the contacts in a message that a node has addressed to itself, for a transport with ids of type `I`. A
+    /// `Mesh` replaces its peers with them. The default returns `None`.
     fn contacts<I: 'static>(&self) -> Option<&Contacts<I>> {
         None
     }
 
-    /// Whether every node that gets this message answers it at once. If the answer is late, a `Mesh` tries another connection. Default:
-    /// `false`.
+    /// Returns `true` if every recipient answers this message immediately. If the answer is late, a `Mesh` tries a new
+    /// connection. The default returns `false`.
     fn expects_answer(&self) -> bool {
         false
     }
 
-    /// The id of the sender's cluster. A `Mesh` uses it if two nodes claim the same id at the same time: the one of this node's cluster is
-    /// the peer. Default: `None`, and the node that was there first is the peer for as long as it speaks.
+    /// Returns the id of the sender's cluster. If two nodes claim the same id at the same time, a `Mesh` keeps the one
+    /// that belongs to its own cluster. The default returns `None`, in which case the node that connected first is kept
+    /// for as long as it keeps sending.
     fn cluster_id(&self) -> Option<u32> {
         None
     }
 
     /// Reads a message from a frame.
     ///
-    /// The codec checks that nothing is left in the frame afterwards. Only a newer minor version may append fields. The
-    /// bytes come from a peer: none of them may cause a panic, or take more memory than a small multiple of the frame.
+    /// The codec then checks that the frame has no trailing bytes, which only a newer minor version may append. The
+    /// bytes are untrusted, so an implementation must not panic or allocate more than a small multiple of the frame's
+    /// length.
     ///
     /// # Errors
-    /// [`CodecError::Malformed`] if the bytes are not a valid message.
+    /// Returns [`CodecError::Malformed`] if the bytes are not a valid message.
     fn decode(from: &mut Reader<'_>) -> Result<Self, CodecError>;
 }
 

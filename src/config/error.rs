@@ -10,7 +10,7 @@ use crate::membership::{Membership, MembershipVersion};
 
 /// An invalid setting. No node was created.
 ///
-/// Each error names the setting, the given value and the rule that it breaks. Ids are shown as their `Debug` text.
+/// Each error names the setting, its value and the rule that the value violates. Ids are formatted with `Debug`.
 #[derive(Clone, PartialEq)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -18,18 +18,18 @@ pub enum ConfigError {
     InvalidId {
         /// The setting that holds the name: `node_id` or `nodes`. `node id` if it comes from [`NodeId::new`].
         field: &'static str,
-        /// The name, cut after 63 characters.
+        /// The name, truncated to 63 characters.
         id: String,
         /// The length of the whole name, in bytes.
         len: usize,
     },
-    /// `nodes` lists a node twice. The quorum would be too large.
+    /// `nodes` lists a node twice, which would make the quorum too large.
     DuplicateNode {
         /// The id of that node.
         node: String,
     },
-    /// `nodes` is empty, perhaps because discovery found no node. If such nodes founded clusters of their own, there would be
-    /// many leaders.
+    /// `nodes` is empty, perhaps because discovery found no nodes. If each such node formed its own cluster, there
+    /// would be many leaders.
     NoNodes,
     /// `nodes` does not list `node_id`, and the node belongs to no cluster that it could leave.
     SelfMissing {
@@ -68,7 +68,8 @@ pub enum ConfigError {
         /// The election timeout. The interval must be shorter.
         election_timeout: Duration,
     },
-    /// `heartbeat_interval` is more than two thirds of the lease. The lease could end before the next heartbeat has extended it.
+    /// `heartbeat_interval` is more than two thirds of the lease, so the lease could expire before the next heartbeat
+    /// extends it.
     LeaseTooShort {
         /// The heartbeat interval.
         heartbeat_interval: Duration,
@@ -106,18 +107,18 @@ pub enum ConfigError {
         /// The type of the node.
         node: &'static str,
     },
-    /// `nodes` lists the `witness`. A witness has no process, so a cluster that waits for it could never be founded.
+    /// `nodes` lists the `witness`. A witness has no process, so a cluster that waits for it could never form.
     WitnessListed {
         /// The id of the witness.
         witness: String,
     },
-    /// `restore` got a term that no cluster can reach. The stored state is damaged.
+    /// `restore` was given a term that no cluster can reach, so the stored state is corrupt.
     RestoredTerm {
         /// The stored term.
         term: u64,
     },
-    /// `restore` got a membership that no node can have saved, or one that is newer than the stored term. The stored state is
-    /// damaged.
+    /// `restore` was given a membership that no node can have saved, or one that is newer than the stored term, so the
+    /// stored state is corrupt.
     RestoredMembership {
         /// The version of the stored membership.
         membership_version: MembershipVersion,
@@ -172,16 +173,16 @@ impl fmt::Display for ConfigError {
             ),
             Self::TooManyNodes { count } => write!(
                 f,
-                "nodes: {count} nodes: there must be at most {}",
+                "nodes: {count} nodes exceed the maximum of {}",
                 Membership::<u64>::MAX_NODES
             ),
             Self::JoiningWithNodes { count } => write!(
                 f,
-                "joining: {count} nodes are listed: a node that joins later must list none"
+                "joining: {count} nodes are listed: the list must be empty for a node that joins a running cluster"
             ),
             Self::ClusterTooLong { len } => write!(
                 f,
-                "cluster: {len} bytes: there must be at most {}",
+                "cluster: the name has {len} bytes, but the maximum is {}",
                 Config::<u64>::MAX_CLUSTER_LEN
             ),
             Self::ElectionTimeout { value } => write!(
@@ -205,16 +206,16 @@ impl fmt::Display for ConfigError {
                 lease,
             } => write!(
                 f,
-                "heartbeat_interval: {heartbeat_interval:?}: it must be at most two thirds of the lease ({lease:?}), or a \
-                 leader would lose its lease between two heartbeats: shorten it, or lengthen lease_duration and \
-                 leadership_timeout"
+                "heartbeat_interval: {heartbeat_interval:?}: it must be at most two thirds of the lease ({lease:?}), \
+                 or a leader would lose its lease between two heartbeats: shorten the interval, or lengthen \
+                 lease_duration and leadership_timeout"
             ),
             Self::LeaseDuration {
                 value,
                 election_timeout,
             } => write!(
                 f,
-                "lease_duration: {value:?}: it must not be over election_timeout ({election_timeout:?})"
+                "lease_duration: {value:?}: it must not exceed election_timeout ({election_timeout:?})"
             ),
             Self::LeadershipTimeout {
                 value,
@@ -237,7 +238,7 @@ impl fmt::Display for ConfigError {
             ),
             Self::WitnessListed { witness } => write!(
                 f,
-                "witness: {witness} is in the list of nodes: list only nodes that run"
+                "witness: {witness} is in the list of nodes: remove it from the list, because a witness has no process"
             ),
             Self::NobodyCanLead => f.write_str(
                 "can_lead: false in a cluster of one: a cluster needs another node that can lead",
@@ -252,8 +253,8 @@ impl fmt::Display for ConfigError {
             ),
             Self::RestoredMembership { membership_version } => write!(
                 f,
-                "restore: membership {membership_version}: it cannot have been saved by a node, so the stored state is \
-                 damaged"
+                "restore: membership {membership_version}: no node can have saved this membership, so the stored \
+                 state is damaged"
             ),
             #[cfg(feature = "groups")]
             Self::GroupDiffers {

@@ -6,10 +6,10 @@ use super::ConfigError;
 use crate::id::NodeId;
 
 impl NodeId {
-    /// Checks a name and keeps a copy of it.
+    /// Validates a name and copies it.
     ///
     /// # Errors
-    /// [`ConfigError::InvalidId`] if the name is empty, too long, or contains white space.
+    /// Returns [`ConfigError::InvalidId`] if the name is empty, too long, or contains whitespace.
     pub fn new(name: impl AsRef<str>) -> Result<Self, ConfigError> {
         Self::from_setting("node id", name.as_ref())
     }
@@ -57,7 +57,7 @@ impl serde::Serialize for NodeId {
 
 #[cfg(feature = "serde")]
 impl<'de> serde::Deserialize<'de> for NodeId {
-    /// Checks the name as [`NodeId::new`] does, since the bytes may come from another node.
+    /// Validates the name as [`NodeId::new`] does, because the bytes may come from another node.
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Name;
         impl serde::de::Visitor<'_> for Name {

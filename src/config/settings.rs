@@ -166,7 +166,7 @@ impl<I: Id> Settings<I> {
             // Only a digest of the name is kept.
             return Err(ConfigError::GroupDiffers {
                 field: "cluster",
-                value: "another name".into(),
+                value: "a different name".into(),
                 common: "not shown".into(),
             });
         }

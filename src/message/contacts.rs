@@ -3,8 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// Whom a transport must dial, and which secrets it may accept. A node that discovers its peers at run time, such as a `RegisterNode`,
-/// hands a new value to its transport after every change. A `Mesh` follows it by itself.
+/// The peers that a transport must dial, and the secrets that it may accept.
+///
+/// A node that discovers its peers at run time, such as a `RegisterNode`, passes a new value to its transport after
+/// every change. A `Mesh` applies it automatically.
 ///
 /// `Debug` does not show the secrets.
 #[derive(Clone, PartialEq, Eq)]
@@ -12,11 +14,11 @@ use std::sync::Arc;
 pub struct Contacts<I> {
     /// The peers to dial, and to redial while they are listed, each with its address.
     ///
-    /// Also accept connections from other peers, and do not close a connection because its peer has left this list. The list of a
-    /// leader, for example, has only a few of its followers.
+    /// The transport must also accept connections from other peers, and must not close a connection just because its
+    /// peer has left this list. A leader's list, for example, contains only a few of its followers.
     pub peers: Vec<(I, Arc<str>)>,
-    /// A peer that proves one of these secrets belongs to the service. Never send a secret itself. If a new list has nothing in common
-    /// with the previous one, close the connections that the previous one has admitted.
+    /// A peer that proves knowledge of one of these secrets belongs to the service. Never send a secret itself. If a
+    /// new list has no secret in common with the previous one, close the connections that the previous list admitted.
     pub secrets: Vec<u128>,
 }
 

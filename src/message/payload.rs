@@ -5,10 +5,10 @@
 use std::fmt;
 use std::hash::Hash;
 
-/// A message that a transport can carry. Each message chooses how it waits for a slow or disconnected peer.
+/// A message that a transport can carry. Each message chooses how it is queued for a slow or disconnected peer.
 ///
-/// A slow peer must cost a bounded amount of memory, and must not delay the others. So there are two ways to wait: the
-/// latest message per key, or in order up to a limit.
+/// A slow peer must use a bounded amount of memory and must not delay other peers. There are therefore two policies:
+/// keep only the latest message per key, or keep messages in order up to a limit.
 ///
 /// ```
 /// use streamraft::transport::{Payload, Queueing};
@@ -32,26 +32,26 @@ use std::hash::Hash;
 /// }
 /// ```
 pub trait Payload: Sized {
-    /// The key of a [`Queueing::Latest`] message. A newer message replaces the waiting one with the same key. Use `()`
+    /// The key of a [`Queueing::Latest`] message. A newer message replaces the queued one with the same key. Use `()`
     /// if all messages replace each other.
     type Key: Clone + Eq + Hash + fmt::Debug;
 
-    /// Chooses how this message waits for a slow or disconnected peer.
+    /// Returns how this message is queued for a slow or disconnected peer.
     fn queueing(&self) -> Queueing<Self::Key>;
 }
 
-/// The way in which a message waits for a slow or disconnected peer. Returned by [`Payload::queueing`].
+/// How a message is queued for a slow or disconnected peer. Returned by [`Payload::queueing`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[expect(
     clippy::exhaustive_enums,
     reason = "a payload chooses one of them, so a third one would be a change for every payload"
 )]
 pub enum Queueing<K> {
-    /// Replaces a waiting message with the same key. These messages are sent first, in the order of their keys'
-    /// arrival.
+    /// Replaces a queued message with the same key. These messages are sent first, in the order in which their keys
+    /// were first queued.
     Latest(K),
-    /// Waits after older messages of this kind. The new message is discarded if 1,024 messages wait already, or if more
-    /// than 8 MiB would wait. A message above 8 MiB waits only if no other does.
+    /// Queues the message behind older `InOrder` messages. It is discarded if 1,024 messages are already queued, or if
+    /// the queue would exceed 8 MiB. A message above 8 MiB is queued only if no other such message is.
     InOrder {
         /// The size of the message in bytes. An estimate is enough.
         bytes: usize,

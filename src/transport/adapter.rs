@@ -14,10 +14,10 @@ use crate::error::Error;
 use crate::message::{Inbound, MsgRouter};
 
 pin_project! {
-    /// A transport as the mirror image of a node: a `Stream` of [`Inbound`] and a `Sink` of [`MsgRouter`].
+    /// Wraps a transport as the mirror image of a node: a `Stream` of [`Inbound`] and a `Sink` of [`MsgRouter`].
     ///
-    /// The error types are those of the node, so two `forward`s connect the node with its transport. Any node and any
-    /// [transport](crate::transport) will do.
+    /// The error types match those of the node, so two calls to `forward` connect the node to its transport. This works
+    /// with any node and any [transport](crate::transport).
     ///
     /// ```
     /// use futures::prelude::*;
@@ -38,29 +38,34 @@ pin_project! {
     /// # Ok(()) }
     /// ```
     ///
-    /// The result of `outgoing` is the result of the node: `Ok` after its last messages have left, or the error of its store.
-    /// `incoming` fails with [`Error::Stopped`] if a message arrives after the node has stopped. `map(Ok)` ignores that error, because
-    /// returning early would drop a leader's handover. `incoming` also ends at a command that the node refuses, and the node then hears
-    /// nothing more. So send commands that can fail, such as `Transfer`, from a `select!` loop.
+    /// The result of `outgoing` is the result of the node: `Ok` once its final messages have been sent, or the error
+    /// from its store. `incoming` fails with [`Error::Stopped`] if a message arrives after the node has stopped.
+    /// `map(Ok)` ignores that error, because returning early would drop a leader's handover. `incoming` also ends if
+    /// the node rejects a command, after which the node receives nothing more, so send commands that can fail, such as
+    /// `Transfer`, from a `select!` loop.
     ///
-    /// - **Order.** Each [`ToNode`](MsgRouter::ToNode) goes to the transport, and each peer's messages keep the order that
-    ///   [`Payload`](crate::transport::Payload) defines. [`ToSelf`](MsgRouter::ToSelf) is dropped: look at it first, with `inspect`.
-    /// - **A full transport** does not stop the node's timers, because `poll_ready` and `poll_flush` never wait for it. Messages that
-    ///   do not fit wait in a bounded queue per peer.
-    /// - **Errors.** Neither half ever fails. An error of the transport is logged at `WARN`, and the node repeats what still matters.
-    ///   To act on such errors, call `inspect_err` on the transport before you wrap it.
-    /// - **Wakes.** Polling either half sends the messages that wait. A full transport wakes the task that polled last.
-    /// - **Fairness.** After 64 items in a row, a half wakes its task and returns `Pending` once. So a flood in one direction
-    ///   starves neither the other `forward` nor other tasks.
-    /// - **Close.** `forward` closes the sink when the node has ended. That sends the last messages, closes the transport, and then
-    ///   ends the stream. A transport of your own that accepts nothing can delay the close, so use a timeout. The stream also ends if the
-    ///   transport's stream does, and `forward` then stops the node. `stream::select` hides that end for as long as its other stream
-    ///   goes on, which matters only for a transport that ends by itself. A `Mesh` never does.
-    /// - **Cancel safety.** `next()`, `send()` and `close()` can be dropped at any await point.
+    /// - **Order.** Each [`ToNode`](MsgRouter::ToNode) goes to the transport, and each peer's messages keep the order
+    ///   that [`Payload`](crate::transport::Payload) defines. [`ToSelf`](MsgRouter::ToSelf) is dropped, so observe it
+    ///   upstream with `inspect`.
+    /// - **Backpressure** from the transport does not stop the node's timers, because `poll_ready` and `poll_flush`
+    ///   never wait for the transport. Messages that it cannot accept wait in a bounded queue per peer.
+    /// - **Errors.** Neither half ever fails. A transport error is logged at `WARN`, and the node retransmits what
+    ///   still matters. To act on such errors, call `inspect_err` on the transport before you wrap it.
+    /// - **Wakeups.** Polling either half sends the queued messages. When a full transport has room again, it wakes the
+    ///   task that polled last.
+    /// - **Fairness.** After 64 consecutive items, a half wakes its task and returns `Pending` once, so a flood in one
+    ///   direction starves neither the other `forward` nor other tasks.
+    /// - **Closing.** `forward` closes the sink when the node has stopped, which sends the final messages, closes the
+    ///   transport, and then ends the stream. A custom transport that accepts nothing can delay the close, so use a
+    ///   timeout. The stream also ends if the transport's stream does, and `forward` then stops the node.
+    ///   `stream::select` hides that end for as long as its other stream continues. This matters only for a transport
+    ///   that can end by itself, which a `Mesh` never does.
+    /// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point.
     ///
-    /// [`Over`](crate::Over) does two more things. It hands leadership over when it is dropped, whereas after dropped `forward`s the other
-    /// nodes wait for the end of the lease. And it keeps running after a failure that the node can recover from, such as a full disk
-    /// under a log, whereas `forward` ends at the first error.
+    /// [`Over`](crate::Over) has two advantages over this adapter. It hands leadership over when it is dropped, whereas
+    /// dropping the `forward` futures leaves the other nodes waiting for the lease to expire. It also keeps running
+    /// after a failure that the node can recover from, such as a log's disk filling up, whereas `forward` ends at the
+    /// first error.
     #[must_use = "streams and sinks do nothing unless polled"]
     pub struct Adapter<N: Node, T> {
         #[pin]
@@ -119,7 +124,7 @@ fn log_send_error(error: &dyn fmt::Display) {
 }
 
 impl<N: Node, T> Adapter<N, T> {
-    /// Wraps a transport for this node. The node only determines the types, and is not borrowed afterwards.
+    /// Wraps a transport for the given node. The node is used only for type inference and does not stay borrowed.
     pub fn new<R>(node: &N, transport: T) -> Self
     where
         T: Stream<Item = Result<(N::Id, N::Message), R>> + Sink<(N::Id, N::Message)>,
@@ -137,25 +142,26 @@ impl<N: Node, T> Adapter<N, T> {
         }
     }
 
-    /// The transport.
+    /// Returns a reference to the transport.
     pub const fn get_ref(&self) -> &T {
         &self.transport
     }
 
-    /// The transport, mutably, for example to add a peer. Items taken directly from its stream do not reach the node.
+    /// Returns a mutable reference to the transport, for example to add a peer. Items taken directly from its stream do
+    /// not reach the node.
     pub const fn get_mut(&mut self) -> &mut T {
         self.is_ready = false; // the caller may fill the transport
         &mut self.transport
     }
 
-    /// The transport, pinned. Items taken directly from its stream do not reach the node.
+    /// Returns a pinned mutable reference to the transport. Items taken directly from its stream do not reach the node.
     pub fn get_pin_mut(self: Pin<&mut Self>) -> Pin<&mut T> {
         let this = self.project();
         *this.is_ready = false;
         this.transport
     }
 
-    /// Returns the transport. Messages that wait are discarded.
+    /// Returns the transport, discarding any queued messages.
     pub fn into_inner(self) -> T {
         self.transport
     }
@@ -242,7 +248,7 @@ where
     T: Stream<Item = Result<(N::Id, N::Message), R>>
         + Sink<(N::Id, N::Message), Error: fmt::Display>,
 {
-    /// True only after the stream has returned `None`.
+    /// Returns `true` once the stream has returned `None`.
     fn is_terminated(&self) -> bool {
         self.has_ended
     }
@@ -282,7 +288,7 @@ where
         Poll::Ready(Ok(()))
     }
 
-    /// Sends a message, or queues it if the transport is full. Drops it after a close has begun.
+    /// Sends a message, or queues it if the transport is full. Drops the message if closing has started.
     fn start_send(
         self: Pin<&mut Self>,
         item: MsgRouter<N::Id, N::Message, N::State>,
@@ -303,14 +309,14 @@ where
         Ok(())
     }
 
-    /// Sends as much as the transport takes. Never pending: the rest is sent while either half is polled.
+    /// Sends as much as the transport accepts. Never returns `Pending`; the rest is sent while either half is polled.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
         self.as_mut().project().send_budget.spent = 0;
         let _ = self.poll_send_and_flush(cx);
         Poll::Ready(Ok(()))
     }
 
-    /// Sends what waits, closes the transport, and ends the stream.
+    /// Sends the queued messages, closes the transport, and ends the stream.
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
         if matches!(self.progress, Progress::Open | Progress::Draining) {
             *self.as_mut().project().progress = Progress::Draining;

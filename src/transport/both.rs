@@ -8,7 +8,7 @@ use futures_sink::Sink;
 use pin_project_lite::pin_project;
 
 pin_project! {
-    /// A stream and a sink as one value: the reverse of `split`, without its lock.
+    /// Combines a stream and a sink into one value. This is the reverse of `split`, and needs no lock.
     ///
     /// [`over`](crate::TinyRaft::over) expects a transport that is a stream and a sink. Use `Both` if your transport comes
     /// as two values, such as two channels, or the subscriber and the publisher of a message broker.
@@ -34,8 +34,8 @@ pin_project! {
     /// # Ok(()) }
     /// ```
     ///
-    /// Each call goes to the stream or to the sink, which decides about wakes, errors and cancel safety. The two are
-    /// independent: closing the sink does not end the stream, and the end of the stream does not close the sink.
+    /// Each call is delegated to the stream or the sink, which determines wakeups, errors and cancel safety. The two
+    /// are independent: closing the sink does not end the stream, and the end of the stream does not close the sink.
     #[derive(Clone, Debug)]
     #[must_use = "streams and sinks do nothing unless polled"]
     pub struct Both<St, Si> {
@@ -52,24 +52,24 @@ impl<St, Si> Both<St, Si> {
         Self { stream, sink }
     }
 
-    /// The stream and the sink.
+    /// Returns references to the stream and the sink.
     #[must_use]
     pub fn get_ref(&self) -> (&St, &Si) {
         (&self.stream, &self.sink)
     }
 
-    /// The stream and the sink, mutably.
+    /// Returns mutable references to the stream and the sink.
     pub fn get_mut(&mut self) -> (&mut St, &mut Si) {
         (&mut self.stream, &mut self.sink)
     }
 
-    /// The stream and the sink, pinned.
+    /// Returns pinned mutable references to the stream and the sink.
     pub fn get_pin_mut(self: Pin<&mut Self>) -> (Pin<&mut St>, Pin<&mut Si>) {
         let this = self.project();
         (this.stream, this.sink)
     }
 
-    /// Returns the stream and the sink. This value keeps no items, so none is lost.
+    /// Returns the stream and the sink. `Both` buffers nothing, so no item is lost.
     pub fn into_inner(self) -> (St, Si) {
         (self.stream, self.sink)
     }

@@ -16,10 +16,11 @@ use crate::id::Id;
 use crate::message::{Message, MsgRouter, Payload};
 
 pin_project! {
-    /// A sink that never delays its sender: while the socket is full, newer messages replace older ones.
+    /// A sink that never applies backpressure: while the inner sink is full, newer messages replace older ones.
     ///
-    /// Forward a node with one peer into this sink. All messages of the node ([`MsgRouter::ToNode`]) go to the inner sink,
-    /// whichever node they are addressed to. For more than two nodes, use a [`Router`](crate::transport::Router).
+    /// Forward a node that has a single peer into this sink. All of the node's messages ([`MsgRouter::ToNode`]) go to
+    /// the inner sink, regardless of their recipient. For more than two nodes, use a
+    /// [`Router`](crate::transport::Router).
     ///
     /// ```
     /// use futures::{StreamExt, channel::mpsc, stream};
@@ -43,21 +44,23 @@ pin_project! {
     /// # }).unwrap();
     /// ```
     ///
-    /// Without this sink, a full socket stops the node. `forward` does not poll a stream while its sink is full, so the
-    /// timers of the node stop, too. A leader then sends no heartbeats, and a follower starts no election.
+    /// Without this sink, a full socket would stall the node, because `forward` does not poll a stream while its sink
+    /// is full. The node's timers would stop, so a leader would send no heartbeats and a follower would start no
+    /// election.
     ///
-    /// - **Items.** [`MsgRouter::ToSelf`] is dropped. Look at it before this sink, with `inspect`.
-    /// - **Memory.** At most one request and one reply of a node wait. For other messages, [`Payload`] decides how many.
-    /// - **Errors.** An error of the inner sink comes out of the next `poll_ready`, `poll_flush` or `poll_close`, so
-    ///   `forward` ends when the socket breaks. `start_send` never fails. An error discards everything that waits. The next
-    ///   message is sent to the inner sink again.
-    /// - **Wakes.** `poll_ready` and `poll_flush` send what the inner sink takes, and never return `Pending`. As soon as
-    ///   the inner sink takes more, it wakes the task that polled last. So with `forward`, each message is sent as early as
-    ///   possible.
-    /// - **Close.** Sends and flushes everything that waits, then closes the inner sink. A peer that does not read can
-    ///   delay this forever: put a timeout around it. Later messages are dropped.
-    /// - **Cancel safety.** `send` and `feed` never wait. A `close` that was dropped can be called again. Dropping this
-    ///   sink discards what waits.
+    /// - **Items.** [`MsgRouter::ToSelf`] is dropped, so observe it upstream with `inspect`.
+    /// - **Memory.** At most one request and one reply of a node are queued. For other messages, [`Payload`] sets the
+    ///   limit.
+    /// - **Errors.** An error from the inner sink is returned by the next `poll_ready`, `poll_flush` or `poll_close`,
+    ///   so `forward` ends when the socket breaks. `start_send` never fails. An error discards all queued messages, and
+    ///   the next message goes to the inner sink again.
+    /// - **Wakeups.** `poll_ready` and `poll_flush` send as much as the inner sink accepts, and never return `Pending`.
+    ///   When the inner sink has room again, it wakes the task that polled last, so with `forward` each message is sent
+    ///   as early as possible.
+    /// - **Closing** sends and flushes all queued messages, then closes the inner sink. A peer that does not read can
+    ///   block this forever, so use a timeout. Later messages are dropped.
+    /// - **Cancel safety.** `send` and `feed` never wait. A cancelled `close` can be called again. Dropping this sink
+    ///   discards the queued messages.
     #[must_use = "sinks do nothing unless polled"]
     pub struct Lossy<S, M: Payload = Message> {
         #[pin]
@@ -80,22 +83,22 @@ enum Closing {
 }
 
 impl<S, M: Payload> Lossy<S, M> {
-    /// The inner sink.
+    /// Returns a reference to the inner sink.
     pub fn get_ref(&self) -> &S {
         &self.sink
     }
 
-    /// The inner sink, mutably. A message that is sent to it directly may overtake those that wait.
+    /// Returns a mutable reference to the inner sink. A message sent to it directly may overtake queued ones.
     pub fn get_mut(&mut self) -> &mut S {
         &mut self.sink
     }
 
-    /// The inner sink, pinned. A message that is sent to it directly may overtake those that wait.
+    /// Returns a pinned mutable reference to the inner sink. A message sent to it directly may overtake queued ones.
     pub fn get_pin_mut(self: Pin<&mut Self>) -> Pin<&mut S> {
         self.project().sink
     }
 
-    /// Returns the inner sink. Messages that wait are discarded.
+    /// Returns the inner sink, discarding any queued messages.
     pub fn into_inner(self) -> S {
         self.sink
     }

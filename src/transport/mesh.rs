@@ -80,11 +80,11 @@ use sockets::Sockets;
 /// The maximum number of rounds in one poll. A fired timer or a repaired error starts another round.
 const ROUNDS: usize = 4;
 
-/// A transport for most services: a `Stream` of messages from the peers of a node, and a `Sink` of messages to them.
+/// The default transport: a `Stream` of messages from a node's peers, and a `Sink` of messages to them.
 ///
-/// A mesh listens, dials and replaces broken connections while its stream is polled. It spawns no task. Most programs
-/// pass the mesh to [`over`](crate::TinyRaft::over), which polls a node and its mesh together. This loop does the same
-/// by hand:
+/// While its stream is polled, a mesh listens, dials, and replaces broken connections. It spawns no tasks. Most
+/// programs pass the mesh to [`over`](crate::TinyRaft::over), which polls a node and its mesh together. This loop does
+/// the same by hand:
 ///
 /// ```
 /// use std::net::{Ipv4Addr, SocketAddr};
@@ -129,48 +129,53 @@ const ROUNDS: usize = 4;
 /// ```
 ///
 /// # Connections
-/// - **One connection per peer**, whichever node has dialled. If two nodes dial each other at the same time, both keep
-///   the connection that the node with the smaller id has dialled.
-/// - **A later connection** takes over as soon as it brings a message of this node's cluster. So a peer that has restarted is
-///   heard at once, even if its old connection still looks alive. A replica of another cluster with the same names takes
-///   nothing from the peer. If the messages name no cluster, as without a store, the first connection stays while it speaks.
-/// - **Silent peers.** A firewall or NAT can forget an open connection while a new one would work. So a peer that leaves a
-///   question unanswered is dialled again, and the first connection that works serves.
-/// - **Authentication** and encryption need the feature `tls`. With a shared [`secret`](MeshBuilder::secret), only nodes that know it
-///   can connect. With [certificates](MeshBuilder::tls), a peer's id is also checked. Without either, anyone who can connect can take
-///   the place of a peer. The name of the cluster protects only against mistakes.
-/// - **Bad input** closes the connection that it came on, and is counted.
+/// - **There is one connection per peer**, regardless of which node dialed. If two nodes dial each other at the same
+///   time, both keep the connection that the node with the smaller id dialed.
+/// - **A newer connection** takes over as soon as it delivers a message from this node's cluster, so a restarted peer
+///   is heard immediately, even if its old connection still looks alive. A replica of another cluster that uses the
+///   same names cannot displace the peer. If messages carry no cluster id, as for nodes without a store, the first
+///   connection is kept for as long as it delivers messages.
+/// - **Unresponsive peers are redialed**, because a firewall or NAT can drop an established connection while a new one
+///   would work. If a request goes unanswered, the mesh dials again and uses whichever connection works first.
+/// - **Authentication** and encryption require the `tls` feature. With a shared [`secret`](MeshBuilder::secret), only
+///   nodes that know the secret can connect. With [certificates](MeshBuilder::tls), each peer's id is verified as well.
+///   Without either, anyone who can connect can impersonate a peer. The cluster name protects only against
+///   misconfiguration.
+/// - **Invalid input** closes the connection on which it arrived, and is counted.
 ///
 /// # Messages
-/// - **A slow peer** delays nobody, because sending never waits. At most one request and one reply of a node wait per
-///   peer, and newer messages replace older ones. They also wait while there is no connection. For
-///   [other messages](MeshBuilder::carrying), [`Payload`] decides how many wait.
-/// - **Lost peers.** When a connection has ended, the stream returns a [report](Wire::disconnected) of that as the last message
-///   from the peer. If the peer was the leader, the node campaigns as soon as the lease is over, without waiting for an election
-///   timeout. The report comes after everything from that connection, and before anything from the next one.
-/// - **Fairness.** Each poll returns at most one message, and the peers take turns.
-/// - **Warnings.** The mesh traces wrong settings at `WARN`, such as a wrong address, a node of another cluster, or two nodes
-///   with the same id. It traces each problem once per peer, and once more with a count when the problem has ended.
-/// - **Errors.** The mesh repairs lost connections and a failed listener by itself. It traces and counts them
-///   ([`stats`](Self::stats)), and its stream goes on. The stream returns only [`MeshError::NotSent`], for a message
-///   that cannot be written: the program must correct that. The mesh continues even then.
-///   [`report_transient`](MeshBuilder::report_transient) makes every error an item.
+/// - **A slow peer** does not delay other peers, because sending never waits. At most one request and one reply of a
+///   node are queued per peer, even while it is disconnected, and newer messages replace older ones. For
+///   [other messages](MeshBuilder::carrying), [`Payload`] sets the limit.
+/// - **Lost peers.** When a connection closes, the stream yields a [report](Wire::disconnected) as the peer's last
+///   message. If the peer was the leader, the node campaigns as soon as the lease expires, without waiting for an
+///   election timeout. The report comes after all messages from that connection, and before any from the next one.
+/// - **Fairness.** Each poll yields at most one message, and peers are served round-robin.
+/// - **Warnings.** The mesh logs misconfigurations at `WARN`, such as a wrong address, a node from another cluster, or
+///   two nodes with the same id. It logs each problem once per peer, and once more with a count when the problem has
+///   cleared.
+/// - **Errors.** The mesh recovers from lost connections and listener failures by itself. It logs them and counts them
+///   in [`stats`](Self::stats), and its stream continues. The only error that the stream yields is
+///   [`MeshError::NotSent`], for a message that cannot be encoded, which the program must fix. The mesh continues even
+///   then. With [`report_transient`](MeshBuilder::report_transient), the stream yields every error.
 ///
 /// # Limits
-/// - **Sockets**: one listener, three per peer (usually one), and one for each address that is tried while a name is dialled.
-///   [`max_pending`](MeshBuilder::max_pending) and [`accept_strangers`](MeshBuilder::accept_strangers) allow some more.
-/// - **Memory per peer**: the messages that wait, the longest frame, and about 16 KiB of buffers (80 KiB with TLS).
+/// - **Sockets:** one listener, up to three per peer (usually one), and one for each address that is being tried while
+///   a host name is dialed. [`max_pending`](MeshBuilder::max_pending) and
+///   [`accept_strangers`](MeshBuilder::accept_strangers) allow additional ones.
+/// - **Memory per peer:** the queued messages, the longest frame, and about 16 KiB of buffers (80 KiB with TLS).
 ///
 /// # Polling
-/// - **Wakes.** Sockets, timers and the methods that add peers wake the task that polled the stream last. Sending
-///   writes to the socket at once. If the socket is full, the rest is sent while the stream is polled. So poll the
-///   stream, from one task, for as long as you send or receive.
-/// - **End.** Closing the sink ends the stream at once with `None`. Messages that wait are sent, and the connections
-///   are closed, within [`handshake_timeout`](MeshBuilder::handshake_timeout). Dropping the mesh closes everything and
-///   discards what waits.
-/// - **Cancel safety.** `next()`, `send()` and `close()` can be dropped at any await point, and nothing is lost.
-/// - **Runtime.** Polling needs a tokio runtime with I/O and time enabled, and panics without one. Building a mesh
-///   needs no runtime.
+/// - **Wakeups.** Sockets, timers and the methods that add peers wake the task that last polled the stream. Sending
+///   writes to the socket immediately. If the socket is full, the rest is sent while the stream is polled, so keep
+///   polling the stream from one task for as long as you send or receive.
+/// - **Closing** the sink immediately ends the stream with `None`. Queued messages are sent and the connections are
+///   closed within [`handshake_timeout`](MeshBuilder::handshake_timeout). Dropping the mesh closes everything and
+///   discards the queued messages.
+/// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point without
+///   losing an item.
+/// - **Runtime.** Polling requires a tokio runtime with the I/O and time drivers enabled, and panics without one.
+///   Building a mesh does not need a runtime.
 #[doc(alias = "tls")]
 #[must_use = "a mesh does nothing unless it is polled"]
 pub struct Mesh<I = NodeId, M: Payload = Message<I>> {
@@ -206,8 +211,8 @@ enum MeshState {
 }
 
 impl<I> Mesh<I> {
-    /// Returns the settings of a mesh for this node. `cluster` is the name of its cluster, or `""` if it has none.
-    /// Peers that name another cluster are refused.
+    /// Returns a builder for this node's mesh. `cluster` is the name of its cluster, or `""` if it has none. Peers that
+    /// announce a different cluster are rejected.
     pub fn builder(cluster: impl Into<String>, node_id: I) -> MeshBuilder<I> {
         MeshBuilder::new(Hello::new(cluster, node_id))
     }
@@ -232,10 +237,11 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
         }
     }
 
-    /// Adds a peer, or changes its address. The peer is dialled at once, unless it is connected: an open connection
-    /// stays.
+    /// Adds a peer or changes its address. The peer is dialed immediately unless it is already connected, in which case
+    /// the connection is kept.
     ///
-    /// A stranger with this id becomes a peer. Does nothing for the node's own id, and after the mesh was closed.
+    /// A connected [unlisted node](MeshBuilder::accept_strangers) with this id becomes a peer. Has no effect for the
+    /// node's own id, or after the mesh has been closed.
     pub fn insert_peer(&mut self, id: I, addr: impl Into<PeerAddr>) {
         if id != self.settings.hello.node_id && self.state == MeshState::Open {
             self.peers.insert(id, addr.into(), &self.settings, now());
@@ -243,20 +249,20 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
         }
     }
 
-    /// Removes a peer, closes its connection and discards the messages that wait for it. Returns whether there was such
-    /// a peer. If the removed node dials again, it counts as a [stranger](MeshBuilder::accept_strangers).
+    /// Removes a peer, closes its connection and discards its queued messages. Returns `true` if there was such a peer.
+    /// If the removed node dials again, it counts as an [unlisted node](MeshBuilder::accept_strangers).
     pub fn remove_peer(&mut self, id: &I) -> bool {
         self.peers.remove(id)
     }
 
-    /// Replaces the peers. Connections with peers that stay are kept, and so are those with
-    /// [strangers](MeshBuilder::accept_strangers). Connections with removed peers are closed.
+    /// Replaces the peers, and closes the connections to those that were removed. Connections to the remaining peers
+    /// and to [unlisted nodes](MeshBuilder::accept_strangers) are kept.
     ///
-    /// If an id occurs twice, its last address counts. The node's own id is ignored.
+    /// If an id occurs twice, its last address is used. The node's own id is ignored.
     ///
-    /// When the members of the cluster change, pass the addresses of all nodes that run, and not only those of the
+    /// During a membership change, pass the addresses of all running nodes, not only those of the
     /// [voters](crate::NodeState::voters). A new node must be reachable before it becomes a voter, and a removed node
-    /// must still hear that it was removed.
+    /// must still learn that it was removed.
     ///
     /// ```
     /// use std::collections::BTreeMap;
@@ -282,8 +288,9 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
         }
     }
 
-    /// Replaces the certificate or the CA, for example before they expire: load the new files with
-    /// [`MeshTls::from_pem_files`], then call this. New connections use them, and open connections stay as they are.
+    /// Replaces the certificate or the CA, for example before they expire. Load the new files with
+    /// [`MeshTls::from_pem_files`], then call this method. New connections use them, and established connections are
+    /// unaffected.
     ///
     /// # Errors
     /// After an error, nothing has changed.
@@ -361,27 +368,27 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
 }
 
 impl<I, M: Payload> Mesh<I, M> {
-    /// The TCP address that the mesh listens on. `None` for a Unix socket, and without a listener.
+    /// Returns the TCP address on which the mesh listens, or `None` if it has a Unix socket or no listener.
     #[must_use]
     pub fn local_addr(&self) -> Option<SocketAddr> {
         self.listening_at()?.as_socket_addr()
     }
 
-    /// The address that the mesh listens on. `None` without a listener, and for connections of your own
-    /// ([`build_over`](MeshBuilder::build_over)).
+    /// Returns the address on which the mesh listens, or `None` if it has no listener or was built with
+    /// [`build_over`](MeshBuilder::build_over).
     #[must_use]
     pub fn listening_at(&self) -> Option<&PeerAddr> {
         self.sockets.listening_at.as_ref()
     }
 
-    /// The first thing that this node says on every connection: its id and its cluster.
+    /// Returns the hello that this node sends on every connection, which contains its id and its cluster.
     #[must_use]
     pub fn hello(&self) -> &Hello<I> {
         &self.settings.hello
     }
 
-    /// The address at which clients reach the [service](MeshBuilder::service) of this node or of a peer. `None` if that node has
-    /// announced none.
+    /// Returns the address at which clients reach the [service](MeshBuilder::service) of this node or a peer, or `None`
+    /// if that node has not announced one.
     #[must_use]
     pub fn service_of(&self, id: &I) -> Option<&str>
     where
@@ -395,28 +402,28 @@ impl<I, M: Payload> Mesh<I, M> {
         peers.find(|peer| peer.id() == id)?.service()
     }
 
-    /// The peers and their addresses, in the order of their ids. Strangers are not included.
+    /// Returns the peers and their addresses, ordered by id. Unlisted nodes are not included.
     pub fn peers(&self) -> impl Iterator<Item = (&I, &PeerAddr)> {
         self.peers
             .iter()
             .filter_map(|peer| Some((peer.id(), peer.addr()?)))
     }
 
-    /// The ids of all connected nodes, including strangers, in ascending order.
+    /// Returns the ids of all connected nodes, including unlisted ones, in ascending order.
     pub fn connected(&self) -> impl Iterator<Item = &I> {
         let connected = self.peers.iter().filter(|peer| peer.is_connected());
         connected.map(peer::MeshPeer::id)
     }
 
-    /// The time until this node's certificate expires, or zero if it has expired. `None` without TLS, and with
-    /// [`MeshTls::from_configs`], where the mesh does not know the certificate.
+    /// Returns the time until this node's certificate expires, or zero if it has expired. Returns `None` without TLS,
+    /// and with [`MeshTls::from_configs`], because the mesh then does not know the certificate.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn certificate_expires_in(&self) -> Option<std::time::Duration> {
         self.settings.tls.as_ref()?.own_expires_in()
     }
 
-    /// Counters of connections, of refused ones by reason, and of dropped messages.
+    /// Returns the counters of connections, of rejected connections by reason, and of dropped messages.
     #[must_use]
     pub fn stats(&self) -> &MeshStats {
         &self.stats
@@ -450,7 +457,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Stream for Mesh<I, M> {
 }
 
 impl<I: Id + Serialize + DeserializeOwned, M: Wire> FusedStream for Mesh<I, M> {
-    /// True after closing has begun.
+    /// Returns `true` once closing has started.
     fn is_terminated(&self) -> bool {
         self.state != MeshState::Open
     }
@@ -464,8 +471,8 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
         Poll::Ready(Ok(()))
     }
 
-    /// Queues the message for its peer. If the receiver is neither a peer nor connected, the message is dropped and
-    /// counted. [Contacts](Wire::contacts) that the node addresses to itself replace the peers.
+    /// Queues the message for its recipient. If the recipient is neither a peer nor connected, the message is dropped
+    /// and counted. [Contacts](Wire::contacts) that the node addresses to itself replace the peers.
     fn start_send(self: Pin<&mut Self>, item: (I, M)) -> Result<(), Infallible> {
         let this = self.get_mut();
         let (to, message) = item;
@@ -483,7 +490,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
         Ok(())
     }
 
-    /// Writes as much as the sockets take. Never pending: the rest is sent while the stream is polled.
+    /// Writes as much as the sockets accept. Never returns `Pending`; the rest is sent while the stream is polled.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         let Self { peers, waker, .. } = self.get_mut();
         match waker {
@@ -493,8 +500,8 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
         Poll::Ready(Ok(()))
     }
 
-    /// Stops listening and dialling, sends what waits, and closes every connection. Ready when all of it is done, and
-    /// after [`handshake_timeout`](MeshBuilder::handshake_timeout) at the latest.
+    /// Stops listening and dialing, sends the queued messages, and closes every connection. Completes when that is
+    /// done, or after [`handshake_timeout`](MeshBuilder::handshake_timeout) at the latest.
     fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         let this = self.get_mut();
         let until = match this.state {

@@ -30,11 +30,12 @@ use super::turns::poll_in_turn;
 use crate::id::Id;
 use crate::message::{Message, MsgRouter, Payload};
 
-/// Sends the messages of a node to one sink per peer, and never delays the node: each peer has a [`Lossy`] sink of its
-/// own.
+/// Sends a node's messages to one sink per peer without ever applying backpressure to the node. Each peer has its own
+/// [`Lossy`] sink.
 ///
-/// A router takes what comes out of the node, a [`MsgRouter`], and leaves reading to you. `Router::from_connections`
-/// (feature `codec`) returns a whole transport instead, which also receives, and replaces connections while `forward` runs.
+/// A router accepts the node's outputs, of type [`MsgRouter`], and leaves receiving to you. `Router::from_connections`
+/// (feature `codec`) returns a complete transport instead, which also receives, and replaces connections while
+/// `forward` runs.
 ///
 /// ```
 /// use futures::{StreamExt, channel::mpsc, stream};
@@ -60,12 +61,12 @@ use crate::message::{Message, MsgRouter, Payload};
 /// # });
 /// ```
 ///
-/// Without a router, a full socket stops the node. `forward` does not poll a stream while its sink is full, so the
-/// timers of the node stop, too. One dead peer would then silence a healthy cluster. With a router, a full socket
-/// affects only the messages to its own peer: newer ones replace older ones.
+/// Without a router, a full socket would stall the node and its timers, because `forward` does not poll a stream while
+/// its sink is full. One dead peer could then silence a healthy cluster. With a router, a full socket affects only the
+/// messages to its own peer, of which newer ones replace older ones.
 ///
-/// To replace broken connections, await [`failed`](Self::failed) in the loop that polls the node. It reports the
-/// connections that broke. It also sends waiting messages when a full socket takes more.
+/// To replace broken connections, await [`failed`](Self::failed) in the loop that polls the node. It reports each
+/// broken connection, and also sends queued messages when a full socket has room again.
 ///
 /// ```
 /// # use futures::{SinkExt, StreamExt, channel::mpsc, stream};
@@ -92,21 +93,22 @@ use crate::message::{Message, MsgRouter, Payload};
 /// # }
 /// ```
 ///
-/// - **Items.** [`MsgRouter::ToSelf`] is dropped. Look at it before this sink, with `inspect`. A message to a peer
-///   without a sink is dropped and counted ([`unroutable`](Self::unroutable)).
-/// - **Memory.** At most one request and one reply of a node wait per peer, and one error per peer that failed. For
-///   other messages, [`Payload`] decides how many wait. Sending allocates nothing once the queues have grown.
-/// - **Fairness.** The peers take turns, both in sending and in [`failed`](Self::failed).
-/// - **Errors.** The router itself never fails. If a peer's sink fails, the router drops the sink and the messages that
-///   wait for it, and keeps the error for [`failed`](Self::failed). It notices a broken sink only when it sends to it.
-/// - **Wakes.** `poll_ready`, `poll_flush` and `poll_failed` send to every sink what it takes. The first two never
-///   return `Pending`. As soon as a full sink takes more, it wakes the task that polled the router last. So poll a
-///   router from one task.
-/// - **Close.** Sends and flushes what waits, and closes all sinks at the same time. A peer that does not read can
-///   delay this forever, so put a timeout around it. Other peers are closed meanwhile. Later messages count as
+/// - **Items.** [`MsgRouter::ToSelf`] is dropped, so observe it upstream with `inspect`. A message to a peer without a
+///   sink is dropped and counted in [`unroutable`](Self::unroutable).
+/// - **Memory.** At most one request and one reply of a node are queued per peer, and one error per failed peer. For
+///   other messages, [`Payload`] sets the limit. Sending does not allocate once the queues have grown.
+/// - **Fairness.** Peers are served round-robin, both when sending and in [`failed`](Self::failed).
+/// - **Errors.** The router itself never fails. If a peer's sink fails, the router drops the sink and its queued
+///   messages, and keeps the error for [`failed`](Self::failed). It notices a broken sink only when it sends to that
+///   sink.
+/// - **Wakeups.** `poll_ready`, `poll_flush` and `poll_failed` send as much as each sink accepts. The first two never
+///   return `Pending`. When a full sink has room again, it wakes the task that last polled the router, so poll a router
+///   from only one task.
+/// - **Closing** sends and flushes the queued messages, and closes all sinks concurrently. A peer that does not read
+///   can block this forever, so use a timeout; the other peers are closed in the meantime. Later messages count as
 ///   unroutable. To send to a peer again, insert it again.
-/// - **Cancel safety.** `send`, `feed` and `flush` never wait. `failed` and `close` can be dropped and called again.
-///   Dropping the router discards what waits.
+/// - **Cancel safety.** `send`, `feed` and `flush` never wait. `failed` and `close` can be cancelled and called again.
+///   Dropping the router discards the queued messages.
 #[must_use = "sinks do nothing unless polled"]
 pub struct Router<I, S: Sink<M>, M: Payload = Message<I>> {
     sinks: BTreeMap<I, Lossy<S, M>>,
@@ -122,7 +124,7 @@ pub struct Router<I, S: Sink<M>, M: Payload = Message<I>> {
 }
 
 impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
-    /// A router without peers.
+    /// Creates a router without peers.
     pub fn new() -> Self {
         Self {
             sinks: BTreeMap::new(),
@@ -136,8 +138,8 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
 
     /// Adds a peer, or replaces its sink and returns the old one.
     ///
-    /// Messages that wait for the peer go to the new sink. If the peer has failed and nobody has taken the error, the
-    /// error is dropped.
+    /// Messages that are queued for the peer go to the new sink. If the peer has failed and its error has not been
+    /// taken, the error is dropped.
     pub fn insert(&mut self, id: I, sink: S) -> Option<S> {
         self.failed.remove(&id);
         // The task in `poll_failed` must poll the new sink.
@@ -151,8 +153,8 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
         }
     }
 
-    /// Removes a peer and returns its sink, neither flushed nor closed. Messages that wait for the peer are discarded,
-    /// and so is an error that nobody has taken.
+    /// Removes a peer and returns its sink, without flushing or closing it. The peer's queued messages and any error
+    /// that has not been taken are discarded.
     pub fn remove<Q: Ord + ?Sized>(&mut self, id: &Q) -> Option<S>
     where
         I: Borrow<Q>,
@@ -161,7 +163,7 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
         self.sinks.remove(id).map(Lossy::into_inner)
     }
 
-    /// Whether the peer has a sink. A peer whose sink failed has none.
+    /// Returns `true` if the peer has a sink. A peer whose sink has failed has none.
     #[must_use]
     pub fn contains<Q: Ord + ?Sized>(&self, id: &Q) -> bool
     where
@@ -170,7 +172,7 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
         self.sinks.contains_key(id)
     }
 
-    /// The sink of a peer.
+    /// Returns a reference to a peer's sink.
     #[must_use]
     pub fn get_ref<Q: Ord + ?Sized>(&self, id: &Q) -> Option<&S>
     where
@@ -179,7 +181,7 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
         self.sinks.get(id).map(Lossy::get_ref)
     }
 
-    /// The sink of a peer, mutably. A message that is sent to it directly may overtake those that wait.
+    /// Returns a mutable reference to a peer's sink. A message sent to it directly may overtake queued ones.
     #[must_use]
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, id: &Q) -> Option<&mut S>
     where
@@ -188,37 +190,38 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
         self.sinks.get_mut(id).map(Lossy::get_mut)
     }
 
-    /// The ids of the peers that have a sink, in ascending order.
+    /// Returns the ids of the peers that have a sink, in ascending order.
     pub fn peers(&self) -> impl ExactSizeIterator<Item = &I> {
         self.sinks.keys()
     }
 
-    /// How many peers have a sink.
+    /// Returns the number of peers that have a sink.
     #[must_use]
     pub fn len(&self) -> usize {
         self.sinks.len()
     }
 
-    /// Whether no peer has a sink.
+    /// Returns `true` if no peer has a sink.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sinks.is_empty()
     }
 
-    /// Returns all sinks. Messages that wait are discarded.
+    /// Returns all sinks, discarding any queued messages.
     #[must_use]
     pub fn into_inner(self) -> BTreeMap<I, S> {
         let sinks = self.sinks.into_iter();
         sinks.map(|(id, sink)| (id, sink.into_inner())).collect()
     }
 
-    /// How many messages were dropped because their peer had no sink, or a closed one.
+    /// Returns how many messages were dropped because their peer's sink was missing or closed.
     #[must_use]
     pub fn unroutable(&self) -> u64 {
         self.unroutable
     }
 
-    /// Takes one peer whose sink failed, and the error. The sink was dropped when it failed. The peers take turns.
+    /// Takes the id and the error of one peer whose sink has failed, choosing among such peers round-robin. The sink
+    /// was dropped when it failed.
     #[must_use]
     pub fn take_failed(&mut self) -> Option<(I, S::Error)> {
         let next = poll_in_turn(&mut self.failed, &mut self.last_failed, |_, _| {
@@ -232,7 +235,7 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
 
     /// Sends to every sink as much as it accepts, then returns one peer whose sink failed, and the error.
     ///
-    /// Pending while no sink has failed. The task is woken when a sink fails or takes more.
+    /// Returns `Pending` while no sink has failed. The task is woken when a sink fails or has room again.
     pub fn poll_failed(&mut self, cx: &mut Context<'_>) -> Poll<(I, S::Error)> {
         // Removed for now, so that a failure that is found in this call does not wake the task.
         let watcher = self.watcher.take();
@@ -246,9 +249,9 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
         Poll::Pending
     }
 
-    /// Waits until a sink fails, and returns the peer and the error. Meanwhile, it sends waiting messages.
+    /// Waits until a sink fails, and returns the peer and the error. Queued messages are sent while it waits.
     ///
-    /// Cancel safe: an error is taken only when it is returned.
+    /// This method is cancel safe: an error is taken only when it is returned.
     pub async fn failed(&mut self) -> (I, S::Error) {
         poll_fn(|cx| self.poll_failed(cx)).await
     }
@@ -335,7 +338,7 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Default for Router<I, S, M> {
 }
 
 impl<I: Id, S: Sink<M> + Unpin, M: Payload> Extend<(I, S)> for Router<I, S, M> {
-    /// Inserts every peer. The sink that a peer had before is dropped.
+    /// Inserts every peer, dropping any sink that it had before.
     fn extend<T: IntoIterator<Item = (I, S)>>(&mut self, peers: T) {
         for (id, sink) in peers {
             self.insert(id, sink);

@@ -694,7 +694,7 @@ async fn a_node_that_has_lost_its_majority_says_so_and_what_to_do() {
     assert_eq!(traced.lines(), [""; 0]);
     group.nodes.retain(|id, _| *id == 3);
     group.run(ms(15_000)).await;
-    let why = "s: no answer from 1, 2; 2 of 3 voters must answer, and 1 can: start the silent ones";
+    let why = "s: no answer from 1, 2; 2 of 3 voters must answer, and 1 can: start the unreachable voters";
     let lines = traced.lines();
     assert_eq!(traced.count(why), lines.len(), "{lines:#?}");
     assert!((1..=3).contains(&lines.len()), "now and then: {lines:#?}");

@@ -166,8 +166,11 @@ fn invalid_commands_on_stdin_are_reported_and_ignored() {
     let (_, term, _) = fleet.leader(&["a"], 0);
     let mistakes = [
         ("lead", "\"lead\" is not a command. The commands are"),
-        ("transfer b", "transfer: b has no vote, so it cannot lead"),
-        ("transfer a", "transfer: this node leads already"),
+        (
+            "transfer b",
+            "transfer: b is not a voter, so it cannot lead",
+        ),
+        ("transfer a", "transfer: this node is already the leader"),
         (
             "nodes",
             "nodes: the list is empty: a cluster needs at least one voter",

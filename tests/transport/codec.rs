@@ -690,7 +690,7 @@ fn codec_errors_explain_what_is_wrong_with_the_peer() {
     let version = CodecError::Version { found: 0x2a };
     assert_eq!(
         version.to_string(),
-        "the peer speaks wire version 2.10, and this node 1.x: upgrade the older of the two"
+        "the peer uses wire version 2.10, but this node uses 1.x: upgrade the older of the two"
     );
 }
 

@@ -367,8 +367,8 @@ async fn peers_with_different_payloads_both_fail_the_handshake() {
     let (at_a, at_b) = (at_a.unwrap_err(), at_b.unwrap_err());
     assert_eq!(
         at_a.to_string(),
-        "the peer sends plain messages, and this node messages of type \"said\": one of them has a wrong address or an \
-         old program"
+        "the peer sends plain messages, but this node sends messages of type \"said\": one of them has a wrong address or \
+         runs an outdated program"
     );
     assert!(
         matches!(&at_b, CodecError::ForeignPayload { found, expected } if found == "said" && expected.is_empty()),

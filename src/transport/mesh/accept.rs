@@ -108,9 +108,9 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Acceptor<I, M> {
         }
     }
 
-    /// Drops the oldest silent handshake to make room for another one. So a crowd of strangers cannot lock out a peer,
-    /// which speaks at once. With TLS, strangers can send the same first message as a peer. If no handshake is silent,
-    /// the oldest one is dropped.
+    /// Drops the oldest silent handshake to make room for another one, so that a flood of idle clients cannot lock out
+    /// a peer, which sends immediately. With TLS, an unauthenticated client can send the same first message as a peer.
+    /// If no handshake is silent, the oldest one is dropped.
     fn drop_one(&mut self) {
         let silent = self.pending.iter().position(PendingHandshake::is_silent);
         let index = silent.unwrap_or(0);
@@ -129,7 +129,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Acceptor<I, M> {
             Poll::Ready(Ok(peer)) => return Some(peer),
             Poll::Ready(Err(error)) => {
                 if error.needs_owner() {
-                    let problem = format!("refused a node that has dialled this one: {error}");
+                    let problem = format!("refused a node that dialed this one: {error}");
                     mesh.notices.warn(None, problem, mesh.now);
                 } else {
                     tracing::debug!(%error, "refused a connection");

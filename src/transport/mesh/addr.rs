@@ -12,13 +12,13 @@ const UNIX: &str = "unix:";
 
 /// The address at which a node listens.
 ///
-/// Methods that need one take anything that converts into it:
-/// - a `SocketAddr`, or text like `10.0.0.2:7000`;
-/// - text like `orders-2.internal:7000`. Each dial looks the name up again, on a thread of its own. If the name has
-///   several addresses, the one that worked last is tried first, and another one every 250 ms until one answers;
-/// - on Unix, the path of a socket, or text like `unix:/run/orders.sock`.
+/// Methods that need an address accept anything that converts into this type:
+/// - a `SocketAddr`, or a string like `10.0.0.2:7000`;
+/// - a string like `orders-2.internal:7000`. Each dial resolves the name again, on a dedicated thread. If the name has
+///   several addresses, the one that last worked is tried first, and then another one every 250 ms until one answers;
+/// - on Unix, the path of a socket, or a string like `unix:/run/orders.sock`.
 ///
-/// Every string converts. An invalid address is an error only when it is used.
+/// The conversion from a string never fails. An invalid address causes an error only when it is used.
 ///
 /// ```
 /// use std::net::{Ipv4Addr, SocketAddr};
@@ -55,7 +55,7 @@ impl PeerAddr {
         self.0
     }
 
-    /// The socket address. `None` for a name and for a Unix socket.
+    /// Returns the socket address, or `None` for a host name or a Unix socket.
     #[must_use]
     pub fn as_socket_addr(&self) -> Option<SocketAddr> {
         match self.0 {
@@ -64,7 +64,7 @@ impl PeerAddr {
         }
     }
 
-    /// The path of a Unix socket. `None` for every other address.
+    /// Returns the path of a Unix socket, or `None` for any other address.
     #[must_use]
     pub fn as_unix_path(&self) -> Option<&Path> {
         match &self.0 {

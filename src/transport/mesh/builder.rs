@@ -35,9 +35,9 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(1);
 /// The longest timeout. Adding a few of them to an instant cannot overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The settings of a new [`Mesh`]. Create them with [`Mesh::builder`].
+/// A builder for a [`Mesh`], created by [`Mesh::builder`].
 ///
-/// Every setting has a default. Nothing is checked or opened before [`build`](Self::build).
+/// Every setting has a default. Nothing is validated or opened until [`build`](Self::build) is called.
 #[must_use = "settings do nothing until a mesh is built from them"]
 pub struct MeshBuilder<I = NodeId, M = Message<I>> {
     pub(super) settings: MeshSettings<I>,
@@ -112,14 +112,14 @@ impl<I> MeshBuilder<I> {
 }
 
 impl<I, M> MeshBuilder<I, M> {
-    /// Sets the type of the messages that the mesh carries. Default: a node's own [`Message`]s.
+    /// Sets the type of the messages that the mesh carries. Defaults to a node's own [`Message`]s.
     ///
-    /// `P` is the message type of a log or of many groups, or a type of your own. It decides how messages
-    /// [wait](crate::transport::Payload) for a slow peer, and how they are [written](Wire). Peers that send another
-    /// type are refused and counted in [`foreign_payload`](crate::transport::MeshStats::foreign_payload).
+    /// `P` is the message type of a log or of `Groups`, or a custom type. It determines how messages are
+    /// [queued](crate::transport::Payload) for a slow peer and how they are [encoded](Wire). Peers that send a
+    /// different type are rejected and counted in [`foreign_payload`](crate::transport::MeshStats::foreign_payload).
     ///
-    /// Messages of any type can get lost, for example with a connection that breaks. So repeat every message that
-    /// matters until it is answered.
+    /// Messages of any type can be lost, for example when a connection breaks, so retransmit every message that matters
+    /// until it is acknowledged.
     ///
     /// ```
     /// use futures::{SinkExt, StreamExt};
@@ -148,28 +148,26 @@ impl<I, M> MeshBuilder<I, M> {
         }
     }
 
-    /// Sets the address to listen on. Default: none, and the mesh reaches only the peers that it dials.
+    /// Sets the address to listen on. By default the mesh does not listen, and reaches only the peers that it dials.
     ///
-    /// [`PeerAddr`] lists the forms of an address. [`build`](Self::build) binds the listener. If the address contains a
-    /// host name, `build` blocks while it looks up the name. With port 0 the system chooses a free port, which
-    /// [`Mesh::local_addr`] returns.
+    /// [`PeerAddr`] lists the supported formats. [`build`](Self::build) binds the listener, and blocks while it
+    /// resolves a host name. With port 0, the operating system chooses a free port, which [`Mesh::local_addr`] returns.
     ///
-    /// `build` creates the file of a Unix socket, and the mesh removes it when it is closed or dropped:
-    /// - A file that a dead process has left behind is replaced.
-    /// - Any other file, and a socket on which a process answers, is left alone and is an error.
-    /// - The permissions of the file and its folder decide who can connect.
-    /// - Two processes that start on the same path at the same moment can both succeed. Then only one of them can be
-    ///   reached.
+    /// For a Unix socket, `build` creates the file, and the mesh removes it when it is closed or dropped:
+    /// - A stale socket file that a dead process left behind is replaced.
+    /// - Any other file, or a socket on which a process is listening, is left alone and causes an error.
+    /// - The permissions of the file and its directory determine who can connect.
+    /// - Two processes that start on the same path at the same moment can both succeed, and then only one is reachable.
     pub fn listen(mut self, addr: impl Into<PeerAddr>) -> Self {
         self.settings.listen = Some(Listen::At(addr.into()));
         self
     }
 
-    /// Listens on a TCP socket that is bound already, instead of at an [address](Self::listen). Of the two settings, the
-    /// last one counts.
+    /// Listens on a TCP socket that is already bound, instead of on an [address](Self::listen). Whichever of the two
+    /// methods is called last takes effect.
     ///
-    /// Use it if a service manager hands the socket over, or if the port must be known before there is a mesh. The socket
-    /// can be in blocking mode: [`build`](Self::build) changes that. Clones of the builder share the socket.
+    /// Use this method if a service manager passes in the socket, or if the port must be known before the mesh exists.
+    /// [`build`](Self::build) switches the socket to non-blocking mode. Clones of the builder share the socket.
     ///
     /// ```
     /// use std::net::TcpListener;
@@ -188,11 +186,11 @@ impl<I, M> MeshBuilder<I, M> {
         self
     }
 
-    /// Encrypts all connections, and checks the certificates of both sides: see [`MeshTls`]. Default: no encryption and
-    /// no authentication.
+    /// Enables mutual TLS, which encrypts all connections and verifies the certificates of both sides. By default there
+    /// is no encryption or authentication. See [`MeshTls`].
     ///
-    /// Set it on all nodes or on none: a node with TLS and a node without it cannot connect. The id in a certificate is
-    /// what the id's `Display` writes. For another form use [`tls_named`](Self::tls_named).
+    /// Enable it on all nodes or on none, because a node with TLS cannot connect to one without it. An id appears in a
+    /// certificate in its `Display` form. For a different form, use [`tls_named`](Self::tls_named).
     #[cfg(feature = "tls")]
     pub fn tls(self, tls: MeshTls) -> Self
     where
@@ -201,8 +199,8 @@ impl<I, M> MeshBuilder<I, M> {
         self.tls_named(tls, I::to_string)
     }
 
-    /// Encrypts all connections and checks the certificates of both sides, with your own names for ids: see
-    /// [`MeshTls`]. `name` returns the name of an id in certificates. Different ids must have different names.
+    /// Enables mutual TLS with a custom mapping from ids to certificate names. `name` returns the name under which an
+    /// id appears in certificates, and must return different names for different ids. See [`MeshTls`].
     #[cfg(feature = "tls")]
     pub fn tls_named(
         mut self,
@@ -213,63 +211,65 @@ impl<I, M> MeshBuilder<I, M> {
         self
     }
 
-    /// Adds a peer and the address at which it listens, in any form of [`PeerAddr`].
+    /// Adds a peer and the address on which it listens, in any format that [`PeerAddr`] accepts.
     ///
-    /// The last address for an id counts. The node's own id is ignored, so all nodes can have the same list. A running
-    /// mesh gets new peers by [`Mesh::insert_peer`] and [`Mesh::set_peers`].
+    /// The last address given for an id is used. The node's own id is ignored, so all nodes can use the same list. To
+    /// add peers to a running mesh, call [`Mesh::insert_peer`] or [`Mesh::set_peers`].
     ///
-    /// Two ids with the same address are an error of [`build`](Self::build), even if one of them is the node's own id.
-    /// With [`build_over`](Self::build_over) they are allowed, because an address can be that of a broker.
+    /// [`build`](Self::build) fails if two ids have the same address, even if one of them is the node's own id.
+    /// [`build_over`](Self::build_over) allows that, because the address can be that of a broker.
     pub fn peer(mut self, id: I, addr: impl Into<PeerAddr>) -> Self {
         self.settings.peers.push((id, addr.into()));
         self
     }
 
-    /// Adds several peers, each like [`peer`](Self::peer).
+    /// Adds several peers, as [`peer`](Self::peer) does for one.
     pub fn peers<A: Into<PeerAddr>>(mut self, peers: impl IntoIterator<Item = (I, A)>) -> Self {
         let peers = peers.into_iter().map(|(id, addr)| (id, addr.into()));
         self.settings.peers.extend(peers);
         self
     }
 
-    /// Sets the address at which clients reach this node's service, such as `http://10.0.0.1:8080`. Default: none. The peers
-    /// learn the address, so each of them can redirect clients to the [leader's service](Mesh::service_of).
+    /// Sets the address at which clients reach this node's service, such as `http://10.0.0.1:8080`. Not set by default.
+    /// The address is shared with the peers, so that each of them can redirect clients to the
+    /// [leader's service](Mesh::service_of).
     pub fn service(mut self, address: impl Into<String>) -> Self {
         self.settings.hello.service = address.into();
         self
     }
 
-    /// Sets how many accepted connections may be in their handshake at the same time. Default 128, at least 1.
+    /// Sets how many accepted connections may be in their handshake at the same time. Defaults to 128; must be at least
+    /// 1.
     ///
-    /// A connection beyond this limit replaces the oldest silent one, which counts as
-    /// [`too_many`](crate::transport::MeshStats::too_many). So strangers that connect and stay silent cannot lock out a
-    /// peer, which speaks at once.
+    /// A connection beyond this limit evicts the oldest one that has sent nothing, which is counted in
+    /// [`too_many`](crate::transport::MeshStats::too_many). Clients that connect and stay silent therefore cannot lock
+    /// out a peer, which sends its hello immediately.
     ///
-    /// With TLS, a peer speaks and then waits for an answer. Strangers can begin in the same way, and then replace the
-    /// peer's connection within that round trip. So choose a number above the connections that arrive in that time. 128
-    /// are enough for 400 strangers per second and a round trip of 300 ms.
+    /// With TLS, a peer sends its first message and then waits for a response. Unauthenticated clients can do the same,
+    /// and so evict the peer's connection during that round trip. Choose a limit above the number of connections that
+    /// can arrive in one round trip: 128 is enough for 400 connections per second and a round trip of 300 ms.
     ///
-    /// Each connection takes a socket and about 16 KiB, with TLS up to 100 KiB.
+    /// Each pending connection uses a socket and about 16 KiB of memory, or up to 100 KiB with TLS.
     pub fn max_pending(mut self, count: usize) -> Self {
         self.settings.max_pending = count;
         self
     }
 
-    /// Sets how many strangers may be connected at the same time. Default 8.
+    /// Sets how many unlisted nodes ("strangers") may be connected at the same time. Defaults to 8.
     ///
-    /// A stranger is a node that is not in this mesh's list of peers, such as a node that joins the cluster. The new node knows
-    /// the addresses of the others, but they do not know the new node yet. With 0, call [`Mesh::insert_peer`] on the other nodes
-    /// before the new node starts.
+    /// An unlisted node is one that is not among this mesh's peers, such as a node that is joining the cluster: it
+    /// knows the addresses of the existing nodes, but they do not know it yet. With a limit of 0, call
+    /// [`Mesh::insert_peer`] on the existing nodes before the new node starts.
     ///
-    /// The node drops the messages of a stranger that is not a member of its cluster. Without a secret or certificates, anybody
-    /// can claim an id and take these places.
+    /// The node drops messages from an unlisted node that is not a member of its cluster. Without a secret or
+    /// certificates, anyone can claim an id and occupy these slots.
     pub fn accept_strangers(mut self, count: usize) -> Self {
         self.settings.max_strangers = count;
         self
     }
 
-    /// Sets the maximum length of a message in bytes, for both directions. Default [`DEFAULT_MAX_FRAME_LEN`], 64 KiB.
-    /// Values above 1 GiB count as 1 GiB.
+    /// Sets the maximum length of a message in bytes, for both directions. Defaults to [`DEFAULT_MAX_FRAME_LEN`], which
+    /// is 64 KiB. Values above 1 GiB are clamped to 1 GiB.
     ///
     /// Set the same limit on all nodes. A longer message is not sent
     /// ([`MeshError::NotSent`](crate::transport::MeshError::NotSent)), and a peer that sends one is disconnected. A
@@ -286,13 +286,13 @@ impl<I, M> MeshBuilder<I, M> {
         self
     }
 
-    /// Sets how long a new connection may take until both nodes have exchanged their hellos. This includes the lookup
-    /// of a name and, with TLS, its handshake: up to four round trips. Default 2 s, from 1 ms to 1 day. A mesh from a `ReplicaConfig`
-    /// allows 10 s, unless you set this.
+    /// Sets how long a new connection may take until both nodes have exchanged their hellos. This includes name
+    /// resolution and the TLS handshake, which is up to four round trips in total. Defaults to 2 s, or to 10 s for a
+    /// mesh from a `ReplicaConfig`; must be between 1 ms and 1 day.
     ///
-    /// Two other things depend on it:
-    /// - Two nodes that dial each other within this time keep the connection that the node with the smaller id has
-    ///   dialled. Later, the newer one takes over when its peer speaks.
+    /// The timeout has two other effects:
+    /// - Two nodes that dial each other within this time keep the connection that the node with the smaller id dialed.
+    ///   After this time, the newer connection takes over as soon as the peer sends on it.
     /// - Closing the mesh takes at most this long.
     pub fn handshake_timeout(mut self, timeout: Duration) -> Self {
         (self.settings.handshake_timeout, self.settings.is_far) = (timeout, false);
@@ -306,68 +306,70 @@ impl<I, M> MeshBuilder<I, M> {
         self
     }
 
-    /// Sets how long a peer may be silent before its connection is dropped and dialled again. Default 5 s, from 1 ms to
-    /// 1 day.
+    /// Sets how long a peer may be silent before its connection is dropped and redialed. Defaults to 5 s; must be
+    /// between 1 ms and 1 day.
     ///
-    /// An idle connection carries an empty frame (4 bytes) three times in this time, so peers without messages for each
-    /// other stay connected. Set the same timeout on all nodes: a peer whose timeout is more than three times as long
-    /// sends too seldom. Time in which nobody polls the mesh does not count.
+    /// An idle connection carries a 4-byte keep-alive three times per timeout, so that peers without messages for each
+    /// other stay connected. Use the same timeout on all nodes, because a peer whose timeout is more than three times
+    /// as long sends keep-alives too rarely. Time during which the mesh is not polled does not count.
     ///
-    /// This is not the election timeout: failover does not wait for the idle timeout. The idle timeout finds dead
-    /// connections for which the network reports no error. TCP's own keep-alive stays off.
+    /// Failover does not wait for this timeout. It only detects dead connections for which the network reports no
+    /// error. TCP keepalive is not enabled.
     ///
-    /// A heartbeat or a request for a vote must be answered within 1/25 of this time, 200 ms by default. Otherwise the mesh dials a
-    /// second connection while it still waits on the first one. At most one per idle timeout takes over in this way. After a
-    /// late answer, the peer has twice as long as that answer took.
+    /// A heartbeat or a vote request must be answered within 1/25 of this timeout, which is 200 ms by default.
+    /// Otherwise the mesh dials a second connection while it keeps waiting on the first. At most one connection per
+    /// idle timeout is replaced in this way. After a late answer, the peer is allowed twice as long as that answer
+    /// took.
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.settings.idle_timeout = timeout;
         self
     }
 
-    /// Lets followers replace a leader within milliseconds if its process has ended, before its lease is over. Default: off, and
-    /// they wait for the end of the lease.
+    /// Lets followers replace a leader within milliseconds after its process exits. By default this is off, and they
+    /// wait for the lease to expire.
     ///
-    /// With this setting, you promise that only the peer's own system closes a connection. There must be no proxy, load balancer,
-    /// sidecar, tunnel or NAT between two nodes. Use the setting on all nodes, because it works only between two nodes that both have
-    /// it.
+    /// With this setting, you guarantee that only the peer's own operating system closes a connection: there must be no
+    /// proxy, load balancer, sidecar, tunnel or NAT between the nodes. Enable it on all nodes, because it takes effect
+    /// only between two nodes that both have it.
     ///
-    /// Nodes with this setting announce each connection that they close. If a connection is closed without announcement, the
-    /// peer's process has ended. A reset, a broken frame, silence or a replaced connection does not count as such an end.
+    /// Nodes with this setting announce every connection that they close, so a clean close without an announcement
+    /// proves that the peer's process has exited. A reset, a truncated frame, silence or a replaced connection is not
+    /// taken as proof.
     ///
-    /// - **Behind a proxy** that closes the connections of a living leader, two nodes can hold a lease at the same time. This
-    ///   lasts for up to one `lease_duration`. Terms stay unique, so a resource that checks [fencing tokens](crate::Token) stays
-    ///   safe.
-    /// - **Behind a NAT**, the same can happen. Some NATs end a connection that they give up as if the peer's process had ended. A
-    ///   NAT that drops the packets or resets the connection does no harm.
-    /// - **Child processes** are not covered. A child process can continue to work after the node's process has ended.
-    /// - **A full socket** has no room for the announcement. Then a TCP connection is reset, and a Unix socket stays open until
-    ///   the process ends.
+    /// - **Behind a proxy** that closes the connections of a running leader, two nodes can hold a lease at the same
+    ///   time, for up to one `lease_duration`. Terms stay unique, so a resource that checks
+    ///   [fencing tokens](crate::Token) stays safe.
+    /// - **Behind a NAT**, the same can happen, because some NATs close an expired connection as if the peer's process
+    ///   had exited. A NAT that drops the packets or resets the connection is harmless.
+    /// - **Child processes** are not covered: they can keep working after the node's process has exited.
+    /// - **If a socket is full**, the announcement cannot be sent. A TCP connection is then reset, and a Unix socket
+    ///   stays open until the process exits.
     pub fn no_proxies(mut self) -> Self {
         self.settings.hello.announces_closing = true;
         self
     }
 
-    /// Sets the first and the longest pause between two dials of a peer. Default 20 ms and 1 s, both from 1 ms to 1
-    /// day.
+    /// Sets the minimum and maximum delay between attempts to dial a peer. Defaults to 20 ms and 1 s; both must be
+    /// between 1 ms and 1 day.
     ///
-    /// The first dial is immediate. Then the pause doubles from `min` to `max`, and each pause is shortened at random
-    /// by up to a half. The pause starts at `min` again after a connection that has lasted for at least `max`. The same
-    /// pauses apply when the mesh retries a failed listener.
+    /// The first attempt is immediate. The delay then doubles from `min` to `max`, and jitter shortens each delay by up
+    /// to half. The delay is reset to `min` after a connection has lasted for at least `max`. The same delays apply
+    /// when the mesh retries a failed listener.
     pub fn backoff(mut self, min: Duration, max: Duration) -> Self {
         self.settings.min_backoff = min;
         self.settings.max_backoff = max;
         self
     }
 
-    /// Sets whether the stream returns errors that the mesh repairs by itself
-    /// ([`MeshError::is_transient`](crate::transport::MeshError::is_transient)): lost connections and a listener that
-    /// fails. Default: no. They are always counted and traced.
+    /// Sets whether the stream yields errors from which the mesh recovers by itself
+    /// ([`MeshError::is_transient`](crate::transport::MeshError::is_transient)), which are lost connections and
+    /// listener failures. Defaults to `false`. These errors are always counted and logged.
     pub fn report_transient(mut self, report: bool) -> Self {
         self.settings.report_transient = report;
         self
     }
 
-    /// Sets the seed of the random part of pauses, for tests. Default: a random seed for each mesh.
+    /// Seeds the backoff jitter, for tests. By default, each mesh has a random seed.
     pub fn seed(mut self, seed: u64) -> Self {
         self.settings.seed = Some(seed);
         self
@@ -375,12 +377,13 @@ impl<I, M> MeshBuilder<I, M> {
 }
 
 impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshBuilder<I, M> {
-    /// Checks the settings, binds the listener and returns the mesh. Needs no runtime.
+    /// Validates the settings, binds the listener and returns the mesh. This method does not need a runtime.
     ///
-    /// From now on the system accepts connections and queues them. Everything else happens while the mesh is polled.
+    /// From this point on, the operating system accepts and queues connections. Everything else happens while the mesh
+    /// is polled.
     ///
     /// # Errors
-    /// [`MeshBuildError`] names the setting, or the address that cannot be listened on.
+    /// Returns a [`MeshBuildError`] that names the invalid setting or the address that cannot be bound.
     pub fn build(mut self) -> Result<Mesh<I, M>, MeshBuildError> {
         self.settings.check::<M>()?;
         self.settings.check_addresses()?;
@@ -395,14 +398,14 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshBuilder<I, M> {
                     .map_err(|error| MeshBuildError::Setting {
                         name: "listener",
                         value: format!("{listener:?} ({error})"),
-                        rule: "a TCP socket that listens",
+                        rule: "a listening TCP socket",
                     })?,
             };
         Ok(self.build_with(sockets))
     }
 
-    /// Builds a mesh over connections of your own instead of TCP and Unix sockets: QUIC, vsock, or a simulated network.
-    /// Everything else is the same, TLS included.
+    /// Builds a mesh over custom connections, such as QUIC, vsock or a simulated network, instead of TCP and Unix
+    /// sockets. Everything else works the same way, including TLS.
     ///
     /// - `incoming` is the stream of connections that others dial. Each item is a future that opens one of them. Put
     ///   slow steps, such as a QUIC handshake, into that future: it does not delay the next connection, and
@@ -435,13 +438,14 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshBuilder<I, M> {
     /// # Ok(()) }
     /// ```
     ///
-    /// An error in `incoming` concerns one connection if its kind is `ConnectionAborted`, `ConnectionReset`,
-    /// `ConnectionRefused` or `Interrupted`. The mesh then asks for the next connection at once. It reports any other
-    /// error as [`MeshError::Listen`](crate::transport::MeshError::Listen), and asks again after a pause. When
-    /// `incoming` ends, the mesh continues without incoming connections.
+    /// An error from `incoming` is attributed to a single connection if its kind is `ConnectionAborted`,
+    /// `ConnectionReset`, `ConnectionRefused` or `Interrupted`, and the mesh polls for the next connection immediately.
+    /// Any other error is reported as [`MeshError::Listen`](crate::transport::MeshError::Listen), and the mesh retries
+    /// after a delay. When `incoming` ends, the mesh continues without incoming connections.
     ///
     /// # Errors
-    /// [`MeshBuildError`] names the setting. [`listen`](Self::listen) and [`listener`](Self::listener) must not be set.
+    /// Returns a [`MeshBuildError`] that names the invalid setting. [`listen`](Self::listen) and
+    /// [`listener`](Self::listener) must not be set.
     pub fn build_over<A, D, T>(
         self,
         incoming: impl Stream<Item = io::Result<A>> + Send + 'static,
@@ -470,7 +474,8 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshBuilder<I, M> {
         let mut settings = self.settings;
         if settings.secrets().is_some_and(Secrets::allows_plain) {
             tracing::warn!(
-                "this node still accepts plain text from anybody: remove `none` from its secret when all nodes have the secret"
+                "this node still accepts plain text from anyone: remove `none` from its secret once all nodes have \
+                 the secret"
             );
         }
         settings.hello = settings.hello.carrying::<M>();

@@ -426,7 +426,9 @@ impl<M> Drop for Connection<M> {
         let nowhere: Box<dyn Io> = Box::new(tokio::io::empty());
         let mut io = mem::replace(self.socket.get_mut(), nowhere);
         if !write_at_once(&mut io, bytes) && !reset_on_drop(&*io) {
-            tracing::debug!("a full connection stays open until this process ends");
+            tracing::debug!(
+                "cannot announce the close on a full socket, so it stays open until this process exits"
+            );
             mem::forget(io);
         }
     }

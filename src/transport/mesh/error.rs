@@ -17,58 +17,58 @@ use crate::id::NodeId;
 
 /// A problem that a [`Mesh`](crate::transport::Mesh) reports. The mesh continues after each of them.
 ///
-/// Only [`NotSent`](Self::NotSent) needs a correction in the program. The mesh repairs the others by itself, and
+/// Only [`NotSent`](Self::NotSent) requires a fix in the program. The mesh recovers from the others by itself, and
 /// reports them only with [`report_transient`](crate::transport::MeshBuilder::report_transient).
 #[non_exhaustive]
 pub enum MeshError<I = NodeId> {
-    /// A connection was lost: the peer has closed it, for example because it stops.
+    /// The peer closed the connection, for example because it is stopping.
     Closed {
         /// The peer.
         peer: I,
     },
-    /// A connection was lost: nothing arrived for the idle timeout. A peer that is alive sends something three times in
-    /// that time.
+    /// The connection was dropped because nothing arrived for the idle timeout. A live peer sends at least three frames
+    /// in that time.
     Silent {
         /// The peer.
         peer: I,
         /// The idle timeout.
         idle_timeout: Duration,
     },
-    /// A connection was lost: it failed, ended inside a frame, or brought a malformed frame.
+    /// The connection failed, ended in the middle of a frame, or delivered a malformed frame.
     Broken {
         /// The peer.
         peer: I,
         /// The reason.
         source: CodecError,
     },
-    /// A message could not be written and was dropped, most likely because it is above this node's frame limit. The
-    /// connection stays.
+    /// A message could not be encoded and was dropped, most likely because it exceeds this node's frame limit. The
+    /// connection stays open.
     NotSent {
         /// The peer that the message was for.
         peer: I,
         /// What is wrong with the message.
         source: CodecError,
     },
-    /// The listener cannot accept connections, most likely because the process has no file descriptors left. The mesh
-    /// tries again after a pause. It reports this once, until it has accepted a connection again. Open connections are
-    /// not affected.
+    /// The listener cannot accept connections, most likely because the process has run out of file descriptors. The
+    /// mesh retries after a delay, and reports this error only once until it accepts a connection again. Established
+    /// connections are unaffected.
     Listen {
         /// The address of the listener, if it is known.
         address: Option<PeerAddr>,
-        /// Why it cannot accept.
+        /// The error from the listener.
         source: io::Error,
     },
 }
 
 impl<I> MeshError<I> {
-    /// Whether the mesh repairs this by itself: it dials the peer again, or retries its listener. False only for
-    /// [`NotSent`](Self::NotSent).
+    /// Returns `true` if the mesh recovers from this error by itself, by redialing the peer or retrying its listener.
+    /// Returns `false` only for [`NotSent`](Self::NotSent).
     #[must_use]
     pub fn is_transient(&self) -> bool {
         !matches!(self, Self::NotSent { .. })
     }
 
-    /// The peer whose connection was lost. `None` if no connection was lost.
+    /// Returns the peer whose connection was lost, or `None` if this error is not a lost connection.
     #[must_use]
     pub fn lost(&self) -> Option<&I> {
         match self {
@@ -121,8 +121,8 @@ pub enum MeshBuildError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The [`Hello`](crate::codec::Hello) of this node cannot be sent. The cluster's name, the id and the address of
-    /// the service take more than 1 KiB, or the id does not serialize.
+    /// This node's [`Hello`](crate::codec::Hello) cannot be sent, because the cluster name, the id and the service
+    /// address together exceed 1 KiB, or because the id does not serialize.
     Hello {
         /// The reason.
         source: CodecError,
@@ -133,7 +133,7 @@ pub enum MeshBuildError {
         name: &'static str,
         /// The value that was given.
         value: String,
-        /// What it must be.
+        /// The requirement that the value violates.
         rule: &'static str,
     },
     /// Two nodes in the list of peers have the same address, so one of them could not be reached.
@@ -165,7 +165,7 @@ pub enum MeshBuildError {
         /// The reason.
         problem: &'static str,
     },
-    /// The certificate of the CA cannot be used to check others.
+    /// The CA certificate cannot be used to verify other certificates.
     #[cfg(feature = "tls")]
     Ca {
         /// The certificate of the CA.
@@ -173,7 +173,7 @@ pub enum MeshBuildError {
         /// The reason.
         source: rustls::Error,
     },
-    /// Peers would refuse the node's own certificate.
+    /// Peers would reject this node's certificate.
     #[cfg(feature = "tls")]
     Certificate {
         /// The node's certificate.
@@ -183,7 +183,7 @@ pub enum MeshBuildError {
         /// The reason.
         source: rustls::Error,
     },
-    /// The key does not belong to the certificate, or is of an unsupported kind.
+    /// The key does not match the certificate, or is of an unsupported type.
     #[cfg(feature = "tls")]
     Key {
         /// The key.
@@ -219,8 +219,8 @@ impl fmt::Display for MeshBuildError {
                 source: CodecError::FrameTooLong { len, max },
             } => write!(
                 f,
-                "the hello of this node has {len} bytes, and at most {max} are allowed: shorten the cluster's name, the node's id or \
-                 the address of the service"
+                "the hello of this node has {len} bytes, and at most {max} are allowed: shorten the cluster name, the \
+                 node id or the service address"
             ),
             Self::Hello { source } => write!(f, "the hello of this node: {source}"),
             Self::Setting { name, value, rule } => {
@@ -246,14 +246,14 @@ impl fmt::Display for MeshBuildError {
             } => {
                 write!(f, "{part} must contain {expected} in PEM: {problem}")?;
                 match &**found {
-                    [] => f.write_str(" (found no line of -----BEGIN ...-----)"),
+                    [] => f.write_str(" (found no -----BEGIN ...----- line)"),
                     found => write!(f, " (found {})", found.join(", ")),
                 }
             }
             #[cfg(feature = "tls")]
             Self::Ca { part, source } => write!(
                 f,
-                "{part} cannot be used as a CA: {source} (give the certificate that has signed those of the nodes)"
+                "{part} cannot be used as a CA: {source} (use the certificate that signed the nodes' certificates)"
             ),
             #[cfg(feature = "tls")]
             Self::Certificate { part, ca, source } => {
@@ -267,7 +267,7 @@ impl fmt::Display for MeshBuildError {
                 source,
             } => write!(
                 f,
-                "{part} does not belong to {certificate}: {source} (give the key that was created with it)"
+                "{part} does not match {certificate}: {source} (use the key that was created with the certificate)"
             ),
             #[cfg(feature = "tls")]
             Self::ForeignId { part, names, id } => write!(

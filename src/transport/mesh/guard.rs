@@ -89,7 +89,7 @@ impl<I> Guard<I> {
         let found = found.map(|bits| base62(bits, KEYED_SUFFIX_LEN));
         let has_key = self.fingerprint_of(peer) == found.as_deref();
         has_key.then_some(()).ok_or(HandshakeError::Unproven {
-            problem: "it is another process than its id says",
+            problem: "the peer is a different process than its id says",
             needs_owner: false,
         })
     }
@@ -166,7 +166,8 @@ impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
 
 /// The peer has no secret in common with this replica, and one of the two may not have read any yet.
 const NO_COMMON_SECRET: HandshakeError = HandshakeError::Unproven {
-    problem: "it has not read the same register as this replica yet, which is normal for a moment after a start or an update",
+    problem: "the peer has not read the same register as this replica yet, which is normal for a moment after a start or \
+         an update",
     needs_owner: false,
 };
 
@@ -177,7 +178,8 @@ fn check_macs(shown: &[u64], valid: &[u64]) -> Result<(), HandshakeError> {
         Err(NO_COMMON_SECRET)
     } else {
         Err(HandshakeError::Unproven {
-            problem: "it has not read the same register as this replica: if it belongs to this service, give both the same register",
+            problem: "the peer has not read the same register as this replica: if it belongs to this service, give both \
+                 the same register",
             needs_owner: true,
         })
     }

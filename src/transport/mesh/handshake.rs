@@ -111,12 +111,13 @@ impl fmt::Display for HandshakeError {
         match self.peer_has_tls() {
             Some(true) => {
                 return f.write_str(
-                    "it uses TLS, and this node does not: give all nodes the same secret, or certificates, or neither",
+                    "the peer uses TLS, but this node does not: give all nodes the same secret, or certificates, or \
+                     neither",
                 );
             }
             Some(false) => {
                 return f.write_str(
-                    "it does not use TLS, and this node does: set up TLS on all nodes, or on none",
+                    "the peer does not use TLS, but this node does: set up TLS on all nodes, or on none",
                 );
             }
             None => {}
@@ -128,8 +129,8 @@ impl fmt::Display for HandshakeError {
             #[cfg(any(feature = "file", feature = "__rustls"))]
             Self::Unproven { problem, .. } => f.write_str(problem),
             #[cfg(feature = "__rustls")]
-            Self::RetryPlain => f.write_str("it has no secret"),
-            Self::TimedOut => f.write_str("the handshake took too long"),
+            Self::RetryPlain => f.write_str("the peer has no secret"),
+            Self::TimedOut => f.write_str("the handshake timed out"),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::id::Id;
 /// A problem has ended if it was not seen for this long.
 const QUIET: Duration = Duration::from_secs(60);
 
-/// How many different problems of unknown nodes are traced at the same time. A stranger could invent any number.
+/// How many different problems of unknown nodes are traced at the same time. An unauthenticated client could invent any number.
 const MOST_OF_STRANGERS: usize = 16;
 
 #[derive(Debug)]

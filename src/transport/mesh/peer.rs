@@ -155,11 +155,14 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
                 let is_closed = matches!(error, MeshError::Closed { .. });
                 self.lose_connection(mesh, is_closed);
                 // A peer that closes each connection at once would fill the log.
-                if self.brief < 2 {
+                if self.brief < 2 && is_closed {
+                    // Healthy peers close connections too, for example the spare one after both have dialled.
+                    tracing::debug!(%error, "a peer closed its connection");
+                } else if self.brief < 2 {
                     tracing::info!(%error, "lost a connection");
                 } else if self.brief.is_power_of_two() {
                     let times = self.brief;
-                    tracing::info!(times, %error, "lost each connection right after the handshake: see the log of this peer");
+                    tracing::info!(times, %error, "every connection closes right after the handshake: see the log of this peer");
                 }
             }
         }
@@ -234,7 +237,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
     /// Two connections with this peer's id speak at the same time.
     fn warn_of_rivals(&mut self, mesh: &mut MeshContext<'_, I>) {
         let has_rival = self.contest.add(mesh.now, mesh.settings);
-        // A stranger could invent any number of ids.
+        // An unlisted node could invent any number of ids.
         if has_rival && self.addr.is_some() {
             let problem =
                 "two nodes have this id: stop one of them, or give their clusters different names";
@@ -301,7 +304,9 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
                 return Poll::Ready(());
             }
             Ok((found, _)) => {
-                let problem = format!("{found:?} answers at {addr}, the address of this peer");
+                let problem = format!(
+                    "{found:?} answers at {addr}, which is configured as the address of this peer"
+                );
                 mesh.notices.warn(Some(&self.id), problem, mesh.now);
                 mesh.stats.wrong_id += 1;
             }
@@ -364,8 +369,8 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
         {
             // Not traced as a problem of the peer, because that would end at the next connection.
             let problem = format!(
-                "{:?} accepts frames of up to {theirs} bytes, and this node of up to {ours}: set the same max_frame_len on \
-                 every node",
+                "{:?} accepts frames of up to {theirs} bytes, but this node accepts up to {ours}: set the same \
+                 max_frame_len on every node",
                 self.id
             );
             mesh.notices.warn(None, problem, mesh.now);

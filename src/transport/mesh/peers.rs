@@ -130,7 +130,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
             if mesh.stats.strangers.is_power_of_two() {
                 tracing::warn!(
                     peer = ?id, times = mesh.stats.strangers,
-                    "refused a node: {strangers} that this one has not dialled are connected, which is the limit"
+                    "refused a node: {strangers} unlisted nodes are already connected, which is the limit"
                 );
             }
             return;

@@ -28,7 +28,7 @@ pub(super) enum Secrets {}
 impl Secrets {
     fn new(_: &[&str], _: bool) -> Result<Self, BadSecret> {
         Err(BadSecret {
-            found: "set in a program without the feature `tls` of streamraft",
+            found: "set, but this program was built without streamraft's `tls` feature",
             rule: "removed, or the program must be built with that feature",
         })
     }
@@ -53,14 +53,15 @@ impl From<BadSecret> for MeshBuildError {
 }
 
 impl<I, M> MeshBuilder<I, M> {
-    /// Encrypts all connections, and admits only nodes that know this secret. Default: no encryption and no authentication. Needs the
-    /// feature `tls`, and cannot be combined with certificates.
+    /// Encrypts all connections, and admits only nodes that know this secret. By default there is no encryption or
+    /// authentication. Requires the `tls` feature, and cannot be combined with certificates.
     ///
-    /// A secret has at least 32 characters. Create one with `openssl rand -hex 32`. Every node that knows it can claim any id.
+    /// A secret must have at least 32 characters; generate one with `openssl rand -hex 32`. Any node that knows the
+    /// secret can claim any id.
     ///
-    /// The text can list up to four secrets, separated by commas or spaces. The entry `none` allows plain text, and so admits anybody.
-    /// Two nodes connect if their lists have a secret in common, or if one lists `none` and the other has no secret. So each change
-    /// takes two rolling updates:
+    /// The string can list up to four secrets, separated by commas or spaces. The entry `none` allows plain text, and
+    /// therefore admits anyone. Two nodes can connect if their lists have a secret in common, or if one lists `none`
+    /// and the other has no secret. Each change therefore takes two rolling updates:
     ///
     /// | goal | first update | second update |
     /// |---|---|---|
@@ -145,7 +146,7 @@ fn flaw(secret: &str) -> Option<&'static str> {
         .iter()
         .any(|it| secret.starts_with(it));
     if is_rooted && !secret.contains(char::is_uppercase) {
-        return Some("the path of a file, and not its text");
+        return Some("the path of a file instead of its content");
     }
     (secret.len() < MIN_LEN).then_some("too short")
 }

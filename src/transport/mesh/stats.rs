@@ -7,26 +7,27 @@ use crate::codec::CodecError;
 
 /// Counters of a [`Mesh`](crate::transport::Mesh). They start at 0 when the mesh is built.
 ///
-/// Every connection that was dialled or accepted ends in exactly one counter: `connected`, `unreachable`, or one of
-/// those that [`refused`](Self::refused) sums up. Running handshakes are not counted, nor are those that the mesh
-/// itself gave up, for example because the peer was removed or had connected first.
+/// Every dialed or accepted connection ends up in exactly one counter: `connected`, `unreachable`, or one of those that
+/// [`refused`](Self::refused) adds up. Handshakes in progress are not counted, nor are those that the mesh itself
+/// abandoned, for example because the peer was removed or had connected first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct MeshStats {
-    /// Dials that have begun.
+    /// Outgoing connection attempts.
     pub dialled: u64,
-    /// Dials that reached no node: refused, no route, unknown name, connection broken.
+    /// Attempts that reached no node, because the connection was refused or broke, there was no route, or the name did
+    /// not resolve.
     pub unreachable: u64,
     /// Connections that the listener has accepted.
     pub accepted: u64,
-    /// How often the listener could not accept, for example without file descriptors. The mesh tries again after a
-    /// pause.
+    /// How often the listener failed to accept, for example for lack of file descriptors. The mesh retries after a
+    /// delay.
     pub accept_failed: u64,
-    /// Connections, dialled or accepted, over which messages could be sent.
+    /// Connections, dialed or accepted, that became ready for messages.
     pub connected: u64,
     /// Connections in `connected` with a peer that had been connected before.
     pub reconnected: u64,
-    /// Connections that a newer one with the same peer has replaced. They are not `lost`.
+    /// Connections that were replaced by a newer one to the same peer. They are not counted as `lost`.
     pub replaced: u64,
     /// How often two connections with the id of one peer have carried messages at the same time. If this number grows, two nodes have
     /// the same id, or a peer replaces its connection on a slow link.
@@ -34,11 +35,11 @@ pub struct MeshStats {
     /// Connections that ended: closed by the peer, silent for the idle timeout, broken, or with a malformed frame.
     pub lost: u64,
 
-    /// Refused: no hello, or a malformed one. With TLS also: bytes that are not TLS.
+    /// Refused: a missing or malformed hello or, with TLS, bytes that are not TLS.
     pub garbage: u64,
     /// Refused: a node of another cluster.
     pub foreign_cluster: u64,
-    /// Refused: a node that sends another type of message, such as those of many groups.
+    /// Refused: a node that sends a different message type, such as multi-group messages.
     pub foreign_payload: u64,
     /// Refused: a node with another major wire version.
     pub version: u64,
@@ -58,10 +59,10 @@ pub struct MeshStats {
     /// Refused by the peer, with TLS: it ended the handshake with an alert, most likely because of this node's
     /// certificate. If the connection ends before the alert arrives, it counts as `unreachable`.
     pub refused_by_peer: u64,
-    /// Refused: a second connection with a peer whose first one works. Two nodes have dialled each other at the same time, or another
-    /// node has the peer's id.
+    /// Refused: a second connection to a peer whose first one works. Either two nodes dialed each other at the same
+    /// time, or another node has the peer's id.
     pub duplicates: u64,
-    /// Refused: replaced by newer connections before the handshake was over. See
+    /// Refused: evicted by newer connections before the handshake completed. See
     /// [`max_pending`](crate::transport::MeshBuilder::max_pending).
     pub too_many: u64,
     /// Refused: the handshake took longer than the handshake timeout.
@@ -72,12 +73,12 @@ pub struct MeshStats {
 
     /// Messages that were dropped because their receiver is not a peer, or because the mesh is closed.
     pub unroutable: u64,
-    /// Messages that could not be written, such as those above the frame limit.
+    /// Messages that could not be encoded, such as those above the frame limit.
     pub not_sent: u64,
 }
 
 impl MeshStats {
-    /// How many connections were refused, by either side and for any reason. Does not include `unreachable`.
+    /// Returns how many connections were refused, by either side and for any reason. Does not include `unreachable`.
     #[must_use]
     pub const fn refused(&self) -> u64 {
         self.garbage

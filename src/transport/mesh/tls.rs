@@ -36,8 +36,7 @@ use renewal::Renewal;
 /// A certificate with fewer days left is traced as a warning.
 const EXPIRES_SOON: u64 = 14;
 
-/// Encryption and authentication for a [`Mesh`](crate::transport::Mesh): a node's certificate and key, and the CA of
-/// its cluster.
+/// Mutual TLS for a [`Mesh`](crate::transport::Mesh): a node's certificate and key, and the CA of its cluster.
 ///
 /// All connections are encrypted. Each side proves that it belongs to the cluster, and that it is the node that it
 /// claims to be.
@@ -59,22 +58,21 @@ const EXPIRES_SOON: u64 = 14;
 ///
 /// # What is checked
 /// - **The certificate of each side**, at every handshake. The CA must have signed it, directly or through the
-///   intermediates in its file. It must be valid now, by the system's clock. If it names purposes, they must include
-///   both client and server, because every node is both.
-/// - **The id in the certificate.** One of the subject alternative names must be exactly the peer's id.
-///   [`alt_name`](Self::alt_name) returns the form of an id there. Wildcards, the common name and the address do not
-///   count. The dialling node checks the id that it has dialled, before it sends anything. Both nodes check the id in
-///   the hello.
-/// - **The node's own certificate.** [`from_pem_files`](Self::from_pem_files) checks that the key belongs to the
-///   certificate, that the CA has signed it, and that it is valid. When the mesh is built, the certificate must be for
-///   the node's id.
+///   intermediates in its file. It must be valid according to the system clock. If it restricts its extended key usage,
+///   it must allow both client and server authentication, because every node plays both roles.
+/// - **The id in the certificate.** One of the subject alternative names must be exactly the peer's id, in the form
+///   that [`alt_name`](Self::alt_name) returns. Wildcards, the common name and the peer's address are ignored. The
+///   dialing node verifies the id that it dialed before it sends anything, and both nodes verify the id in the hello.
+/// - **The node's own certificate.** [`from_pem_files`](Self::from_pem_files) checks that the key matches the
+///   certificate, and that the certificate is valid and signed by the CA. Building the mesh checks that the certificate
+///   is for the node's id.
 ///
-/// A certificate that expires within 14 days is traced once at `WARN`. The mesh checks its own certificate when it is
+/// A certificate that expires within 14 days is logged once at `WARN`. The mesh checks its own certificate when it is
 /// built, and the certificates of both sides at every handshake.
 ///
-/// Refused connections are counted in [`MeshStats`](crate::transport::MeshStats) and traced with the reason. The limits
-/// of every handshake apply: [`handshake_timeout`](crate::transport::MeshBuilder::handshake_timeout) and
-/// [`max_pending`](crate::transport::MeshBuilder::max_pending).
+/// Refused connections are counted in [`MeshStats`](crate::transport::MeshStats) and logged with the reason.
+/// [`handshake_timeout`](crate::transport::MeshBuilder::handshake_timeout) and
+/// [`max_pending`](crate::transport::MeshBuilder::max_pending) also apply to the TLS handshake.
 ///
 /// # What is not checked
 /// - **The cluster.** A certificate for `a` is valid for node `a` in every cluster with the same CA. Use a CA for this
@@ -83,9 +81,9 @@ const EXPIRES_SOON: u64 = 14;
 /// - **Open connections.** A connection stays open when its certificate expires.
 ///
 /// # Protocol
-/// TLS 1.3, by rustls with ring. No id is sent in clear text. [`from_configs`](Self::from_configs) can change both.
-/// 0-RTT is always off, because an attacker could replay it. Resumption is always off, so that every connection checks
-/// both certificates.
+/// The mesh uses TLS 1.3 through rustls with ring, and sends no id in plain text. [`from_configs`](Self::from_configs)
+/// can change both. 0-RTT is always disabled, because an attacker could replay early data. Session resumption is always
+/// disabled, so that every connection verifies both certificates.
 #[derive(Clone)]
 pub struct MeshTls {
     server: Arc<ServerConfig>,
@@ -110,11 +108,11 @@ impl MeshTls {
     /// - `certificate`: the node's certificate, followed by its intermediates if it has any.
     /// - `key`: the node's private key, as PKCS#8, SEC1 or PKCS#1, not encrypted.
     ///
-    /// The files are read now and never again. When they change, load them again and call
+    /// The files are read only once. When they change, load them again and call
     /// [`Mesh::set_tls`](crate::transport::Mesh::set_tls).
     ///
     /// # Errors
-    /// [`MeshBuildError`] names the file, what was found in it, and what to do.
+    /// Returns a [`MeshBuildError`] that names the file, what it contains, and the fix.
     pub fn from_pem_files(
         ca: impl AsRef<Path>,
         certificate: impl AsRef<Path>,
@@ -126,11 +124,11 @@ impl MeshTls {
         Self::from_parts(&ca, &certificate, &key)
     }
 
-    /// Loads the CA, the certificate and the key from bytes in PEM format, the content of the files that
-    /// [`from_pem_files`](Self::from_pem_files) takes.
+    /// Loads the CA, the certificate and the key from PEM data in memory, in the same format as
+    /// [`from_pem_files`](Self::from_pem_files).
     ///
     /// # Errors
-    /// [`MeshBuildError`] names the part, what was found in it, and what to do.
+    /// Returns a [`MeshBuildError`] that names the invalid part, what it contains, and the fix.
     pub fn from_pem(ca: &[u8], certificate: &[u8], key: &[u8]) -> Result<Self, MeshBuildError> {
         let ca = Pem::new("the CA", ca);
         let certificate = Pem::new("the certificate", certificate);
@@ -191,17 +189,16 @@ impl MeshTls {
         })
     }
 
-    /// Uses your own settings of rustls, for example with a key in hardware, revocation lists, or another provider of
-    /// cryptography.
+    /// Uses custom rustls configurations, for example for a hardware key, revocation lists, or another crypto provider.
     ///
-    /// The settings decide which certificates are trusted. These rules hold with any settings:
-    /// - A peer without a certificate is refused, and so is one whose certificate is for another id.
-    /// - 0-RTT and resumption are switched off.
-    /// - rustls gets the id of the dialled peer as the server name, or `0.0.0.0` if the id is neither a DNS name nor an IP
-    ///   address. Turn off `enable_sni` in the client's settings, or a DNS name is sent in clear text.
+    /// The configurations determine which certificates are trusted. These rules always apply:
+    /// - A peer is refused if it has no certificate, or if its certificate is for another id.
+    /// - 0-RTT and session resumption are disabled.
+    /// - The server name passed to rustls is the id of the dialed peer, or `0.0.0.0` if the id is neither a DNS name
+    ///   nor an IP address. Turn off `enable_sni` in the client configuration, or a DNS name is sent in plain text.
     ///
-    /// The mesh does not check that the certificate is for this node. If it is for another one, all peers refuse the
-    /// connections of this node.
+    /// The mesh does not check that the certificate is for this node. If it is for another node, all peers refuse this
+    /// node's connections.
     #[must_use]
     pub fn from_configs(mut server: ServerConfig, mut client: ClientConfig) -> Self {
         server.max_early_data_size = 0;
@@ -217,10 +214,10 @@ impl MeshTls {
         }
     }
 
-    /// The subject alternative name for an id, as OpenSSL writes it.
+    /// Returns the subject alternative name for an id, in OpenSSL's notation.
     ///
-    /// An id that is a DNS name is `DNS:id`. Every other id is a URI of the scheme `streamraft`, in which all bytes
-    /// except unreserved characters are written as `%XX`. The URI form is accepted for DNS names, too.
+    /// An id that is a DNS name becomes `DNS:id`. Any other id becomes a URI with the scheme `streamraft`, in which all
+    /// bytes except unreserved characters are percent-encoded. The URI form is also accepted for DNS names.
     ///
     /// ```
     /// use streamraft::transport::MeshTls;

@@ -43,7 +43,7 @@ fn check_abandoned(path: &Path) -> io::Result<()> {
     // does neither: a running listener has the wrong type for it, and a dead one refuses it.
     match UnixDatagram::unbound()?.connect(path) {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
-        _ => in_use("another process answers there"),
+        _ => in_use("another process is listening there"),
     }
 }
 
@@ -57,7 +57,7 @@ impl Drop for SocketFile {
         if inode(&self.path).is_ok_and(|inode| inode == self.inode)
             && let Err(error) = fs::remove_file(&self.path)
         {
-            tracing::warn!(path = %self.path.display(), %error, "cannot remove the file of a socket");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove the socket file");
         }
     }
 }

@@ -52,22 +52,26 @@ const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// # Ok(()) }
 /// ```
 ///
-/// - **Identity.** The node believes the id that comes with a connection. Anybody who can get a connection into the stream under a
-///   voter's id can vote in its name. The ids need not be known in advance.
-/// - **A new connection** with a peer carries all later messages to that peer. The previous connection is still read until it ends,
-///   so two nodes may dial each other at the same time. A third connection replaces the oldest one.
-/// - **Dead connections.** Each connection sends a [`Frame::KeepAlive`] three times per [`idle_timeout`](Self::idle_timeout). A
-///   connection is dropped if it fails, ends, or stays silent for that timeout.
-/// - **Lost peers.** When the last connection with a peer is dropped, the stream returns a [report](Wire::disconnected) for the node,
-///   and then one [`ConnectionError`] for you. Redial when you see the error, for example in `inspect_err`. The stream goes on.
-/// - **A slow peer** delays nobody, because sending never waits. Each peer has a bounded queue; see [`Payload`](crate::transport::Payload). Messages to a peer
-///   without a connection are dropped.
-/// - **Fairness.** The peers take turns.
-/// - **Wakes.** Sockets, new connections and the timer wake the task that polled the stream last. The stream also sends the
-///   keep-alives, and whatever a full socket did not take, so keep polling it. It needs a tokio runtime with time enabled.
-/// - **End.** The stream ends when the stream of connections has ended and no peer is left. Closing the sink ends the stream at once,
-///   drops the stream of connections, sends what waits, and closes the sockets, all within 2 s.
-/// - **Cancel safety.** `next()`, `send()` and `close()` can be dropped at any await point, and nothing is lost.
+/// - **Identity.** The node trusts the id that comes with a connection, and the ids need not be known in advance.
+///   Anyone who can get a connection into the stream under a voter's id can vote in that voter's name.
+/// - **A new connection** to a peer carries all later messages to that peer. The previous connection is still read
+///   until it ends, so two nodes may dial each other at the same time. A third connection replaces the oldest one.
+/// - **Dead connections.** Each connection sends a [`Frame::KeepAlive`] three times per
+///   [`idle_timeout`](Self::idle_timeout). A connection is dropped if it fails, ends, or stays silent for that timeout.
+/// - **Lost peers.** When the last connection to a peer is dropped, the stream yields a [report](Wire::disconnected)
+///   for the node, then one [`ConnectionError`] for you, and then continues. Redial when you see the error, for example
+///   in `inspect_err`.
+/// - **A slow peer** does not delay other peers, because sending never waits. Each peer has a bounded queue; see
+///   [`Payload`](crate::transport::Payload). Messages to a peer without a connection are dropped.
+/// - **Fairness.** Peers are served round-robin.
+/// - **Wakeups.** Sockets, new connections and the timer wake the task that last polled the stream. Keep polling the
+///   stream, because it also sends the keep-alives and whatever a full socket did not accept. It requires a tokio
+///   runtime with the time driver enabled.
+/// - **Closing.** The stream ends when the stream of connections has ended and no peer is left. Closing the sink ends
+///   the stream immediately, drops the stream of connections, sends the queued messages, and closes the sockets, all
+///   within 2 s.
+/// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point without
+///   losing an item.
 #[must_use = "streams and sinks do nothing unless polled"]
 pub struct Connections<C, I, S, M: Wire = Message<I>>
 where
@@ -100,8 +104,8 @@ impl<I: Id, S, M: Wire, E> Router<I, S, Frame<M>>
 where
     S: Sink<Frame<M>, Error = E> + Stream<Item = Result<Frame<M>, E>> + Unpin,
 {
-    /// Makes a transport of a stream of connections. Each item is the id of a peer, and a stream and sink of [`Frame`]s, such as a
-    /// `Framed` socket. [`Connections`] describes the result.
+    /// Creates a transport from a stream of connections. Each item is a peer's id together with a stream and sink of
+    /// [`Frame`]s, such as a `Framed` socket. See [`Connections`].
     pub fn from_connections<C>(connections: C) -> Connections<C, I, S, M>
     where
         C: Stream<Item = (I, S)>,
@@ -127,30 +131,30 @@ where
     C: Stream<Item = (I, S)>,
     S: Sink<Frame<M>, Error = E> + Stream<Item = Result<Frame<M>, E>> + Unpin,
 {
-    /// Sets how long a connection may be silent before it is dropped. Default 5 s, as for a `Mesh`. Values below 3 ms count as 3 ms,
-    /// and values above a day as a day.
+    /// Sets how long a connection may be silent before it is dropped. Defaults to 5 s, as for a `Mesh`. The value is
+    /// clamped between 3 ms and 1 day.
     ///
-    /// Set the same timeout on all nodes, and above the time that your longest frame takes to arrive. Silence is noticed up to a third
-    /// of the timeout late. Failover does not wait for this timeout.
+    /// Use the same timeout on all nodes, and make it longer than your longest frame takes to arrive. Silence is
+    /// detected up to a third of the timeout late. Failover does not wait for this timeout.
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.idle_timeout = timeout.clamp(MIN_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT);
         self
     }
 
-    /// Sets how many peers may be connected at the same time. Default 1,024. A connection with one more peer is dropped, and reported as
-    /// [`ConnectionError::TooManyPeers`].
+    /// Sets how many peers may be connected at the same time. Defaults to 1,024. A connection from any further peer is
+    /// dropped and reported as [`ConnectionError::TooManyPeers`].
     pub fn max_peers(mut self, count: usize) -> Self {
         self.max_peers = count;
         self
     }
 
-    /// The ids of the connected peers, in ascending order.
+    /// Returns the ids of the connected peers, in ascending order.
     pub fn connected(&self) -> impl ExactSizeIterator<Item = &I> {
         self.router.peers()
     }
 
-    /// Drops the connections with a peer, for example because it may no longer take part. Returns whether the peer was connected. The
-    /// stream reports nothing.
+    /// Drops the connections to a peer, for example because it is no longer allowed to take part. Returns `true` if the
+    /// peer was connected. The stream does not report the disconnect.
     pub fn disconnect(&mut self, peer: &I) -> bool {
         let was_connected = self.router.remove(peer).is_some();
         // That may have been the last peer, which ends the stream.
@@ -281,7 +285,7 @@ where
     C: Stream<Item = (I, S)>,
     S: Sink<Frame<M>, Error = E> + Stream<Item = Result<Frame<M>, E>> + Unpin,
 {
-    /// True when the stream returns only `None` from now on.
+    /// Returns `true` if the stream will only return `None` from now on.
     fn is_terminated(&self) -> bool {
         self.close_deadline.is_some()
             || (self.incoming.is_none() && self.router.is_empty() && self.lost.is_none())
@@ -305,7 +309,7 @@ where
         Pin::new(&mut self.router).start_send(MsgRouter::ToNode(to, message))
     }
 
-    /// Writes as much as the sockets take. Never pending: the rest is sent while the stream is polled.
+    /// Writes as much as the sockets accept. Never returns `Pending`; the rest is sent while the stream is polled.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         let this = self.get_mut();
         if this.close_deadline.is_none() {
@@ -315,7 +319,8 @@ where
         Poll::Ready(Ok(()))
     }
 
-    /// Sends what waits, and closes every connection. Ready when the peers have closed theirs, and after 2 s at the latest.
+    /// Sends the queued messages and closes every connection. Completes when the peers have closed their ends, or after
+    /// 2 s at the latest.
     fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         let this = self.get_mut();
         if this.close_deadline.is_none() {

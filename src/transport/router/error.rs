@@ -6,7 +6,8 @@ use std::{error, fmt};
 use crate::codec::CodecError;
 use crate::id::NodeId;
 
-/// A peer of [`Connections`](super::Connections) has no connection any more. Dial that [`peer`](Self::peer) again, or wait until it dials.
+/// The reason why [`Connections`](super::Connections) no longer has a connection to a peer. Redial that
+/// [`peer`](Self::peer), or wait for it to dial.
 ///
 /// `E` is the error of the connection's codec.
 #[non_exhaustive]
@@ -40,7 +41,7 @@ pub enum ConnectionError<I = NodeId, E = CodecError> {
 }
 
 impl<I, E> ConnectionError<I, E> {
-    /// The peer that has no connection.
+    /// Returns the peer that has no connection.
     pub const fn peer(&self) -> &I {
         match self {
             Self::Closed { peer }
@@ -71,7 +72,7 @@ impl<I: fmt::Debug, E: fmt::Display> fmt::Display for ConnectionError<I, E> {
     }
 }
 
-/// Writes the sentence of `Display`, like every error of this crate.
+/// Writes the same message as `Display`, like every error of this crate.
 impl<I: fmt::Debug, E: fmt::Display> fmt::Debug for ConnectionError<I, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -81,7 +81,7 @@ fn a_list_that_does_not_name_the_node_itself_is_refused() {
 fn more_than_1024_nodes_are_refused() {
     let error = Config::with_id(0, 0..1_025_u64).expect_err("it breaks a rule");
     assert_eq!(error, ConfigError::TooManyNodes { count: 1_025 });
-    explains(&error, ["nodes", "1025 nodes", "at most 1024"]);
+    explains(&error, ["nodes", "1025 nodes", "maximum of 1024"]);
 }
 
 /// In an older crate, an empty, spaced or long name caused a panic, as did a list without the node itself. Duplicates inflated the

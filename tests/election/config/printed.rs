@@ -48,7 +48,7 @@ fn printed_errors_state_their_cause_exactly_once() {
     };
     let errors: [(Box<dyn StdError>, &str); 14] = [
         (Box::new(ConfigError::NoNodes), "nodes: the list is empty"),
-        (Box::new(Error::Stopped), "the node was stopped"),
+        (Box::new(Error::Stopped), "the node has stopped"),
         (Box::new(full_vote_file()), "no space left"),
         (Box::new(CodecError::Io(full())), "no space left"),
         (Box::new(torn()), "3 of 9 bytes"),

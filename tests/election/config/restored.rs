@@ -73,7 +73,7 @@ fn a_restored_membership_that_no_node_could_have_saved_is_refused() {
             [
                 "restore",
                 &membership_version.to_string(),
-                "cannot have been saved by a node",
+                "no node can have saved",
             ],
         );
     }

@@ -116,13 +116,13 @@ fn a_clock_drift_is_a_fraction_below_one() {
 fn a_cluster_name_is_at_most_255_bytes_long() {
     let error = refusal(
         &config().cluster("x".repeat(256)),
-        ["cluster", "256 bytes", "at most 255"],
+        ["cluster", "256 bytes", "maximum is 255"],
     );
     assert_eq!(error, ConfigError::ClusterTooLong { len: 256 });
     // The limit counts bytes, not characters.
     let error = refusal(
         &config().cluster("\u{20ac}".repeat(86)),
-        ["cluster", "258 bytes", "at most 255"],
+        ["cluster", "258 bytes", "maximum is 255"],
     );
     assert_eq!(error, ConfigError::ClusterTooLong { len: 258 });
 }

@@ -302,7 +302,7 @@ fn the_last_voter_with_its_disk_says_what_to_do() {
     let lines: Vec<_> = lines.collect();
     assert_eq!(lines.len(), 1, "{lines:#?}");
     assert!(
-        lines[0].contains("start this node on an empty disk, too")
+        lines[0].contains("restart this node on an empty disk as well")
             && lines[0].contains(&format!("node={}", last + 1))
     );
 }

@@ -15,7 +15,10 @@ use crate::node::hand::drain;
 type Differing = (fn(Config<u64>) -> Config<u64>, &'static str);
 
 const DIFFERING: [Differing; 8] = [
-    (|config| config.cluster("bills"), "cluster: another name: "),
+    (
+        |config| config.cluster("bills"),
+        "cluster: a different name: ",
+    ),
     (
         |config| config.election_timeout(2 * ELECTION),
         "election_timeout: 2s: ",

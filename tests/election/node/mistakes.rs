@@ -37,7 +37,7 @@ async fn transfer_on_a_non_leader_names_the_known_leader() {
     );
     assert_eq!(
         error.to_string(),
-        "transfer: this node does not lead; 2 does"
+        "transfer: this node is not the leader: call transfer on 2"
     );
 
     let mut node = candidate().await;

@@ -51,7 +51,7 @@ fn a_listener_that_is_not_a_tcp_socket_is_rejected() {
     let error = error.to_string();
     assert!(
         error.starts_with("listener is TcpListener")
-            && error.ends_with("must be a TCP socket that listens"),
+            && error.ends_with("must be a listening TCP socket"),
         "{error}"
     );
 }

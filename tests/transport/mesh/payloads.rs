@@ -144,8 +144,8 @@ async fn a_handshake_error_names_both_payload_types() {
     };
     assert_eq!(
         error.to_string(),
-        "the peer sends messages of type \"appends\", and this node messages of type \"groups\": one of them has a \
-         wrong address or an old program"
+        "the peer sends messages of type \"appends\", but this node sends messages of type \"groups\": one of them has a \
+         wrong address or runs an outdated program"
     );
 }
 

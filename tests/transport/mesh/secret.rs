@@ -52,7 +52,11 @@ async fn nodes_in_neighbouring_steps_of_an_update_connect_without_a_pause() {
 async fn a_wrong_or_missing_secret_is_logged_once() {
     let certified = builder(2).tls_named(Ca::new().tls(2), name);
     let cases: [(_, _, &[&str]); 4] = [
-        ("OLD", node(2, "NEW"), &["another secret", "another secret"]),
+        (
+            "OLD",
+            node(2, "NEW"),
+            &["a different secret", "a different secret"],
+        ),
         ("none", node(2, "NEW"), &["no secret", "the same secret"]),
         ("OLD", node(2, "none"), &["no secret"]),
         ("OLD", certified, &["uses certificates"]),

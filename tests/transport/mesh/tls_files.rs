@@ -51,7 +51,7 @@ fn an_error_names_a_missing_or_invalid_tls_file() {
 
     let encrypted = &key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
     let cut = &certificate[..certificate.len() / 2];
-    let no_pem = "no line of -----BEGIN";
+    let no_pem = "found no -----BEGIN";
     let cases: [([&str; 3], &[&str]); 9] = [
         ([ca, "", key], &["a.pem", "a certificate", no_pem]),
         ([ca, "hello", key], &["a.pem", "a certificate", no_pem]),
@@ -63,7 +63,7 @@ fn an_error_names_a_missing_or_invalid_tls_file() {
         ([ca, NO_DER, key], &["a.pem", "refused by its peers"]),
         (
             [ca, certificate, certificate],
-            &["a.key", "a private key", "found CERTIFICATE"],
+            &["a.key", "private key", "found CERTIFICATE"],
         ),
         (
             [ca, certificate, encrypted],
@@ -155,7 +155,7 @@ fn a_certificate_that_peers_would_refuse_is_rejected_on_load() {
     let unsigned = [
         "not signed by the CA",
         "ca.pem",
-        "give the CA that has signed it",
+        "specify the CA that signed it",
     ];
     files.assert_tells([foreign, certificate, key], &unsigned);
     // The same error for a CA with another name.
@@ -165,7 +165,7 @@ fn a_certificate_that_peers_would_refuse_is_rejected_on_load() {
         .push(rcgen::DnType::CommonName, "another");
     let another = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
     files.assert_tells([&another.pem(), certificate, key], &unsigned);
-    let not_its_key = ["a.key", "does not belong to", "a.pem"];
+    let not_its_key = ["a.key", "does not match", "a.pem"];
     files.assert_tells([trusted, certificate, &other.node(1).key], &not_its_key);
 
     let says: [&[&str]; 3] = [

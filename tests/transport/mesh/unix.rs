@@ -60,7 +60,10 @@ fn a_socket_left_by_a_dead_process_is_replaced() {
     assert!(path.exists());
     let mesh = builder(1).listen(&*path).build().unwrap();
     let refused = refusal(&path);
-    assert!(refused.contains("another process answers"), "{refused}");
+    assert!(
+        refused.contains("another process is listening"),
+        "{refused}"
+    );
     drop(mesh);
     assert!(!path.exists());
 }
@@ -72,7 +75,10 @@ fn a_unix_socket_in_use_is_left_alone() {
     let live = UnixListener::bind(&path).unwrap();
     live.set_nonblocking(true).unwrap();
     let refused = refusal(&path);
-    assert!(refused.contains("another process answers"), "{refused}");
+    assert!(
+        refused.contains("another process is listening"),
+        "{refused}"
+    );
     assert!(live.accept().is_err(), "nobody has come");
     // A listener with a full queue must not block the check.
     let mut waiting = Vec::new();
@@ -86,7 +92,10 @@ fn a_unix_socket_in_use_is_left_alone() {
         }
     });
     let refused = refusal(&path);
-    assert!(refused.contains("another process answers"), "{refused}");
+    assert!(
+        refused.contains("another process is listening"),
+        "{refused}"
+    );
 }
 
 #[test]

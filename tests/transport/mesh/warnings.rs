@@ -25,8 +25,8 @@ async fn two_clusters_log_their_name_mismatch_once_per_direction() {
     .await;
     // Each node has dialled the other, and was dialled by it.
     let named = [
-        r#"cluster "bills", and this node to "orders""#,
-        r#"cluster "orders", and this node to "bills""#,
+        r#"cluster "bills", but this node belongs to "orders""#,
+        r#"cluster "orders", but this node belongs to "bills""#,
     ];
     for names in named {
         assert_eq!(log.count(names), 2, "{:#?}", log.lines());
@@ -75,8 +75,8 @@ async fn tls_on_only_some_nodes_is_logged_once_by_each_side() {
     .await;
     let lines = log.lines();
     for cause in [
-        "it does not use TLS, and this node does",
-        "it uses TLS, and this node does not",
+        "the peer does not use TLS, but this node does",
+        "the peer uses TLS, but this node does not",
     ] {
         assert_eq!(log.count(cause), 1, "{lines:#?}");
     }
@@ -131,7 +131,7 @@ async fn a_peer_with_another_frame_limit_is_logged_once() {
     }
     let lines = log.lines();
     for problem in [
-        "2 accepts frames of up to 20 bytes, and this node of up to",
+        "2 accepts frames of up to 20 bytes, but this node accepts up to",
         "1 accepts frames of up to",
     ] {
         assert_eq!(log.count(problem), 1, "{lines:#?}");

@@ -13,7 +13,7 @@ use crate::register_election::ReplicaId;
 type Message = crate::register_election::Message<ReplicaId>;
 type Node = MeshBuilder<ReplicaId, Message>;
 
-const NO_KEY: &str = "another process than its id says";
+const NO_KEY: &str = "a different process than its id says";
 const NO_SECRET: &str = "has not read the same register";
 
 /// A node without a guard: an earlier release, or an attacker.

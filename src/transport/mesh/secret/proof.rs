@@ -33,13 +33,16 @@ const ACCEPTING: &[u8] = b"streamraft secret: accepting";
 const ALERT: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 40];
 
 const OTHER_SECRET: HandshakeError = unproven(
-    "it has another secret than this node: give all nodes the same one, or list both as `OLD,NEW` during an update",
+    "the peer has a different secret than this node: give all nodes the same one, or list both as `OLD,NEW` during an \
+     update",
 );
 const NO_SECRET: HandshakeError = unproven(
-    "it has no secret, and this node has one: give all nodes the same one, or write `SECRET,none` during an update",
+    "the peer has no secret, but this node has one: give all nodes the same one, or write `SECRET,none` during an \
+     update",
 );
-const OTHER_TLS: HandshakeError =
-    unproven("it uses certificates, and this node a secret: choose one of the two for all nodes");
+const OTHER_TLS: HandshakeError = unproven(
+    "the peer uses certificates, but this node uses a secret: choose one of the two for all nodes",
+);
 
 const fn unproven(problem: &'static str) -> HandshakeError {
     HandshakeError::Unproven {

@@ -49,7 +49,7 @@ impl Pem {
 
     pub(super) fn key(&self) -> Result<PrivateKeyDer<'static>, MeshBuildError> {
         PrivateKeyDer::from_pem_slice(&self.bytes)
-            .map_err(|error| self.wrong("a private key that is not encrypted", &error))
+            .map_err(|error| self.wrong("an unencrypted private key", &error))
     }
 
     fn wrong(&self, expected: &'static str, error: &Error) -> MeshBuildError {

@@ -27,15 +27,15 @@ pub(in crate::transport::mesh) fn explain_refusal(
         }
         E::UnknownIssuer | E::BadSignature => write!(
             f,
-            "it was not signed by {ca} (have it signed by that CA, or give the CA that has signed it)"
+            "it was not signed by {ca} (have it signed by that CA, or specify the CA that signed it)"
         ),
         E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
             f.write_str("it is for another purpose (create one for both client and server)")
         }
         // `openssl x509 -req` makes it if nobody asks for extensions. rustls has no kind of error for it.
         E::Other(_) if format!("{problem:?}").contains("UnsupportedCertVersion") => f.write_str(
-            "it is of version 1, which holds no id (sign it with `openssl x509 -req -extfile FILE ..`, where FILE has the line \
-             subjectAltName=DNS:ID)",
+            "it is an X.509 version 1 certificate, which cannot contain an id (sign it with `openssl x509 -req \
+             -extfile FILE ..`, where FILE has the line subjectAltName=DNS:ID)",
         ),
         _ => write!(f, "{problem:?} (create another one)"),
     }

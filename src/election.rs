@@ -95,7 +95,7 @@ pub struct Election<I = NodeId> {
     /// How far this node's log reaches.
     position: LogPosition,
     priority: u64,
-    /// The owner says that this node can do a leader's work.
+    /// Whether the owner reports that this node can do a leader's work.
     is_fit: bool,
     /// The other members, sorted by id.
     peers: Vec<Peer<I>>,
@@ -106,7 +106,8 @@ pub struct Election<I = NodeId> {
     heard: (u64, u64),
     /// Until when this node withholds its vote, for a leader that it has heard.
     withhold_until: Option<Timestamp>,
-    /// Until when a lease may rely on an ack from before the restart. `None`: the term has changed since.
+    /// Until when a lease may rely on an ack that this node sent before it restarted, or `None` if the term has changed
+    /// since.
     restored_until: Option<Timestamp>,
     pace: Option<Box<Pace>>,
     /// This node's rank among the successors, as its leader last told it.
@@ -117,7 +118,7 @@ pub struct Election<I = NodeId> {
     has_failed: bool,
     /// This node has let another candidate go first since it last heard a leader.
     has_deferred: bool,
-    /// This node has told the operator that too many disks are lost, since it last heard a leader.
+    /// Whether this node has warned that too many disks are lost, since it last heard from a leader.
     has_warned: bool,
     /// The operator promises that the cluster has never run. So no leader can hold a lease, and a majority may found it.
     bootstrap: bool,
@@ -221,16 +222,17 @@ impl<I: Id> Election<I> {
         self.state
             .hard_state
             .update_own(|own| (own.disk, own.listed, own.request) = (disk, listed, request));
-        // The disk's id is saved before anything is sent.
+        // The disk id must be saved before anything is sent.
         self.outbox.state_changed = true;
         if self.term() > 0 {
             return;
         }
-        // Nothing was promised on this disk, so there is no promise that must expire first.
+        // No heartbeat was ever acknowledged from this disk, so no lease relies on it.
         self.withhold_until = None;
         self.reset(now);
         if self.is_voter() && self.is_alone() {
-            // It may be a voter that has lost its disk, and its cluster may have grown. Then it will hear that cluster's leader.
+            // This node may be a voter that has lost its disk, in a cluster that has since grown. Waiting for an
+            // election timeout gives that cluster's leader time to contact it.
             let wait = if self.bootstrap {
                 0
             } else {
@@ -250,7 +252,8 @@ impl<I: Id> Election<I> {
         } else if self.bootstrap {
             self.campaign_in_turn(now);
         } else {
-            // Before a restart, it may have acked a heartbeat, and a lease may rely on that (thesis 6.4.1).
+            // The node may have acknowledged a heartbeat before it restarted, and a lease may rely on that ack (thesis
+            // 6.4.1).
             self.withhold_until = Some(now + self.withhold_span());
             self.restored_until = self.withhold_until.filter(|_| self.state.lease_ms > 0);
         }

@@ -99,7 +99,8 @@ impl<I: Id> Membership<I> {
         }
     }
 
-    /// Whether a quorum has confirmed the cluster's id, so that it stands forever. Before that, the id can still be lost.
+    /// Returns whether a quorum has confirmed the cluster id, which makes the id permanent. Until then, the id can
+    /// still be lost.
     pub(crate) fn is_founded(&self) -> bool {
         self.cluster_id != 0 && self.version.number > 1
     }
@@ -124,7 +125,7 @@ impl<I: Id> Membership<I> {
         self.learners.is_empty() && self.voters == self.target
     }
 
-    /// Whether only the target differs. In this way a node tells its leader which voters were requested.
+    /// Returns whether only the target differs, which is how a follower forwards a requested change to its leader.
     pub(crate) fn differs_in_target_only(&self, other: &Self) -> bool {
         self.version == other.version
             && self.voters == other.voters

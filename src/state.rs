@@ -62,14 +62,14 @@ pub struct HardState<I = NodeId> {
     pub(crate) term: u64,
     pub(crate) voted_for: Option<I>,
     pub(crate) membership: SharedMembership<I>,
-    /// How long the node withholds its vote after a restart, in milliseconds: at least what its last leader has asked for; 0 if none
-    /// has asked.
+    /// How long the node withholds its vote after a restart, in milliseconds. This is at least the lease that its last
+    /// leader requested, or 0 if no leader has requested one.
     pub(crate) lease_ms: u32,
-    /// `None` if there is nothing in it, so that equal states have equal parts.
+    /// `None` if it would be empty, so that equal states compare equal.
     pub(crate) own: Option<Arc<Own<I>>>,
 }
 
-/// A node's facts about itself, besides its vote.
+/// What a node persists about itself, besides its vote.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
@@ -85,7 +85,7 @@ pub(crate) struct Own<I> {
     pub(crate) request: Option<Request<I>>,
 }
 
-/// A request for other voters. It is open until a membership has its edition or a higher one.
+/// A request to change the voters. It stays open until a membership has the same edition or a higher one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Request<I> {
@@ -147,7 +147,8 @@ impl<I: Id> HardState<I> {
         self.own.as_ref().map_or(0, |own| own.disk)
     }
 
-    /// Whether the state names a cluster and no disk, because a release without ids of disks has stored it.
+    /// Returns whether the state has a cluster id but no disk id, because it was stored by a release that had no disk
+    /// ids.
     pub(crate) fn lacks_disk(&self) -> bool {
         self.disk() == 0 && self.membership.cluster_id != 0
     }
@@ -207,7 +208,7 @@ pub struct NodeState<I = NodeId> {
     /// How long the last leader has asked voters to withhold their votes, in milliseconds; 0 if none has asked.
     pub(crate) lease_ms: u32,
     pub(crate) hard_state: HardState<I>,
-    /// `None` if there is nothing in it to show, so that equal states have equal parts.
+    /// `None` if it would be empty, so that equal states compare equal.
     leading: Option<Arc<Leading<I>>>,
 }
 
@@ -263,7 +264,7 @@ impl<I: Id> NodeState<I> {
                 is_draining: false,
             })
         });
-        // Copies it only if a state that has come out still shares it.
+        // Clones the value only if a state that was already emitted still shares it.
         change(Arc::make_mut(&mut leading));
         let is_empty = leading.followers.is_empty()
             && leading.transferring_to.is_none()
@@ -350,7 +351,8 @@ impl<I: Id> NodeState<I> {
         self.node_type == NodeType::Leader && self.lease.is_some_and(|end| now < end)
     }
 
-    /// Whether the node leads at `now`, by its current state. A state that was kept for long may not know of a second voter.
+    /// Returns whether the node leads at `now`. Only call this on the current state: a stale copy may still show this
+    /// node as the only voter.
     pub(crate) fn leads_at(&self, now: Instant) -> bool {
         self.leads_alone() || self.is_leader_at(now)
     }

@@ -174,7 +174,7 @@ async fn operate<R: Register, I: Id + Serialize + DeserializeOwned>(
                 return Ok((None, Outcome::Read(None)));
             };
             if found.value.is_empty() {
-                // Somebody has prepared the register, and no witness has voted yet.
+                // The register was created empty in advance, and no witness has voted yet.
                 return Ok((Some(found.version), Outcome::Read(None)));
             }
             let content = decode(&cluster, &found.value)?;
@@ -232,7 +232,8 @@ impl<I: Id> Witness<I> {
                     None => self.on_failure(&error),
                 }
             }
-            // A vote alone gives no lease. So the probe runs beside the next write, and delays no takeover.
+            // A vote alone grants no lease, so it need not wait for the probe. The probe runs concurrently with the
+            // next write, and does not delay a takeover.
             if (self.probe.has_passed() || !self.voter.gives_lease())
                 && let Some(answer) = self.voter.poll_answer()
             {

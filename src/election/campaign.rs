@@ -31,12 +31,13 @@ pub(super) struct Campaign {
 }
 
 impl Campaign {
-    /// A pre-vote needs no save, and the owner has called since any earlier one.
+    /// Returns whether the owner cannot be waiting for a save: a pre-vote needs none, and any earlier save had finished
+    /// before the request was repeated.
     pub(super) fn saves_nothing(&self) -> bool {
         self.ballot == Ballot::PreVote && self.attempts > 1
     }
 
-    /// Every voter that can answer the pre-vote has done so.
+    /// Returns whether the pre-vote has been repeated often enough that every reachable voter has responded.
     fn is_in_vain(&self) -> bool {
         self.ballot == Ballot::PreVote && self.attempts >= QUICK_ATTEMPTS
     }
@@ -56,13 +57,14 @@ impl<I: Id> Election<I> {
         }
         let free_at = self.free_at(now);
         if free_at > now && self.is_promotable() {
-            // Its own vote is withheld too. The leader may ask for longer than this node would wait.
+            // This node withholds its vote from itself too. The leader may have requested a lease that is longer than
+            // this node's election timeout.
             self.timers.set(Timer::Campaign, free_at);
         } else if self.is_promotable() {
             self.has_failed |= matches!(self.role, Role::Candidate(_));
             self.start_ballot(now, Ballot::PreVote, false);
         } else {
-            // This node cannot replace the silent leader, but no longer shows it.
+            // This node cannot replace the unresponsive leader, but stops reporting it as the leader.
             self.outbox.state_changed |= self.state.leader.take().is_some();
             self.look_for_voters(now);
         }
@@ -92,9 +94,9 @@ impl<I: Id> Election<I> {
         let (before, was_changed) = (self.state.clone(), self.outbox.state_changed);
         let is_successor = transfer && !self.leads();
         let (round, leader) = match &self.role {
-            // A late response to the pre-vote then still shows that its sender is alive.
+            // Keep the round, so that a late response to the pre-vote still shows that its sender is alive.
             Role::Candidate(last) if ballot == Ballot::Vote => (last.round, None),
-            // It does not hear the leader that a voter has named, but that node may still lead.
+            // This node cannot reach the leader that a voter has reported, but that node may still be the leader.
             Role::Candidate(last) if last.leader_named => {
                 (self.rng.next_round(), before.leader.clone())
             }
@@ -117,13 +119,13 @@ impl<I: Id> Election<I> {
         if ballot == Ballot::PreVote && before.node_type == NodeType::Candidate {
             self.state.set_waiting_for(before.waiting_for().to_vec());
         }
-        // A candidate that merely asks again has nothing new to show.
+        // A candidate that only repeats its request has no new state to emit.
         self.outbox.state_changed = was_changed || self.state != before;
         for peer in &mut self.peers {
             peer.answered_pre_vote = ballot == Ballot::Vote && peer.vote.is_some();
             peer.vote = None;
             peer.forget_lost_disk();
-            // It may have lost its disk. Then it accepts no message without the membership.
+            // The peer may have lost its disk, in which case it only accepts messages that carry the membership.
             peer.membership = Delivery::Pending;
         }
         self.request_votes(now);
@@ -164,8 +166,8 @@ impl<I: Id> Election<I> {
                 self.outbox.request(peer, Request::Vote);
             }
         }
-        // A lost message costs the cluster its leader until the next attempt. So the first pause is short, 1/32 of a
-        // heartbeat interval, and doubles up to a whole one.
+        // A lost request leaves the cluster without a leader until the next attempt. The first retry therefore comes
+        // after 1/32 of a heartbeat interval, and the delay doubles up to a whole interval.
         let halvings = QUICK_ATTEMPTS.saturating_sub(campaign.attempts);
         let pause = self.settings.heartbeat_interval >> halvings;
         campaign.attempts = campaign.attempts.saturating_add(1);
@@ -214,7 +216,8 @@ impl<I: Id> Election<I> {
         })
     }
 
-    /// This node has not heard a leader since its start, and had promised a long lease before.
+    /// Explains the wait of a node that had granted a long lease before it restarted, and has not heard from a leader
+    /// since.
     fn explain_restart(&self) -> Option<NoLeader> {
         let span = self.withhold_span();
         let waits = self.restored_until.is_some() && self.heard.0 == 0 && self.is_promotable();
@@ -255,14 +258,15 @@ impl<I: Id> Election<I> {
         if granted {
             self.record_vote(now, index, true);
         } else if term > self.term() {
-            // The voter refused because it is ahead. In its term, this node may be the only one that can win.
+            // The voter refused because it is in a later term. This node may be the only one that can win that term, so
+            // it catches up and campaigns again.
             self.take_term(now, term);
             if leader.is_none() {
                 self.campaign(now);
             }
         } else if term == self.term() {
             if let Some(peer) = self.peers.get_mut(index) {
-                // The log must not blame the network.
+                // Record the response, so that the `no leader` log line does not report this voter as unreachable.
                 peer.answered_pre_vote = true;
             }
             self.note_leader(leader);
@@ -293,7 +297,7 @@ impl<I: Id> Election<I> {
 
     fn record_vote(&mut self, now: Timestamp, index: usize, granted: bool) {
         if let Some(peer) = self.peers.get_mut(index) {
-            // A refusal that arrives late does not take a vote back.
+            // A refusal that arrives late does not revoke a granted vote.
             peer.vote = Some(granted || peer.vote == Some(true));
         }
         self.count_votes(now);
@@ -306,8 +310,9 @@ impl<I: Id> Election<I> {
             }
             (Tally::Won, Some(Ballot::Vote)) => self.become_leader(now),
             (Tally::Lost, _) => {
-                // Another candidate has won and will be heard soon, or nobody can win this term. Either way there is no
-                // leader whose silence must last for an election timeout.
+                // Either another candidate has won and will send heartbeats soon, or nobody can win this term. In
+                // neither case is there an old leader to wait for, so this node retries without waiting for an election
+                // timeout.
                 self.has_failed = true;
                 self.reset(now);
                 self.campaign_in_turn(now);
@@ -323,8 +328,9 @@ impl<I: Id> Election<I> {
         if self.would_found() && !self.bootstrap {
             return self.count_founders(granted, refused);
         }
-        // After a refusal, the votes may be split so that nobody can win. Then do not wait for the dead: a node that
-        // did not even answer the pre-vote will not vote. (A campaign that the old leader ordered had no pre-vote.)
+        // After a refusal, the votes may be split so that nobody can win. Do not wait for unreachable nodes then: a
+        // node that did not even answer the pre-vote will not vote. This does not apply to a transfer, which has no
+        // pre-vote.
         let open = voters().filter(|peer| peer.vote.is_none() && peer.answered_pre_vote);
         let had_pre_vote = matches!(&self.role, Role::Candidate(campaign) if !campaign.transfer);
         if refused > 0 && had_pre_vote && granted + open.count() < self.membership().quorum() {

@@ -20,8 +20,8 @@ pub(super) enum Then {
 }
 
 impl<I: Id> Election<I> {
-    /// Lets the owner finish before the leader takes this step. `false`: there is nothing to wait for, or the step was ordered
-    /// twice.
+    /// Starts draining, so that the owner can finish its work before the leader takes the step `then`. Returns `false`
+    /// if there is nothing to wait for, or if the same step was requested a second time.
     pub(super) fn drain_first(&mut self, now: Timestamp, then: Then) -> bool {
         // A leader that is the only voter keeps its lease, even if it has missed its own heartbeats.
         let holds = |end| self.timestamp(end) > now;
@@ -43,7 +43,7 @@ impl<I: Id> Election<I> {
         true
     }
 
-    /// Has this leader elected again, so that it gets another token. Its owner can finish before.
+    /// Gets this leader re-elected, so that it has a new fencing token. The owner can finish its work first.
     pub(super) fn replace_lease(&mut self, now: Timestamp) {
         if self.state.lease.is_some()
             && !self.is_draining()
@@ -53,7 +53,7 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// The work of this leader's owner has ended in this term. It begins again with another token.
+    /// Gives up the lease and starts an election, so that the owner's work restarts with a new token.
     fn take_next_term(&mut self, now: Timestamp) {
         self.give_up_lease();
         self.become_candidate(now, true);
@@ -70,7 +70,8 @@ impl<I: Id> Election<I> {
         matches!(&self.role, Role::Leader(lead) if lead.drain.is_some())
     }
 
-    /// The leadership ends. If the owner is not done yet, its work is cut off, and a node that was told to stop does so now.
+    /// Handles the loss of leadership during a drain. The owner's unfinished work is cancelled, and a node that was
+    /// told to stop does so now.
     pub(super) fn abandon_drain(&mut self) {
         if let Role::Leader(lead) = &self.role
             && let Some(then) = lead.drain

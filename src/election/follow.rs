@@ -8,10 +8,11 @@ use super::transfer::transfer_wait;
 use super::{Election, Role};
 use crate::id::Id;
 
-/// Stands in a response for the time of a heartbeat. The response acks none, but tells an old leader that its term is over.
+/// Replaces the heartbeat's timestamp in a response that acknowledges nothing, and only tells an old leader that its
+/// term is over.
 pub(super) const NO_HEARTBEAT: u64 = u64::MAX;
 
-/// A leader is stable after it has led for this many times the wait before a transfer to it.
+/// A leader counts as stable once it has led for this multiple of the wait before a transfer to it.
 const STABLE_WAITS: Nanos = 60;
 
 /// A day, the longest lease that settings allow.
@@ -38,8 +39,8 @@ impl<I: Id> Election<I> {
             if term + 1 == self.term() {
                 self.on_replaced_leader(now, lease_ms);
             }
-            // The sender may lead the current term as well, and have sent a heartbeat with the same time in it.
-            // Repeating the time would ack that one.
+            // The sender may also lead the current term, and may have sent a heartbeat with the same timestamp in that
+            // term. Echoing the timestamp would wrongly acknowledge that heartbeat.
             let sent_micros = NO_HEARTBEAT;
             self.reply(index, Reply::Heartbeat { sent_micros });
             return Err(Rejection::Stale);
@@ -76,7 +77,7 @@ impl<I: Id> Election<I> {
     ///
     /// If the leader is still running, nothing is lost: the other voters still hear it and withhold their votes.
     ///
-    /// The witness reports this if it has lost its vote.
+    /// The witness sends the same report when it has lost its vote.
     #[cold]
     pub(super) fn on_disconnected(&mut self, now: Timestamp, from: &I, exited: bool) {
         if self.settings.is_witness(from) {
@@ -145,7 +146,8 @@ impl<I: Id> Election<I> {
         Ok(())
     }
 
-    /// A leader is gone. If it led for long, it is stable, and the next transfer to it need not wait longer than the first one did.
+    /// Assesses the previous leader once it is gone. If it led for a long time, it counts as stable, and the wait
+    /// before the next transfer to it is reset.
     ///
     /// Without this, a preferred node that crashes twice a minute would cost 240 leader changes an hour (muninndb#531).
     pub(super) fn judge_last_leader(&mut self, now: Timestamp) {

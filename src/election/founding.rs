@@ -34,7 +34,8 @@ use crate::message::{LogPosition, Message, MessageKind, Slot};
 use crate::no_leader::NoLeader;
 use crate::state::NodeType;
 
-/// For how many election timeouts a blank node remembers from which disk another node has spoken. It asks once per timeout.
+/// For how many election timeouts a blank node remembers which disk another node's last message came from. It polls the
+/// other nodes once per timeout.
 const MEMORY: Nanos = 3;
 
 impl<I: Id> Election<I> {
@@ -52,7 +53,7 @@ impl<I: Id> Election<I> {
         self.disk() == 0 || self.membership().is_founded()
     }
 
-    /// The disks of these voters. A new voter gets its vote on the disk from which it spoke last.
+    /// Returns the disk ids of these voters. A new voter's vote is tied to the disk that its last message came from.
     pub(super) fn disks_of(&self, voters: &[I]) -> Box<[u32]> {
         if self.disk() == 0 {
             return Box::default();
@@ -68,8 +69,9 @@ impl<I: Id> Election<I> {
         voters.iter().map(disk).collect()
     }
 
-    /// Founding needs every node of the list. With a majority, a list that grew from one node to three could found a second cluster
-    /// while the first node is down. That holds for the vote too: since its pre-vote, a node may have stopped, to return with another list.
+    /// Counts the votes for a founder, which needs every node in the peer list. If a majority were enough, a list that
+    /// grew from one node to three could found a second cluster while the first node is down. This applies to the vote
+    /// as well as the pre-vote, because a node may have restarted with another list in between.
     pub(super) fn count_founders(&self, granted: usize, refused: usize) -> Tally {
         if granted == self.membership().voters.len() {
             Tally::Won
@@ -93,8 +95,8 @@ impl<I: Id> Election<I> {
 
     /// The next version of the membership, which lists the disks of all voters. `None`: a quorum must have the current version first.
     ///
-    /// In a new cluster, this makes the id final that the first leader drew: a node that learns this version belongs to the cluster
-    /// forever.
+    /// In a new cluster, this step makes the id that the first leader chose permanent: a node that learns this version
+    /// belongs to the cluster for good.
     pub(super) fn list_disks(&self) -> Option<Membership<I>> {
         // A new version during a transfer would leave the successor behind.
         let is_handing_over = matches!(&self.role, Role::Leader(lead) if lead.is_handing_over);
@@ -137,7 +139,8 @@ impl<I: Id> Election<I> {
                 Err(Rejection::Stranger)
             }
             (false, true) => self.join(now, from, message),
-            // Two first leaders may have drawn an id each. The newer version counts, as within one cluster.
+            // Two initial leaders may each have chosen an id. The newer membership version wins, as it does within one
+            // cluster.
             (false, false) => Ok(()),
         }
     }
@@ -178,8 +181,8 @@ impl<I: Id> Election<I> {
                 self.take_term(now, message.term);
             }
         } else {
-            // Its term and its request belonged to no cluster, so the term may go down. But this node has voted in it, so it founds no
-            // cluster in that term.
+            // This node's term and request belonged to no cluster, so the term may decrease. However, the node may have
+            // voted in that term, so it must never found a cluster in it.
             let hard_state = &mut self.state.hard_state;
             if hard_state.term >= self.settings.first_term.max(1) {
                 let settings = Arc::make_mut(&mut self.settings);
@@ -188,7 +191,8 @@ impl<I: Id> Election<I> {
             let voted_for = hard_state.voted_for.take();
             hard_state.term = message.term;
             if voted_for.is_some() {
-                // It forgets a vote, as if its disk had been lost. No disk may vote twice in a term.
+                // The node forgets a vote, so it takes a new disk id as if its disk had been lost. No disk may vote
+                // twice in one term.
                 hard_state.update_own(|own| own.disk = own.disk.wrapping_add(1).max(1));
             }
             self.heard = (0, 0);
@@ -220,7 +224,8 @@ impl<I: Id> Election<I> {
         self.send_membership(index, round);
     }
 
-    /// A peer speaks from another disk than before. Refuses its answers if another disk has its vote.
+    /// Handles a message that comes from a different disk than the peer's previous one. Responses are rejected if the
+    /// peer's vote is tied to another disk.
     #[cold]
     pub(super) fn check_disk(
         &mut self,
@@ -236,7 +241,8 @@ impl<I: Id> Election<I> {
             && peer.voter
             && matches!(message.kind, MessageKind::HeartbeatResponse { .. })
         {
-            // Until the voter's disk is listed, its leader expects the one from which it has spoken before.
+            // Until the voter's disk is in the membership, the leader expects the disk that its earlier messages came
+            // from.
             expected = peer.disk;
         }
         if expected == 0 || expected == message.disk {
@@ -251,7 +257,7 @@ impl<I: Id> Election<I> {
         } else if message.kind.slot() == Slot::Reply {
             self.on_founder_without_memory(now, index, message);
         } else {
-            // Its membership decides about a request.
+            // This is a request, which is judged by the membership that it carries.
             return Ok(());
         }
         Err(Rejection::OtherDisk)
@@ -280,8 +286,8 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// A founder says yes, but from another disk than the one in the membership. If all founders answer and none belongs to a
-    /// cluster, the first leader founded nothing, and this node is new again.
+    /// Handles a granted vote that comes from a different disk than the one in the membership. If all founders respond
+    /// and none belongs to a cluster, the first leader never founded one, and this node becomes new again.
     fn on_founder_without_memory(&mut self, now: Timestamp, index: usize, message: &Message<I>) {
         let Role::Candidate(campaign) = &self.role else {
             return;
@@ -337,7 +343,7 @@ impl<I: Id> Election<I> {
 
     /// Explains why a member without a vote finds no leader.
     pub(super) fn explain_missing_vote(&self) -> Option<NoLeader> {
-        // Without any, the node is about to be new again.
+        // A blank node that knows no possible voter is about to become new again, so it has nothing to explain.
         let is_waiting = !self.is_blank() || self.possible_voters().next().is_some();
         (self.lacks_vote() && self.state.leader.is_none() && is_waiting).then(|| NoLeader::NoVote {
             waits_for: self.is_blank().then(|| names(self.possible_voters())),
@@ -360,8 +366,8 @@ impl<I: Id> Election<I> {
         self.lacks_vote() && self.position == LogPosition::default()
     }
 
-    /// Notes, on a blank node, whether a member has left the cluster: it speaks for another one or for none, and not from the disk that
-    /// has its vote.
+    /// Records, on a blank node, whether a member has left the cluster. It has if its message names another cluster or
+    /// none, and does not come from the disk that holds its vote.
     pub(super) fn note_absence(&mut self, now: Timestamp, from: &I, message: &Message<I>) {
         if !self.is_blank() {
             return;
@@ -409,8 +415,8 @@ impl<I: Id> Election<I> {
         })
     }
 
-    /// The cluster of this node is lost. The node is new again, as if its disk had been lost once more. Only its term and its vote
-    /// stay, so that the tokens of the next cluster are higher.
+    /// Handles the loss of this node's cluster. The node becomes new again, as if its disk had been lost once more. It
+    /// only keeps its term and its vote, so that the tokens of the next cluster are higher.
     fn begin_anew(&mut self, now: Timestamp) {
         tracing::warn!(
             node = ?self.settings.me, voters = ?self.membership().voters,
@@ -426,8 +432,8 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Goes back to the list with which this node was started. Without a list, it waits until a cluster adds it. It must not found one
-    /// beside the others, with what is left of the lost one.
+    /// Returns to the peer list with which this node was started. A node without a list waits until a cluster adds it:
+    /// it must not found a second cluster from the remaining members of the lost one.
     fn leave_cluster(&mut self) {
         let own = self.state.hard_state.own.as_ref();
         let listed = own.iter().flat_map(|own| &own.listed);

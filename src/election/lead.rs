@@ -24,11 +24,12 @@ pub(super) struct Lead {
     pub(super) installed_at: Timestamp,
     /// The successors must be ranked again.
     pub(super) ranks_stale: bool,
-    /// It has given up its lease for the node that the state names.
+    /// Whether this leader has given up its lease for the node in `transferring_to`.
     pub(super) is_handing_over: bool,
     /// The lease of this term has run out or was given up.
     pub(super) has_lost_lease: bool,
-    /// When the last long pause of its owner ended, and how long it was. `None`: a quorum has answered in time since.
+    /// When the owner's last long stall ended, and how long it lasted, or `None` if a quorum has responded in time
+    /// since.
     pub(super) pause: Option<(Timestamp, Nanos)>,
     /// The step to take once the owner has finished its work.
     pub(super) drain: Option<Then>,
@@ -104,8 +105,9 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// A leader saves a new membership before its heartbeats leave. While they wait, nobody can answer, so the timeout for a
-    /// quorum starts again. The lease does not: it runs from the time in a heartbeat.
+    /// Restarts the quorum timeout while a new membership is being saved. Heartbeats are held back until the save
+    /// completes, so nobody can respond to them. The lease is not extended, because it runs from the timestamp in a
+    /// heartbeat.
     fn allow_for_save(&mut self, now: Timestamp) {
         let is_new =
             matches!(&self.role, Role::Leader(lead) if lead.quorum_acked < Some(lead.installed_at));
@@ -145,7 +147,8 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Asks the witness, which may have a new disk. If its answer says so, the witness gets its vote back.
+    /// Sends a heartbeat to the witness, which may have a new disk id. If its response confirms that, the leader
+    /// restores the witness's vote.
     pub(super) fn ask_witness(&mut self) {
         if !matches!(self.role, Role::Leader(_)) {
             return;
@@ -181,7 +184,8 @@ impl<I: Id> Election<I> {
         let before = lead.quorum_acked;
         let is_late = now.since(lead.last_quorum_contact()) > self.settings.lease_span / 2;
         let is_news = self.on_ack(index, sent, now);
-        // With groups, a peer can return after the lease has changed, and gets heartbeats only until it has acked that.
+        // With groups, a peer can come back after the lease length has changed, and it only gets per-group heartbeats
+        // until it has acknowledged the change.
         if is_late || self.pace.is_some() || self.settings.has_groups {
             self.on_slow_ack(now, index, sent, before);
         }
@@ -226,7 +230,7 @@ impl<I: Id> Election<I> {
         };
         if (peer.extra().position, peer.extra().priority) != (position, priority) {
             peer.update_extra(|extra| {
-                // A new priority is an operator's decision, and newer than the resignation.
+                // A changed priority is an operator's decision, which overrides the earlier resignation.
                 extra.has_resigned &= extra.priority == priority || extra.priority == Some(0);
                 (extra.position, extra.priority) = (position, priority);
             });
@@ -258,7 +262,7 @@ impl<I: Id> Election<I> {
             if is_silent && (progress.live || peer.membership == Delivery::Confirmed) {
                 is_one_gone |= progress.live;
                 progress.live = false;
-                // It may have lost its disk. Then it accepts no message without the membership.
+                // The peer may have lost its disk, in which case it only accepts messages that carry the membership.
                 peer.membership = Delivery::Pending;
             }
         }

@@ -75,7 +75,8 @@ impl<I: Id> Election<I> {
         if count < self.state.hard_state.membership.quorum() {
             return;
         }
-        // Each of them has acked the oldest or a later one. A leader that is a quorum by itself needs no ack.
+        // Each of these voters has acknowledged the `oldest` heartbeat or a later one. A leader that is a quorum by
+        // itself needs no ack.
         let sent = oldest.unwrap_or(lead.last_sent);
         lead.quorum_acked = Some(sent);
         if let Some((end, _)) = lead.pause
@@ -130,13 +131,14 @@ impl<I: Id> Election<I> {
             return;
         };
         if lead.has_lost_lease {
-            // Not within this call, which may be about to use this leadership.
+            // Campaign from a timer rather than here, because the caller may still rely on this node being the leader.
             self.timers.set(Timer::Campaign, now);
             return;
         }
         if self.state.lease.is_none() {
-            // While the leader saves a membership, nobody can answer it. On a slow disk, a lease would run out before anybody sees
-            // it. So it begins when the cluster is founded, and a quorum has answered since the last step.
+            // Nobody can respond to a leader while it saves a membership, so on a slow disk the lease would expire
+            // before anyone saw it. The lease therefore only starts once the cluster is founded and a quorum has
+            // responded since the last membership step.
             if !self.is_settled() || lead.quorum_acked < Some(lead.installed_at) {
                 return;
             }
@@ -171,8 +173,8 @@ impl<I: Id> Election<I> {
 
     /// A quorum answers this leader again after its lease has ended: enters the next term.
     ///
-    /// The voters still withhold their votes for its sake, so it campaigns as after a transfer. They have just answered, which is
-    /// as good as a pre-vote.
+    /// The voters still withhold their votes to protect this leader, so it campaigns as it would after a transfer. They
+    /// have just responded, which makes a pre-vote unnecessary.
     pub(super) fn renew_term(&mut self, now: Timestamp) {
         // A leader that is about to hand over needs no other lease.
         if matches!(&self.role, Role::Leader(lead) if !lead.is_handing_over && lead.drain.is_none())
@@ -201,7 +203,7 @@ impl<I: Id> Election<I> {
     #[cold]
     fn on_quorum_lost(&mut self, now: Timestamp) {
         if self.is_alone() {
-            // It is the quorum, and has missed only its own heartbeats.
+            // This node is the quorum, and has only missed its own heartbeats.
             self.send_heartbeats(now);
         } else {
             let timeout = Duration::from_nanos(self.settings.leadership_timeout + self.asked());
@@ -215,8 +217,9 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Notes how late the next heartbeat is. The owner has not called this leader for so long: the process or its task was
-    /// suspended. With groups, other messages can replace the heartbeats.
+    /// Detects a stall from how late the next heartbeat is: the owner has not called this leader for that long, so the
+    /// process or its task was suspended. This does not apply to groups, where other messages can replace the
+    /// heartbeats.
     fn note_pause(&mut self, now: Timestamp) {
         if let Some(due) = self.timers.get(Timer::Heartbeat)
             && due < now
@@ -225,7 +228,7 @@ impl<I: Id> Election<I> {
             && let Role::Leader(lead) = &mut self.role
         {
             lead.pause = Some((now, now.since(due)));
-            // An owner does not call while it saves a new membership either.
+            // The owner also makes no calls while it saves a new membership, which is not a stall.
             if lead.quorum_acked >= Some(lead.installed_at) {
                 self.on_pause(now, now.since(due));
             }

@@ -1,8 +1,10 @@
 //! When a leader may count on a lease that is longer than its setting. `pace.rs` decides how long it should be.
 //!
-//! 1. **Longer: ask first.** The extra time counts for a voter once it has acked a heartbeat that asked for it.
-//! 2. **Shorter: ask last.** A voter forgets the longer time when it hears a shorter one. So the leader first counts on less, then waits
-//!    until its lease has come down to that, and only then asks for less.
+//! 1. **To lengthen the lease, ask first.** The extra time only counts for a voter once it has acknowledged a heartbeat
+//!    that requested it.
+//! 2. **To shorten the lease, ask last.** A voter forgets the longer duration as soon as it receives a shorter one. The
+//!    leader therefore first stops relying on the extra time, then waits until its remaining lease fits into the
+//!    shorter duration, and only then requests it.
 //! 3. **A restart shortens nothing.** A voter saves at least the longest time of the term, and withholds its vote for that long after a start.
 //!    No heartbeat of that term ends this wait, because the voter no longer knows which ones are old.
 
@@ -12,7 +14,7 @@ use super::{Election, Role};
 use crate::id::Id;
 
 impl<I: Id> Election<I> {
-    /// From now on, this node counts on no more extra time than this. A leader asks for at least as much.
+    /// Sets the most extra time that this node relies on from now on. A leader requests at least this much.
     pub(super) fn want(&mut self, extra: Nanos) {
         let Some(pace) = &mut self.pace else {
             return;
@@ -49,7 +51,8 @@ impl<I: Id> Election<I> {
             return;
         };
         let acked = lead.last_quorum_contact();
-        // The voters are about to be bound for longer. If this leader stepped down sooner, nobody could lead meanwhile.
+        // The voters are about to withhold their votes for longer. If this leader stepped down earlier than that,
+        // nobody could lead in between.
         if self.timers.get(Timer::CheckQuorum)
             < Some(acked + self.settings.leadership_timeout + self.asked())
         {
@@ -72,7 +75,7 @@ impl<I: Id> Election<I> {
         sent: Timestamp,
         before: Option<Timestamp>,
     ) {
-        // The peer may be the first one without a store.
+        // This peer may be the first one without a store, which lowers `max_extra`.
         self.want(self.wanted().min(self.max_extra()));
         let wanted = self.wanted();
         let (Role::Leader(lead), Some(peer)) = (&self.role, self.peers.get_mut(index)) else {
@@ -82,7 +85,7 @@ impl<I: Id> Election<I> {
             peer.update_extra(|it| (it.granted, it.is_untold) = (wanted, false));
         }
         if let Some(acked) = lead.quorum_acked.filter(|acked| Some(*acked) > before) {
-            // The witness is silent because it is not asked.
+            // A gap in the witness's responses is not a delay, because the witness is only asked when needed.
             let before = before.filter(|_| !self.settings.is_witness(&peer.id));
             self.on_delay(now, before.unwrap_or(acked), acked);
             if let Some(pace) = &mut self.pace {
@@ -120,7 +123,8 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// For the witness, which is restored for each message. It gets them in order, so it needs no rule 3.
+    /// Disables rule 3 for the witness, whose election is restored for every message. The witness gets its messages in
+    /// order, so it does not need the rule.
     #[cfg(all(feature = "codec", feature = "file"))]
     pub(crate) fn trust_order(&mut self) {
         self.restored_until = None;

@@ -1,7 +1,7 @@
 //! The outputs that wait to leave the node: its state if that has changed, then at most two messages per peer. There is no queue.
 //!
-//! A message is built from the node's state when it leaves. Only its kind waits, and is discarded if it becomes untrue. So
-//! nothing stale leaves a node.
+//! A message is built from the node's state at the moment it is taken out. Only its kind is queued, and is discarded if
+//! it no longer applies, so a node never sends a stale message.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Discards the messages of this slot, because they have become untrue. Messages to removed nodes stay true.
+    /// Discards the pending messages in this slot, because they no longer apply. Messages to removed nodes are kept.
     pub(super) fn discard(&mut self, slot: Slot) {
         if self.outbox.waiting == 0 {
             return;

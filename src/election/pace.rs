@@ -115,7 +115,7 @@ impl<I: Id> Election<I> {
         if !self.leads() {
             self.pace.take_if(|pace| pace.calm_at <= now);
         }
-        // Each step costs the voters a save, so jitter must not cause any.
+        // Each increase costs the voters a save, so jitter alone must not cause one.
         let step = cause.map_or(0, |_| self.settings.margin());
         let is_step = extra > self.wanted() + step;
         let extra = extra.min(self.max_extra());
@@ -147,7 +147,7 @@ impl<I: Id> Election<I> {
     /// Extends the lease after some node was stalled for `pause`, because its next stall may be much longer.
     fn outlast(&mut self, now: Timestamp, pause: Nanos, cause: Cause) {
         let lease = self.settings.lease();
-        // No lease is long enough for a machine that was asleep.
+        // Ignore longer stalls, such as a suspended machine: no lease could have outlasted them.
         if pause <= lease + self.settings.max_extra {
             let leases = (pause * PAUSES).div_ceil(lease).next_power_of_two();
             self.need(now, lease * (leases.max(PAUSES) - 1), Some(cause));
@@ -158,7 +158,7 @@ impl<I: Id> Election<I> {
     #[cold]
     pub(super) fn note_late_timer(&mut self, now: Timestamp) {
         if self.rank.is_some() {
-            // No timer ends the period of a follower.
+            // A follower has no timer for the end of its period, so expire it here.
             self.pace.take_if(|pace| pace.calm_at <= now);
         }
         let late = self.timers.next().map_or(0, |due| now.since(due));
@@ -167,7 +167,8 @@ impl<I: Id> Election<I> {
             return;
         }
         if self.rank.is_some() {
-            // The only timer of a follower is due after a lease of silence.
+            // A follower's only timer is due one lease after the last heartbeat, so count that lease as part of the
+            // stall.
             self.on_pause(now, late + span);
         } else if late < span / 2 {
             return;
@@ -176,7 +177,8 @@ impl<I: Id> Election<I> {
         } else if matches!(&self.role, Role::Candidate(campaign) if campaign.transfer)
             && self.pace.as_ref().is_some_and(|pace| now < pace.calm_at)
         {
-            // Delays have just cost the lease, and the next one must outlast them. This may also be a slow save, so it counts half.
+            // Delays have just caused the lease to expire, so the next lease must outlast them. The delay may also be a
+            // slow save, so only half of it counts.
             self.outlast(now, late / 2, Cause::SlowAnswers);
         }
         // In other cases, the owner may have been starting or saving. That is no reason for a longer lease.
@@ -202,7 +204,8 @@ impl<I: Id> Election<I> {
         if self.extra_for(delay + silence) == 0 {
             return;
         }
-        // Slow answers have cost the lease, so they vary more than any margin. A quick answer after a silence only shows lost messages.
+        // Slow responses caused the lease to expire, so their latency varies more than any margin covers. A quick
+        // response after a gap only indicates lost messages.
         let has_lapsed = matches!(&self.role, Role::Leader(lead) if lead.has_lost_lease)
             && now >= self.lease_end(before);
         if has_lapsed && delay > self.settings.margin() / 8 {
@@ -216,7 +219,8 @@ impl<I: Id> Election<I> {
         self.need(now, self.extra_for(delay), Some(Cause::SlowAnswers));
     }
 
-    /// The extra time that leaves two margins after this delay. None if one is left anyway, as after a lost packet.
+    /// Returns the extra time that leaves two margins after this delay, or 0 if one margin is left anyway, as after a
+    /// single lost packet.
     fn extra_for(&self, delay: Nanos) -> Nanos {
         let margin = self.settings.margin();
         if delay <= margin * 2 {
@@ -226,8 +230,8 @@ impl<I: Id> Election<I> {
         millis.saturating_mul(MILLISECOND)
     }
 
-    /// An answer to an earlier ballot shows that a round trip takes at least so long. This ballot gets that much more time. The lease
-    /// does not: the answer may have waited for the end of a partition.
+    /// Extends the current ballot after a response to an earlier one has shown that a round trip takes at least
+    /// `round_trip`. The lease is not extended, because the response may have been held up by a partition.
     pub(super) fn on_late_ballot(&mut self, now: Timestamp, round_trip: Nanos) {
         let more = self.be_patient(now, self.extra_for(round_trip));
         self.delay_campaign(more);
@@ -253,7 +257,7 @@ impl<I: Id> Election<I> {
     /// Lets a new leader continue with the previous leader's lease, or with a longer one if the new leader was stalled
     /// itself.
     pub(super) fn inherit_pace(&mut self, now: Timestamp) {
-        // The value from a store is the longest of its term, and may be days old.
+        // Ignore a value that was restored from the store: it is the longest lease of its term, and may be days old.
         let asked = if self.heard.0 > 0 { self.asked() } else { 0 };
         let patience = self.patience();
         self.state.lease_ms = self.settings.lease_ms;
@@ -263,7 +267,8 @@ impl<I: Id> Election<I> {
         *saved = self.settings.lease_ms.min(*saved);
         let extra = asked.max(self.wanted());
         if self.pace.as_ref().is_some_and(|it| it.lease_end.is_some()) {
-            // It succeeds itself, so its period goes on. Otherwise a job that often fails would keep the lease long forever.
+            // A re-elected leader keeps its current period. Otherwise a job that fails often would keep the lease long
+            // forever.
             self.want(self.wanted().min(self.max_extra()));
         } else if extra > 0 || patience > 0 {
             self.need(now, extra, None);
@@ -276,7 +281,8 @@ impl<I: Id> Election<I> {
 
     /// Ends a period: halves the lease, as far as the delays allow. `acked`: the heartbeat from which the lease runs.
     pub(super) fn calm_down(&mut self, now: Timestamp, acked: Timestamp) {
-        // Shared heartbeats are not measured one by one. A witness is asked so seldom that its last ack would look late.
+        // Shared heartbeats are not measured individually, so use the age of the last ack. A witness is asked so rarely
+        // that its last ack would always look late.
         let present = match self.settings.witness {
             Some(_) => 0,
             None => self.extra_for(now.since(acked)),

@@ -114,7 +114,8 @@ pub(super) struct Extra {
     pub(super) lost_disk: Option<Timestamp>,
     /// The peer has handed leadership to this node.
     pub(super) has_resigned: bool,
-    /// For a leader: the peer withholds its vote for at least so much longer than `lease_duration`, and surely until then.
+    /// For a leader: the extra time beyond `lease_duration` that the peer has granted, and the instant until which the
+    /// peer is certain to withhold its vote.
     pub(super) granted: Nanos,
     pub(super) bound_until: Option<Timestamp>,
     /// For a leader: the peer has not acked a heartbeat since the length of the lease has changed.
@@ -180,7 +181,7 @@ impl<I: Id> Peer<I> {
         let mut extra = *self.extra();
         change(&mut extra);
         match &mut self.extra {
-            // `None` instead of an empty box, so that peers about which the same is known are equal.
+            // Use `None` instead of an empty box, so that peers with the same information compare equal.
             extra_now if extra == Extra::NONE => *extra_now = None,
             Some(extra_now) => **extra_now = extra,
             None => self.extra = Some(Box::new(extra)),

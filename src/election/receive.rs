@@ -15,8 +15,8 @@ use crate::message::{Message, MessageKind};
 /// How many removed nodes can wait to be told that they are no longer members.
 pub(super) const MAX_REMOVED: usize = 8;
 
-/// Whether to trace a warning that has occurred this often before: the first time, and then ever more rarely. Otherwise a wrong
-/// setting would fill the log (hashicorp/consul#454).
+/// Returns whether to log a warning that has already occurred `before` times. It is logged the first time and then
+/// exponentially less often, so that a wrong setting cannot flood the log (hashicorp/consul#454).
 pub(super) fn is_worth_telling(before: u64) -> bool {
     before.saturating_add(1).is_power_of_two()
 }
@@ -245,7 +245,7 @@ impl<I: Id> Election<I> {
         if membership.version.term > self.term() {
             self.take_term(now, membership.version.term);
         } else if was_candidate {
-            // Its votes were asked for under the old membership.
+            // The candidate requested its votes under the old membership, so they no longer count.
             self.reset(now);
         }
         // A leader accepts no membership in its own term, because it creates them itself.
@@ -303,8 +303,9 @@ impl<I: Id> Election<I> {
         })
     }
 
-    /// Answers a node that is no member, in two cases. It was removed while it was down, and campaigns in vain: this tells it to stop.
-    /// Or it is blank and asks for voters, but this new node has none to name. Only a few at a time, since anybody may ask.
+    /// Responds to a non-member in two cases. Either the sender was removed while it was down and keeps campaigning,
+    /// and the response tells it to stop. Or the sender is blank and is looking for voters, and this new node has none
+    /// to report. Only a few such responses are pending at a time, because any node can ask.
     #[cold]
     fn answer_stranger(&mut self, from: &I, message: &Message<I>) {
         let MessageKind::PreVoteRequest { round, .. } = message.kind else {
@@ -312,7 +313,7 @@ impl<I: Id> Election<I> {
         };
         let removed = self.peers.iter().filter(|peer| peer.removed).count();
         let was_removed = message.membership_version < self.membership_version();
-        // It was a member, and now speaks like a new node.
+        // The sender used to be a member, and now sends messages as a new node.
         let is_blank = self.would_found() && message.membership_version.number > 1;
         if !was_removed && !is_blank || removed >= MAX_REMOVED {
             return;

@@ -51,7 +51,7 @@ impl<I: Id> Election<I> {
                      replaces voters that are permanently lost"
                 );
             }
-            // If another request is heard first, this one is over: the leader's target is newer then.
+            // If a leader receives another request first, its target is newer and supersedes this request.
             self.number_request();
         }
         Ok(())
@@ -252,7 +252,7 @@ impl<I: Id> Election<I> {
     /// Installs a new membership as the leader, and tells everyone, the removed nodes included.
     pub(super) fn install(&mut self, now: Timestamp, next: Membership<I>) {
         if self.is_confirmed() {
-            // A quorum answers, and cannot answer again before this node has saved the new membership.
+            // A quorum is responding, but cannot respond again until this node has saved the new membership.
             self.expect_quorum(now);
         }
         if self.is_alone() {
@@ -271,7 +271,8 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Tells a removed node the membership. It travels with a refused pre-vote, since that is true in every term.
+    /// Sends the membership to a removed node. It is attached to a refused pre-vote, because a refusal is valid in
+    /// every term.
     pub(super) fn send_membership(&mut self, index: usize, round: u64) {
         let granted = false;
         self.reply(index, Reply::PreVote { round, granted });
@@ -291,7 +292,7 @@ impl<I: Id> Election<I> {
         self.recount_waiting();
         self.state.hard_state.membership = membership;
         if !self.has_say(&self.settings.me) {
-            // When it comes back, its request is out of date.
+            // Drop the request, because it will be out of date by the time this node is a voter again.
             self.drop_request();
         }
         self.outbox.state_changed = true;
@@ -314,7 +315,7 @@ impl<I: Id> Election<I> {
             target: voters.clone(),
             voters,
             learners: Vec::new(),
-            // The others get their votes on whichever disks they run.
+            // Accept the other voters' votes from whichever disks they are running on.
             disks: Box::default(),
             cluster_id: self.membership().cluster_id,
             edition: self.next_edition(),

@@ -11,9 +11,11 @@ use crate::message::LogPosition;
 /// Why a lease must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaseEnd {
-    /// It has run out, by a clock that was read later than the one of the last input. So the leader must not extend it any more.
+    /// The lease has expired according to a clock reading that is later than that of the last input, so the leader must
+    /// not extend it.
     Expired,
-    /// A run of a job has failed. The next one needs another token, because a request of the failed one may be on its way.
+    /// A run of a job has failed. The next run needs a new token, because a request from the failed run may still be in
+    /// flight.
     Spent,
 }
 

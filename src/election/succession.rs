@@ -16,10 +16,11 @@ use super::{Election, Role};
 use crate::config::MAX_TERM;
 use crate::id::Id;
 
-/// Two nodes of the same rank differ by up to this part of a turn, so that they do not collide forever.
+/// The jitter between two nodes of the same rank, as a fraction of a turn, so that they do not collide forever.
 const JITTER_PARTS: Nanos = 64;
 
-/// The turns after a silent leader last this part of a heartbeat interval: the followers have not heard it last at the same moment.
+/// After a leader stops responding, each turn lasts this fraction of a heartbeat interval, because the followers did
+/// not all receive its last heartbeat at the same moment.
 const SILENT_TURNS: Nanos = 4;
 
 /// Short turns last this part of a heartbeat interval: longer than two round trips on a local network.
@@ -67,8 +68,8 @@ impl<I: Id> Election<I> {
 
     /// How long this node waits for its leader, once it has heard it.
     ///
-    /// When the votes are free, the work of a silent leader has stopped. So its successors campaign then, one by one. An unfit node
-    /// leaves them the time of an election.
+    /// Once the votes are no longer withheld, the unresponsive leader's work has stopped, so its successors then
+    /// campaign one at a time. An unfit node waits long enough for them to complete an election.
     pub(super) fn silence(&self) -> Nanos {
         let rank = self
             .rank
@@ -81,7 +82,7 @@ impl<I: Id> Election<I> {
         if self.state.lease_ms <= self.settings.lease_ms {
             return silence.min(self.campaign_delay);
         }
-        // On a slow network, a turn lasts about until the requests of the successor before have arrived.
+        // On a slow network, a turn lasts roughly until the previous successor's requests have arrived.
         let turns = (self.patience() / 2).saturating_mul(rank.into());
         silence
             .saturating_add(turns)
@@ -100,7 +101,7 @@ impl<I: Id> Election<I> {
             Some(rank) => {
                 turn.saturating_mul(rank.into()).min(spread) + self.rng.up_to(turn / JITTER_PARTS)
             }
-            // It does not know the others' turns, so it draws as in plain Raft.
+            // This node does not know the other nodes' turns, so it draws a random timeout as in plain Raft.
             None => self.rng.up_to(spread),
         };
         self.campaign_delay = self.settings.election_timeout + delay;
@@ -197,7 +198,7 @@ impl Rng {
             seed: hasher.finish(),
             round: 0,
         };
-        // Rounds start anywhere, so that a response from before a restart does not count after it.
+        // Rounds start at a random number, so that a response from before a restart does not count after it.
         rng.round = u64::from(rng.generator().random::<u32>());
         rng
     }

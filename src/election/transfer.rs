@@ -24,7 +24,7 @@ const RESIGNED_DOUBLINGS: u32 = 5;
 
 /// How long a preferred peer must be alive and caught up before the leader hands over to it.
 pub(super) fn transfer_wait(timeout: Nanos, extra: &Extra) -> Nanos {
-    // One crash can happen to any node.
+    // The first crash is free, because it can happen to any node.
     let crashes = extra.short_leaderships.saturating_sub(1);
     let resigned = if extra.has_resigned {
         RESIGNED_DOUBLINGS
@@ -152,7 +152,8 @@ impl<I: Id> Election<I> {
         lead.ranks_stale = true;
         self.rank_successors();
         let chosen = self.state.transferring_to().cloned();
-        // Under load, no follower has the newest entries. One can still win with the votes of the others, which is faster than a timeout.
+        // Under load, no follower has the newest entries. A follower can still win with the votes of the other
+        // followers, which is faster than waiting for a timeout.
         let others = self.peers.iter().filter(|peer| peer.is_live_voter());
         let need_me = others.count() < self.membership().quorum();
         let position = self.position;
@@ -162,8 +163,8 @@ impl<I: Id> Election<I> {
             });
         let best = successors
             .min_by_key(|(_, peer)| {
-                // Two nodes that cannot do the work would hand over to each other, and never to a third one that can
-                // (optimism#18697).
+                // Prefer peers that have not resigned. Otherwise two nodes that cannot do the work would keep handing
+                // over to each other, and never to a third node that can (optimism#18697).
                 let has_resigned = peer.extra().has_resigned;
                 let rank = peer.progress.rank;
                 let is_chosen = chosen.as_ref() == Some(&peer.id);
@@ -200,7 +201,8 @@ impl<I: Id> Election<I> {
             .peers
             .iter()
             .filter(|peer| peer.is_live_voter() && target.binary_search(&peer.id).is_ok());
-        // A node that was tried in vain comes last, so that one that cannot win does not keep this leader here.
+        // Try a node last if a transfer to it has already failed, so that a node that cannot win does not keep this
+        // leader from leaving.
         let best = successors.min_by_key(|peer| {
             let attempts = peer.extra().transfer_attempts;
             let rank = peer.progress.rank;

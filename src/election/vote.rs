@@ -22,15 +22,15 @@ impl<I: Id> Election<I> {
         transfer: bool,
     ) {
         if term == self.term() && self.has_voted_for(index) {
-            // Its response was lost. A vote stands, whatever has happened since.
+            // The earlier response was lost. A vote remains valid, whatever has happened since.
             return self.reply(index, Reply::Vote { granted: true });
         }
         if !transfer && self.withholds_vote(now) {
             // A node that was removed or cut off may campaign in a newer term. Taking that term would depose a healthy
             // leader (thesis 4.2.3).
             self.count_withheld();
-            // A refusal in the candidate's own term would be final. Without an answer it asks again, and may win the
-            // vote.
+            // A refusal in the candidate's own term would be final. Without a response, the candidate asks again and
+            // may still get the vote.
             if term != self.term() {
                 self.reply(index, Reply::Vote { granted: false });
             }
@@ -59,7 +59,7 @@ impl<I: Id> Election<I> {
     fn may_vote_for(&self, index: usize) -> bool {
         match self.state.hard_state.voted_for {
             Some(_) => self.has_voted_for(index),
-            // It follows the leader of this term, and needs no other.
+            // A node that already follows the leader of this term votes for nobody else.
             None => self.state.leader.is_none() || matches!(self.role, Role::Candidate(_)),
         }
     }
@@ -78,9 +78,9 @@ impl<I: Id> Election<I> {
 
     /// Answers whether this node would vote for the candidate, and returns that.
     ///
-    /// The answer changes no term and binds nobody (thesis 9.6). So several candidates could be told yes, and then
-    /// split the votes. To avoid that, a voter that says yes lets the candidate go first, and of two candidates one
-    /// goes on.
+    /// The answer changes no term and is not binding (thesis 9.6), so several candidates could win their pre-votes and
+    /// then split the vote. To avoid that, a voter that grants a pre-vote delays its own campaign, and of two competing
+    /// candidates only one continues.
     pub(super) fn on_pre_vote_request(
         &mut self,
         now: Timestamp,
@@ -99,12 +99,14 @@ impl<I: Id> Election<I> {
         let granted = !outranks && self.would_vote_for(index, &request);
         let wins_tie = granted && self.wins_tie(index, &request);
         if wins_tie && !self.has_failed {
-            // A refusal would be wrong, too. Without an answer, the candidate asks again or lets this node go first.
+            // Do not respond: granting would split the vote, and this node has no valid reason to refuse. The candidate
+            // then asks again, or lets this node go first.
             return false;
         }
         self.reply(index, Reply::PreVote { round, granted });
-        // On a slow network, a campaign seems to have failed before any answer can arrive. Two such candidates must not both give way.
-        // A request that the vote has overtaken does not show a failure either.
+        // On a slow network, a campaign appears to have failed before any response can arrive. Two such candidates must
+        // not both give way. A pre-vote request that arrives after the candidate's vote request does not indicate a
+        // failure either.
         let is_overtaken = request.term < self.term() && self.has_voted_for(index);
         let stays = (wins_tie || is_overtaken) && self.settings.max_extra > 0;
         if granted && !stays {
@@ -122,8 +124,9 @@ impl<I: Id> Election<I> {
         is_free && self.is_up_to_date(request.membership_version, request.position)
     }
 
-    /// Whether this node should lead instead: its priority is higher, and it has all that the candidate has. But not
-    /// after a campaign that failed. It may be one that cannot win, and must not block those that can.
+    /// Returns whether this node should lead instead of the candidate, because its priority is higher and it is at
+    /// least as up to date. A node whose campaign has failed never does: it may be unable to win, and must not block
+    /// the nodes that can.
     fn outranks(&self, request: &PreVoteRequest) -> bool {
         self.fit_priority() > request.priority
             && request.term >= self.term()
@@ -162,7 +165,8 @@ impl<I: Id> Election<I> {
             let in_vain =
                 last.is_some_and(|(last, since)| last == round && now.since(since) >= patience);
             if in_vain && matches!(self.role, Role::Follower) {
-                // The candidate reaches no quorum, but this node may: perhaps a link between two others is cut.
+                // The candidate cannot reach a quorum, but this node may be able to, for example if a link between two
+                // other nodes is cut.
                 peer.update_extra(|extra| extra.deferred_to = None);
                 let due = now + self.short_turn();
                 self.timers.set(Timer::Campaign, due);

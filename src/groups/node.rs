@@ -68,7 +68,7 @@ pub struct Groups<K, I = NodeId> {
     trackers: HashMap<K, LeadershipTracker<I>>,
     /// The lease of a group must end, as its views know.
     must_end: Arc<AtomicBool>,
-    /// The group whose state came out last, until the owner polls again.
+    /// The group whose state was emitted last, until the owner polls again.
     unconfirmed: Option<K>,
     /// The stream has returned `None`.
     has_ended: bool,

@@ -1,4 +1,5 @@
-//! Pauses of a node. A quiescent group has no timer that could be late, so the links notice them for all groups.
+//! Detects stalls of this node. A quiescent group has no timer that could fire late, so the links detect stalls on
+//! behalf of all groups.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,8 @@ impl<K: Id, I: Id> Elections<K, I> {
         };
         let last = match (end, link.listener.heard_at) {
             (End::Speaker, _) => link.speaker.last_sent(),
-            // This timer is due after a lease of silence. If it is on time, the other node is to blame.
+            // This timer is due one lease after the last heartbeat. If it fires on time, the other node is unresponsive
+            // and this node has not stalled.
             (End::Listener, Some(at)) if now > at + common.lease_duration * 5 / 4 => at,
             (End::Listener, _) => return,
         };
@@ -24,7 +26,7 @@ impl<K: Id, I: Id> Elections<K, I> {
         if is_fixed || pause < common.lease_span / 2 || pause > common.max_lease_duration {
             return;
         }
-        // Telling many groups takes time, and must not cause the next pause again and again.
+        // Notifying many groups takes time, which must not be mistaken for another stall over and over.
         let is_known = |(at, told): (Instant, Duration)| {
             pause < told * 2 && now < at + common.lease_duration * (CALM_LEASES / 4)
         };

@@ -27,7 +27,8 @@ impl<I: Id> Membership<I> {
         confirmed: impl Fn(&I) -> bool,
         lost: impl Fn(&I) -> bool,
     ) -> Step<I> {
-        // A voter without memory could vote twice in a term. It becomes a learner, and then a voter again like any new node.
+        // A voter that has lost its disk could vote twice in one term. It is demoted to a learner, and later promoted
+        // again like any new node.
         if let Some(lost) = self.voters.iter().find(|id| *id != me && lost(id)) {
             let voters: Vec<I> = self
                 .voters
@@ -50,7 +51,7 @@ impl<I: Id> Membership<I> {
         // A node whose disk hangs still answers heartbeats, but it never confirms a membership.
         let can_confirm = |id: &I| id == me || live(id) && confirmed(id);
 
-        // The dead leave first: they only make a quorum harder to reach.
+        // Remove unreachable voters first, because they only make a quorum harder to reach.
         if let Some(dead) = leavers().find(|id| !is_live(id)) {
             return self.without(dead, can_confirm);
         }

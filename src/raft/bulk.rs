@@ -50,8 +50,9 @@ impl<I: Id> BulkQueue<I> {
         self.waiting.push_back((now, request));
     }
 
-    /// A caller has stopped waiting. If the queue is longer than the timeout of its callers, each proposal would be written just too
-    /// late, and be sent again: the disks would be busy, and nobody would get an answer. So the newest ones go first for a while.
+    /// Handles a caller that has stopped waiting. If the queue is longer than the callers' timeout, each proposal would
+    /// be written just too late and then be retried, so the disks would be saturated and nobody would get a response.
+    /// The queue therefore serves the newest proposals first for a while.
     pub(super) fn on_abandoned(&mut self, now: Instant) {
         if self.overloaded_until.is_none()
             && let Some((oldest, _)) = self.waiting.front()

@@ -13,7 +13,8 @@ use crate::id::Id;
 /// How many bytes of a snapshot one flush makes durable, if the log does not grow faster and the disk is fast enough.
 const PART: u64 = 1 << 20;
 
-/// The largest last part. The last part installs the snapshot, so a node whose disk is full could not give it up.
+/// The maximum size of the last part. That part installs the snapshot, so a node whose disk is full can no longer
+/// abandon it.
 const LAST_PART: usize = 64 << 10;
 
 /// The pause after each part, as a multiple of the time that the part took. Entries have the disk meanwhile.

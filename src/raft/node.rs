@@ -439,7 +439,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
                     self.flush = FlushState::Idle;
                     let failures = std::mem::take(&mut self.failures);
                     if failures > 0 {
-                        // A warning, so that it is in every log that has the error.
+                        // Logged as a warning, so that every log that shows the error also shows the recovery.
                         tracing::warn!(node = ?self.core.election().node_id(), failures, "the log store has recovered");
                     }
                     self.core.flushed_at(now);
@@ -543,7 +543,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     fn next_output(&mut self) -> Option<RaftOutput<I>> {
         if let Some(error) = self.error.take() {
             if self.has_ended {
-                // The owner may poll no more, and the clients must not wait then.
+                // The owner may never poll again, so release the waiting clients now.
                 self.end();
             }
             return Some(Err(error));
@@ -587,7 +587,7 @@ impl<S: LogStore<I> + Unpin, I: Id> Stream for Raft<S, I> {
             if let Some(output) = this.next_output() {
                 return Poll::Ready(Some(output));
             }
-            // A full disk may never have room again.
+            // Do not wait for a full disk, which may never have space again.
             let is_full = matches!(this.flush, FlushState::RetryAt(_));
             if this.core.election().is_stopped()
                 && (this.core.is_flushed()

@@ -263,7 +263,8 @@ impl<I: Id> Replication<I> {
         self.election.handle_timeout(now);
         self.election.resume_transfer(now);
         self.follow_election();
-        // A process that was suspended no longer leads here, and its store is not to blame.
+        // Checked after the election's timeouts: a process that was suspended has already stepped down by now, so its
+        // store is not blamed for the delay.
         if self.flush_deadline().is_some_and(|at| at <= now) {
             tracing::warn!(node = ?self.election.node_id(), "the log store has stalled: stepping down");
             self.step_down(now);

@@ -11,7 +11,8 @@ use crate::message::Command;
 /// A state machine hangs if it applies nothing for this long. Encoding a large snapshot can take seconds.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// So many checks must agree, because the whole process may have been suspended between two of them.
+/// The number of consecutive checks that must see no progress, because the whole process may have been suspended
+/// between two checks.
 const MIN_CHECKS: u32 = 4;
 
 /// The number of checks per `leadership_timeout`. A lag must show before the leader hands over to a preferred node.
@@ -92,7 +93,7 @@ impl Watchdog {
                  blocking the state machine, or restart the node"
             );
         } else {
-            // A warning, so that it is in every log that has the problem.
+            // Logged as a warning, so that every log that shows the problem also shows the recovery.
             tracing::warn!(?node, "the state machine is making progress again");
         }
         // Only a stopped node returns an error, and it does not lead.

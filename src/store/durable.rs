@@ -64,7 +64,7 @@ pin_project! {
         save: Save<NodeState<N::Id>>,
         // The state that the store holds, or an initial state that needs no save.
         saved: Option<HardState<N::Id>>,
-        // The state that came out last.
+        // The state that the stream yielded last.
         shown: NodeState<N::Id>,
         last_write: LastWrite,
     }
@@ -78,9 +78,9 @@ pin_project! {
 enum Save<T> {
     /// The node is polled for its next item.
     Idle,
-    /// This state comes out when its hard state is saved.
+    /// The state is yielded once its hard state has been saved.
     Running(T),
-    /// The error has come out, and nothing else will.
+    /// The error was yielded, and no item follows it.
     Failed,
     /// The stream has ended.
     Ended,
@@ -100,7 +100,8 @@ where
         let shown = node.as_ref().clone();
         let hard_state = shown.hard_state();
         Self {
-            // Any other node may have voted since it was restored, or has a new disk id that must be saved.
+            // Only a node in term 0 without a disk id needs no initial save. Any other node may have voted since it was
+            // restored, or has a new disk id.
             saved: (hard_state.term() == 0 && hard_state.disk() == 0).then(|| hard_state.clone()),
             save: Save::Idle,
             node,
@@ -146,7 +147,7 @@ impl<N: Node, S> Durable<N, S> {
         (self.node, self.store)
     }
 
-    /// Whether the node takes no input any more. After a failure of the store the node itself does not know that.
+    /// Returns whether input must be rejected. The inner node does not know that its store has failed.
     fn has_failed(&self) -> bool {
         matches!(self.save, Save::Failed | Save::Ended)
     }

@@ -110,7 +110,7 @@ impl<I: Id + Serialize + DeserializeOwned> FileStore<I> {
             }
             saved = Some(stored.state);
         }
-        // Started now, so that no later vote fails for want of a thread.
+        // Start the thread now, so that a later vote cannot fail because no thread can be spawned.
         let worker = Worker::start("vote-file");
         let store = Self {
             worker: worker.map_err(|error| file.error("starting the writer thread", error))?,
@@ -194,7 +194,8 @@ impl<I: Id + Serialize> VoteStore<I> for FileStore<I> {
 /// Whether a node in this state has forgotten the saved vote (paper figure 2).
 fn forgets<I: Id>(saved: &HardState<I>, state: &HardState<I>) -> bool {
     if saved.disk() != state.disk() && !saved.lacks_disk() {
-        // A node leaves a cluster that has lost all its disks, and goes on as if its own had been replaced. It keeps its term.
+        // The disk id may only change when a node leaves a cluster that has lost all its disks. The node then continues
+        // as if its own disk had been replaced, but keeps its term.
         let is_new = state.membership.cluster_id == 0 && saved.membership.is_founded();
         return !is_new || state.term < saved.term;
     }

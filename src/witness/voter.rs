@@ -14,7 +14,7 @@ use crate::membership::Membership;
 use crate::message::{Inbound, Message, MessageKind, MsgRouter};
 use crate::state::HardState;
 
-/// How often the register is read while nobody needs it, so that a lost one is noticed.
+/// How often an otherwise idle register is read, so that the loss of its content is detected.
 const LOOK: Duration = Duration::from_secs(60);
 
 /// The content of the register.
@@ -56,7 +56,7 @@ struct Running<I> {
 #[derive(Debug)]
 struct Swap<I> {
     next: Content<I>,
-    /// `None`: it takes back a promise to this node.
+    /// `None` if the write revokes a promise to this node.
     request: Option<Request<I>>,
     answer: Option<Message<I>>,
 }
@@ -207,7 +207,7 @@ impl<I: Id> Voter<I> {
             && next.promised.is_none()
             && next.lease() > self.election_timeout * 2
         {
-            // With so long a lease in the register, an earlier release would never find the vote free.
+            // If so long a lease stayed in the register, an earlier release would never consider the vote free.
             next.hard_state.lease_ms = 0;
         }
         self.number += 1;
@@ -224,7 +224,7 @@ impl<I: Id> Voter<I> {
         while self.running.is_none()
             && let Some(request) = &self.waiting
         {
-            // A pre-vote asks how things stand now.
+            // A pre-vote asks about the current state, so it needs a fresh read.
             let is_question = matches!(request.message.kind, MessageKind::PreVoteRequest { .. });
             if is_question || self.known.is_none() {
                 return self.begin(now, None);
@@ -242,8 +242,8 @@ impl<I: Id> Voter<I> {
         let is_heartbeat = matches!(kind, MessageKind::Heartbeat { .. });
         let before = match known.filter(|_| !self.went_back) {
             Some(content) => content,
-            // The content was lost or never written, so nobody knows how the witness has voted. It answers from a new disk, so
-            // the leader gives it a vote like a new member.
+            // The content was lost or never written, so the witness's earlier votes are unknown. The witness responds
+            // with a new disk id, which makes the leader admit it like a new member.
             None if !is_heartbeat => return,
             None => Content::empty(self.new_disk()),
         };

@@ -12,9 +12,10 @@ use crate::raft::entry::Batch;
 use crate::raft::pace::Pace;
 use crate::raft::store::{LogStore, LogStoreError, Write, checked_part};
 
-/// The bytes of one flush should take this share of the `leadership_timeout`. A flush cannot be interrupted, so votes and small commands
-/// wait for it. Without a limit, 300 busy clients make a flush take seconds, and the leader takes its healthy disk for dead.
-/// With a twelfth, an import took three times as long on a disk with 100 operations per second.
+/// Writing the bytes of one flush should take `leadership_timeout / SHARE`. A flush cannot be interrupted, so votes and
+/// small commands wait for it. Without a limit, 300 busy clients make a flush take seconds, and the leader mistakes its
+/// healthy disk for a stalled one. With a twelfth, an import took three times as long on a disk with 100 operations per
+/// second.
 const SHARE: u32 = 8;
 
 /// The most bytes of a flush before the speed of the disk is known.

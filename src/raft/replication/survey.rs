@@ -274,8 +274,9 @@ impl<I: Id> Replication<I> {
             .chain(state.target())
     }
 
-    /// Purges the first entry, so that a restart begins with the snapshot. There, a release without rules says that it is too old. At the
-    /// entry with the rules, it would blame another program.
+    /// Purges the first entry, so that a restart starts from the snapshot. A release that predates rules then reports
+    /// that it is too old to read the snapshot. If it replayed the log, it would reach the entry that activates the
+    /// rules and report that another program wrote it.
     fn start_from_snapshot(&mut self) {
         if self.terms.purged().index == 0 && self.snapshot.is_some() && self.store.written > 0 {
             self.terms.purge(1);

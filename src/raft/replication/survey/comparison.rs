@@ -1,6 +1,7 @@
 //! The leader compares the digests that all members have made of their states after the same entry.
 //!
-//! A replica that differs goes on. The majority can be the wrong side, and a fault in all replicas would end the whole cluster.
+//! A replica that differs keeps running, because the majority can be the side that is wrong, and because a bug that
+//! affects all replicas would otherwise stop the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -112,7 +113,7 @@ impl<I: Id> Comparison<I> {
         }
         let named: Vec<_> = self.differing.keys().collect();
         if named.is_empty() {
-            // A warning, so that it is in every log that has the error.
+            // Logged as a warning, so that every log that shows the error also shows the recovery.
             tracing::warn!(node = ?me, "the replicas are consistent again at entry {index}");
         } else if majority.is_empty() && !silent.is_empty() {
             tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}: to find out which are wrong, the members {silent:?} must also be \

@@ -1,8 +1,8 @@
 //! A file that keeps some room for the time when the disk is full.
 //!
-//! On a volume that holds only the log, nobody can free space. Clients can delete data, but that takes an election, entries and a snapshot,
-//! which all need room first. The node gives half of the reserve by itself. Writers that go on use that up, too, so the other half waits
-//! for a restart.
+//! On a volume that holds only the log, nobody can free space. Clients can delete data, but that takes an election,
+//! entries and a snapshot, which all need space first. The node releases half of the reserve automatically. Clients
+//! that keep writing use that up too, so the other half is only released by a restart.
 
 use std::fs::{self, File};
 use std::io;

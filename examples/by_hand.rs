@@ -1,7 +1,8 @@
-//! A node inside your own pinned `Stream`, polled by hand. `cargo run --example by_hand`.
+//! Polls a node by hand inside your own pinned `Stream`. Run it with `cargo run --example by_hand`.
 //!
-//! There is no sink, no combinator and no task. `on_receive` takes incoming messages, and `poll_next` returns outgoing messages and
-//! state changes. An idle node is `Pending` until its timer or a message wakes the task. Three workers run here, joined by channels.
+//! The example uses no sink, combinator or task. `on_receive` accepts incoming messages, and `poll_next` returns
+//! outgoing messages and state changes. An idle node returns `Pending` until its timer or a message wakes the task.
+//! Three workers are connected by channels.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

@@ -1,4 +1,5 @@
-//! Three nodes over TCP, each driven by two `forward`s. They lose their leader, and it reconnects. `cargo run --example forward`.
+//! Three nodes over TCP, each driven by two calls to `forward`. The leader crashes and then rejoins. Run it with
+//! `cargo run --example forward`.
 //!
 //! One `forward` carries the node's messages to its peers. The other one carries their messages, and the stop command, to the node.
 

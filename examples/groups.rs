@@ -1,7 +1,8 @@
 //! Three machines in one process share 2,000 elections, called groups. Then one machine fails. `cargo run --example groups`.
 //!
-//! Each machine is one value that its owner polls. Its messages go to the other machines. A machine sends one heartbeat per
-//! interval to each other machine, no matter how many groups they share. `cargo run --example groups -- 500` runs 500 groups.
+//! Each machine is a single value that its owner polls and whose messages the owner delivers. A machine sends one
+//! heartbeat per interval to each other machine, no matter how many groups they share.
+//! `cargo run --example groups -- 500` runs 500 groups.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;

@@ -1,5 +1,6 @@
-//! A job that runs on exactly one replica. Start it in three terminals: `ORDERS_REGISTER=file:/tmp/orders cargo run --example job`.
-//! Then kill the one that works, in any way.
+//! A job that runs on one replica at a time. Start it in three terminals:
+//! `ORDERS_REGISTER=file:/tmp/orders cargo run --example job`. Then kill the leader, with any signal, and another
+//! replica takes over.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Twenty queues, divided over all replicas. Start it in three terminals: `ORDERS_REGISTER=file:/tmp/orders cargo run --example partitions`.
-//! Then kill one of them, in any way, and the others take over its queues.
+//! Twenty queues, divided among all replicas. Start it in three terminals:
+//! `ORDERS_REGISTER=file:/tmp/orders cargo run --example partitions`. Then kill one replica, with any signal, and the
+//! others take over its queues.
 
 use std::time::Duration;
 

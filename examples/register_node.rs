@@ -1,5 +1,5 @@
 //! The register election, driven by two `forward`s. Start it in three terminals:
-//! `ORDERS_REGISTER=file:/tmp/orders cargo run --example register_node`. Then kill or pause the one that works.
+//! `ORDERS_REGISTER=file:/tmp/orders cargo run --example register_node`. Then kill or pause the leader.
 //! It can share its cluster with the example `job`, which runs a `Replica`.
 
 use futures::prelude::*;

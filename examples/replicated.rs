@@ -1,4 +1,4 @@
-//! A replicated log on disk: three nodes over TCP on this machine, each with its log in its own folder. The leader is killed, and
+//! A replicated log on disk: three nodes over TCP on this machine, each with its log in its own directory. The leader is killed, and
 //! another node takes over. Then the killed node restarts and catches up. `cargo run --example replicated`.
 
 use std::collections::BTreeMap;

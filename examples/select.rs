@@ -1,4 +1,4 @@
-//! Three nodes over TCP, each in one `select!` loop with tokio-stream. They lose their leader, and it reconnects.
+//! Three nodes over TCP, each in one `select!` loop with tokio-stream. The leader crashes and then rejoins. Run it with
 //! `cargo run --example select`.
 //!
 //! This program manages its sockets itself: a `StreamMap` reads them, `timeout` finds dead ones, and a `Router` writes to them.

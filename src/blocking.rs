@@ -85,7 +85,7 @@ impl Worker {
         if is_paused()
             && let Ok(runtime) = Handle::try_current()
         {
-            // In a test, a paused clock jumps ahead while everybody waits. It stands still only for tokio's own pool.
+            // In a test, a paused clock jumps ahead when all tasks are idle. Only work in tokio's own blocking pool holds it back.
             runtime.spawn_blocking(task);
         } else {
             let _ = self.0.try_send(task);

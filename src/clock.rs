@@ -16,7 +16,7 @@ pub(crate) fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// Whether tokio's clock stands still, as in a test with `start_paused`.
+/// Whether tokio's clock is paused, as in a test with `start_paused`.
 pub(crate) fn is_paused() -> bool {
     let (before, start) = (now(), Instant::now());
     // Some systems have a clock that moves in steps.
@@ -47,7 +47,7 @@ pub(crate) fn seeded<I: Id>(mut config: Config<I>) -> Config<I> {
     config
 }
 
-/// The date as a first term or token.
+/// A first term or token derived from wall-clock time.
 pub(crate) fn date_token() -> u64 {
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let millis = since_1970.map_or(0, |since| since.as_millis());

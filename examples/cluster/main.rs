@@ -1,8 +1,9 @@
 //! A cluster on loopback TCP in one program and one task: `cargo run --example cluster`.
 //!
-//! The nodes elect a leader and lose it in four ways: a redeployment, a panic, a killed process, and a silent failure. Then the
-//! cluster adds a node, removes one, and transfers leadership. The program prints one row per event, with how long it took.
-//! `--verbose` adds every change of a node's state. No task is spawned: the main task polls all nodes.
+//! The nodes elect a leader and lose it in four ways: a redeployment, a panic, a killed process, and a silent failure.
+//! Then the cluster adds a node, removes one, and transfers leadership. The program prints one row per event, with its
+//! duration. `--verbose` also prints every change of a node's state. The main task polls all nodes, and no other task
+//! is spawned.
 //!
 //! `cluster.rs` has the code that a program needs around its nodes. `story.rs` has the events of this demonstration.
 

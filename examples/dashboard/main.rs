@@ -1,18 +1,18 @@
-//! Two live clusters in your browser, and buttons to break them: five processes with a list of each other, and three that only share a
-//! register.
+//! Two live clusters in your browser, with buttons to break them: five processes with a static peer list, and three
+//! that share only a register.
 //!
 //! ```text
 //! cargo run --example dashboard
 //! ```
 //!
-//! Then open the address that it prints. Kill the leader, pause it, or cut its links, and watch who takes over. The page switches between
-//! the two clusters. Ctrl-C ends all processes.
+//! Then open the address that it prints. Kill the leader, pause it, or cut its links, and watch which node takes over.
+//! The page switches between the two clusters. Ctrl-C stops all processes.
 //!
 //! The page also plays recorded runs of the simulator, such as a failed one: choose a file with the output of `Failure::replay`.
 //!
-//! `node.rs` is a node with a list, `replica.rs` is a replica with the register of `register.rs`, and `page.html` is the page. `replay.js`
-//! plays recorded runs, such as the one of `simulated.rs`. This file starts the processes and connects them to the page. It needs Unix,
-//! for signals and sockets.
+//! `node.rs` is a node with a static peer list, `replica.rs` is a replica that uses the register in `register.rs`, and
+//! `page.html` is the page. `replay.js` plays recorded runs, such as the one from `simulated.rs`. This file starts the
+//! processes and connects them to the page. It requires Unix for signals and sockets.
 
 #[cfg(unix)]
 mod node;

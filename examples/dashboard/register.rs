@@ -1,4 +1,5 @@
-//! The register of the replicas without a list: a file in a folder of its own. Without that folder, every operation fails, for any user.
+//! The replicas' register: a file in a dedicated directory. While that directory is missing, every operation fails,
+//! regardless of the user's privileges.
 
 use std::fs;
 use std::io;

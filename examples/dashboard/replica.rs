@@ -1,4 +1,4 @@
-//! One replica without a list, as a process: its state on standard output. SIGTERM stops it.
+//! One replica with a register, as a process. It prints its state on standard output, and stops on SIGTERM.
 
 use std::time::{Duration, Instant};
 

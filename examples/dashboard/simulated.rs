@@ -1,4 +1,4 @@
-//! A simulated run to look at. It ends when two nodes think that they lead.
+//! A simulated run to replay in the dashboard. It ends when two nodes both believe that they are the leader.
 
 use streamraft::sim::{Cluster, Event, Failure, Faults, Invariant, Protocol, World};
 

@@ -1,4 +1,4 @@
-//! The HTTP interface: what can be asked of a node.
+//! The HTTP interface of a node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

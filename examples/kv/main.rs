@@ -49,18 +49,21 @@
 //!
 //! # Rules
 //!
-//! Start all nodes of a new cluster with `--rules 1`. After an update, add it when you no longer need the way back to a release without
-//! that option. `kv status` shows the `rules` in force, and at the leader the nodes whose values are `differing`.
+//! Start all nodes of a new cluster with `--rules 1`. After an upgrade, add the option once you no longer need to roll
+//! back to a release without it. `kv status` shows the `rules` in force and, on the leader, the nodes whose values are
+//! `differing`.
 //!
-//! Under rules 1, `index`, `ETag` and `session` are large numbers without an order, which `restore` and `recover` never give again. So an old
-//! `If-Match` cannot overwrite another client's value. Writes then have a `Kv-Index`, too.
+//! Under rules 1, `index`, `ETag` and `session` are large, unordered numbers that are never reissued after `restore` or
+//! `recover`, so an outdated `If-Match` cannot overwrite another client's value. Responses to writes then also have a
+//! `Kv-Index`.
 //!
 //! # A node
 //!
-//! Each change is one line on standard output: the seconds since the start, then `serves id=.. http=.. mesh=..`, and later the role with
-//! `term=.. leader=..`. Errors, and what a node without a leader waits for, go to standard error (`RUST_LOG=kv=debug` shows more). If the disk is
-//! full, the node gives leadership up and continues when there is room. Any other disk error ends the process with status 1 and the reason. Ctrl-C
-//! and SIGTERM finish the requests in progress, hand leadership over, and end the process.
+//! A node prints one line per change on standard output: the seconds since startup, then
+//! `serves id=.. http=.. mesh=..`, and later its role with `term=.. leader=..`. Errors, and the reason why a node has
+//! no leader, go to standard error (`RUST_LOG=kv=debug` shows more). If the disk is full, the node gives up leadership,
+//! and resumes when there is space. After any other disk error, the process prints the reason and exits with status 1.
+//! On Ctrl-C or SIGTERM, the node finishes the requests in progress, hands leadership over, and exits.
 //!
 //! There is no encryption and no authentication, so use it in a trusted network only. The example `node` shows TLS between nodes: one more
 //! line in `connect` of `serve.rs`.

@@ -1,4 +1,4 @@
-//! When a snapshot is worth its writes.
+//! Decides when a snapshot is worth the cost of writing it.
 
 /// The least distance between two snapshots, without a setting.
 const ENTRIES: u64 = 10_000;

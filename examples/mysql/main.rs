@@ -1,6 +1,7 @@
 //! A job that runs on exactly one replica, elected through a row in `MySQL` or `MariaDB`. `register.rs` is the part to copy.
 //!
-//! Create the table that `register.rs` shows, and start this in three terminals. The first leader comes after 30 s:
+//! Create the table that `register.rs` shows, and start this program in three terminals. The first leader is elected
+//! after 30 s:
 //!
 //! ```sh
 //! DATABASE_URL=mysql://orders:password@127.0.0.1/orders cargo run --package example-mysql

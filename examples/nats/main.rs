@@ -14,8 +14,8 @@
 //! - **A stopped peer** is noticed, although each node is connected to the server only. Every node regularly asks whether its
 //!   peers listen. If a peer does not, the server says so at once, and a lost leader is replaced faster.
 //! - **At most once** is the guarantee of core NATS, and an election needs no more. `JetStream` would deliver outdated
-//!   messages. While the server is away, messages are dropped.
-//! - **The server is a single point of failure.** Without it, the leader's lease ends, and nobody leads. The nodes elect a leader
+//!   messages. While the server is unreachable, messages are dropped.
+//! - **The server is a single point of failure.** Without it, the leader's lease expires and there is no leader. The nodes elect a leader
 //!   when the server is back. A NATS cluster fails less often, but the nodes still depend on it.
 //! - **Fencing tokens** are as necessary here as with any other transport.
 //!

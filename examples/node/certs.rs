@@ -71,7 +71,7 @@ fn run(args: &Args) -> Result<(), Failure> {
     if let Some(first) = there.first().filter(|_| !args.force) {
         let (path, count) = (first.path.display(), there.len());
         return Err(format!(
-            "{path} already exists ({count} files in all): choose another folder, or use --force"
+            "{path} already exists ({count} files in total): choose another directory, or use --force"
         )
         .into());
     }

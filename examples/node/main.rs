@@ -21,19 +21,19 @@
 //! stop the node, and a leader first hands leadership over.
 //!
 //! With `--data DIR`, the node keeps its term, its vote and the list of voters in `DIR/ID.vote`, and continues from there after
-//! a restart. It saves a change before it sends any message that depends on it. The folder must exist. The node ends with a
+//! a restart. It saves a change before it sends any message that depends on it. The directory must exist. The node exits with a
 //! message and status 1 if it cannot write there, if another process has the file open, or if the file is damaged or belongs to
 //! another node or cluster.
 //!
 //! **Without `--data` nothing is saved**, and every start counts as a start with an empty disk:
 //!
 //! - The vote of a restarted node does not count until the node has caught up with a leader.
-//! - If a majority restarts at once, nobody leads. Stop all nodes and start them again: this creates a new cluster, with greater
+//! - If a majority restarts at once, there is no leader. Stop all nodes and start them again: this creates a new cluster, with greater
 //!   tokens.
 //! - With `--bootstrap`, restarted nodes can create a second cluster. Use it for the first start only.
 //!
 //! With `--tls DIR` every connection is encrypted, and both sides show a certificate: `DIR/ca.pem` is the certificate authority
-//! of the cluster, `DIR/ID.pem` and `DIR/ID.key` belong to the node. The example `certs` makes such a folder. A peer without a
+//! of the cluster, `DIR/ID.pem` and `DIR/ID.key` belong to the node. The example `certs` makes such a directory. A peer without a
 //! valid certificate for its id is refused, and standard error names it. **Without `--tls`** there is neither encryption nor
 //! authentication, so use that only in a trusted network.
 

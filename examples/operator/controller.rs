@@ -1,4 +1,5 @@
-//! An ordinary controller, which knows no election. An order is a `ConfigMap`, and is worked on until `done` reaches `wanted`.
+//! An ordinary controller that is unaware of the election. An order is a `ConfigMap`, which is reconciled until `done`
+//! reaches `wanted`.
 
 use std::sync::Arc;
 use std::time::Duration;

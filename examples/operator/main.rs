@@ -1,6 +1,6 @@
 //! A Kubernetes operator with kube-rs. Only the leader runs the controller, which finishes its reconciliations before a handover.
 //!
-//! To try it with the cluster of your kubeconfig, run this in the top folder of the repository:
+//! To try it with the cluster of your kubeconfig, run this in the top directory of the repository:
 //!
 //! ```text
 //! kubectl apply -f examples/operator/orders.yaml

@@ -1,10 +1,12 @@
-//! A register over kube's client. Copy this file, and use streamraft's feature `tls` in place of `kubernetes`.
+//! A register built on kube's client. Copy this file, and enable streamraft's `tls` feature instead of `kubernetes`.
 //!
-//! Give it a Lease that nothing else uses, not even `ORDERS_REGISTER=kubernetes:`. It names no holder, so others would lead at once.
-//! To switch, stop all replicas, and choose another Lease.
+//! Give it a Lease that nothing else uses, not even `ORDERS_REGISTER=kubernetes:`. This register sets no holder, so
+//! other users of the Lease would become the leader immediately. To switch, stop all replicas and choose a different
+//! Lease.
 //!
-//! Unlike the built-in register, it removes the labels and annotations of others with each write, and refuses a Lease without its own
-//! annotation. It ignores `Retry-After`, and the API server's errors name no cure.
+//! Unlike the built-in register, it removes other programs' labels and annotations with each write, and rejects a Lease
+//! that lacks its own annotation. It ignores `Retry-After`, and passes on the API server's errors without suggesting a
+//! fix.
 
 use std::error::Error;
 

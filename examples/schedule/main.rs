@@ -1,7 +1,8 @@
-//! Writes the invoices of every full hour: on one replica, and once, over handovers, deployments and crashes. A table in Postgres
-//! remembers the hours. Its row and the invoices are one transaction, so the database has both or neither.
+//! Writes the invoices for every full hour exactly once, across handovers, deployments and crashes. A table in Postgres
+//! records the completed hours. An hour's row and its invoices are written in one transaction, so the database has both
+//! or neither.
 //!
-//! Start it in three terminals. `PERIOD=10` makes an hour of ten seconds:
+//! Start it in three terminals. `PERIOD=10` shortens an hour to ten seconds:
 //!
 //! ```text
 //! export ORDERS_REGISTER=file:/tmp/orders DATABASE="host=localhost user=postgres password=secret" PERIOD=10

@@ -1,4 +1,4 @@
-//! A web service with a job that exactly one replica does. Copy it, and put your job into `work`.
+//! A web service with a job that runs on one replica at a time. Copy it, and put your job into `work`.
 //!
 //! Start it in three terminals:
 //!
@@ -6,7 +6,7 @@
 //! ORDERS_REGISTER=file:/tmp/orders HTTP=127.0.0.1:0 cargo run --example service
 //! ```
 //!
-//! Press Ctrl-C in the terminal of the replica that does the job. It finishes its round, and another one takes over at once.
+//! Press Ctrl-C in the leader's terminal. The leader finishes its round, and another replica takes over immediately.
 //!
 //! For a package of your own, run `cargo new orders`, replace `src/main.rs` with this file, and add these lines at the end of `Cargo.toml`:
 //!
@@ -18,8 +18,8 @@
 //! tracing-subscriber = "0.3"
 //! ```
 //!
-//! Beside this file are a `deployment.yaml` for Kubernetes, and a `Containerfile`. With a list of peers instead of a register, use
-//! `statefulset.yaml` or `orders.service`.
+//! Next to this file are a `deployment.yaml` for Kubernetes and a `Containerfile`. For a static peer list instead of a
+//! register, use `statefulset.yaml` or `orders.service`.
 
 use std::env;
 use std::error::Error;

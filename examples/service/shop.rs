@@ -1,4 +1,5 @@
-//! A service with three kinds of jobs, a clean end, and tests that do not wait. Each `out` stands for a write to another system.
+//! A service with three kinds of jobs, a graceful shutdown, and tests that run on virtual time. Each `out` represents a
+//! write to another system.
 //!
 //! Start it in three terminals: `ORDERS_REGISTER=file:/tmp/shop cargo run --example shop`. Test it: `cargo test --example shop`.
 

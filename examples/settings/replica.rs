@@ -1,4 +1,5 @@
-//! A replica of the settings of a service. `examples/settings/run a` starts one on this machine, and shows its variables.
+//! One replica of a service's replicated settings. `examples/settings/run a` starts one on this machine and shows its
+//! environment variables.
 
 use std::{collections::BTreeMap, env, error::Error, io, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Temporary folders.
+//! Temporary directories.
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The story that the examples `forward` and `select` share. Three nodes on loopback TCP elect a leader. The leader crashes, restarts and
+//! The scenario that the examples `forward` and `select` share. Three nodes on loopback TCP elect a leader. The leader crashes, restarts and
 //! reconnects, and then its successor stops gracefully. Each node is one task here, and would be one process in a service.
 
 use std::collections::BTreeMap;

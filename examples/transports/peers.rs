@@ -1,7 +1,7 @@
 //! A transport over any kind of connection. The examples `websocket` and `quic` share it.
 //!
-//! The node with the smaller id dials, and the other one accepts. So two nodes never have two connections at once. [`Peers`]
-//! replaces broken connections. Its owner polls it, and it spawns no task.
+//! The node with the smaller id dials and the other one accepts, so two nodes never have two connections at once.
+//! [`Peers`] replaces broken connections. Its owner polls it, and it spawns no tasks.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

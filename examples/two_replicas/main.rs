@@ -1,8 +1,8 @@
 //! Two replicas without a third machine: each one continues if the other fails. `cargo run --example two_replicas`.
 //!
-//! The third vote is in a register. Here that is a file. In your service, use a row of a database or an object in a store: only the
-//! address differs. This program starts two processes of itself and kills each in turn. Then it takes the
-//! register away, and brings it back.
+//! The third vote is stored in a register, which in this example is a file. In your service, use a database row or an
+//! object in a store; only the address differs. This program starts two copies of itself and kills each in turn. Then
+//! it makes the register unavailable, and restores it.
 
 use std::env;
 use std::error::Error;

@@ -326,7 +326,7 @@ mod tests {
         config.bootstrap().leader_priority(2 - id)
     }
 
-    /// A thread reads the clock and asks for the token. The node's thread read the clock a little earlier, stands still, and then
+    /// A thread reads the clock and asks for the token. The node's thread read the clock a little earlier, stalls, and then
     /// extends the lease.
     fn see_the_end(view: &Leadership<u64>) -> Token {
         let token = view.token().unwrap();

@@ -145,7 +145,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 fn read(path: &Path) -> io::Result<Option<Versioned>> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            // A folder that is not mounted says nothing about the value.
+            // A directory that is not mounted says nothing about the value.
             fs::metadata(path.parent().unwrap_or(path))?;
             return Ok(None);
         }

@@ -20,7 +20,7 @@ use crate::clock::now;
 /// Where Kubernetes tells a pod who it is.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The file in that folder with the CAs of the API server.
+/// The file in that directory with the CAs of the API server.
 const CA: &str = "ca.crt";
 
 /// The longest `Retry-After` that counts. A leader has at least 8.5 s for a renewal, and must get a second try.
@@ -38,7 +38,7 @@ pub(super) struct Kubernetes {
     namespace: String,
     name: String,
     server: String,
-    /// The folder with the CAs and the token, which Kubernetes replaces from time to time. `None`: somebody else signs in.
+    /// The directory with the CAs and the token, which Kubernetes replaces from time to time. `None`: somebody else signs in.
     account: Option<PathBuf>,
     /// The API server wants no request until then. Meanwhile each operation fails with this error.
     pause: ArcSwapOption<(Instant, String)>,
@@ -88,7 +88,7 @@ impl Kubernetes {
         )
     }
 
-    /// `account`: the folder with the CA and the token.
+    /// `account`: the directory with the CA and the token.
     fn at(
         url: &str,
         account: Option<&Path>,

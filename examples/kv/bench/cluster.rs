@@ -1,4 +1,4 @@
-//! A cluster for the benchmark: three processes of the example `kv` on this machine, in a temporary folder.
+//! A cluster for the benchmark: three processes of the example `kv` on this machine, in a temporary directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -6,7 +6,7 @@
 //! cargo run --release --example kv_bench -- --etcd 127.0.0.1:2379 --connections 64
 //! ```
 //!
-//! Without `--at` and `--etcd`, it starts three nodes of `kv`, in a folder that is removed at the end.
+//! Without `--at` and `--etcd`, it starts three nodes of `kv`, in a directory that is removed at the end.
 
 mod args;
 mod cluster;

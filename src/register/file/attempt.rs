@@ -33,7 +33,7 @@ pub(super) struct Attempt<'a> {
     value: &'a [u8],
     /// The new version, which is also the name of the draft.
     version: String,
-    /// The folder of all drafts. It exists only during writes.
+    /// The directory of all drafts. It exists only during writes.
     drafts: PathBuf,
     lock: Option<File>,
     steps: u8,
@@ -152,7 +152,7 @@ impl<'a> Attempt<'a> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         if self.lock.is_some() {
-            // The folder stays while it holds another draft. The next writer removes whatever is left.
+            // The directory stays while it holds another draft. The next writer removes whatever is left.
             let _ = fs::remove_file(self.draft());
             let _ = fs::remove_dir(&self.drafts);
         }

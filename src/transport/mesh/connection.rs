@@ -133,7 +133,7 @@ impl<M> Connection<M> {
     /// again.
     pub(super) fn doubted_at(&self, idle_timeout: Duration) -> Option<Instant> {
         let asked_at = self.asked_at?;
-        // On a busy machine, each needless handshake would make the next answer even later.
+        // On an overloaded host, each needless handshake would make the next answer even later.
         let wait = (idle_timeout / DOUBT).max(self.slowest.0 * 2);
         Some((asked_at + wait).max(self.trusted_until))
     }

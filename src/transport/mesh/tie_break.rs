@@ -81,7 +81,7 @@ pub(super) struct Standing {
 /// Which of two connections with a peer serves. `None`: that is not clear yet.
 ///
 /// A good connection must not lose its place to a replica of another cluster that has the same names, such as one at a reused address.
-/// It would cost the leader its office. But a connection that a firewall has forgotten looks open, too, and must not cost a second.
+/// That would cost the leader its lease. But a connection that a firewall has forgotten looks open, too, and must not cost a second.
 pub(super) fn choose(first: Standing, second: Claim, idle_timeout: Duration) -> Option<Choice> {
     match second {
         Claim::Ended | Claim::Foreign => Some(Choice::First),

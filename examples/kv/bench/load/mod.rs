@@ -1,5 +1,6 @@
-//! The load. Each worker has one connection, and sends the next request after each answer. So a slow cluster gets fewer requests.
-//! A pause of the cluster counts once per worker, not once per request that would have come meanwhile.
+//! The load generator. Each worker has one connection and sends its next request after each response (a closed loop),
+//! so a slow cluster receives fewer requests. A stall of the cluster therefore counts once per worker, not once per
+//! request that would have arrived in the meantime.
 
 mod figures;
 mod options;

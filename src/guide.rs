@@ -31,7 +31,8 @@
 //!
 //! | I want to | page |
 //! |---|---|
-//! | drive a node as a `Stream` and a `Sink`, over any transport | [`compose`] |
+//! | drive a node as a `Stream` and a `Sink` | [`compose`] |
+//! | connect nodes over your own sockets, QUIC or a message broker | [`transports`] |
 //! | replicate state with Raft | [`replicated_log`] |
 //! | run thousands of elections in one process | the module `groups` |
 //! | test with simulated faults | the module `sim` |
@@ -70,6 +71,7 @@ page!(replicated_log, "raft");
 page!(schedules, "tcp", "file");
 page!(security, "tcp", "file");
 page!(shares, "tcp", "file");
+page!(transports, "tcp", "file");
 page!(troubleshooting);
 
 // The page names of earlier releases.

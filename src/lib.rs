@@ -1,12 +1,12 @@
-//! Leader election for tokio services that need exactly one active instance, built on Raft.
+//! Leader election for tokio services. Run several replicas of your service, and this crate runs your job on one of them at a time.
 //!
-//! A node is a `Stream` of outgoing messages and state changes, and a `Sink` for incoming messages and commands. It spawns no task,
-//! takes no lock, and owns no socket and no disk: you combine it with a transport and a store. Each leadership has a lease, which
-//! tells the leader when to stop, and a fencing token, which lets a database refuse an older leader.
+//! The replicas elect their leader through a *register*, which is one small value in a store such as Kubernetes, Postgres or S3, or among themselves
+//! with Raft. The leader holds a *lease*, which tells it when to stop, and a *fencing token*, which lets a database reject a former leader.
+//! [How it works](guide::how_it_works) states the guarantee and its conditions, and the [guide] covers deployment and operation.
 //!
 //! # Quick start
 //!
-//! Run this on every replica. One of them does the job. If that replica stops, another one takes over.
+//! Run this program on every replica. The leader runs the job, and another replica takes over if the leader stops or fails.
 //!
 //! ```no_run
 //! # #[cfg(all(feature = "tcp", feature = "file"))] mod example {
@@ -27,14 +27,15 @@
 //! # }
 //! ```
 //!
-//! The settings come from the environment. The replicas share a [register](guide::registers), or have a
-//! [list of each other](guide::peer_list) and a disk.
+//! The settings come from environment variables with the prefix `ORDERS`. They name either a [register](guide::registers) or a
+//! [static peer list](guide::peer_list).
 //!
 //! # A node and two `forward`s
 //!
-//! To choose the parts yourself, create a node such as [`TinyRaft`]: a `Stream` of [`MsgRouter`] and a `Sink` of [`Inbound`]. An
-//! [`Adapter`](transport::Adapter) turns a transport into its counterpart. [Compose](guide::compose) adds your own sockets, `select!`, and
-//! embedding in a `Stream`.
+//! To choose the parts yourself, create a node such as [`TinyRaft`]. A node is a `Stream` of outgoing messages and state changes ([`MsgRouter`]),
+//! and a `Sink` for incoming messages and commands ([`Inbound`]). It spawns no task, takes no lock, and owns no socket or disk. An
+//! [`Adapter`](transport::Adapter) gives a transport the matching `Sink` and `Stream`. [The guide](guide::compose) also shows how to drive a
+//! node from a `select!` loop, or inside your own `Stream`.
 //!
 //! ```
 //! # #[cfg(feature = "tcp")] mod example {
@@ -108,21 +109,20 @@
 //! | you want to | look at |
 //! |---|---|
 //! | run a service | [`Replica`], with its settings in [`ReplicaConfig`] |
-//! | run a node | [`TinyRaft`], its settings in [`Config`], what it shows in [`NodeState`]; with a register, [`RegisterNode`] |
+//! | run a node | [`TinyRaft`] for Raft, with [`Config`] and [`NodeState`], or [`RegisterNode`] for a register |
 //! | connect nodes | [`transport`]: `Mesh` over TCP, TLS and Unix sockets, or your own connections |
 //! | poll a node with its transport | [`Adapter`](transport::Adapter) for `forward` and `select!`, or [`Over`] for a stream of states |
-//! | keep votes on disk | [`store`]: `FileStore`, or a [`VoteStore`](store::VoteStore) of your own |
+//! | keep votes on disk | [`store`]: `FileStore`, or a custom [`VoteStore`](store::VoteStore) |
 //! | do work on the leader only | [`Leadership`] |
 //! | run work at given times, or a child process | `Schedule`, and `Program` (feature `process`) |
-//! | share a small value in a database | [`register`] |
+//! | configure a register, or implement one | [`register`] |
 //! | send messages as bytes | `codec` (feature `codec`, on by default) |
 //! | run thousands of elections | `groups` (feature `groups`) |
 //! | replicate a log | `raft` (feature `raft`) |
 //! | test with simulated faults | `sim` (feature `sim`) |
-//! | use the rules without tokio | [`Election`] |
-//! | learn how it works | [`guide`] |
+//! | run the election without tokio | [`Election`] |
 //!
-//! To read the source, start with the [architecture](guide::contributing::architecture): it names the file for each decision.
+//! To read the source, start with the [architecture](guide::contributing::architecture), which names the file for each decision.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 #![warn(

@@ -14,8 +14,6 @@
 //!
 //! Every transport can carry a node's messages and any other type that implements [`Payload`]. A `Mesh` also requires
 //! `Wire`.
-//!
-#![doc = include_str!(concat!(env!("OUT_DIR"), "/src/transport.md"))]
 
 mod adapter;
 mod backlog;

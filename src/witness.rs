@@ -58,7 +58,7 @@ pin_project! {
     /// - **Wakeups.** The register, the timer and the transport wake the task that last polled this stream.
     /// - **Cancel safety.** `next()` and `send()` are cancel safe.
     ///
-    #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/witness.md"))]
+    #[cfg_attr(feature = "tcp", doc = include_str!(concat!(env!("OUT_DIR"), "/src/witness.md")))]
     #[must_use = "a transport does nothing unless it is polled"]
     pub struct Witnessed<T, I = NodeId> {
         #[pin]

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use crate::{files, has_word, package, read, root};
 
 fn pages() -> Vec<PathBuf> {
-    [files("src", ".md"), vec![root().join("README.md")]].concat()
+    let readmes = ["README.md", "examples/README.md"].map(|path| root().join(path));
+    [files("src", ".md"), readmes.to_vec()].concat()
 }
 
 fn prose(text: &str) -> String {

@@ -10,8 +10,22 @@ fn the_readme_has_fewer_than_150_lines() {
     assert!(read("README.md").lines().count() < 150);
 }
 
+/// Words are counted as `wc -w` counts them, so code and tables count too.
 #[test]
-fn the_readme_names_every_example_and_no_other() {
+fn the_user_pages_have_fewer_than_18_500_words() {
+    let mut pages = files("src/guide", ".md");
+    let contributing = root().join("src/guide/contributing");
+    pages.retain(|page| !page.with_extension("").starts_with(&contributing));
+    let count = |page| read(page).split_whitespace().count();
+    let words: usize = pages.iter().map(count).sum();
+    assert!(
+        words < 18_500,
+        "{words} words: move reference material to the item that it concerns"
+    );
+}
+
+#[test]
+fn the_index_names_every_example_and_no_other() {
     let mut examples = BTreeSet::new();
     let mut manifests = files("examples", "Cargo.toml");
     manifests.push(root().join("Cargo.toml"));
@@ -20,20 +34,10 @@ fn the_readme_names_every_example_and_no_other() {
         let names = text.split("[[example]]\nname = \"").skip(1);
         examples.extend(names.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())));
     }
-    let readme = read("README.md");
-    let table = readme
-        .split("| `cargo run --example` |")
-        .nth(1)
-        .expect("the table of examples");
-    let rows = table
-        .lines()
-        .skip(2)
-        .take_while(|line| line.starts_with('|'));
-    let commands = readme.split("cargo run --example ").skip(1);
+    let index = read("examples/README.md");
+    let rows = index.lines().filter(|line| line.starts_with("| [`"));
     let named: BTreeSet<String> = rows
-        .flat_map(|row| quoted(row.split('|').nth(1).unwrap_or_default()))
-        .chain(commands.filter_map(|rest| rest.split([' ', '`', '\n']).next()))
-        .map(str::to_owned)
+        .filter_map(|row| Some(quoted(row).next()?.to_owned()))
         .collect();
     assert_eq!(named, examples);
 }

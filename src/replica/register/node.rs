@@ -87,8 +87,6 @@ type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
 /// - **Closing** the sink [stops](Self::stop) the node. Keep polling the stream until it ends.
 /// - **Errors** from the register are logged, and the node retries. The node also logs why it has no leader.
 /// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point.
-///
-#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica/register/node.md"))]
 #[must_use = "a node does nothing unless it is polled"]
 pub struct RegisterNode {
     election: Election<ReplicaId>,

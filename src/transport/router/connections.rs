@@ -31,7 +31,7 @@ const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// The transport that [`Router::from_connections`] returns: a `Stream` of `(sender, message)`, and a `Sink` of `(receiver, message)`.
 ///
 /// You listen, dial and choose the codec. Pass this value to [`over`](crate::TinyRaft::over), or to an
-/// [`Adapter`](crate::transport::Adapter). The [guide](crate::guide::compose) has a whole program with TCP.
+/// [`Adapter`](crate::transport::Adapter). The [guide](crate::guide::transports#your-own-sockets) has a whole program with TCP.
 ///
 /// ```
 /// use futures::prelude::*;

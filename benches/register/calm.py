@@ -1,6 +1,7 @@
 """How often the job begins, and for how long nobody works: on a busy machine, and over a slow network. `run busy` and `run far` start it.
 
 busy  Three replicas with the CPU weight of a pod without a request, beside two and four busy programs. Needs root.
+      The rows `shares` are for six shares on Postgres, and show the worst share.
 far   A proxy before each replica delays all bytes. At the end, the leader is frozen: on one machine, a killed one is replaced at once.
 """
 
@@ -16,6 +17,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import pairwise
 from pathlib import Path
 
 PATIENCE = 60  # nothing takes that long
@@ -62,7 +64,7 @@ class Crew:
     def __init__(self, options: argparse.Namespace, stack: ExitStack, kind: str, inside: list[int], outside: list[int]) -> None:
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.kind, self.processes = kind, []
-        if kind == "postgres":
+        if kind != "list":
             # The first replica in a new database leads at once.
             subprocess.run(["createdb", "-h", options.socket, "-U", "bench", self.folder.name], check=True)
         for name, own, published in zip("abc", inside, outside):
@@ -74,21 +76,25 @@ class Crew:
             variables = {f"ORDERS_{key}": value for key, value in variables.items()}
             output = stack.enter_context((self.folder / f"{name}.out").open("w"))
             log = stack.enter_context(((options.logs or self.folder) / f"{kind}-{inside[0]}-{name}.log").open("w"))
-            self.processes.append(stack.enter_context(running([options.program, "job"], env=variables, stdout=output, stderr=log)))
+            command = [options.program, "shares" if kind == "shares" else "job"]
+            self.processes.append(stack.enter_context(running(command, env=variables, stdout=output, stderr=log)))
 
-    def rounds(self, since: float = 0) -> list[tuple[float, int, int]]:
-        """The time, the replica and the token of each round of the job."""
+    def rounds(self, since: float = 0) -> list[tuple[float, int, int, str]]:
+        """The time, the replica, the token and the job or share of each round."""
         texts = enumerate((self.folder / f"{name}.out").read_text() for name in "abc")
         lines = ((index, line.split()) for index, text in texts for line in text.split("\n")[:-1])
-        return sorted((int(at) / 1000, index, int(token)) for index, (_, at, token) in lines if int(at) / 1000 > since)
+        return sorted((int(at) / 1000, index, int(token), job) for index, (job, at, token) in lines if int(at) / 1000 > since)
 
     def report(self, since: float, seconds: float) -> str:
         """The run that was under way at the beginning counts, too."""
-        rounds = [it for it in self.rounds(since - 0.1) if it[0] < since + seconds]
-        if any(one[2] > two[2] for one, two in zip(rounds, rounds[1:])):
-            print("a round was printed after one with a newer token", file=sys.stderr)
-        times = [since, *(it[0] for it in rounds), since + seconds]
-        return f"{self.kind} | {len({it[2] for it in rounds})} | {max(b - a for a, b in zip(times, times[1:])):.1f}"
+        all_rounds, runs, pause = self.rounds(), 0, 0.0
+        for job in {it[3] for it in all_rounds}:
+            rounds = [it for it in all_rounds if it[3] == job and since - 0.2 < it[0] < since + seconds]
+            if any(one[2] > two[2] for one, two in pairwise(rounds)):
+                print("a round was printed after one with a newer token", file=sys.stderr)
+            times = [since, *(it[0] for it in rounds), since + seconds]
+            runs, pause = max(runs, len({it[2] for it in rounds})), max(pause, *(b - a for a, b in pairwise(times)))
+        return f"{self.kind} | {runs} | {pause:.1f}"
 
 
 async def until(holds: Callable[[], object]) -> None:
@@ -101,9 +107,9 @@ async def until(holds: Callable[[], object]) -> None:
 
 async def busy(options: argparse.Namespace, programs: int) -> None:
     with ExitStack() as stack:
-        groups = [stack.enter_context(lowest_weight(f"busy-{os.getpid()}-{kind}")) for kind in KINDS]
-        ports = [[next(PORTS) for _ in "abc"] for _ in KINDS]
-        crews = [Crew(options, stack, kind, own, own) for kind, own in zip(KINDS, ports)]
+        groups = [stack.enter_context(lowest_weight(f"busy-{os.getpid()}-{kind}")) for kind in options.kinds]
+        ports = [[next(PORTS) for _ in "abc"] for _ in options.kinds]
+        crews = [Crew(options, stack, kind, own, own) for kind, own in zip(options.kinds, ports)]
         await until(lambda: all(crew.rounds() for crew in crews))
         await asyncio.sleep(5)
         since = time.time()
@@ -151,7 +157,7 @@ async def far(options: argparse.Namespace, kind: str, delay: int) -> str:
         leader, frozen = crew.rounds()[-1][1], time.time()
         crew.processes[leader].send_signal(signal.SIGSTOP)
         await until(lambda: crew.rounds()[-1][1] != leader)
-        failover = next(at for at, index, _ in crew.rounds(frozen) if index != leader) - frozen
+        failover = next(at for at, index, *_ in crew.rounds(frozen) if index != leader) - frozen
         return f"| {delay} | {crew.report(since, options.seconds)} | {failover:.2f} |"
     return f"| {delay} | {kind} | nobody works for {PATIENCE} s | | |"
 
@@ -163,6 +169,7 @@ async def main() -> None:
     parser.add_argument("--socket", required=True, help="the folder with the socket of Postgres")
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=60)
+    parser.add_argument("--kinds", nargs="+", choices=[*KINDS, "shares"], default=[*KINDS, "shares"], help="the rows of `busy`")
     parser.add_argument("--logs", type=Path, help="a folder that keeps the logs of the replicas")
     options = parser.parse_args()
     columns = "replicas with | runs of the job | most seconds without work"

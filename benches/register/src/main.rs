@@ -45,11 +45,24 @@ async fn job() {
     replica.run(job, Replica::stop_signal()).await.expect("a clean end");
 }
 
+/// The same for six shares. Each line also names its share.
+async fn shares() {
+    tracing_subscriber::fmt().with_writer(io::stderr).init();
+    let mut replica = Replica::from_env("ORDERS").expect("a replica");
+    let job = replica.shares(6).expect("a register").each(async |share, mut term| {
+        while term.tick(Duration::from_millis(100)).await {
+            println!("share{share} {} {}", UNIX_EPOCH.elapsed().expect("a date").as_millis(), term.token());
+        }
+    });
+    replica.run(job, Replica::stop_signal()).await.expect("a clean end");
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
     let arguments: Vec<String> = env::args().skip(1).collect();
     match arguments.as_slice() {
         [kind] if kind == "job" => job().await,
+        [kind] if kind == "shares" => shares().await,
         [kind, service, address] if kind == "replica" => replica(service, address).await,
         [kind, service, address] if kind == "lease" => lease::run(service, address).await,
         [address, count @ ..] if !count.is_empty() => measure::all(address, count),

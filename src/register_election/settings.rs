@@ -39,6 +39,7 @@ pub struct Settings {
     /// For how long a silent replica keeps its shares. The same on all replicas. Default 2 s.
     pub hold: Duration,
     /// For how long new replicas get no shares after a replica was lost, so that a crash loop moves little work. Default 20 s.
+    /// For up to 1.5 times as long, no running share moves for a new replica, so that a rolling update moves each share once.
     pub calm: Duration,
     /// The maximum difference between the rates of two clocks, in percent. Default 10.
     pub clock_drift: u8,
@@ -92,6 +93,11 @@ impl Settings {
     /// How long a stopping leader keeps working, to learn which other replicas are stopping, too.
     pub(super) fn notice(&self) -> Nanos {
         self.promise() / 2
+    }
+
+    /// For how long, at most, a new replica gets only shares without an owner.
+    pub(crate) fn warm_up(&self) -> Duration {
+        self.calm.min(MAX_DURATION) * 3 / 2
     }
 
     /// The record must outlast a promise. If the work is divided, the owners must hear a new leader before they lose their shares.

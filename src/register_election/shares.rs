@@ -5,7 +5,10 @@
 //! [the proof](crate::guide::contributing::register_election) explain why no share has two owners.
 
 mod assignor;
+mod placement;
+mod probation;
 mod set;
+mod share;
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -17,8 +20,9 @@ use super::record::MAX_DURATION;
 use super::settings::Settings;
 use crate::election::timestamp::{MICROSECOND, Timestamp, nanos};
 use crate::id::Id;
-use assignor::{Assignor, Gaps};
+use assignor::Assignor;
 pub(super) use set::ShareSet;
+use share::Gaps;
 
 /// The greatest number of shares.
 pub(crate) const MAX_SHARES: u32 = 10_000;
@@ -381,13 +385,12 @@ impl<I: Id> ShareState<I> {
         is_able: bool,
         Lead { token, followers }: Lead<I>,
     ) -> Vec<(I, Message<I>)> {
-        let hold = nanos(settings.hold);
         let assignor = self
             .assignor
             .take()
             .filter(|assignor| assignor.token == token);
         let mut assignor = assignor
-            .unwrap_or_else(|| Assignor::new(now, token, self.count, hold, self.assigned_at));
+            .unwrap_or_else(|| Assignor::new(now, token, self.count, settings, self.assigned_at));
         let is_round_due = now >= assignor.next_round;
         if !is_round_due && !mem::take(&mut self.must_ack) && !assignor.has_changed {
             self.assignor = Some(assignor);

@@ -1,19 +1,24 @@
-//! [`Assignor`]: the leader's table of who owns each share, and who should.
+//! [`Assignor`]: the leader's table of who owns each share. It moves shares safely to where the [placement](super::placement) wants them.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::BTreeMap;
 use std::mem;
-use std::time::Duration;
 
+use super::placement::{self, Candidate, Slot};
+use super::probation::{Evidence, Probation};
 use super::set::ShareSet;
-use super::{Assignment, AssignmentAck, MAX_SHARES};
+use super::share::{Gaps, Owner, Share};
+use super::{Assignment, AssignmentAck};
 use crate::election::timestamp::{MICROSECOND, Nanos, Timestamp, nanos};
 use crate::id::Id;
 use crate::register_election::settings::Settings;
 
+/// A replica that has sent acks.
 #[derive(Clone, Debug)]
 struct Worker {
+    /// The time in its newest ack, which is its age in microseconds.
     acked_at: u64,
+    /// Its age when it came back after a silence, or 0.
+    returned_at: u64,
     /// When its newest ack arrived.
     heard_at: Timestamp,
     /// Without another ack, its lease has certainly expired by then, and its shares are free (case 17).
@@ -29,87 +34,22 @@ struct Worker {
     /// The shares in its last ack, and the shares whose work fails there.
     owned: ShareSet,
     unfit: ShareSet,
+    probation: Probation,
     /// Its shares have changed since its newest assignment.
     has_changes: bool,
 }
 
-/// The possible owner of a share.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Owner<I> {
-    Nobody,
-    /// A replica that has sent no ack to this leader yet.
-    Unknown,
-    Replica(I),
-}
+impl Worker {
+    fn is_candidate(&self, now: Timestamp) -> bool {
+        self.is_able && self.joins_at.is_none_or(|at| at <= now)
+    }
 
-#[derive(Clone, Debug)]
-struct Share<I> {
-    owner: Owner<I>,
-    /// The last assignment to the owner that contained it.
-    assignment: u64,
-    /// The owner has acknowledged it.
-    is_taken: bool,
-    /// The owner was told to release it.
-    is_revoked: bool,
-    /// The work fails elsewhere, so the owner keeps it.
-    is_placed: bool,
-    /// While nobody owns it: the last owner, and when that one was known to own it. `None`: it never had an owner.
-    before: Option<(Owner<I>, Timestamp)>,
-}
-
-impl<I: Id> Share<I> {
-    const fn new(owner: Owner<I>) -> Self {
-        Self {
-            owner,
-            assignment: 0,
-            is_taken: false,
-            is_revoked: false,
-            is_placed: false,
-            before: None,
+    fn candidate(&self, now: Timestamp) -> Candidate<'_> {
+        Candidate {
+            uptime: (self.acked_at - self.returned_at).saturating_mul(MICROSECOND),
+            health: self.probation.health(now),
+            unfit: &self.unfit,
         }
-    }
-
-    /// The leader has chosen this owner, which has not acknowledged the share yet.
-    fn give(&mut self, owner: I) {
-        let before = self.before.take();
-        *self = Self::new(Owner::Replica(owner));
-        self.before = before;
-    }
-
-    /// Its owner has acknowledged it.
-    fn take(&mut self, now: Timestamp, gaps: &mut Gaps) {
-        self.is_taken = true;
-        if let Some((before, since)) = self.before.take() {
-            gaps.add(now.since(since), before != self.owner);
-        }
-    }
-
-    /// Nobody owns it any more. `since`: when the owner was last known to own it.
-    fn free(&mut self, since: Option<Timestamp>) {
-        let had_owner = self.is_taken || self.owner == Owner::Unknown;
-        let free = Self::new(Owner::Nobody);
-        let Self { owner, before, .. } = mem::replace(self, free);
-        self.before = if had_owner {
-            since.map(|since| (owner, since))
-        } else {
-            before
-        };
-    }
-}
-
-/// How long shares had no owner, and whether another replica owns them now. Bounded, because nobody has to take them out.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Gaps(Vec<(Duration, bool)>);
-
-impl Gaps {
-    fn add(&mut self, time: Nanos, has_moved: bool) {
-        if self.0.len() < MAX_SHARES as usize {
-            self.0.push((Duration::from_nanos(time), has_moved));
-        }
-    }
-
-    pub(super) fn take(&mut self) -> Vec<(Duration, bool)> {
-        mem::take(&mut self.0)
     }
 }
 
@@ -120,6 +60,8 @@ pub(super) struct Assignor<I> {
     pub(super) token: u64,
     /// How long a silent replica keeps its shares.
     hold: Nanos,
+    /// The longest warm-up of a new replica, and the period of a probation.
+    warm_up: Nanos,
     /// The number of the last change.
     pub(super) number: u64,
     pub(super) next_round: Timestamp,
@@ -129,6 +71,8 @@ pub(super) struct Assignor<I> {
     led_until: Option<Timestamp>,
     /// After a replica was lost, newcomers get no share before then.
     stable_at: Timestamp,
+    /// The last ack of a replica that was lost.
+    lost_at: Option<Timestamp>,
     workers: BTreeMap<I, Worker>,
     shares: Vec<Share<I>>,
     /// The shares may have to be rebalanced.
@@ -141,18 +85,20 @@ impl<I: Id> Assignor<I> {
         now: Timestamp,
         token: u64,
         count: u32,
-        hold: Nanos,
+        settings: &Settings,
         led_until: Option<Timestamp>,
     ) -> Self {
-        let unknown = Share::new(Owner::Unknown);
+        let (unknown, hold) = (Share::new(Owner::Unknown), nanos(settings.hold));
         Self {
             token,
             hold,
+            warm_up: nanos(settings.warm_up()),
             number: 0,
             next_round: now,
             known_at: Some(now + hold),
             led_until,
             stable_at: now,
+            lost_at: None,
             workers: BTreeMap::new(),
             shares: vec![unknown; count as usize],
             has_changed: true,
@@ -172,6 +118,28 @@ impl<I: Id> Assignor<I> {
         self.shares.iter().filter(is_free).count()
     }
 
+    fn new_worker(&self, now: Timestamp, ack: &AssignmentAck) -> Worker {
+        // A process that was already running before the last loss has only stalled or was unreachable. It is not in a crash loop.
+        let age = ack.at.saturating_mul(MICROSECOND);
+        let has_returned = self.lost_at.is_some_and(|at| age > now.since(at));
+        let is_newcomer = self.known_at.is_none() && !has_returned;
+        Worker {
+            acked_at: 0,
+            returned_at: if has_returned { ack.at } else { 0 },
+            heard_at: now,
+            silent_at: now,
+            is_able: true,
+            is_foreign: false,
+            joins_at: is_newcomer.then(|| self.stable_at.max(now + self.hold)),
+            assignment: 0,
+            answered: 0,
+            owned: ShareSet::default(),
+            unfit: ShareSet::default(),
+            probation: Probation::default(),
+            has_changes: true,
+        }
+    }
+
     pub(super) fn accept(
         &mut self,
         now: Timestamp,
@@ -183,20 +151,12 @@ impl<I: Id> Assignor<I> {
         if ack.assignment.0 != self.token {
             return;
         }
-        let joins_at = self.stable_at.max(now + self.hold);
-        let worker = self.workers.entry(from.clone()).or_insert(Worker {
-            acked_at: 0,
-            heard_at: now,
-            silent_at: now,
-            is_able: true,
-            is_foreign: false,
-            joins_at: self.known_at.is_none().then_some(joins_at),
-            assignment: 0,
-            answered: 0,
-            owned: ShareSet::default(),
-            unfit: ShareSet::default(),
-            has_changes: true,
-        });
+        if !self.workers.contains_key(from) {
+            self.workers.insert(from.clone(), self.new_worker(now, ack));
+        }
+        let Some(worker) = self.workers.get_mut(from) else {
+            return;
+        };
         if ack.at <= worker.acked_at {
             return;
         }
@@ -218,8 +178,15 @@ impl<I: Id> Assignor<I> {
         worker.answered = ack.assignment.1;
         worker.owned.clone_from(&ack.owned);
         worker.unfit.clone_from(&ack.unfit);
+        let is_working = ack.owned.iter().any(|it| !ack.unfit.contains(it));
+        let mut evidence = Evidence {
+            is_all_failing: is_able && !is_working && !ack.unfit.is_empty(),
+            has_released: false,
+            is_working,
+        };
         for (number, share) in (0..).zip(&mut self.shares) {
             let is_owner = matches!(&share.owner, Owner::Replica(id) if id == from);
+            evidence.is_all_failing &= !is_owner || ack.unfit.contains(number);
             if is_ours && ack.owned.contains(number) {
                 if share.owner == Owner::Unknown {
                     share.owner = Owner::Replica(from.clone());
@@ -231,9 +198,13 @@ impl<I: Id> Assignor<I> {
             } else if is_owner && share.assignment <= ack.assignment.1 {
                 // The owner has seen the last assignment that listed the share. An earlier ack could lack a share that is still on its
                 // way to it (case 16).
+                let is_unasked = !share.is_revoked;
                 share.free(Some(now));
+                share.released_by = is_unasked.then(|| from.clone());
+                evidence.has_released |= is_unasked;
             }
         }
+        worker.probation.observe(now, self.warm_up, evidence);
     }
 
     /// This process has certainly exited, so its shares are free at once.
@@ -271,6 +242,7 @@ impl<I: Id> Assignor<I> {
             }
             !is_lost(worker)
         });
+        self.lost_at = self.lost_at.max(lost.values().copied().max());
         let is_known = self.known_at.take_if(|at| *at <= now).is_some();
         if !is_known && lost.is_empty() {
             return;
@@ -288,104 +260,44 @@ impl<I: Id> Assignor<I> {
         }
     }
 
-    /// Revokes shares from replicas above their quota, and assigns free shares to those below it.
+    /// Revokes the shares that should move, and assigns the free ones.
     fn balance(&mut self, now: Timestamp) {
-        let has_joined = |worker: &Worker| worker.joins_at.is_none_or(|at| at <= now);
-        if !self.workers.values().any(|it| it.is_able && has_joined(it)) {
-            // Only newcomers are left, so they must not wait.
-            for worker in self.workers.values_mut() {
-                worker.joins_at = None;
-            }
+        let only_newcomers = !self.workers.values().any(|it| it.is_candidate(now));
+        for worker in self.workers.values_mut() {
+            worker.probation.advance(now, self.warm_up);
+            worker.joins_at.take_if(|_| only_newcomers);
         }
-        let mut loads: BTreeMap<&I, usize> = BTreeMap::new();
-        for share in self.shares.iter().filter(|share| !share.is_revoked) {
-            if let Owner::Replica(id) = &share.owner {
-                *loads.entry(id).or_default() += 1;
+        // A replica may still work with another number of shares, where the same key has another number (case 19).
+        let may_assign = !self.workers.values().any(|worker| worker.is_foreign);
+        let candidates = self.workers.iter().filter(|(_, it)| it.is_candidate(now));
+        let (ids, candidates): (Vec<&I>, Vec<_>) =
+            candidates.map(|(id, it)| (id, it.candidate(now))).unzip();
+        let index = |id: &I| ids.binary_search(&id).ok();
+        let slot = |share: &Share<I>| match &share.owner {
+            Owner::Replica(id) if !share.is_revoked => index(id).map_or(Slot::Pending, Slot::Held),
+            Owner::Nobody if may_assign => {
+                let last = share.released_by.as_ref().and_then(index);
+                last.map_or(Slot::Free, Slot::Released)
             }
-        }
-        let able = self.workers.iter();
-        let able = able.filter(|(_, worker)| worker.is_able && has_joined(worker));
-        let mut able: Vec<(usize, I)> = able
-            .map(|(id, _)| (loads.get(id).copied().unwrap_or(0), id.clone()))
-            .collect();
-        // The replicas with the most shares get the remainder, so that few shares move.
-        able.sort_unstable_by(|a, b| (Reverse(a.0), &a.1).cmp(&(Reverse(b.0), &b.1)));
-        let (count, replicas) = (self.shares.len(), able.len().max(1));
-        let quota = |(rank, (_, id))| {
-            let more = usize::from(rank < count % replicas);
-            (id, count / replicas + more)
+            _ => Slot::Pending,
         };
-        let mut room: BTreeMap<I, usize> = able.into_iter().enumerate().map(quota).collect();
-        self.place_failing(&mut room);
-        for share in self.shares.iter_mut().filter(|share| !share.is_revoked) {
-            let Owner::Replica(id) = &share.owner else {
-                continue;
-            };
-            if share.is_placed {
-                continue;
-            }
-            match room.get_mut(id) {
-                Some(room) if *room > 0 => *room -= 1,
-                _ => {
+        let slots: Vec<Slot> = self.shares.iter().map(slot).collect();
+        let placed = placement::place(&candidates, &slots, self.warm_up);
+        let mut changed = Vec::new();
+        for (share, placed) in self.shares.iter_mut().zip(placed) {
+            match (&share.owner, placed.and_then(|at| ids.get(at).copied())) {
+                (Owner::Replica(id), None) if !share.is_revoked => {
+                    changed.push(id.clone());
                     share.is_revoked = true;
-                    if let Some(worker) = self.workers.get_mut(id) {
-                        worker.has_changes = true;
-                    }
                 }
+                (Owner::Nobody, Some(id)) => {
+                    changed.push(id.clone());
+                    share.give(id.clone());
+                }
+                _ => {}
             }
         }
-        if self.workers.values().any(|worker| worker.is_foreign) {
-            // A replica still works with another number of shares, where the same key has another number (case 19).
-            return;
-        }
-        let mut room: BinaryHeap<(usize, I)> = room.into_iter().map(|(id, it)| (it, id)).collect();
-        let free = self.shares.iter_mut();
-        for share in free.filter(|share| share.owner == Owner::Nobody) {
-            let Some((most, id)) = room.pop().filter(|(most, _)| *most > 0) else {
-                return;
-            };
-            room.push((most - 1, id.clone()));
-            if let Some(worker) = self.workers.get_mut(&id) {
-                worker.has_changes = true;
-            }
-            share.give(id);
-        }
-    }
-
-    /// Work that fails on a replica goes to one where it does not, if there is any, and stays there.
-    fn place_failing(&mut self, room: &mut BTreeMap<I, usize>) {
-        let fails = |id: &I, number| {
-            let worker = self.workers.get(id);
-            worker.is_some_and(|worker| worker.unfit.contains(number))
-        };
-        let failing = self.workers.iter().filter(|(id, _)| room.contains_key(id));
-        let failing: BTreeSet<u32> = failing.flat_map(|(_, it)| it.unfit.iter()).collect();
-        let is_split = self.workers.values().any(|worker| worker.is_foreign);
-        let mut news = Vec::new();
-        for (number, share) in (0..).zip(&mut self.shares) {
-            share.is_placed = false;
-            if !failing.contains(&number) || share.is_revoked {
-                continue;
-            }
-            let fit = room.iter().filter(|(id, _)| !fails(id, number));
-            let best = fit.max_by_key(|(_, room)| **room).map(|(id, _)| id.clone());
-            let id = match &share.owner {
-                Owner::Replica(id) if room.contains_key(id) && !fails(id, number) => id.clone(),
-                Owner::Nobody if !is_split => match best {
-                    Some(best) => {
-                        share.give(best.clone());
-                        news.push(best.clone());
-                        best
-                    }
-                    None => continue,
-                },
-                _ => continue,
-            };
-            share.is_placed = true;
-            room.entry(id)
-                .and_modify(|room| *room = room.saturating_sub(1));
-        }
-        for id in news {
+        for id in changed {
             self.workers
                 .entry(id)
                 .and_modify(|it| it.has_changes = true);
@@ -452,7 +364,7 @@ mod tests {
     fn assignor() -> Assignor<u8> {
         let origin = Instant::now();
         let now = Timestamp::new(origin, origin);
-        Assignor::new(now, 2, 1, nanos(Duration::from_secs(2)), None)
+        Assignor::new(now, 2, 1, &Settings::default(), None)
     }
 
     /// A process can lead for the second time, and get an ack to its first leadership late. The share has moved since.

@@ -10,6 +10,7 @@ mod lifetime;
 mod losses;
 mod newcomers;
 mod outages;
+mod placement;
 mod random;
 mod rules;
 mod shares;

@@ -200,16 +200,22 @@ fn work_that_keeps_failing_moves_to_another_replica_and_stays_there() {
         world.tell(owner, Input::SharesDone(vec![(failing, token)]));
         world.run(500);
         assert_ne!(world.owners[&failing].0, owner);
-        assert!(world.is_even(4), "{:?}", world.loads());
-        let moves = world.moves;
         world.run(10_000);
-        assert_eq!(world.moves, moves);
+        assert_eq!(world.moves, 1, "no healthy share moves in exchange");
 
         // The share fails on all replicas, but one of them must still try it.
         for id in [1, 2] {
             world.tell(id, Input::SetUnfitShares(vec![failing]));
         }
+        let (owner, token) = world.owners[&failing];
+        world.tell(owner, Input::SharesDone(vec![(failing, token)]));
         world.run(10_000);
+        assert_eq!((world.loads()[&owner], world.moves), (3, 1));
+
+        for id in [1, 2] {
+            world.tell(id, Input::SetUnfitShares(Vec::new()));
+        }
+        world.run(500);
         assert!(world.is_even(4), "{:?}", world.loads());
     }
 }

@@ -50,6 +50,8 @@ pub(crate) struct World {
     pub(crate) is_endless: bool,
     /// Neither does the leader's job.
     pub(crate) is_job_endless: bool,
+    /// These replicas are not run until this time, and their inputs wait.
+    pub(crate) stalled: BTreeMap<u8, Duration>,
     /// Until this time, these messages are lost.
     pub(crate) lost: (Duration, fn(&Message<u8>) -> bool),
     /// Owners are not recorded.
@@ -57,6 +59,8 @@ pub(crate) struct World {
     /// The owner of each share, with its token, and since when there is none.
     pub(crate) owners: BTreeMap<u32, (u8, u64)>,
     gaps: BTreeMap<u32, Duration>,
+    /// The replicas on which each share has started, once for each token.
+    pub(crate) starts: BTreeMap<u32, Vec<u8>>,
     /// How often a share has got another owner, and the longest time without one.
     pub(crate) moves: usize,
     pub(crate) longest_gap: Duration,
@@ -108,6 +112,8 @@ impl World {
             is_away: false,
             is_endless: false,
             is_job_endless: false,
+            stalled: BTreeMap::new(),
+            starts: BTreeMap::new(),
             lost: (Duration::ZERO, |_| false),
             is_unseen: shares > 1_000,
             owners: BTreeMap::new(),
@@ -189,7 +195,7 @@ impl World {
                 let at = replica
                     .poll_timeout()?
                     .saturating_duration_since(self.start);
-                Some((at.max(self.now), *id))
+                Some((at.max(self.runs_at(*id)), *id))
             });
             let wake = wakes.min();
             let event = self.events.keys().next().copied();
@@ -212,8 +218,17 @@ impl World {
         self.look();
     }
 
+    fn runs_at(&self, id: u8) -> Duration {
+        self.stalled
+            .get(&id)
+            .map_or(self.now, |it| self.now.max(*it))
+    }
+
     fn handle(&mut self, event: Event) {
         match event {
+            Event::Input(id, _) if self.runs_at(id) > self.now => {
+                self.put(self.runs_at(id) - self.now, event);
+            }
             Event::Input(id, input) => {
                 if let Some(replica) = self.replicas.get_mut(&id) {
                     if !self.legacy.contains(&id) {
@@ -357,6 +372,7 @@ impl World {
             self.longest_gap = self.longest_gap.max(gap.unwrap_or_default());
             if let Some(before) = before.filter(|before| *before != owner) {
                 assert!(before.1 < owner.1, "tokens grow");
+                self.starts.entry(number).or_default().push(owner.0);
                 self.moves += usize::from(before.0 != owner.0);
             }
         }
@@ -367,6 +383,7 @@ impl World {
         (self.counted, self.most_free) = ((0, Duration::ZERO), 0);
         (self.writes, self.longest_without_leader) = (0, Duration::ZERO);
         self.writers.clear();
+        self.starts.clear();
     }
 
     /// How many shares each replica owns.

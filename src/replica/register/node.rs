@@ -45,7 +45,7 @@ type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
 /// The node reads and writes the register while its stream is polled. It spawns no tasks, and leaves connections to
 /// other nodes to a transport. A [`Replica`](crate::Replica) is this node running [over](Self::over) its
 /// [mesh](Self::with_mesh). The [guide](crate::guide::compose#the-register-node) shows how to drive it with `forward`
-/// and over your own sockets.
+/// and [over your own sockets](crate::guide::transports#a-register-node-over-your-own-sockets).
 ///
 /// ```no_run
 /// use streamraft::{RegisterNode, Replica, ReplicaConfig, register};

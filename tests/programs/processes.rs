@@ -378,7 +378,7 @@ fn a_foreign_or_damaged_vote_file_is_refused() {
     let missing = folder.join("missing");
     let elsewhere = [CALM, &["--data", missing.to_str().unwrap()]].concat();
     let named = format!("vote file {}/a.vote: ", missing.display());
-    refused("a", &elsewhere, &(named + "finding its folder: "));
+    refused("a", &elsewhere, &(named + "resolving the path: "));
     assert!(!missing.exists());
     refused("../a", &options, "no file can be named \"../a.vote\"");
     assert_eq!(fs::read(path("a")).unwrap(), vote);

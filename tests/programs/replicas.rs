@@ -435,7 +435,7 @@ fn settings_with_a_register_are_taken_as_typed_or_refused_with_the_cure() {
         }
     }
     let error = Replica::tuned(settings(&[register]).unwrap(), |it| it).unwrap_err();
-    assert!(error.to_string().contains("`Replica`"), "{error}");
+    assert!(error.to_string().contains("`Replica::new`"), "{error}");
 
     let typed = format!(" \"{}\" ", register.1);
     let typed = settings(&[("ORDERS_REGISTER", &typed), ("ORDERS_PEERS", " ")]).unwrap();

@@ -275,8 +275,8 @@ mod tests {
         let reason = |bytes: &'static [u8]| reason(&Bytes::from_static(bytes));
         assert!(reason(&[]).contains("empty"));
         assert!(reason(b"x = 1").contains("first byte 0x78"));
-        assert!(reason(&[OPEN, 1]).contains("end 1 bytes earlier"));
-        assert!(reason(&[CLOSE; 10]).contains("end 1 bytes earlier"));
+        assert!(reason(&[OPEN, 1]).contains("1 trailing bytes"));
+        assert!(reason(&[CLOSE; 10]).contains("1 trailing bytes"));
     }
 
     #[test]

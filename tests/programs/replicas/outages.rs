@@ -155,7 +155,7 @@ async fn a_first_start_on_an_edited_value_waits_for_the_lifetime_and_says_so() {
         until(|| leadership.is_leader()).await;
         assert_eq!(began.elapsed().as_secs(), seconds);
         assert!(
-            log.count(&format!("lifetime of {seconds}s in all")) > 0,
+            log.count(&format!("full lifetime of {seconds}s")) > 0,
             "{:#?}",
             log.lines()
         );

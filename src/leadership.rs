@@ -7,6 +7,7 @@ pub(crate) mod lease_extension;
 mod manual;
 mod publisher;
 mod runs;
+mod scheduled_runs;
 mod term;
 mod threads;
 mod tracker;
@@ -36,6 +37,8 @@ use publisher::LeaseCell;
 pub(crate) use publisher::Publisher;
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use runs::Outcome;
+#[cfg(all(feature = "tcp", feature = "file"))]
+pub(crate) use scheduled_runs::{InProgress, ScheduledRuns};
 pub use term::Term;
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use threads::Threads;
@@ -131,6 +134,8 @@ pub struct Leadership<I = NodeId> {
     lease: Arc<LeaseCell>,
     states: States<I>,
     next: Next<I>,
+    /// The name of the jobs that run on this view.
+    name: Option<Arc<str>>,
 }
 
 /// The next item of the view as a stream.
@@ -160,6 +165,24 @@ impl<I: Id> Leadership<I> {
             lease,
             states,
             next: Next::Present,
+            name: None,
+        }
+    }
+
+    /// Returns a view whose jobs have this name in the log, and in the label `name` of `streamraft_job_failures_total`.
+    ///
+    /// ```
+    /// # async fn job(leadership: streamraft::Leadership) {
+    /// leadership.named("mail").try_each(async |mut term| Ok(term.ending().await)).await;
+    /// # }
+    /// ```
+    ///
+    /// The log identifies a job without a name by the place in your source code that started it.
+    pub fn named(&self, name: &str) -> Self {
+        let name = Some(name.into());
+        Self {
+            name,
+            ..self.clone()
         }
     }
 
@@ -213,7 +236,7 @@ impl<I: Id> Leadership<I> {
         let _ = self.lease.owner.set(Box::new(jobs::Owner {
             jobs: Arc::clone(jobs),
             share,
-            manual: std::sync::Weak::new(),
+            ..jobs::Owner::default()
         }));
     }
 
@@ -225,7 +248,19 @@ impl<I: Id> Leadership<I> {
     /// Whether the jobs of this node can do their work, as far as they know.
     #[cfg(all(feature = "tcp", feature = "file"))]
     pub(crate) fn is_fit(&self) -> bool {
-        self.lease.is_fit()
+        // A handover would cut off the scheduled runs in progress, so a failing job gets its move only after them.
+        self.lease.is_fit() || self.scheduled_runs().oldest().is_some()
+    }
+
+    /// Asks for another replica to lead, because a job keeps failing on this one.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn report_unfit(&self) {
+        self.lease.set_unfit_for(runs::RECOVERY);
+    }
+
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn scheduled_runs(&self) -> &ScheduledRuns {
+        &self.lease.owner().scheduled_runs
     }
 
     /// Whether a job of this node works, on its thread or on others.
@@ -372,6 +407,9 @@ impl<I: Id> FusedStream for Leadership<I> {
 impl<I: Id> Clone for Leadership<I> {
     /// Returns another view of the same node. As a stream, the new view yields the current state first.
     fn clone(&self) -> Self {
-        Self::new(Arc::clone(&self.lease), self.states.clone())
+        Self {
+            name: self.name.clone(),
+            ..Self::new(Arc::clone(&self.lease), self.states.clone())
+        }
     }
 }

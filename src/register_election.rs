@@ -22,6 +22,7 @@ mod leader;
 mod lifetimes;
 mod not_before;
 mod peers;
+pub(crate) mod progress;
 pub(crate) mod record;
 mod register_state;
 mod secrets;
@@ -31,7 +32,7 @@ mod shutdown;
 mod standbys;
 #[cfg(any(feature = "sim", all(feature = "tcp", feature = "file")))]
 pub(crate) mod timetable;
-pub(crate) mod watermarks;
+mod watermarks;
 mod write_check;
 
 use std::sync::Arc;

@@ -222,7 +222,7 @@ impl Replica {
     /// Creates a schedule, which runs work on the leader at given times. The register stores the time of the last run
     /// under `name`.
     ///
-    /// `calendar` returns the first scheduled time after its argument, or `None` if there is none.
+    /// `calendar` returns the first scheduled time after its argument, or `None` to pause the schedule.
     /// [The guide](crate::guide::schedules) has an example and describes the guarantees.
     ///
     /// # Errors

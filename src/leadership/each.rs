@@ -9,11 +9,11 @@ use super::{Leadership, Term};
 use crate::id::Id;
 
 impl<I: Id> Leadership<I> {
-    /// Runs your work in every leadership of this node. Returns when the node was dropped.
+    /// Runs your work each time this node becomes the leader. Returns when the node is dropped.
     ///
-    /// The work gets a [`Term`], which says when to finish. If leadership is lost first, the work is dropped. Work that returns
-    /// early runs again only in the next leadership, and a warning says so. There is one exception: work that finished for a
-    /// planned handover runs again if the handover fails. For work that can fail, see [`try_each`](Self::try_each).
+    /// The work receives a [`Term`], which tells it when to finish. If leadership is lost first, the work is dropped. Work that returns
+    /// early logs a warning, and runs again only in the next leadership. The exception is work that finished for a planned handover,
+    /// which runs again if the handover fails. For work that can fail, use [`try_each`](Self::try_each).
     ///
     /// ```
     /// use std::time::Duration;
@@ -40,9 +40,9 @@ impl<I: Id> Leadership<I> {
     /// # Ok(()) }
     /// ```
     ///
-    /// Dropping the returned future drops the work. If the work panics, this future does too, except for a share.
+    /// Dropping the returned future drops the work. If the work panics, this future panics too, unless the work belongs to a share.
     ///
-    /// **In a task of its own**, the work must own what it uses. So write `async move`, or see [`try_each_boxed`](Self::try_each_boxed):
+    /// **In a spawned task**, the work must own everything it uses. Write `async move`, or use [`try_each_boxed`](Self::try_each_boxed):
     ///
     /// ```
     /// # use std::time::Duration;
@@ -59,6 +59,7 @@ impl<I: Id> Leadership<I> {
     ///     }));
     /// }
     /// ```
+    #[track_caller]
     pub fn each<W>(&self, mut work: W) -> impl Future<Output = ()> + use<W, I>
     where
         W: AsyncFnMut(Term<I>),
@@ -76,14 +77,14 @@ impl<I: Id> Leadership<I> {
         }
     }
 
-    /// Runs work that can fail in every leadership of this node. Returns when the node was dropped.
+    /// Runs work that can fail each time this node becomes the leader, and retries it. Returns when the node is dropped.
     ///
-    /// Like [`each`](Self::each), but work that returns an error or panics is tried again. The pause between two attempts grows from
-    /// 1 s to 30 s. Each failure is traced at `WARN`. After a panic, the values that the work has captured may be half changed.
+    /// This is like [`each`](Self::each), but work that returns an error or panics is retried, with a backoff from 1 s to 30 s. Each failure
+    /// is logged at `WARN`. After a panic, the values that the work has captured may be in an inconsistent state.
     ///
-    /// **Each attempt has a token of its own**, because a request of the failed one may still be on its way. So the node is elected
-    /// again first, which takes a few round trips and does not change the leader. Other jobs of the node get the new token, too:
-    /// they are told to finish, as in a planned handover, and begin again.
+    /// **Each attempt has its own fencing token**, because a request of the failed attempt may still be in flight. Getting a new token
+    /// takes a few round trips, and does not change the leader. All jobs of the node share the token, so the other jobs are told to
+    /// finish, as in a planned handover, and then restart. [Scheduled runs](crate::guide::schedules) in progress are not interrupted: the retry waits for them.
     ///
     /// After three failures in a row, a [`Replica`](crate::Replica) hands leadership over to another fit replica. It counts as fit
     /// again one minute after its last failure.
@@ -108,6 +109,7 @@ impl<I: Id> Leadership<I> {
     /// assert_eq!(sum, 15);
     /// # Ok(()) }
     /// ```
+    #[track_caller]
     pub fn try_each<W>(&self, mut work: W) -> impl Future<Output = ()> + use<W, I>
     where
         W: AsyncFnMut(Term<I>) -> Result<(), Box<dyn Error + Send + Sync>>,
@@ -122,8 +124,8 @@ impl<I: Id> Leadership<I> {
         }
     }
 
-    /// [`try_each`](Self::try_each) for a closure that returns a future. The result is always `Send`, even if the work borrows, and a
-    /// trait can name its type.
+    /// Like [`try_each`](Self::try_each), but takes a closure that returns a future. The result is always `Send`, even if the work borrows,
+    /// and a trait can name its type.
     ///
     /// Use it if the compiler says "implementation of `Send` is not general enough". The future cannot borrow from the closure, so
     /// keep the state of the work outside.
@@ -136,6 +138,7 @@ impl<I: Id> Leadership<I> {
     ///     tokio::spawn(async move { leadership.try_each_boxed(|term| send_invoices(&pool, term)).await });
     /// }
     /// ```
+    #[track_caller]
     pub fn try_each_boxed<'a, W, F>(
         &self,
         mut work: W,

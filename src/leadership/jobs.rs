@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::manual::Control;
+use super::scheduled_runs::ScheduledRuns;
 
 /// All views of a replica share one value, also those of its shares.
 #[derive(Debug, Default)]
@@ -15,21 +16,32 @@ pub(crate) struct Jobs {
     pub(crate) service: Option<Arc<str>>,
     /// Nobody has polled the replica yet, and no job has warned of that.
     pub(crate) is_unstarted: AtomicBool,
-    pub(crate) errors: AtomicU64,
-    pub(crate) panics: AtomicU64,
-    pub(crate) timeouts: AtomicU64,
+
     /// The number of jobs that have returned although they could still work.
     pub(crate) returned: AtomicU64,
 }
 
 impl Jobs {
-    pub(crate) fn count(&self, failure: &Failure) {
-        let count = match failure {
-            Failure::Error(_) => &self.errors,
-            Failure::Panic(_) => &self.panics,
-            Failure::Timeout(_) => &self.timeouts,
-        };
-        count.fetch_add(1, Ordering::Relaxed);
+    /// Counts a failure of the job with this name. Without a failure, creates its counters, because a graph misses the first step of
+    /// a counter that did not exist before.
+    #[cfg_attr(not(feature = "metrics"), expect(unused_variables))]
+    pub(crate) fn count(&self, name: Option<&Arc<str>>, failure: Option<&Failure>) {
+        #[cfg(feature = "metrics")]
+        if let Some(service) = &self.service {
+            for (reason, is_counted) in [
+                ("error", matches!(failure, Some(Failure::Error(_)))),
+                ("panic", matches!(failure, Some(Failure::Panic(_)))),
+                ("timeout", matches!(failure, Some(Failure::Timeout(_)))),
+            ] {
+                use metrics::Label;
+                let service = Label::new("service", Arc::clone(service));
+                let mut labels = vec![service, Label::new("reason", reason)];
+                // Not `job`, which Prometheus uses for the scraped service.
+                labels.extend(name.map(|name| Label::new("name", Arc::clone(name))));
+                metrics::counter!("streamraft_job_failures_total", labels)
+                    .increment(is_counted.into());
+            }
+        }
     }
 
     /// Counts a job as returned until the result is dropped.
@@ -53,6 +65,7 @@ pub(super) struct Owner {
     pub(super) jobs: Arc<Jobs>,
     pub(super) share: Option<u32>,
     pub(super) manual: Weak<Control>,
+    pub(super) scheduled_runs: ScheduledRuns,
 }
 
 /// Why a run of a job has failed.
@@ -72,7 +85,7 @@ impl Failure {
                 // Quoted, because a panic often repeats the bad message that has caused it.
                 format!("it panicked: {:?}", text.unwrap_or("no text")).into()
             }
-            Self::Timeout(limit) => format!("a round took more than {limit:?}").into(),
+            Self::Timeout(limit) => format!("it took longer than its timeout of {limit:?}").into(),
         }
     }
 }

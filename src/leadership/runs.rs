@@ -2,19 +2,20 @@
 
 use std::error::Error;
 use std::future::{Future, poll_fn};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, Location, catch_unwind, resume_unwind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::jobs::Failure;
+use super::jobs::{Failure, Owner};
 use super::publisher::LeaseCell;
+use super::scheduled_runs::Blocked;
 use super::threads::Threads;
 use super::{Leadership, Term, Token};
 use crate::id::Id;
@@ -26,22 +27,25 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 
 /// After this many doublings, a pause exceeds the longest one.
-const MOST_DOUBLINGS: u32 = 10;
+const MAX_DOUBLINGS: u32 = 10;
 
 /// For how long a run waits without a word: for the threads of the last one, or for a replica that nobody polls.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// How often the log repeats that a job waits for a scheduled run.
+const WAIT_REPEAT: Duration = Duration::from_secs(600);
+
 /// How many failures in a row make a node unfit for its job.
-const MOST_FAILURES: u32 = 3;
+const MAX_FAILURES: u32 = 3;
 
 /// A failure so long after the last one counts as the first. An unfit node counts as fit again after this time.
-const RECOVERY: Duration = Duration::from_secs(60);
+pub(super) const RECOVERY: Duration = Duration::from_secs(60);
 
-/// Logs a warning that names the service and the share. A job may run in any task, so no span does that.
+/// Logs a warning that names the service, and the share or the job. A job may run in any task, so no span does that.
 macro_rules! warn {
     ($runs:expr, $($rest:tt)*) => {{
         let owner = $runs.leadership.lease.owner();
-        tracing::warn!(service = owner.jobs.service.as_deref(), share = owner.share, $($rest)*)
+        tracing::warn!(service = owner.jobs.service.as_deref(), share = owner.share, job = $runs.name(), $($rest)*)
     }};
 }
 
@@ -104,6 +108,8 @@ pub(crate) struct Outcome(pub(crate) Result<(), Box<dyn Error + Send + Sync>>);
 /// The runs of one job. The next one begins when the last one has ended, with all its threads.
 pub(super) struct Runs<I> {
     leadership: Leadership<I>,
+    /// Where the program has started the job.
+    origin: &'static Location<'static>,
     /// A panic counts as an error of the work.
     survives_panics: bool,
     last: Arc<Run>,
@@ -112,11 +118,15 @@ pub(super) struct Runs<I> {
     /// How often the job has failed in a row, and when it last did.
     failures: u32,
     failed_at: Option<Instant>,
+    /// Its last failure has asked for another replica to take it.
+    is_unfit: bool,
 }
 
 impl<I: Id> Runs<I> {
+    #[track_caller]
     pub(super) fn new(leadership: &Leadership<I>, can_fail: bool) -> Self {
         Self {
+            origin: Location::caller(),
             leadership: leadership.clone(),
             // A share would take its bad message to each replica in turn, and end all their other shares.
             survives_panics: can_fail || leadership.lease.owner().share.is_some(),
@@ -124,7 +134,16 @@ impl<I: Id> Runs<I> {
             token: None,
             failures: 0,
             failed_at: None,
+            is_unfit: false,
         }
+    }
+
+    /// The job's name for the log. The number of a share is name enough.
+    fn name(&self) -> Option<String> {
+        let is_share = self.leadership.lease.owner().share.is_some();
+        let origin =
+            || (!is_share).then(|| format!("{}:{}", self.origin.file(), self.origin.line()));
+        (self.leadership.name.as_deref().map(str::to_owned)).or_else(origin)
     }
 
     /// Waits until the job can run. `None`: the node was dropped.
@@ -134,15 +153,12 @@ impl<I: Id> Runs<I> {
             let is_wanted = |state: &NodeState<I>| !state.is_draining();
             let token = self.leadership.next_token(is_wanted).await?;
             if self.token == Some(token) {
-                // A request of the run that has failed may still be on its way. No fence could tell it from one of the next run.
-                self.leadership.lease.replace(token);
-                if let Some(manual) = self.leadership.lease.owner().manual.upgrade() {
-                    self.leadership.until_lost(token, manual.renew()).await;
-                }
-                self.leadership.lost(token).await;
+                self.renew(token).await;
                 continue;
             }
             if self.last.threads.are_idle() {
+                let jobs = &self.leadership.lease.owner().jobs;
+                jobs.count(self.leadership.name.as_ref(), None);
                 self.last = Arc::new(Run {
                     #[cfg(all(feature = "process", target_os = "linux"))]
                     began: Some(Instant::now()),
@@ -153,6 +169,44 @@ impl<I: Id> Runs<I> {
             }
             let threads = self.await_threads(token);
             self.leadership.until_lost(token, threads).await;
+        }
+    }
+
+    /// Ends this token, once no scheduled run is in progress. A request of the run that has failed may still be on its way, and with
+    /// the same token, no fence could tell it from a request of the next run.
+    async fn renew(&mut self, token: Token) {
+        let (leadership, began) = (self.leadership.clone(), Instant::now());
+        let (lease, owner) = (&leadership.lease, leadership.lease.owner());
+        let blocked = leadership.until_lost(token, self.await_scheduled_runs(owner));
+        let blocked = blocked.await;
+        // The wait is no sign of recovery. Otherwise a job beside long runs would never fail often enough to move.
+        self.failed_at = self.failed_at.map(|at| at + began.elapsed());
+        let Some(_blocked) = blocked else {
+            return;
+        };
+        if let Some(at) = self.failed_at.filter(|_| self.is_unfit) {
+            lease.set_unfit_for(RECOVERY.saturating_sub(at.elapsed()));
+        }
+        lease.replace(token);
+        if let Some(manual) = owner.manual.upgrade() {
+            leadership.until_lost(token, manual.renew()).await;
+        }
+        leadership.lost(token).await;
+    }
+
+    async fn await_scheduled_runs<'a>(&self, owner: &'a Owner) -> Blocked<'a> {
+        let (mut blocked, mut pause) = (pin!(owner.scheduled_runs.block()), FIRST_PAUSE);
+        loop {
+            if let Ok(blocked) = timeout(pause, blocked.as_mut()).await {
+                return blocked;
+            }
+            warn!(
+                self,
+                schedule = owner.scheduled_runs.oldest().as_deref(),
+                "the job waits for a scheduled run to finish, because its retry renews the token of all jobs: give the job a share \
+                 of its own if it cannot wait"
+            );
+            pause = WAIT_REPEAT;
         }
     }
 
@@ -191,18 +245,9 @@ impl<I: Id> Runs<I> {
     pub(super) async fn attempt(&mut self, token: Token, work: impl Future<Output = Outcome>) {
         let pause = {
             let mut watched = Box::pin(self.watch(token, work));
-            let failure = {
-                // Work that loops forever may use up tokio's budget in each poll. After that, no timer would fire.
-                let mut overdue = pin!(unconstrained(self.last.overdue()));
-                let failed = poll_fn(|cx| match poll_caught(watched.as_mut(), cx) {
-                    Poll::Pending => overdue.as_mut().poll(cx).map(Failure::Timeout),
-                    Poll::Ready(Ok(failure) | Err(failure)) => Poll::Ready(failure),
-                });
-                self.leadership.until_lost(token, failed).await
-            };
-            // Work that is cut off may panic in a destructor.
-            let dropped = catch_unwind(AssertUnwindSafe(|| drop(watched)));
-            match failure.or(dropped.err().map(Failure::Panic)) {
+            let failed = supervise(watched.as_mut(), self.last.overdue());
+            let failure = self.leadership.until_lost(token, failed).await;
+            match drop_caught(watched, failure.map(|(Ok(it) | Err(it))| it)) {
                 Some(failure) => self.note_failure(token, failure),
                 None => return,
             }
@@ -237,7 +282,8 @@ impl<I: Id> Runs<I> {
     /// The work has failed. Returns the pause before it may be tried again.
     fn note_failure(&mut self, token: Token, failure: Failure) -> Duration {
         let lease = &self.leadership.lease;
-        lease.owner().jobs.count(&failure);
+        let name = self.leadership.name.as_ref();
+        lease.owner().jobs.count(name, Some(&failure));
         let is_calm = |at: Instant| at.elapsed() >= RECOVERY;
         if self.failed_at.replace(Instant::now()).is_none_or(is_calm) {
             self.failures = 0;
@@ -251,15 +297,16 @@ impl<I: Id> Runs<I> {
                 resume_unwind(panic)
             }
             // The job has lost enough time here.
-            Failure::Timeout(_) => failures.max(MOST_FAILURES),
+            Failure::Timeout(_) => failures.max(MAX_FAILURES),
             Failure::Error(_) | Failure::Panic(_) => failures,
         };
-        let pause = MAX_PAUSE.min(FIRST_PAUSE * (1 << (weight.min(MOST_DOUBLINGS) - 1)));
+        let pause = MAX_PAUSE.min(FIRST_PAUSE * (1 << (weight.min(MAX_DOUBLINGS) - 1)));
         let error: &(dyn Error + 'static) = &*failure.into_error();
-        if weight >= MOST_FAILURES {
+        self.is_unfit = weight >= MAX_FAILURES;
+        if self.is_unfit {
             lease.set_unfit_for(RECOVERY);
         }
-        let or = if weight >= MOST_FAILURES {
+        let or = if self.is_unfit {
             ", unless another replica takes it"
         } else {
             ""
@@ -269,13 +316,25 @@ impl<I: Id> Runs<I> {
     }
 }
 
-/// Polls work that may panic.
-pub(super) fn poll_caught<T>(
-    work: Pin<&mut impl Future<Output = T>>,
-    cx: &mut Context<'_>,
-) -> Poll<Result<T, Failure>> {
-    match catch_unwind(AssertUnwindSafe(|| work.poll(cx))) {
-        Ok(polled) => polled.map(Ok),
-        Err(panic) => Poll::Ready(Err(Failure::Panic(panic))),
-    }
+/// Runs work until it returns or panics, or until `overdue` resolves with the limit that the work has exceeded.
+pub(super) async fn supervise<T>(
+    mut work: Pin<&mut impl Future<Output = T>>,
+    overdue: impl Future<Output = Duration>,
+) -> Result<T, Failure> {
+    // Work that loops forever may use up tokio's budget in each poll. After that, no timer would fire.
+    let mut overdue = pin!(unconstrained(overdue));
+    poll_fn(
+        |cx| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx))) {
+            Ok(Poll::Ready(output)) => Poll::Ready(Ok(output)),
+            Ok(Poll::Pending) => overdue.as_mut().poll(cx).map(Failure::Timeout).map(Err),
+            Err(panic) => Poll::Ready(Err(Failure::Panic(panic))),
+        },
+    )
+    .await
+}
+
+/// Drops work that may have been cut off, and may then panic in a destructor. Returns its first failure.
+pub(super) fn drop_caught<W>(work: W, failure: Option<Failure>) -> Option<Failure> {
+    let dropped = catch_unwind(AssertUnwindSafe(|| drop(work)));
+    failure.or(dropped.err().map(Failure::Panic))
 }

@@ -253,17 +253,23 @@ impl<I: Id> Term<I> {
         Self::create(self.token, &self.lease, &self.states, &self.run)
     }
 
-    /// Runs the work, and returns its error or panic. The metrics count both.
+    /// Runs work of the job with this name, and returns its error, panic or timeout. The metrics count each.
     pub(crate) async fn catch(
         &self,
+        name: &Arc<str>,
+        limit: Option<Duration>,
         work: impl Future<Output = super::Outcome>,
     ) -> Option<Box<dyn std::error::Error + Send + Sync>> {
-        let mut work = std::pin::pin!(work);
-        let failure = match poll_fn(|cx| super::runs::poll_caught(work.as_mut(), cx)).await {
-            Ok(outcome) => super::jobs::Failure::Error(outcome.0.err()?),
-            Err(panic) => panic,
+        let limit = limit.unwrap_or(FOREVER).min(FOREVER);
+        let overdue = async {
+            tokio::time::sleep(limit).await;
+            limit
         };
-        self.lease.owner().jobs.count(&failure);
+        let mut work = Box::pin(async { work.await.0.err().map(super::jobs::Failure::Error) });
+        let failure = super::runs::supervise(work.as_mut(), overdue).await;
+        let failure = failure.unwrap_or_else(Some);
+        let failure = super::runs::drop_caught(work, failure)?;
+        self.lease.owner().jobs.count(Some(name), Some(&failure));
         Some(failure.into_error())
     }
 

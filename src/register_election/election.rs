@@ -22,6 +22,7 @@ use super::follower::Follower;
 use super::leader::Leader;
 use super::lifetimes::Lifetimes;
 use super::peers::Peers;
+use super::progress::Progress;
 use super::record::{MAX_DURATION, Record};
 use super::register_state::RegisterState;
 use super::secrets::Secrets;
@@ -136,7 +137,8 @@ impl<I: Id> Election<I> {
             (Input::WorkDone, _) => self.on_work_done(now),
             (Input::LeaseSeenToEnd, _) => self.end_lease(now),
             (Input::RaiseMark(name, value), _) => {
-                self.watermarks.raise(name, value, self.register.record());
+                let wanted = (Progress::at(value), true);
+                self.watermarks.want(name, wanted, self.register.record());
             }
             (Input::SetUnfitShares(numbers), Some(shares)) => shares.set_unfit(&numbers),
             (Input::SharesDone(done), Some(shares)) => shares.release(&done),
@@ -217,7 +219,20 @@ impl<I: Id> Election<I> {
     /// stored that value. `None`: the register has not answered yet, or this replica has not asked for that watermark.
     #[must_use]
     pub fn watermark(&self, name: &str) -> Option<(u64, bool)> {
+        let (progress, is_own) = self.progress(name)?;
+        Some((progress.mark, is_own))
+    }
+
+    /// A [watermark](Self::watermark) together with its plan.
+    pub(crate) fn progress(&self, name: &str) -> Option<(Progress, bool)> {
         self.record().and(self.watermarks.get(name))
+    }
+
+    /// Like [`Input::RaiseMark`], with a plan. Unless the flag is set, the progress waits for the leader's next write.
+    #[cfg(any(feature = "sim", all(feature = "tcp", feature = "file")))]
+    pub(crate) fn save_progress(&mut self, now: Instant, name: String, wanted: (Progress, bool)) {
+        self.watermarks.want(name, wanted, self.register.record());
+        self.handle_timeout(now);
     }
 
     /// The fencing token and the end of the lease, if this replica has one.
@@ -317,6 +332,15 @@ impl<I: Id> Election<I> {
             || self.register.pending_write().is_some()
             || self.has_shares_to_settle();
         self.shutdown.has_timed_out() || self.shutdown.is_requested() && !is_needed
+    }
+
+    /// The version of the known record, if this replica has no operation to begin or finish on the register.
+    #[cfg(feature = "sim")]
+    pub(crate) fn idle_at_version(&self) -> Option<&str> {
+        let register = &self.register;
+        let is_busy =
+            register.operation_deadline().is_some() || register.is_failing() || self.is_done();
+        register.known().filter(|_| !is_busy)?.version.as_deref()
     }
 
     pub(crate) fn is_leader_or_standby(&self) -> bool {

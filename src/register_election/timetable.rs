@@ -1,72 +1,118 @@
-//! The next step of a schedule, from its watermark and the wall-clock time. All times are milliseconds since 1970.
+//! The next step of a schedule, from its stored progress and the wall-clock time. All times are milliseconds since 1970.
 
-/// The pauses before a failed run is tried again.
-const FIRST_PAUSE: u64 = 1_000;
-const MAX_PAUSE: u64 = 30_000;
+mod calendar;
+mod policy;
 
-/// Returns the next time after the given one.
-pub(crate) trait Calendar: Fn(u64) -> Option<u64> {}
+use super::progress::{Attempts, Plan, Progress};
+use calendar::{Calendar, Changes, Verdict, next};
+pub(crate) use policy::Policy;
 
-impl<F: Fn(u64) -> Option<u64>> Calendar for F {}
+/// How often the calendar of a paused schedule is asked. It may search for long before it gives up.
+const PAUSE_CHECK_INTERVAL: u64 = 60_000;
 
-/// The choices of the user.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Policy {
-    /// The watermark is written before a run, and not after it.
-    pub(crate) is_at_most_once: bool,
-    /// Each missed time gets a run, and not only the latest.
-    pub(crate) runs_each: bool,
-    /// No run begins later than this after its time.
-    pub(crate) max_delay: u64,
-}
-
-impl Default for Policy {
-    fn default() -> Self {
-        Self {
-            is_at_most_once: false,
-            runs_each: false,
-            max_delay: u64::MAX,
-        }
-    }
-}
+/// How long a handover waits for the register to store the result of an attempt that does not change the watermark.
+const FLUSH_TIMEOUT: u64 = 1_000;
 
 /// The situation of a leader with a lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     pub(crate) date: u64,
     pub(crate) token: u64,
-    /// See [`Election::watermark`](super::Election::watermark).
-    pub(crate) mark: (u64, bool),
-    /// A handover waits.
+    pub(crate) stored: Progress,
+    /// A write of this replica stored the watermark.
+    pub(crate) is_own: bool,
+    /// No new run may begin, because the token is about to end.
     pub(crate) is_ending: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Raise the watermark to this time, and wait until the register has it.
-    Raise(u64),
+    /// Wait until the register has [what it lacks](Timetable::request).
+    Save,
     /// Run the work for this time, and report the result.
     Run(u64),
-    /// Nothing is due before this time. `None`: the calendar has ended.
+    /// Nothing is due before this time. `None`: the schedule is paused.
     Wait(Option<u64>),
-    /// Let the handover go ahead.
+    /// Take another step at this time, to repeat an attempt or a question to the calendar.
+    Retry(u64),
+    /// Let the token end.
     Finish,
 }
 
+/// Something that an operator should know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Notice {
+    /// Missed times are skipped, beginning with this one.
+    Skipped(u64),
+    /// The calendar has changed or resumed. This time of the new calendar does not run, because it had passed by then.
+    Changed(Option<u64>),
+    /// This time runs, although the calendar no longer has it.
+    Owed(u64),
+    /// The calendar's answers depend on the clock or on chance.
+    Unstable,
+    /// An earlier leader began the only attempt at this time, and stored no result.
+    Unfinished(u64),
+    /// This time has had all its attempts.
+    GaveUp(u64, u32),
+}
+
+/// What follows a failed attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sequel {
+    RetryIn(u64),
+    NextLeader,
+    Lost,
+}
+
+/// An attempt that is about to begin, or has begun.
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    time: u64,
+    token: u64,
+    /// The watermark and the next time after this run. They are fixed before it begins, so that an edit during the run is noticed.
+    then: (u64, Option<u64>),
+    earlier: Option<Attempts>,
+}
+
+impl Run {
+    fn number(self) -> u32 {
+        self.earlier.map_or(0, |it| it.count).saturating_add(1)
+    }
+
+    /// All attempts including this one, with a pause from `date` on.
+    fn attempts(self, date: u64, pause: u64) -> Attempts {
+        Attempts {
+            time: self.time,
+            count: self.number(),
+            retry_at: date.saturating_add(pause),
+        }
+    }
+}
+
 /// One schedule in one process. It outlasts a leadership, so the same process does not repeat a run whose watermark is late.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Timetable {
     pub(crate) policy: Policy,
-    /// The watermark must reach this time before anything else happens.
-    wanted: u64,
-    /// The time whose watermark comes before its run, and the token under which it was asked for.
-    claim: Option<(u64, u64)>,
-    /// The time whose run has failed, when that was, and the pause.
-    failed: Option<(u64, u64, u64)>,
-    /// The watermark after which the calendar has no time.
-    ended: u64,
-    /// The first time that was passed over. The caller takes it for the log.
-    pub(crate) missed: Option<u64>,
+    /// The progress as this process knows it, which may be ahead of the register.
+    mark: u64,
+    plan: Plan,
+    /// The situation at the last step.
+    last: Option<Moment>,
+    /// The last request, and the token under which it was made.
+    requested: Option<((Progress, bool), u64)>,
+    /// The run that begins when the register has it.
+    claim: Option<Run>,
+    running: Option<Run>,
+    /// This leadership has been idle or has begun a run, so no earlier leader can have tried the next time.
+    is_settled: bool,
+    changes: Changes,
+    /// When the calendar of a paused schedule was last asked.
+    asked_at: Option<u64>,
+    ending_since: Option<u64>,
+    /// The failed attempts in a row in this process.
+    failures: u32,
+    /// The caller takes these for the log.
+    pub(crate) notices: Vec<Notice>,
 }
 
 impl Timetable {
@@ -79,228 +125,272 @@ impl Timetable {
     }
 
     pub(crate) fn step(&mut self, now: Moment, calendar: &impl Calendar) -> Step {
-        let (last, is_own) = now.mark;
-        if last < self.wanted {
-            return Step::Raise(self.wanted);
+        self.adopt(now, calendar);
+        if now.stored.mark < self.mark {
+            return Step::Save;
         }
-        let oldest = now.date.saturating_sub(self.policy.max_delay);
-        let passed = |after: u64| next(calendar, after).filter(|time| *time <= now.date);
-        // If another leader has raised the watermark, the run was that leader's.
-        if let Some((time, token)) = self.claim.take().filter(|it| it.0 == last && is_own) {
-            // A write can outlast an outage of the register. A write that is only slow must not cost every run.
-            let is_current = token == now.token || self.policy.runs_each || passed(time).is_none();
-            if is_current && time >= oldest {
-                return Step::Run(time);
-            }
-            self.missed = Some(time);
+        if let Some(step) = self.redeem_claim(now, calendar) {
+            return step;
         }
-        if now.is_ending {
-            return Step::Finish;
-        }
-        if last == 0 {
-            // A new schedule begins now. The next leader must know that, or it would not notice a missed first time.
-            return self.raise(now.date.max(1));
-        }
-        // A calendar may search for long before it gives up.
-        let first = (self.ended != last).then(|| next(calendar, last)).flatten();
-        let Some(first) = first.filter(|time| *time <= now.date) else {
-            self.ended = first.map_or(last, |_| 0);
-            return Step::Wait(first);
-        };
-        // A calendar such as "a minute after the last time" would give another time for each attempt.
-        let is_current = |time: &u64| self.policy.runs_each || passed(*time).is_none();
-        let failed = self.failed.map(|(time, ..)| time);
-        let failed = failed.filter(|time| (first.max(oldest)..=now.date).contains(time));
-        let each = match first < oldest {
-            _ if !self.policy.runs_each => None,
-            true => passed(oldest - 1),
-            false => Some(first),
-        };
-        let time = failed.filter(is_current).or(each);
-        let time = time.unwrap_or_else(|| latest(first, now.date, passed));
-        if let Some((_, at, pause)) = self.failed.filter(|it| it.0 == time)
-            && (at..at + pause).contains(&now.date)
+        if let Some(open) = self.plan.attempts.take_if(|it| it.time <= self.mark)
+            && self.running.is_none_or(|run| run.time != open.time)
         {
-            return Step::Wait(Some(at + pause));
+            self.notices.push(Notice::Unfinished(open.time));
         }
-        if time > first || time < oldest {
-            self.missed.get_or_insert(first);
+        if let Some(since) = self.ending_since {
+            let may_wait = (since..since + FLUSH_TIMEOUT).contains(&now.date);
+            return match self.unsaved() {
+                Some(_) if may_wait => Step::Save,
+                _ => Step::Finish,
+            };
         }
-        if time < oldest {
-            self.raise(time)
-        } else if self.policy.is_at_most_once {
-            self.claim = Some((time, now.token));
-            self.raise(time)
+        if self.mark == 0 {
+            // A new schedule begins now. The next leader must know that, or it would not notice a missed first time.
+            let start = now.date.max(1);
+            self.advance((start, next(calendar, start)));
+            self.asked_at = Some(now.date);
+            return Step::Save;
+        }
+        match self.plan.due {
+            Some(due) => self.follow_plan(now, calendar, due),
+            None => self.try_to_resume(now, calendar),
+        }
+    }
+
+    /// The next request for [`Election::save_progress`](super::Election::save_progress). Call it after each step.
+    pub(crate) fn request(&mut self) -> Option<(Progress, bool)> {
+        let last = self.last?;
+        let wanted = self.unsaved();
+        let before = std::mem::replace(&mut self.requested, wanted.map(|it| (it, last.token)));
+        // If the register already has the right progress, the election may still hold an earlier request, which this one withdraws.
+        (before != self.requested).then(|| wanted.unwrap_or((last.stored, false)))
+    }
+
+    /// The progress that the register lacks, and whether it is worth a write of its own. Otherwise the next write takes it along.
+    fn unsaved(&self) -> Option<(Progress, bool)> {
+        let last = self.last.filter(|_| self.mark > 0)?;
+        let (mark, plan) = (self.mark, Some(self.plan));
+        let progress = Some(Progress { mark, plan }).filter(|it| *it != last.stored)?;
+        let is_only_a_result = last.stored.mark == mark
+            && last.stored.plan.is_some_and(|it| it.due == self.plan.due)
+            && self.plan.attempts.is_none();
+        Some((progress, last.is_ending || !is_only_a_result))
+    }
+
+    /// Whether a run begins as soon as the register has answered.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn has_claim(&self) -> bool {
+        self.claim.is_some()
+    }
+
+    /// The calendar's next time after the run that has begun.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn time_after_run(&self) -> Option<u64> {
+        self.running?.then.1
+    }
+
+    /// Whether another replica should lead, because the work keeps failing on this one.
+    #[cfg(any(test, all(feature = "tcp", feature = "file")))]
+    pub(crate) fn should_move(&self) -> bool {
+        self.failures >= self.policy.move_after
+    }
+
+    /// Takes over what other leaders have stored.
+    fn adopt(&mut self, now: Moment, calendar: &impl Calendar) {
+        let last = self.last.replace(now);
+        let is_new_token = last.is_none_or(|it| it.token != now.token);
+        if is_new_token {
+            (self.is_settled, self.asked_at, self.ending_since) = (false, None, None);
+            self.changes = Changes::default();
+            self.failures %= self.policy.move_after.max(1);
+        }
+        self.ending_since = now.is_ending.then(|| self.ending_since.unwrap_or(now.date));
+        let Progress { mark, plan } = now.stored;
+        let has_changed = is_new_token && last.is_none_or(|it| it.stored != now.stored);
+        if mark > self.mark || mark == self.mark && mark > 0 && has_changed {
+            // A release without plans counts every time after its watermark as due.
+            let plan = plan.unwrap_or_else(|| Plan {
+                due: next(calendar, mark),
+                ..Plan::default()
+            });
+            (self.mark, self.plan) = (mark, plan);
+        }
+    }
+
+    /// Begins the run that has waited for the register, unless it is too late for that.
+    fn redeem_claim(&mut self, now: Moment, calendar: &impl Calendar) -> Option<Step> {
+        let run = self.claim.take()?;
+        let is_in_time = run.time >= self.policy.oldest(now.date);
+        if self.policy.is_at_most_once {
+            // If another leader has raised the watermark, the run was that leader's.
+            if run.then.0 != now.stored.mark || !now.is_own {
+                return None;
+            }
+            // A write can outlast an outage of the register. A write that is only slow must not cost every run.
+            if is_in_time
+                && (run.token == now.token || self.policy.is_current(calendar, run.time, now.date))
+            {
+                return Some(self.begin(run));
+            }
+            self.notices.push(Notice::Skipped(run.time));
+            self.plan.attempts = None;
+        } else if run.token != now.token || now.is_ending || !is_in_time {
+            // The attempt was counted, and never began.
+            let is_this = |it: Attempts| (it.time, it.count) == (run.time, run.number());
+            if self.plan.attempts.is_some_and(is_this) {
+                self.plan.attempts = run.earlier;
+            }
+        } else if self.unsaved().is_some() {
+            self.claim = Some(run);
+            return Some(Step::Save);
         } else {
-            Step::Run(time)
+            return Some(self.begin(run));
+        }
+        None
+    }
+
+    /// A pause is not caught up on: the schedule resumes with the calendar's first time from now on.
+    fn try_to_resume(&mut self, now: Moment, calendar: &impl Calendar) -> Step {
+        self.is_settled = true;
+        let is_recent = |at: u64| (at..at + PAUSE_CHECK_INTERVAL).contains(&now.date);
+        if self.asked_at.is_some_and(is_recent) {
+            return Step::Wait(None);
+        }
+        self.asked_at = Some(now.date);
+        let start = now.date.max(self.mark);
+        let Some(due) = next(calendar, start) else {
+            return Step::Wait(None);
+        };
+        self.notices.push(Notice::Changed(None));
+        self.advance((start, Some(due)));
+        Step::Retry(now.date)
+    }
+
+    fn follow_plan(&mut self, now: Moment, calendar: &impl Calendar, due: u64) -> Step {
+        let before = self.changes;
+        let verdict = self.changes.judge(calendar, (self.mark, due), now.date);
+        if self.changes.is_unstable() && !before.is_unstable() {
+            self.notices.push(Notice::Unstable);
+        }
+        match verdict {
+            Verdict::Unchanged if now.date < due => {
+                self.is_settled = true;
+                Step::Wait(Some(due))
+            }
+            Verdict::Unchanged => self.catch_up(now, calendar, due, 0),
+            Verdict::Unconfirmed(until) => Step::Retry(until),
+            // The new calendar is in force only from the moment at which it was noticed.
+            Verdict::Owed(since) => {
+                let joined = |after: u64| match after < due {
+                    true => Some(due),
+                    false => next(calendar, after.max(since)),
+                };
+                self.catch_up(now, &joined, due, since)
+            }
+            Verdict::Changed(answer, since) => {
+                let passed = answer.filter(|time| *time <= since);
+                self.notices
+                    .extend((due <= since).then_some(Notice::Skipped(due)));
+                self.notices.push(Notice::Changed(passed));
+                self.plan.attempts = None;
+                self.plan.due = answer;
+                self.asked_at = Some(now.date);
+                if passed.is_some() {
+                    self.advance((since, next(calendar, since)));
+                }
+                Step::Retry(now.date)
+            }
         }
     }
 
-    fn raise(&mut self, time: u64) -> Step {
-        self.wanted = time;
-        Step::Raise(time)
+    /// Handles the times from `first`, which has passed, until now. The calendar has been in force since `changed_at`.
+    fn catch_up(
+        &mut self,
+        now: Moment,
+        calendar: &impl Calendar,
+        first: u64,
+        changed_at: u64,
+    ) -> Step {
+        let policy = self.policy;
+        let attempted = self.plan.attempts.map(|it| it.time);
+        let time = policy.choose(calendar, (first, now.date), attempted);
+        let earlier = self.plan.attempts.as_mut().filter(|it| it.time == time);
+        if let Some(it) = earlier.filter(|it| it.count < policy.max_attempts) {
+            // The pause may come from a clock that was ahead.
+            let latest = now.date.saturating_add(policy.crash_pause(it.count));
+            it.retry_at = it.retry_at.min(latest);
+            if now.date < it.retry_at {
+                return Step::Retry(it.retry_at);
+            }
+        }
+        let run = Run {
+            time,
+            token: now.token,
+            then: (time.max(changed_at), next(calendar, time)),
+            earlier: self.plan.attempts.filter(|it| it.time == time),
+        };
+        let is_too_old = time < policy.oldest(now.date);
+        if time > first || is_too_old {
+            self.notices.push(Notice::Skipped(first));
+        }
+        let spent = run.earlier.filter(|it| it.count >= policy.max_attempts);
+        if is_too_old || spent.is_some() {
+            self.notices
+                .extend(spent.map(|it| Notice::GaveUp(time, it.count)));
+            self.advance(run.then);
+            return Step::Save;
+        }
+        if changed_at >= time && run.earlier.is_none() {
+            self.notices.push(Notice::Owed(time));
+        }
+        if policy.is_at_most_once {
+            self.advance(run.then);
+        } else if self.is_settled {
+            return self.begin(run);
+        }
+        // A time that was due before this leadership may have crashed the last leader. So its attempt is counted before it begins.
+        self.plan.attempts = Some(run.attempts(now.date, policy.crash_pause(run.number())));
+        self.claim = Some(run);
+        Step::Save
     }
 
-    pub(crate) fn on_done(&mut self, time: u64) {
-        self.wanted = self.wanted.max(time);
+    fn begin(&mut self, run: Run) -> Step {
+        (self.running, self.is_settled) = (Some(run), true);
+        Step::Run(run.time)
     }
 
-    /// Returns the pause before the next attempt, if there is one.
-    pub(crate) fn on_failed(&mut self, time: u64, date: u64) -> Option<u64> {
-        let before = self.failed.filter(|it| it.0 == time);
-        let pause = before.map_or(FIRST_PAUSE, |(.., pause)| MAX_PAUSE.min(pause * 2));
-        self.failed = Some((time, date, pause));
-        (!self.policy.is_at_most_once).then_some(pause)
+    /// Moves on to a new watermark and its next time.
+    fn advance(&mut self, (mark, due): (u64, Option<u64>)) {
+        (self.mark, self.plan.due, self.plan.attempts) = (mark, due, None);
+        (self.changes, self.asked_at) = (Changes::default(), None);
     }
-}
 
-/// The calendar's next time that is really later. Some calendars include the given second, or go back in the hour that comes twice.
-fn next(calendar: &impl Calendar, after: u64) -> Option<u64> {
-    let nudges = std::iter::once(0).chain((0..27).map(|bits| 1 << bits));
-    let mut times = nudges.map_while(|nudge| calendar(after.checked_add(nudge)?));
-    times.find(|time| *time > after)
-}
-
-/// The last time that has passed, by bisection: a year without a leader can have millions of them.
-fn latest(first: u64, date: u64, passed: impl Fn(u64) -> Option<u64>) -> u64 {
-    let Some(mut found) = passed(first) else {
-        return first;
-    };
-    let (mut low, mut high) = (first, date);
-    while high - low > 1 {
-        let middle = low + (high - low) / 2;
-        match passed(middle) {
-            Some(time) => (low, found) = (middle, found.max(time)),
-            None => high = middle,
+    pub(crate) fn on_done(&mut self, date: u64) {
+        if let Some(run) = self.running.take() {
+            self.advance(run.then);
+            (self.plan.succeeded_at, self.failures) = (Some(date), 0);
         }
     }
-    found
+
+    /// `is_ending`: the work was told to finish, so the error is not its fault.
+    pub(crate) fn on_failed(&mut self, date: u64, is_ending: bool) -> Sequel {
+        let Some(run) = self.running.take() else {
+            return Sequel::Lost;
+        };
+        if is_ending && !self.policy.is_at_most_once {
+            self.plan.attempts = run.earlier;
+            return Sequel::NextLeader;
+        }
+        self.failures = self.failures.saturating_add(u32::from(!is_ending));
+        let attempts = run.attempts(date, self.policy.pause(run.number()));
+        if self.policy.is_at_most_once || attempts.count >= self.policy.max_attempts {
+            self.advance(run.then);
+            return Sequel::Lost;
+        }
+        self.plan.attempts = Some(attempts);
+        Sequel::RetryIn(attempts.retry_at - date)
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-
-    use super::Step::{Finish, Raise, Run, Wait};
-    use super::*;
-
-    fn tens(after: u64) -> Option<u64> {
-        Some(after / 10 * 10 + 10)
-    }
-
-    fn timetable(is_at_most_once: bool, runs_each: bool, max_delay: u64) -> Timetable {
-        Timetable::new(Policy {
-            is_at_most_once,
-            runs_each,
-            max_delay,
-        })
-    }
-
-    fn at(date: u64, mark: u64) -> Moment {
-        Moment {
-            date,
-            token: 1,
-            mark: (mark, true),
-            is_ending: false,
-        }
-    }
-
-    #[test]
-    fn the_policy_chooses_among_missed_times() {
-        for (runs_each, max_delay, mark, date, step, missed) in [
-            (false, 99, 0, 15, Raise(15), None),
-            (false, 99, 15, 19, Wait(Some(20)), None),
-            (false, 99, 15, 20, Run(20), None),
-            (false, 99, 50, 20, Wait(Some(60)), None),
-            (false, 99, 10, 59, Run(50), Some(20)),
-            (false, 3, 10, 53, Run(50), Some(20)),
-            (false, 3, 40, 54, Raise(50), Some(50)),
-            (true, 99, 10, 59, Run(20), None),
-            (true, 19, 10, 59, Run(40), Some(20)),
-            (true, 3, 10, 59, Raise(50), Some(20)),
-        ] {
-            let mut timetable = timetable(false, runs_each, max_delay);
-            let found = (timetable.step(at(date, mark), &tens), timetable.missed);
-            assert_eq!(found, (step, missed), "{max_delay}, {mark}, {date}");
-        }
-    }
-
-    #[test]
-    fn a_claim_is_run_only_by_its_writer_and_only_in_time() {
-        for (date, token, mark, step) in [
-            (21, 1, (10, true), Raise(20)),
-            (21, 1, (20, true), Run(20)),
-            (21, 2, (20, true), Run(20)),
-            (21, 2, (20, false), Wait(Some(30))),
-            (31, 2, (30, true), Wait(Some(40))),
-            (31, 1, (20, true), Run(20)),
-            (31, 2, (20, true), Raise(30)),
-            (41, 1, (20, true), Raise(40)),
-        ] {
-            let mut timetable = timetable(true, false, 15);
-            assert_eq!(timetable.step(at(20, 10), &tens), Raise(20));
-            let now = Moment {
-                token,
-                mark,
-                ..at(date, 0)
-            };
-            assert_eq!(timetable.step(now, &tens), step, "{now:?}");
-        }
-    }
-
-    #[test]
-    fn a_handover_waits_for_the_mark_and_begins_no_run() {
-        let mut timetable = Timetable::default();
-        timetable.on_done(20);
-        for (mark, step) in [(10, Raise(20)), (20, Finish)] {
-            let now = Moment {
-                is_ending: true,
-                ..at(35, mark)
-            };
-            assert_eq!(timetable.step(now, &tens), step);
-        }
-    }
-
-    #[test]
-    fn a_long_outage_takes_few_questions_to_the_calendar() {
-        let questions = Cell::new(0);
-        let calendar = |after| {
-            questions.set(questions.get() + 1);
-            tens(after)
-        };
-        let step = Timetable::default().step(at(1_000_000_000_005, 10), &calendar);
-        assert_eq!(step, Run(1_000_000_000_000));
-        assert!(questions.get() < 50, "{questions:?}");
-    }
-
-    #[test]
-    fn a_failed_time_keeps_its_pause_even_if_the_calendar_counts_from_the_last_run() {
-        let (mut timetable, calendar) = (Timetable::default(), |after| Some(after + 5_000));
-        assert_eq!(timetable.step(at(60_000, 1), &calendar), Run(60_000));
-        timetable.on_failed(60_000, 60_002);
-        for (date, step) in [
-            (60_003, Wait(Some(61_002))),
-            (61_002, Run(60_000)),
-            (65_000, Run(65_000)),
-        ] {
-            assert_eq!(timetable.step(at(date, 1), &calendar), step);
-        }
-    }
-
-    #[test]
-    fn a_calendar_that_has_ended_is_not_asked_again() {
-        let mut timetable = Timetable::default();
-        assert_eq!(timetable.step(at(25, 20), &|_| None), Wait(None));
-        assert_eq!(timetable.step(at(35, 20), &tens), Wait(None));
-    }
-
-    #[test]
-    fn odd_calendars_repeat_no_time() {
-        let step =
-            |calendar: fn(u64) -> Option<u64>| Timetable::default().step(at(25, 20), &calendar);
-        assert_eq!(step(|it| Some(it.next_multiple_of(10))), Wait(Some(30)));
-        assert_eq!(step(|it| Some(it + 10)), Wait(Some(30)));
-        assert_eq!(step(|_| Some(20)), Wait(None));
-        assert_eq!(step(|_| None), Wait(None));
-    }
-}
+mod tests;

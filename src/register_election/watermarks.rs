@@ -1,30 +1,33 @@
 //! [`Watermarks`]: named numbers in the record that only grow, such as the last time for which a schedule has run.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::progress::{Entry, MAX_WATERMARKS, Progress, is_name};
 use super::record::Record;
 use crate::id::Id;
 
-/// The field of [`Record::more`], a text such as `backup=7 mail=9`. In a JSON object, a watermark named `check` would look like the checksum.
-const FIELD: &str = "marks";
-
-/// Each heartbeat carries the watermarks, so their number and the length of their names are limited.
-pub(crate) const MAX_WATERMARKS: usize = 100;
-pub(crate) const MAX_NAME_LEN: usize = 40;
-
-/// Whether this name stays the same in JSON and in the field.
-pub(crate) fn is_name(name: &str) -> bool {
-    let is_plain = |c: char| c.is_ascii_graphic() && !"=\"\\".contains(c);
-    (1..=MAX_NAME_LEN).contains(&name.len()) && name.chars().all(is_plain)
-}
-
 #[derive(Clone, Copy, Debug, Default)]
 struct Watermark {
-    wanted: u64,
-    /// The greatest value in any record. It outlasts a deletion, so the next write puts it back.
-    seen: u64,
-    /// A write of this replica stored that value. Writes are compare-and-swap, so no other replica can say the same.
+    /// What the next write should store, and whether that write is needed at once.
+    wanted: Option<(Progress, bool)>,
+    /// The greatest watermark in any record, with its newest plan. It outlasts a deletion, so that this replica can put it back.
+    seen: Progress,
+    /// A write of this replica stored that watermark. Writes are compare-and-swap, so no other replica can say the same.
     is_own: bool,
+}
+
+impl Watermark {
+    fn observe(&mut self, found: Progress, is_own: bool) {
+        if found.mark > self.seen.mark {
+            self.is_own = is_own;
+        }
+        // If another leader has changed the plan, it knew more than this replica did when it made its own.
+        self.wanted.take_if(|(wanted, _)| {
+            wanted.mark < found.mark || wanted.mark == found.mark && (*wanted == found || !is_own)
+        });
+        self.seen = found;
+    }
 }
 
 /// The watermarks that this replica has asked for.
@@ -32,69 +35,108 @@ struct Watermark {
 pub(super) struct Watermarks(BTreeMap<String, Watermark>);
 
 impl Watermarks {
-    /// Asks for at least this value. `known` is the last known record, which may already hold the watermark.
-    pub(super) fn raise<I: Id>(&mut self, name: String, value: u64, known: Option<&Record<I>>) {
-        if is_name(&name) && (self.0.len() < MAX_WATERMARKS || self.0.contains_key(&name)) {
-            let watermark = self.0.entry(name).or_default();
-            watermark.wanted = watermark.wanted.max(value);
+    /// Asks for at least this progress. `known` is the last known record, which may already hold the watermark.
+    pub(super) fn want<I: Id>(
+        &mut self,
+        name: String,
+        (progress, is_urgent): (Progress, bool),
+        known: Option<&Record<I>>,
+    ) {
+        let is_new = !self.0.contains_key(&name);
+        if !is_name(&name) || is_new && self.0.len() >= MAX_WATERMARKS {
+            return;
         }
-        if let Some(record) = known {
-            self.observe(record, false);
+        let watermark = self.0.entry(name).or_default();
+        let least = watermark.wanted.map_or(watermark.seen, |it| it.0).mark;
+        if progress.mark > least || progress.mark == least && progress.plan.is_some() {
+            watermark.wanted = Some((progress, is_urgent));
+        }
+        if let Some(record) = known.filter(|_| is_new) {
+            self.observe_old(record);
         }
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<(u64, bool)> {
+    /// The progress that this replica has seen, and whether its own write stored the watermark.
+    pub(super) fn get(&self, name: &str) -> Option<(Progress, bool)> {
         self.0.get(name).map(|it| (it.seen, it.is_own))
     }
 
-    pub(super) fn has_unwritten(&self) -> bool {
-        self.0.values().any(|it| it.wanted > it.seen)
+    pub(super) fn has_urgent(&self) -> bool {
+        let is_urgent = |it: &Watermark| it.wanted.is_some_and(|(to, now)| now && to != it.seen);
+        self.0.values().any(is_urgent)
     }
 
-    /// The register holds or held this record.
+    /// The register holds or held this record, which is the newest one.
     pub(super) fn observe<I: Id>(&mut self, record: &Record<I>, is_own: bool) {
-        for (name, value) in record.watermarks() {
-            if let Some(watermark) = self
-                .0
-                .get_mut(name)
-                .filter(|watermark| watermark.seen < value)
-            {
-                (watermark.seen, watermark.is_own) = (value, is_own);
+        self.observe_if(record, is_own, |found, seen| {
+            found.mark > seen.mark
+                || found.mark == seen.mark && found.plan.is_some() && found != seen
+        });
+    }
+
+    /// The register holds this record, which may be older than others. So its plans do not replace those of equal watermarks.
+    pub(super) fn observe_old<I: Id>(&mut self, record: &Record<I>) {
+        self.observe_if(record, false, |found, seen| found.mark > seen.mark);
+    }
+
+    fn observe_if<I: Id>(
+        &mut self,
+        record: &Record<I>,
+        is_own: bool,
+        is_news: fn(Progress, Progress) -> bool,
+    ) {
+        if self.0.is_empty() {
+            return;
+        }
+        for entry in record.watermarks() {
+            let watermark = self.0.get_mut(entry.name);
+            if let Some(watermark) = watermark.filter(|it| is_news(entry.progress, it.seen)) {
+                watermark.observe(entry.progress, is_own);
             }
         }
     }
 
-    /// Adds the watermarks to a copy of the record that this replica replaces.
-    pub(super) fn write<I: Id>(&mut self, mut record: Record<I>) -> Record<I> {
-        self.observe(&record, false);
-        let own = self.0.iter();
-        let own =
-            own.map(|(name, watermark)| (name.as_str(), watermark.wanted.max(watermark.seen)));
-        let mut all: Vec<(&str, u64)> = own.filter(|(_, value)| *value > 0).collect();
-        if all.is_empty() {
-            return record;
-        }
+    /// Adds the watermarks to a copy of the record that this replica replaces as the leader.
+    pub(super) fn write<I: Id>(&mut self, record: &Record<I>) -> Record<I> {
+        self.observe_old(record);
+        let own = self.0.iter().map(|(name, it)| Entry {
+            name,
+            progress: it.wanted.map_or(it.seen, |(wanted, _)| wanted),
+            is_unknown_to_leader: false,
+        });
+        let mut all: Vec<_> = own.filter(|it| it.progress.mark > 0).collect();
         // Another release of the service may need the other watermarks. If there is no room, the oldest are dropped.
         let others = record.watermarks();
-        let mut others: Vec<_> = others.filter(|it| !self.0.contains_key(it.0)).collect();
-        others.sort_by_key(|(_, value)| std::cmp::Reverse(*value));
-        all.extend(others);
+        let mut others: Vec<_> = others.filter(|it| !self.0.contains_key(it.name)).collect();
+        others.sort_by_key(|it| Reverse(it.progress.mark));
+        all.extend(others.into_iter().map(|entry| Entry {
+            is_unknown_to_leader: true,
+            ..entry
+        }));
         all.truncate(MAX_WATERMARKS);
-        let all: Vec<String> = all.iter().map(|it| format!("{}={}", it.0, it.1)).collect();
-        let field = format!("\"{}\"", all.join(" "));
-        record.more.insert(FIELD.to_owned(), field);
-        record
+        record.with_watermarks(&all)
     }
-}
 
-impl<I: Id> Record<I> {
-    pub(crate) fn watermarks(&self) -> impl Iterator<Item = (&str, u64)> {
-        let field = self.more.get(FIELD).map_or("", |it| it.trim_matches('"'));
-        field.split(' ').filter_map(|watermark| {
-            let (name, value) = watermark
-                .split_once('=')
-                .filter(|(name, _)| is_name(name))?;
-            Some((name, value.parse().ok()?))
-        })
+    /// A copy of this record with the watermarks that it has lost. `None`: it has all that this replica has seen.
+    ///
+    /// A watermark that this replica only wanted stays out, because another replica will lead, and would skip a time that never ran.
+    /// No other watermark is dropped to make room, or two releases could replace each other's forever.
+    pub(super) fn restore<I: Id>(&self, record: &Record<I>) -> Option<Record<I>> {
+        let mut all: Vec<_> = record.watermarks().collect();
+        let mut has_changed = false;
+        for (name, it) in self.0.iter().filter(|(_, it)| it.seen.mark > 0) {
+            let has_room = all.len() < MAX_WATERMARKS;
+            match all.iter_mut().find(|entry| entry.name == name) {
+                Some(entry) if entry.progress.mark < it.seen.mark => entry.progress = it.seen,
+                None if has_room => all.push(Entry {
+                    name,
+                    progress: it.seen,
+                    is_unknown_to_leader: false,
+                }),
+                _ => continue,
+            }
+            has_changed = true;
+        }
+        has_changed.then(|| record.with_watermarks(&all))
     }
 }

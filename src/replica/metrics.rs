@@ -144,14 +144,7 @@ impl Reporter {
     fn set_jobs(&self) {
         let jobs = &self.jobs;
         gauge!("streamraft_jobs_returned", self.labels()).set(jobs.returned.load(Relaxed) as f64);
-        for (reason, count) in [
-            ("error", &jobs.errors),
-            ("panic", &jobs.panics),
-            ("timeout", &jobs.timeouts),
-        ] {
-            counter!("streamraft_job_failures_total", self.with_reason(reason))
-                .absolute(count.load(Relaxed));
-        }
+        jobs.count(None, None);
     }
 
     fn labels(&self) -> Vec<Label> {
@@ -195,6 +188,26 @@ impl ShareReporter {
             let times = histogram!("streamraft_share_free_seconds", labels());
             gaps.iter().for_each(|(time, _)| times.record(*time));
         }
+    }
+}
+
+/// Sets the gauges of a schedule from its times in milliseconds since 1970. `due` is `None` while the schedule is paused.
+pub(super) fn report_schedule(
+    jobs: &Jobs,
+    name: &Arc<str>,
+    due: Option<u64>,
+    succeeded_at: Option<u64>,
+) {
+    let mut labels = labels(jobs);
+    labels.push(Label::new("name", Arc::clone(name)));
+    let seconds = |time: u64| time as f64 / 1_000.0;
+    gauge!(
+        "streamraft_schedule_next_run_timestamp_seconds",
+        labels.clone()
+    )
+    .set(due.map_or(f64::INFINITY, seconds));
+    if let Some(time) = succeeded_at {
+        gauge!("streamraft_schedule_last_success_timestamp_seconds", labels).set(seconds(time));
     }
 }
 

@@ -83,7 +83,7 @@ impl Replica {
             Poll::Pending => shutdown.as_mut().poll(cx).map(drop),
         });
         self.run(job, stop).await?;
-        let value = watermark.get().map(|(value, _)| value);
+        let value = watermark.get();
         let value = value.filter(|value| at_start.get().is_some_and(|past| value > past));
         let status = value.map(|value| value.to_le_bytes()[0]);
         if status.is_some() && completed.is_none() {

@@ -1,202 +1,172 @@
-//! [`Schedule`]: runs the steps of a [`Timetable`] with a clock, a leadership and the user's work.
+//! [`Schedule`]: work that the leader runs at given times, and its options.
+
+mod log;
+mod runner;
+mod watch;
 
 use std::error::Error;
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use humantime_serde::re::humantime::format_rfc3339_millis;
-use tokio::time::timeout;
+use futures_util::future::select;
+use tracing::Instrument;
 
 use super::watermark::WatermarkHandle;
 use crate::leadership::{Leadership, ManualLeadership, Outcome, Term};
-use crate::register_election::timetable::{Moment, Step, Timetable};
-
-/// A waiting schedule reads the wall clock at this interval, because the clock can be set while a timer runs.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+use runner::Runner;
 
 /// A timer is never exact, so a shorter limit would skip runs on a healthy leader.
 const MIN_DELAY: Duration = Duration::from_secs(1);
 
-/// The log warns if a watermark is this far ahead of the clock, in milliseconds.
-const MAX_CLOCK_SKEW: u64 = 60_000;
+/// Each failed attempt costs a write, and the leader writes at most ten times a second.
+const MIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// The end of the year 9999, in milliseconds since 1970.
 const MAX_TIME: u64 = 253_402_300_799_999;
 
-/// Work that the leader runs at given times. The register remembers the last time that was done.
+/// Work that the leader runs at the times of a calendar. The register records which times are done.
 ///
-/// Made by [`Replica::schedule`](crate::Replica::schedule). By default, each time is run at least once, and of several missed times
-/// only the latest. [The guide](crate::guide::schedules) has the exact promise.
+/// Created by [`Replica::schedule`](crate::Replica::schedule). By default, each time runs at least once, and if several times were missed,
+/// only the latest one runs. [The guide](crate::guide::schedules) states the exact guarantee.
 #[must_use = "a schedule does nothing unless its work runs"]
 pub struct Schedule {
+    sources: Sources,
+    runner: Runner,
+}
+
+/// Everything that a schedule reads.
+struct Sources {
     leadership: Leadership,
     watermark: WatermarkHandle,
-    timetable: Timetable,
     calendar: Box<dyn Fn(SystemTime) -> Option<SystemTime> + Send + Sync>,
     clock: Box<dyn Fn() -> SystemTime + Send + Sync>,
 }
 
 impl Schedule {
     pub(crate) fn new(
-        leadership: Leadership,
+        leadership: &Leadership,
         watermark: WatermarkHandle,
         calendar: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
     ) -> Self {
-        Self {
-            leadership,
+        let sources = Sources {
+            leadership: leadership.named(&watermark.name),
             watermark,
-            timetable: Timetable::default(),
             calendar: Box::new(calendar),
             clock: Box::new(SystemTime::now),
-        }
+        };
+        let runner = Runner::default();
+        Self { sources, runner }
     }
 
-    /// Never begins a time twice. The register gets the time before the run, so a run that fails or is cut off is lost.
+    /// Never runs a time twice. The time is recorded in the register before its run begins, so a run that fails or is canceled is lost.
     pub fn at_most_once(mut self) -> Self {
-        self.timetable.policy.is_at_most_once = true;
+        self.runner.timetable.policy.is_at_most_once = true;
         self
     }
 
-    /// Runs each missed time, the oldest first, unless it is older than `max_delay`. Replaces [`skip_missed`](Self::skip_missed).
+    /// Runs every missed time that is not older than `max_delay`, the oldest first. Replaces [`skip_missed`](Self::skip_missed).
     pub fn run_each_missed(self, max_delay: Duration) -> Self {
         self.missed(true, max_delay)
     }
 
-    /// Skips a time whose run cannot begin within `max_delay`, which counts as at least 1 s. Leave room for a change of the leader.
+    /// Skips a time if its run cannot begin within `max_delay`. Leave room for a failover; values below 1 s count as 1 s.
     /// Replaces [`run_each_missed`](Self::run_each_missed).
     pub fn skip_missed(self, max_delay: Duration) -> Self {
         self.missed(false, max_delay)
     }
 
     fn missed(mut self, runs_each: bool, max_delay: Duration) -> Self {
-        let policy = &mut self.timetable.policy;
+        let policy = &mut self.runner.timetable.policy;
         (policy.runs_each, policy.max_delay) = (runs_each, millis(max_delay.max(MIN_DELAY)));
         self
     }
 
-    /// Replaces the system's clock, for [a test](ManualLeadership::schedule).
-    pub fn clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
-        self.clock = Box::new(now);
+    /// Gives up on a time after this many attempts, logs a warning, and waits for the next time. The default is no limit, and 0 counts as 1.
+    ///
+    /// The count is stored in the register, so it holds across leaders, and also stops a run that crashes the process. If the
+    /// leader dies during an attempt that it began on time, that attempt is not counted, so each crash can add one. An error that the
+    /// work returns because of a [handover](Term::ending) is not counted either.
+    pub fn max_attempts(mut self, attempts: u32) -> Self {
+        self.runner.timetable.policy.max_attempts = attempts.max(1);
         self
     }
 
-    /// Runs your work for each time that is due while this replica leads, one run after the other. Returns when the replica was dropped.
+    /// Waits for `first` after the first failed attempt at a time, and doubles the pause after each further one, up to `max`.
     ///
-    /// The work gets its time and a [`Term`]. Send both the time and the token along, so that the receiver notices a repeat.
+    /// The default is 1 s to 30 s. Values below 0.1 s count as 0.1 s. The pause also applies to the next leader.
+    pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
+        let pause = |it: Duration| millis(it.max(MIN_PAUSE)).min(MAX_TIME);
+        self.runner.timetable.policy.backoff = (pause(first), pause(max));
+        self
+    }
+
+    /// Cancels an attempt that takes longer than `limit` by dropping its future, and counts it as failed. The default is no limit.
+    ///
+    /// [Blocking work](Term::spawn_blocking) is only told to finish, and the next attempt waits for it.
+    pub fn timeout(mut self, limit: Duration) -> Self {
+        self.runner.timeout = Some(limit);
+        self
+    }
+
+    /// Hands leadership to another replica after this many failed attempts in a row, in case the fault lies with this machine.
+    ///
+    /// All jobs of the leader move together, once no scheduled run is in progress. This replica then counts as unfit to lead for one
+    /// minute. By default, a failing schedule never moves leadership. 0 counts as 1.
+    pub fn move_after_failures(mut self, failures: u32) -> Self {
+        self.runner.timetable.policy.move_after = failures.max(1);
+        self
+    }
+
+    /// Replaces the system clock, for [a test](ManualLeadership::schedule).
+    pub fn clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
+        self.sources.clock = Box::new(now);
+        self
+    }
+
+    /// Runs your work for each time that is due while this replica leads. Runs never overlap. Returns when the replica is dropped.
+    ///
+    /// The work receives its scheduled time and a [`Term`]. Send both the time and the fencing token with each write, so that the receiver
+    /// can detect a repeated run.
     ///
     /// - **`Ok` means that the time is done.** Work that stops early for a [handover](Term::ending) must return an error.
-    /// - **After an error or a panic**, the time is tried again in 1 to 30 s, unless the schedule is [`at_most_once`](Self::at_most_once).
-    ///   The leader and its token stay, so other jobs go on.
+    /// - **After an error or a panic**, the time is retried with [backoff](Self::backoff), unless the schedule is
+    ///   [`at_most_once`](Self::at_most_once). The leader and its token stay the same, so other jobs continue.
     /// - **If leadership is lost**, the work is dropped.
-    pub async fn run<W>(mut self, mut work: W)
+    pub async fn run<W>(self, mut work: W)
     where
         W: AsyncFnMut(SystemTime, Term) -> Result<(), Box<dyn Error + Send + Sync>>,
     {
-        let leadership = self.leadership.clone();
-        let service = leadership.jobs().service.as_ref().map(Arc::to_string);
-        let span = tracing::error_span!("schedule", service, name = self.watermark.name);
+        let (sources, mut runner) = (Arc::new(self.sources), self.runner);
+        let (leadership, watermark) = (&sources.leadership, &sources.watermark);
+        let service = leadership.jobs().service.as_deref();
+        let span = tracing::error_span!("schedule", service, name = &*watermark.name);
+        // The closure owns what it uses. If it borrowed, the compiler could not prove that this future is `Send`.
+        let own = Arc::clone(&sources);
         let job = leadership.each(async move |mut term| {
-            let mut logged = None;
-            while let Some(time) = self.next_run(&mut term, &mut logged).await {
-                let own = term.duplicate();
-                let run = Box::pin(async { Outcome(work(to_date(time), own).await) });
-                match term.catch(run).await {
-                    None => self.timetable.on_done(time),
-                    Some(error) => self.on_failure(time, &*error, term.is_ending()),
-                }
-                term.await_threads().await;
+            while let Some((time, _in_progress)) = runner.next_run(&own, &mut term).await {
+                let duplicate = term.duplicate();
+                let run = Box::pin(async { Outcome(work(to_date(time), duplicate).await) });
+                runner.attempt(&own, &term, time, run).await;
             }
         });
-        tracing::Instrument::instrument(job, span).await;
+        let next = |mark| sources.next(if mark == 0 { sources.date() } else { mark });
+        let watch = watch::watch(leadership, watermark, next);
+        let both = async { drop(select(pin!(job), pin!(watch)).await) };
+        both.instrument(span).await;
     }
+}
 
-    /// Waits until a run may begin. `None`: the leadership ends. `logged`: the last reason for waiting that was logged.
-    async fn next_run(&mut self, term: &mut Term, logged: &mut Option<WaitReason>) -> Option<u64> {
-        loop {
-            let now = Moment {
-                date: self.date(),
-                token: term.token().get(),
-                mark: self.watermark.get()?,
-                is_ending: term.is_ending(),
-            };
-            // After the lease has ended, the watermark may already come from the next leader, and must not start a run here.
-            if self.leadership.token() != Some(term.token()) {
-                term.ending().await;
-                return None;
-            }
-            let calendar = |after: u64| {
-                let since = (self.calendar)(to_date(after))?.duration_since(UNIX_EPOCH);
-                Some(millis(since.unwrap_or_default())).filter(|time| *time <= MAX_TIME)
-            };
-            let step = self.timetable.step(now, &calendar);
-            if let Some(first) = self.timetable.missed.take() {
-                let first = text(first);
-                tracing::warn!("the schedule skips missed times, beginning with {first}");
-            }
-            match step {
-                Step::Raise(time) => self.watermark.raise(time).await,
-                Step::Run(time) => return Some(time),
-                Step::Finish => return None,
-                Step::Wait(until) => {
-                    let reason = WaitReason::of(now, until);
-                    if logged.replace(reason) != Some(reason) {
-                        reason.log(now.mark.0, until);
-                    }
-                    let left = until.map(|it| Duration::from_millis(it.saturating_sub(now.date)));
-                    let _ = timeout(
-                        left.map_or(CLOCK_CHECK_INTERVAL, |it| it.min(CLOCK_CHECK_INTERVAL)),
-                        term.ending(),
-                    )
-                    .await;
-                }
-            }
-        }
-    }
-
-    fn on_failure(&mut self, time: u64, error: &(dyn Error + 'static), is_ending: bool) {
-        let next = match self.timetable.on_failed(time, self.date()) {
-            Some(_) if is_ending => "the next leader tries it again".to_owned(),
-            Some(pause) => format!("it is tried again in {} s", pause / 1_000),
-            None => "it is not tried again".to_owned(),
-        };
-        tracing::warn!(error, "the run of {} has failed: {next}", text(time));
-    }
-
+impl Sources {
     fn date(&self) -> u64 {
         let since = (self.clock)().duration_since(UNIX_EPOCH);
         u64::try_from(since.unwrap_or_default().as_millis()).map_or(MAX_TIME, |it| it.min(MAX_TIME))
     }
-}
 
-/// Why a schedule waits.
-#[derive(Clone, Copy, PartialEq)]
-enum WaitReason {
-    NotDue,
-    ClockIsBehind,
-    Ended,
-}
-
-impl WaitReason {
-    fn of(now: Moment, until: Option<u64>) -> Self {
-        match until {
-            _ if now.mark.0 > now.date + MAX_CLOCK_SKEW => Self::ClockIsBehind,
-            Some(_) => Self::NotDue,
-            None => Self::Ended,
-        }
-    }
-
-    fn log(self, last: u64, until: Option<u64>) {
-        let (last, next) = (text(last), text(until.unwrap_or(MAX_TIME)));
-        match self {
-            Self::NotDue => tracing::info!("the next run is at {next}"),
-            Self::ClockIsBehind => tracing::warn!(
-                "the schedule is idle until after its last run, at {last}: correct the clock here, or rename the schedule if a clock was ahead then"
-            ),
-            Self::Ended => {
-                tracing::warn!("the schedule has ended: its calendar gives no time after {last}");
-            }
-        }
+    fn next(&self, after: u64) -> Option<u64> {
+        let since = (self.calendar)(to_date(after))?.duration_since(UNIX_EPOCH);
+        Some(millis(since.unwrap_or_default())).filter(|time| *time <= MAX_TIME)
     }
 }
 
@@ -209,12 +179,8 @@ fn to_date(time: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(time.min(MAX_TIME))
 }
 
-fn text(time: u64) -> impl fmt::Display {
-    format_rfc3339_millis(to_date(time))
-}
-
 impl ManualLeadership {
-    /// Creates a schedule for a test. It runs while this leadership is granted, and remembers its last time in memory.
+    /// Creates a schedule for a test. It runs while this leadership is granted, and keeps its progress in memory.
     ///
     /// ```
     /// use std::time::{Duration, UNIX_EPOCH};
@@ -238,7 +204,7 @@ impl ManualLeadership {
         calendar: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
     ) -> Schedule {
         Schedule::new(
-            self.leadership(),
+            &self.leadership(),
             WatermarkHandle::without_node("manual"),
             calendar,
         )
@@ -248,8 +214,8 @@ impl ManualLeadership {
 impl fmt::Debug for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Schedule")
-            .field("name", &self.watermark.name)
-            .field("policy", &self.timetable.policy)
+            .field("name", &self.sources.watermark.name)
+            .field("policy", &self.runner.timetable.policy)
             .finish_non_exhaustive()
     }
 }

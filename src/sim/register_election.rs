@@ -85,13 +85,12 @@ pub(super) fn cut_off<I: Id>(world: &World<Node<I>>) -> Option<&I> {
     })
 }
 
-/// The mark of a schedule in the register. `None`: the register is down, or somebody has edited it.
-pub(super) fn stored_mark<I: Id>(world: &World<Node<I>>, name: &str) -> Option<u64> {
-    let record = world.running().find_map(|(_, node)| match node {
-        Node::Register(place) => place.register.unedited(),
+/// The register, unless it is down.
+pub(super) fn register<I: Id>(world: &World<Node<I>>) -> Option<&Register<I>> {
+    world.running().find_map(|(_, node)| match node {
+        Node::Register(place) => Some(&place.register),
         Node::Replica(_) => None,
-    });
-    Some(record?.watermarks().find(|it| it.0 == name)?.1)
+    })
 }
 
 /// Whether a client-go program holds the Lease. The time for the replicas to settle begins after that.
@@ -286,7 +285,7 @@ impl<I: Id> Cluster<Election<I>> {
     /// `settings` tells those of each machine. The simulator adds the date of the run to theirs. Random runs also cut the register off, for one
     /// machine even for good. They slow it down, lose its answers, let it fail before or after it has written, delete its value, and put
     /// a backup back. Now and then, a program
-    /// with the rules of client-go competes for the register. Replicas whose register is a copy try to join. Most processes have three schedules, and some have a longer minimum promise.
+    /// with the rules of client-go competes for the register. Replicas whose register is a copy try to join. Most processes have four schedules, whose runs can fail, and one of whose calendars is edited and paused, and some have a longer minimum promise.
     pub fn register_elections(
         machines: impl IntoIterator<Item = I>,
         register: I,

@@ -172,6 +172,21 @@ fn one_replica_raises_a_watermark_to_each_value_and_all_later_leaders_know_it() 
 }
 
 #[test]
+fn leases_do_not_overlap_while_replicas_put_a_deleted_watermark_back() {
+    let restored = Bounds {
+        name: "register-restored-watermarks",
+        first: 700 * MS,
+        next: if is_large() { two().next } else { LONG / 4 },
+        lifetime: 2,
+        rates: &[100],
+        begins: &[Fault::Delete],
+        has_watermark: true,
+        ..two()
+    };
+    check(restored);
+}
+
+#[test]
 fn forged_messages_make_no_second_leader() {
     let forged = Bounds {
         name: "register-forged",

@@ -50,7 +50,7 @@ impl<I: Id> Election<I> {
             return self.begin_operation(now, Action::Swap(known.version.clone(), record));
         }
         if !self.settings.can_lead || !takeover.at.has_passed(now) {
-            if !self.check_register(now) {
+            if !self.restore_watermarks(now, &known) && !self.check_register(now) {
                 self.poll_for_leader(now);
             }
             return;

@@ -232,7 +232,7 @@ impl<I: Id> Election<I> {
         };
         let mut interval = self.renewal_period(record) / 3;
         if self.leader.is_write_requested()
-            || self.leader.has_lease() && self.watermarks.has_unwritten()
+            || self.leader.has_lease() && self.watermarks.has_urgent()
         {
             // They share one write per heartbeat, so neither a schedule that catches up nor a wave of starts can flood the register.
             interval = interval.min(self.settings.heartbeat());

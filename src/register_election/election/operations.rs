@@ -69,6 +69,7 @@ impl<I: Id> Election<I> {
                 self.learn(now, &found);
             }
             Observed::RolledBack(found) => {
+                self.watermarks.observe_old(&found.record);
                 if !self.leader.has_lease() {
                     self.secrets.add(&found.record);
                 }
@@ -142,8 +143,30 @@ impl<I: Id> Election<I> {
 
     /// Writes a record with an unknown leader. All replicas then wait on a version that never recurs, unlike "no value" (case 8).
     pub(super) fn write_first_record(&mut self, now: Timestamp, expected: Option<Arc<str>>) {
-        let record = self.salted(Record::first(false, self.lifetimes.longest()));
-        self.begin_operation(now, Action::Swap(expected, record));
+        let record = Record::first(false, self.lifetimes.longest());
+        let record = self.watermarks.restore(&record).unwrap_or(record);
+        self.begin_operation(now, Action::Swap(expected, self.salted(record)));
+    }
+
+    /// Puts the watermarks that this replica has seen back into a record that was deleted or restored. The next leader may be a new
+    /// process, which would otherwise skip or repeat times. Returns whether a write has begun.
+    ///
+    /// The copy differs from the record only in its watermarks and its version, so it gives nobody a right to lead.
+    pub(super) fn restore_watermarks(
+        &mut self,
+        now: Timestamp,
+        known: &VersionedRecord<I>,
+    ) -> bool {
+        let record = &known.record;
+        let is_rolled_back = record.rank() < self.register.newest();
+        if !is_rolled_back || !self.settings.can_lead || record.holder().is_some() {
+            return false;
+        }
+        let Some(copy) = self.watermarks.restore(record) else {
+            return false;
+        };
+        self.begin_operation(now, Action::Swap(known.version.clone(), self.salted(copy)));
+        true
     }
 
     /// Makes the record of the next operation unique.
@@ -198,7 +221,7 @@ impl<I: Id> Election<I> {
         Admission::advertise(&mut record);
         let min_age = (!self.leads()).then(|| self.renewal_period(&record));
         let record = self.secrets.write(record, min_age);
-        let action = self.register.propose(now, self.watermarks.write(record));
+        let action = self.register.propose(now, self.watermarks.write(&record));
         self.begin_operation(now, action);
     }
 }

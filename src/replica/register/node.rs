@@ -286,7 +286,7 @@ impl RegisterNode {
         calendar: impl Fn(SystemTime) -> Option<SystemTime> + Send + Sync + 'static,
     ) -> Result<Schedule, ReplicaError> {
         let watermark = self.watermark(tidy(name))?;
-        Ok(Schedule::new(self.leadership(), watermark, calendar))
+        Ok(Schedule::new(&self.leadership, watermark, calendar))
     }
 
     /// Lets the register store a growing number under this name.

@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Event, Invariant};
 use crate::id::Id;
+use crate::register_election::Record;
 use crate::sim::register_election::schedules::{Run, Schedule};
-use crate::sim::register_election::{Node, stored_mark};
+use crate::sim::register_election::{Node, register};
 use crate::sim::world::World;
 
-/// No time runs again after the register has it, or twice in a schedule that is "at most once". A schedule that runs each time at least
-/// once skips none. After an edit of the register, nothing is promised.
+/// - No time runs again while the register has it, or twice in a schedule that is "at most once".
+/// - No time runs that lies before its calendar came into force.
+/// - A schedule that runs each time at least once skips none while its calendar stays, even if the register loses its value.
+/// - A replica that finds that the register has lost its watermarks puts them back, and adds none that the register never had.
 #[derive(Debug)]
 pub(in crate::sim) struct RunsKept<I> {
     /// The run that each machine was last seen at.
@@ -20,9 +23,13 @@ pub(in crate::sim) struct RunsKept<I> {
 #[derive(Debug, Default)]
 struct History {
     begun: BTreeSet<u64>,
+    /// The times that have succeeded, or have used up their attempts.
     done: BTreeSet<u64>,
-    /// The last watermark in the register.
+    /// The last watermark in the register, and the greatest one.
     mark: u64,
+    greatest: u64,
+    /// A leader has found no watermark, so the schedule may start again from the present.
+    may_restart: bool,
 }
 
 impl<I> RunsKept<I> {
@@ -35,37 +42,74 @@ impl<I> RunsKept<I> {
 }
 
 impl History {
-    /// `begun`: the time of a run that has just begun.
-    fn check(&mut self, schedule: &Schedule, mark: u64, begun: Option<u64>) -> Result<(), String> {
-        let (policy, period) = (schedule.timetable.policy, schedule.period);
+    fn check_mark(&mut self, schedule: &Schedule, mark: u64, stored: Stored) -> Result<(), String> {
         let before = std::mem::replace(&mut self.mark, mark);
-        if mark < before {
-            return Err(format!("the watermark moved back from {before} to {mark}"));
+        if mark < before && !stored.was_edited {
+            return Err(format!("the watermark has fallen from {before} to {mark}"));
         }
-        if policy.is_at_most_once {
-            return match begun {
-                Some(time) if !self.begun.insert(time) => {
-                    Err(format!("the run for {time} started twice"))
-                }
-                _ => Ok(()),
-            };
-        }
-        if let Some(time) = begun.filter(|time| *time <= mark) {
-            return Err(format!(
-                "the run for {time} started, although the watermark in the register is {mark}"
-            ));
-        }
-        // The first watermark is the start of the schedule.
-        if before == 0 {
+        self.may_restart |= mark == 0 && stored.has_leader;
+        let greatest = self.greatest;
+        if mark <= greatest {
             return Ok(());
         }
-        let passed = (before / period + 1..=mark / period).map(|it| it * period);
-        let mut promised = passed.filter(|time| policy.runs_each || *time == mark);
+        self.greatest = mark;
+        if !stored.had_leader {
+            return Err(format!(
+                "{mark} was put back, but the register only had {greatest}"
+            ));
+        }
+        let policy = schedule.timetable.policy;
+        if std::mem::take(&mut self.may_restart) || before == 0 || policy.is_at_most_once {
+            return Ok(());
+        }
+        // After an edit, the schedule starts from the present. So times are promised between two runs under the same calendar.
+        let calendar = schedule.calendar(greatest);
+        if schedule.is_edited
+            && (!self.done.contains(&greatest) || mark >= calendar.until || !calendar.has(greatest))
+        {
+            return Ok(());
+        }
+        let times = std::iter::successors(calendar.next(greatest), |it| calendar.next(*it));
+        let mut promised = times
+            .take_while(|time| *time <= mark)
+            .filter(|time| policy.runs_each || *time == mark);
         match promised.find(|time| !self.done.contains(time)) {
-            Some(time) => Err(format!("the run for {time} was skipped")),
+            Some(time) => Err(format!("{time} was skipped")),
             None => Ok(()),
         }
     }
+
+    fn check_run(&mut self, schedule: &Schedule, run: Run, was_edited: bool) -> Result<(), String> {
+        let (time, mark) = (run.time, self.mark);
+        let is_repeat = !self.begun.insert(time);
+        if run.calendar.has(time) && time < run.calendar.since {
+            return Err(format!(
+                "{time} runs, although its calendar was not in force then"
+            ));
+        }
+        match schedule.timetable.policy.is_at_most_once {
+            // The replicas that knew of this time may be gone, or cut off from the register.
+            _ if was_edited => Ok(()),
+            true if is_repeat => Err(format!("{time} runs twice")),
+            false if time <= mark => Err(format!("{time} runs, although the register has {mark}")),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Facts about the content of the register.
+#[derive(Clone, Copy)]
+struct Stored {
+    was_edited: bool,
+    has_leader: bool,
+    /// It is not the first record after a deletion.
+    had_leader: bool,
+}
+
+fn mark_in<I: Id>(record: Option<&Record<I>>, name: &str) -> u64 {
+    let mut all = record.into_iter().flat_map(Record::watermarks);
+    all.find(|it| it.name == name)
+        .map_or(0, |it| it.progress.mark)
 }
 
 impl<I: Id> Invariant<Node<I>> for RunsKept<I> {
@@ -80,21 +124,39 @@ impl<I: Id> Invariant<Node<I>> for RunsKept<I> {
         let Some(Node::Replica(replica)) = world.node(node) else {
             return Ok(());
         };
-        for schedule in replica
-            .schedules
-            .iter()
-            .filter(|it| it.running.is_some() || it.done > 0)
-        {
-            let name = schedule.name;
+        for schedule in &replica.schedules {
+            let history = self.schedules.entry(schedule.name).or_default();
+            history.done.extend([schedule.done, schedule.given_up]);
+        }
+        let Some(register) = register(world) else {
+            return Ok(());
+        };
+        let (record, election) = (register.content(), &replica.election);
+        let stored = Stored {
+            was_edited: register.unedited().is_none(),
+            has_leader: record.is_some_and(|it| it.leader.is_some()),
+            had_leader: record.is_some_and(|it| it.token > 0),
+        };
+        // This replica has read the first record after a deletion, and has nothing more to do about it.
+        let has_accepted_loss = record.is_some_and(|it| it.token == 0 && it.holder().is_none())
+            && replica.settings.can_lead
+            && election.idle_at_version().and_then(|it| it.parse().ok()) == register.version();
+        for schedule in &replica.schedules {
+            let (name, mark) = (schedule.name, mark_in(record, schedule.name));
             let history = self.schedules.entry(name).or_default();
-            history.done.insert(schedule.done);
             let is_new =
                 |run: &Run| self.running.insert(((*node).clone(), name), *run) != Some(*run);
-            let begun = schedule.running.filter(is_new).map(|run| run.time);
-            if let Some(mark) = stored_mark(world, name) {
-                let checked = history.check(schedule, mark, begun);
-                checked.map_err(|problem| format!("{node:?}, schedule {name}: {problem}"))?;
+            let seen = election.watermark(name).map_or(0, |(seen, _)| seen);
+            let mut checked = history.check_mark(schedule, mark, stored);
+            if let Some(run) = schedule.running.filter(is_new) {
+                checked = checked.and(history.check_run(schedule, run, stored.was_edited));
             }
+            if has_accepted_loss && seen > mark {
+                checked = Err(format!(
+                    "it remembers {seen}, and leaves {mark} in the register"
+                ));
+            }
+            checked.map_err(|problem| format!("{node:?}, schedule {name}: {problem}"))?;
         }
         Ok(())
     }

@@ -61,13 +61,17 @@ impl<I: Id> Replica<I> {
         if me.1.is_multiple_of(3) {
             election.set_min_promise(settings.promise * (2 + me.1 / 3 % 7));
         }
+        // The other processes stand for a release without schedules.
+        let schedules = match me.1 % 5 {
+            0 => Vec::new(),
+            _ => schedules::all(period),
+        };
+        for schedule in &schedules {
+            election.handle(now, Input::RaiseMark(schedule.name.to_owned(), 0));
+        }
         Self {
             election,
-            // The others stand for a release without schedules.
-            schedules: match me.1 % 5 {
-                0 => Vec::new(),
-                _ => schedules::all(period),
-            },
+            schedules,
             period,
             me,
             settings,

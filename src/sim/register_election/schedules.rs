@@ -3,14 +3,17 @@
 use std::time::{Duration, Instant};
 
 use crate::id::Id;
-use crate::register_election::timetable::{Moment, Policy, Step, Timetable};
-use crate::register_election::{Election, Input};
+
+use crate::register_election::Election;
+use crate::register_election::timetable::{Moment, Notice, Policy, Sequel, Step, Timetable};
 use crate::state::TOKENS_PER_SECOND;
 
 /// A run of the work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::sim) struct Run {
     pub(in crate::sim) time: u64,
+    /// The calendar that was in force when the run began.
+    pub(in crate::sim) calendar: Calendar,
     token: u64,
     ends_at: Instant,
 }
@@ -22,34 +25,63 @@ pub(in crate::sim) struct Schedule {
     /// In milliseconds.
     pub(in crate::sim) period: u64,
     pub(in crate::sim) running: Option<Run>,
+    /// Somebody edits the calendar every few periods, and sometimes pauses it.
+    pub(in crate::sim) is_edited: bool,
     /// The time of the last run that has succeeded here.
     pub(in crate::sim) done: u64,
+    /// The time that this process has last given up on, after all its attempts.
+    pub(in crate::sim) given_up: u64,
     pub(super) wakes_at: Option<Instant>,
-    /// The value that the election was last asked for.
-    asked: Option<u64>,
 }
 
 /// One schedule for each kind of promise. Their period is longer than the time between two renewals, so those are still tested.
 pub(super) fn all(lifetime: Duration) -> Vec<Schedule> {
     let kinds = [
-        ("each", false, true),
-        ("latest", false, false),
-        ("claimed", true, true),
+        ("each", false, true, u32::MAX),
+        ("latest", false, false, 2),
+        ("claimed", true, true, u32::MAX),
+        ("edited", false, true, u32::MAX),
     ];
-    let schedule = |(name, is_at_most_once, runs_each)| Schedule {
+    let period = u64::try_from(lifetime.as_millis()).unwrap_or(0).max(100);
+    let schedule = |(name, is_at_most_once, runs_each, max_attempts)| Schedule {
         name,
         timetable: Timetable::new(Policy {
             is_at_most_once,
             runs_each,
+            max_attempts,
+            backoff: (period / 4, period),
+            min_crash_pause: period / 2,
             ..Policy::default()
         }),
-        period: u64::try_from(lifetime.as_millis()).unwrap_or(0).max(100),
+        period,
         running: None,
+        is_edited: name == "edited",
         done: 0,
+        given_up: 0,
         wakes_at: None,
-        asked: None,
     };
     kinds.map(schedule).into()
+}
+
+/// A calendar, and the dates between which it is in force.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) struct Calendar {
+    pub(in crate::sim) since: u64,
+    pub(in crate::sim) until: u64,
+    period: u64,
+    /// `None`: it is paused.
+    offset: Option<u64>,
+}
+
+impl Calendar {
+    pub(in crate::sim) fn next(self, after: u64) -> Option<u64> {
+        let wait = self.period - (after % self.period + self.period - self.offset?) % self.period;
+        after.checked_add(wait)
+    }
+
+    pub(in crate::sim) fn has(self, time: u64) -> bool {
+        Some(time % self.period) == self.offset
+    }
 }
 
 /// A date in milliseconds, from one in tokens.
@@ -58,55 +90,77 @@ pub(super) const fn millis(tokens: u64) -> u64 {
 }
 
 impl Schedule {
+    pub(in crate::sim) fn calendar(&self, date: u64) -> Calendar {
+        let period = self.period;
+        let length = if self.is_edited { period * 5 } else { u64::MAX };
+        let edits = date / length;
+        Calendar {
+            since: edits * length,
+            until: (edits + 1).saturating_mul(length),
+            period,
+            offset: (edits % 5 != 4).then_some(edits * 37 % 97 * period / 97),
+        }
+    }
+
     pub(super) fn act<I: Id>(&mut self, now: Instant, date: u64, election: &mut Election<I>) {
         self.wakes_at = None;
-        if self.asked.is_none() {
-            self.raise(now, 0, election);
-        }
         let token = election.lease().map(|(token, _)| token);
         self.running.take_if(|run| Some(run.token) != token);
-        match self.running.take_if(|run| run.ends_at <= now) {
-            Some(run) if date.is_multiple_of(7) => drop(self.timetable.on_failed(run.time, date)),
-            Some(run) => {
-                self.timetable.on_done(run.time);
-                self.done = run.time;
-            }
-            None => {}
+        if let Some(run) = self.running.take_if(|run| run.ends_at <= now) {
+            self.finish(run, date, election.is_draining());
         }
-        if let (None, Some(token), Some(mark)) =
-            (self.running, token, election.watermark(self.name))
+        if let (None, Some(token), Some((stored, is_own))) =
+            (self.running, token, election.progress(self.name))
         {
             let moment = Moment {
                 date,
                 token,
-                mark,
+                stored,
+                is_own,
                 is_ending: election.is_draining(),
             };
-            let period = self.period;
-            let calendar = |after: u64| (after / period + 1).checked_mul(period);
-            match self.timetable.step(moment, &calendar) {
-                Step::Raise(time) => self.raise(now, time, election),
-                Step::Run(time) => {
-                    let ends_at = now + Duration::from_millis(1 + date % (period / 3));
-                    self.running = Some(Run {
-                        time,
-                        token,
-                        ends_at,
-                    });
-                }
-                Step::Wait(until) => {
-                    let left = until.map(|it| Duration::from_millis(it - date));
-                    self.wakes_at = left.and_then(|left| now.checked_add(left));
-                }
-                Step::Finish => {}
+            self.step(now, moment);
+            if let Some(wanted) = self.timetable.request() {
+                election.save_progress(now, self.name.to_owned(), wanted);
             }
         }
         self.wakes_at = self.wakes_at.or(self.running.map(|run| run.ends_at));
     }
 
-    fn raise<I: Id>(&mut self, now: Instant, time: u64, election: &mut Election<I>) {
-        if self.asked.replace(time) != Some(time) {
-            election.handle(now, Input::RaiseMark(self.name.to_owned(), time));
+    /// One attempt in seven fails, and so does every attempt at some times of a schedule that gives up.
+    fn finish(&mut self, run: Run, date: u64, is_ending: bool) {
+        let can_give_up = self.timetable.policy.max_attempts < u32::MAX;
+        if date.is_multiple_of(7) || can_give_up && (run.time / self.period).is_multiple_of(5) {
+            if self.timetable.on_failed(date, is_ending) == Sequel::Lost {
+                self.given_up = run.time;
+            }
+        } else {
+            self.timetable.on_done(date);
+            self.done = run.time;
+        }
+    }
+
+    fn step(&mut self, now: Instant, moment: Moment) {
+        let (date, calendar) = (moment.date, self.calendar(moment.date));
+        let step = self.timetable.step(moment, &|after| calendar.next(after));
+        for notice in self.timetable.notices.drain(..) {
+            if let Notice::GaveUp(time, _) = notice {
+                self.given_up = time;
+            }
+        }
+        match step {
+            Step::Run(time) => {
+                self.running = Some(Run {
+                    time,
+                    calendar,
+                    token: moment.token,
+                    ends_at: now + Duration::from_millis(1 + date % (self.period / 3)),
+                });
+            }
+            Step::Wait(Some(at)) | Step::Retry(at) => {
+                self.wakes_at = now.checked_add(Duration::from_millis((at - date).max(1)));
+            }
+            Step::Wait(None) | Step::Save | Step::Finish => {}
         }
     }
 }

@@ -94,3 +94,57 @@ fn a_name_that_the_record_cannot_hold_is_ignored() {
     replica.at(1_000);
     assert_eq!(replica.writes(), None);
 }
+
+/// The leader is gone, and the replica's next read finds this in place of its record.
+fn after_a_loss(found: Option<&Record<u8>>) -> Replica {
+    let mut replica = Replica::new();
+    replica.raises("a", 0);
+    replica.raises("wanted", 9);
+    replica.finds(&marked(record(1_000, 9, &[]), "a=5 wanted=3"));
+    replica.value = None;
+    replica.at(PROMISE);
+    let found = found.map(|it| replica.entry(it));
+    replica.done(Outcome::Read(found));
+    replica
+}
+
+#[test]
+fn a_follower_puts_back_what_it_has_seen_and_not_what_it_wanted() {
+    let first = Record {
+        number: 0,
+        more: [("salt".into(), "1".into())].into(),
+        ..record(0, None, &[])
+    };
+    let backup = marked(record(500, 8, &[7]), "other=4 a=2");
+    for (found, watermarks) in [
+        (None, "a=5 wanted=3"),
+        (Some(&first), "a=5 wanted=3"),
+        (Some(&backup), "other=4 a=5 wanted=3"),
+    ] {
+        let replica = after_a_loss(found);
+        assert_eq!(replica.writes_watermarks(), Some(watermarks));
+        // The copy gives nobody a right to lead.
+        let rights = |it: &Record<u8>| {
+            (
+                it.token,
+                it.number,
+                it.leader,
+                it.is_free,
+                it.members.clone(),
+            )
+        };
+        assert_eq!(
+            rights(replica.writes().unwrap()),
+            rights(found.unwrap_or(&first))
+        );
+    }
+}
+
+#[test]
+fn a_follower_leaves_an_old_record_alone_if_it_has_the_watermarks_or_no_room() {
+    let full: Vec<String> = (1..=100).map(|it| format!("other{it}={it}")).collect();
+    for watermarks in ["a=5 wanted=4", &full.join(" ")] {
+        let replica = after_a_loss(Some(&marked(record(500, 8, &[]), watermarks)));
+        assert_eq!(replica.writes(), None);
+    }
+}

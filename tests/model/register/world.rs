@@ -68,6 +68,7 @@ pub(super) struct World {
     leased: (u64, usize),
     /// The replica that has brought each value of the watermark. `None`: nobody raises a watermark.
     watermarks: Option<BTreeMap<u64, usize>>,
+    is_deleted: bool,
     pub(super) broken: Option<String>,
     /// The number of events so far.
     steps: u64,
@@ -126,6 +127,7 @@ impl World {
             faults_until: 1_500 * MS + bounds.first,
             leased: (0, 0),
             watermarks: bounds.has_watermark.then(BTreeMap::new),
+            is_deleted: false,
             broken: None,
             steps: 0,
             history: Vec::new(),
@@ -272,6 +274,9 @@ impl World {
             return;
         };
         let (value, is_own) = replica.watermark(MARK).unwrap_or_default();
+        if self.is_deleted {
+            return;
+        }
         if is_own && *watermarks.entry(value).or_insert(id) != id {
             self.broken = Some(format!("two replicas have raised the watermark to {value}"));
         }
@@ -377,7 +382,11 @@ impl World {
             }
             Fault::Pause(time) => self.paused_until[id] = at + time,
             Fault::Cut => self.cut = Some(id),
-            Fault::Delete => self.value = None,
+            Fault::Delete => {
+                self.value = None;
+                // No replica may know the last value of the watermark, so another one may bring it again.
+                self.is_deleted = true;
+            }
             Fault::Copy => {
                 let id = self.replicas.len();
                 self.copy = Some((id, self.value.clone()));

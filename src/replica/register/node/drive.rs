@@ -69,6 +69,10 @@ impl RegisterNode {
     pub(super) fn receive(&mut self, from: ReplicaId, message: RegisterMessage) {
         match message {
             RegisterMessage::Election(message) => {
+                // This message may bring a successor, which must not cut off a scheduled run that has begun since the last poll.
+                if !self.is_job_fit {
+                    self.update_job_fitness();
+                }
                 self.exit_watch.on_message(&from, &self.election);
                 self.handle(Input::Message(from, message));
             }
@@ -102,14 +106,18 @@ impl RegisterNode {
         at.into_iter().chain(self.log.slow_stop_at).min()
     }
 
-    fn take_news_of_jobs(&mut self, cx: &mut Context<'_>) {
+    fn update_job_fitness(&mut self) {
         let is_fit = self.leadership.is_fit();
         if std::mem::replace(&mut self.is_job_fit, is_fit) != is_fit {
             self.handle(Input::SetJobFit(is_fit));
         }
+    }
+
+    fn take_news_of_jobs(&mut self, cx: &mut Context<'_>) {
+        self.update_job_fitness();
         self.end_unusable_lease();
-        while let Some(request) = self.watermarks.poll_request(cx) {
-            self.election.handle(now(), request);
+        while let Some((name, wanted)) = self.watermarks.poll_request(cx) {
+            self.election.save_progress(now(), name, wanted);
         }
     }
 

@@ -1,5 +1,7 @@
 //! Schedules and a job that completes, on whole replicas that follow each other. Times are seconds since the beginning of a test.
 
+mod everyday;
+
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use streamraft::Schedule;
@@ -169,7 +171,7 @@ async fn a_run_that_fails_is_tried_again_and_disturbs_no_other_job() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hundred_schedules_fit_into_6_kb_and_share_their_writes() {
+async fn a_hundred_schedules_fit_into_7_kb_and_share_their_writes() {
     let service = Service::new(|it| it);
     let mut replica = service.store.replica();
     let runs = Arc::new(Mutex::new(0));
@@ -195,7 +197,7 @@ async fn a_hundred_schedules_fit_into_6_kb_and_share_their_writes() {
     let size = service
         .store
         .with(|it| it.value.as_ref().unwrap().value.len());
-    assert!((5_500..6_000).contains(&size), "{size}");
+    assert!((6_000..7_000).contains(&size), "{size}");
     assert_eq!(*runs.lock().unwrap(), 100);
 }
 

@@ -1,0 +1,132 @@
+//! The log lines of a schedule. The span around them names the schedule.
+
+use std::error::Error;
+use std::fmt;
+use std::time::Duration;
+
+use humantime_serde::re::humantime::{format_duration, format_rfc3339_millis};
+
+use super::to_date;
+use crate::register_election::timetable::{Moment, Notice, Sequel};
+
+/// The log warns if a watermark is this far ahead of the clock, in milliseconds.
+const MAX_CLOCK_SKEW: u64 = 60_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    /// The last reason for waiting that was logged, and under which token.
+    waiting: Option<(WaitReason, u64)>,
+    /// An unstable calendar stays unstable, so one warning per process is enough.
+    has_named_instability: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum WaitReason {
+    NotDue,
+    ClockIsBehind,
+    Paused,
+}
+
+impl Log {
+    pub(super) fn wait(&mut self, now: Moment, until: Option<u64>) {
+        let reason = match until {
+            _ if now.stored.mark > now.date + MAX_CLOCK_SKEW => WaitReason::ClockIsBehind,
+            Some(_) => WaitReason::NotDue,
+            None => WaitReason::Paused,
+        };
+        if self.waiting.replace((reason, now.token)) == Some((reason, now.token)) {
+            return;
+        }
+        let (last, next) = (text(now.stored.mark), text(until.unwrap_or(0)));
+        match reason {
+            WaitReason::NotDue => tracing::info!("the next run is at {next}"),
+            WaitReason::ClockIsBehind => tracing::warn!(
+                "the schedule is idle until after its last run, at {last}: correct the clock of this host, or rename the schedule if another host's clock was ahead"
+            ),
+            WaitReason::Paused => tracing::warn!(
+                "the schedule is paused, because its calendar returns no next time: the calendar is asked again once a minute"
+            ),
+        }
+    }
+
+    pub(super) fn notice(&mut self, notice: Notice) {
+        match notice {
+            Notice::Skipped(first) => {
+                let first = text(first);
+                tracing::warn!("the schedule skips missed times, beginning with {first}");
+            }
+            Notice::Changed(passed) => {
+                self.waiting = None;
+                match passed.map(text) {
+                    Some(time) => tracing::warn!(
+                        "the calendar has changed, and applies from now on: its time {time} has already passed, and is not caught up on"
+                    ),
+                    None => tracing::info!("the calendar has changed, and applies from now on"),
+                }
+            }
+            Notice::Owed(time) => tracing::warn!(
+                "the calendar no longer returns {}, which was already due and still runs: unless the calendar was edited, it must compute \
+                 the next time from its argument, not from the clock",
+                text(time)
+            ),
+            Notice::Unstable if std::mem::replace(&mut self.has_named_instability, true) => {}
+            Notice::Unstable => tracing::warn!(
+                "the calendar keeps returning different times for the same argument, so runs can be late or never due: compute the next \
+                 time from the argument, not from the clock or a random number"
+            ),
+            Notice::Unfinished(time) => tracing::warn!(
+                "an earlier leader began the run for {} and recorded no result: the run may be lost, and is not repeated, because the \
+                 schedule is `at_most_once`",
+                text(time)
+            ),
+            Notice::GaveUp(time, attempts) => tracing::warn!(
+                attempts,
+                "the run for {} is lost, because it has used up `max_attempts`: check whether it crashes the process or outlasts the leadership",
+                text(time)
+            ),
+        }
+    }
+}
+
+pub(super) fn failure(time: u64, error: &(dyn Error + 'static), sequel: Sequel) {
+    let sequel = match sequel {
+        Sequel::NextLeader => "the next leader tries it again".to_owned(),
+        Sequel::RetryIn(pause) => {
+            let pause = format_duration(Duration::from_millis(pause));
+            format!("it is tried again in {pause}")
+        }
+        Sequel::Lost => "it is not tried again".to_owned(),
+    };
+    tracing::warn!(error, "the run of {} has failed: {sequel}", text(time));
+}
+
+pub(super) fn overrun(time: u64, elapsed: Duration) {
+    let elapsed = format_duration(Duration::from_secs(elapsed.as_secs()));
+    tracing::warn!(
+        "the run for {} is still in progress after {elapsed}, and holds up the next one: `Schedule::timeout` ends a run that hangs",
+        text(time)
+    );
+}
+
+/// Warns when it is dropped, which shows that a run was cut off. [`forget`](std::mem::forget) it when the run has ended.
+pub(super) struct CutOff {
+    pub(super) time: u64,
+    pub(super) is_lost: bool,
+}
+
+impl Drop for CutOff {
+    fn drop(&mut self) {
+        let sequel = match self.is_lost {
+            true => "it is lost, because the schedule is `at_most_once`",
+            false => "the next leader tries it again",
+        };
+        let time = text(self.time);
+        tracing::warn!(
+            "the run for {time} was canceled, because the leadership has ended: {sequel}"
+        );
+    }
+}
+
+fn text(time: u64) -> impl fmt::Display {
+    format_rfc3339_millis(to_date(time))
+}

@@ -35,6 +35,8 @@ pub(super) struct AdaptiveLease<I> {
     /// The promise that recent delays call for, and when it is halved.
     learned: Nanos,
     decays_at: Timestamp,
+    /// How many stalls have exceeded the longest promise that suits shares, since the promise was last that short.
+    long_stalls: u8,
     /// The round-trip time to the farthest current or future standby.
     max_rtt: Nanos,
     /// The end of all promises that this replica has asked for.
@@ -50,6 +52,7 @@ impl<I: Id> AdaptiveLease<I> {
             min_promise: 0,
             learned: 0,
             decays_at: now,
+            long_stalls: 0,
             max_rtt: 0,
             asked_until: now,
             logged: None,
@@ -90,13 +93,23 @@ impl<I: Id> AdaptiveLease<I> {
     }
 
     fn wanted(&self, settings: &Settings) -> Nanos {
-        self.bounded(settings, self.learned)
+        self.bounded_by(settings, self.learned, settings.lifetime / 2)
             .max(self.promise_for(settings, self.max_rtt))
     }
 
-    /// Records and heartbeats hold whole milliseconds, so a finer promise would be shorter for the standby than for the leader.
+    /// Whether this replica keeps stalling for so long that the fixed lease of shares is likely to expire again. One stall is not enough,
+    /// because a paused virtual machine causes one, too.
+    pub(super) fn outlasts_shares(&self) -> bool {
+        self.long_stalls > 1
+    }
+
     fn bounded(&self, settings: &Settings, need: Nanos) -> Nanos {
-        let max = (settings.promise() * GROWTH).min(nanos(settings.longest_promise()));
+        self.bounded_by(settings, need, settings.longest_promise())
+    }
+
+    /// Records and heartbeats hold whole milliseconds, so a finer promise would be shorter for the standby than for the leader.
+    fn bounded_by(&self, settings: &Settings, need: Nanos, limit: Duration) -> Nanos {
+        let max = (settings.promise() * GROWTH).min(nanos(limit));
         (need.min(max) / MILLISECOND * MILLISECOND).max(self.min_promise(settings))
     }
 
@@ -105,6 +118,9 @@ impl<I: Id> AdaptiveLease<I> {
         while self.learned > 0 && self.decays_at <= now {
             self.learned /= 2;
             self.decays_at = self.decays_at + settings.promise() * DECAY_AFTER;
+        }
+        if self.learned <= self.bounded(settings, Nanos::MAX) {
+            self.long_stalls = 0;
         }
         // Distance stays logged, because a round-trip time near the threshold would be logged again and again.
         if self.logged > Some(Cause::Distance) && self.extra(settings) == 0 {
@@ -131,6 +147,16 @@ impl<I: Id> AdaptiveLease<I> {
                 stall * GROWTH
             };
             self.grow(now, settings, need, Some(Cause::Stall));
+            // With shares, the promise is kept short, so that a standby replaces a stalled leader before the shares expire. If the whole
+            // host stalls for longer than that, the standbys stall too, and each takeover only delays the shares further.
+            let long = self.bounded_by(settings, need, settings.lifetime / 2);
+            if stall > nanos(settings.longest_promise()) && long > self.bounded(settings, need) {
+                self.learn(now, settings, long);
+                self.long_stalls = self.long_stalls.saturating_add(1);
+                if self.long_stalls == 2 {
+                    tracing::warn!(node = ?self.node, "this replica keeps stalling for longer than the lease of shares allows, so while it leads, it takes all shares that lose their owner: give the replicas a CPU request");
+                }
+            }
         }
     }
 
@@ -186,12 +212,16 @@ impl<I: Id> AdaptiveLease<I> {
         let need = self.bounded(settings, need);
         // A need that the halved promise would still cover does not postpone the decay.
         if need > self.min_promise(settings) && need > self.learned / 2 {
-            self.learned = self.learned.max(need);
-            self.decays_at = now + settings.promise() * DECAY_AFTER;
+            self.learn(now, settings, need);
             cause
                 .into_iter()
                 .for_each(|cause| self.log(settings, cause));
         }
+    }
+
+    fn learn(&mut self, now: Timestamp, settings: &Settings, need: Nanos) {
+        self.learned = self.learned.max(need);
+        self.decays_at = now + settings.promise() * DECAY_AFTER;
     }
 
     fn log(&mut self, settings: &Settings, cause: Cause) {

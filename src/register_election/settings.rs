@@ -27,7 +27,7 @@ pub(super) const fn heartbeat(promise: Nanos) -> Nanos {
 #[expect(clippy::exhaustive_structs, reason = "a plain list of numbers")]
 pub struct Settings {
     /// How long a standby waits after a heartbeat before it may take over. Default 500 ms. On an overloaded host or a slow network, the
-    /// leader asks for up to 16 times as much, but at most for half of `lifetime`, and with shares for half of `hold`.
+    /// leader asks for up to 16 times as much, but at most for half of `lifetime`, and with shares for half of `hold` unless it has stalled for longer than that.
     pub promise: Duration,
     /// How long a leader's record counts if nobody renews it. Default 30 s. The leader writes three times as often. Retries and reads
     /// are paced by it, too. [`Election::set_lifetime`](super::Election::set_lifetime) lengthens the lifetime alone.

@@ -1,10 +1,11 @@
 //! Divides the work of a service, in numbered shares, over all replicas. Each share has at most one owner at a time.
 //!
 //! The leader sends each replica an **assignment**, and the replica answers with an **ack** that lists what it owns. All shares of a
-//! replica have one lease, which is extended when the leader confirms an ack. Cases 16 to 19 of
+//! replica have one lease, which is extended when the leader confirms an ack. Cases 16 to 19, 22 and 23 of
 //! [the proof](crate::guide::contributing::register_election) explain why no share has two owners.
 
 mod assignor;
+mod leading;
 mod placement;
 mod probation;
 mod set;
@@ -21,6 +22,7 @@ use super::settings::Settings;
 use crate::election::timestamp::{MICROSECOND, Timestamp, nanos};
 use crate::id::Id;
 use assignor::Assignor;
+pub(super) use leading::Lead;
 pub(super) use set::ShareSet;
 use share::Gaps;
 
@@ -82,13 +84,6 @@ impl Owned {
     }
 }
 
-/// The facts of the election that a leader needs to divide the work.
-#[derive(Debug)]
-pub(super) struct Lead<I> {
-    pub(super) token: u64,
-    pub(super) followers: Vec<I>,
-}
-
 /// The shares of this replica, and while it leads, the table of all owners.
 #[derive(Clone, Debug)]
 pub(super) struct ShareState<I> {
@@ -99,6 +94,8 @@ pub(super) struct ShareState<I> {
     first_deadline: Option<Timestamp>,
     /// The end of the lease for all shares.
     lease: Timestamp,
+    /// How far the leader's lease has extended `lease` (case 22).
+    borrowed_until: Timestamp,
     /// The times of three acks: the newest, the newest that the leader has confirmed, and the first that shows all released shares.
     last_ack: u64,
     confirmed: u64,
@@ -116,6 +113,8 @@ pub(super) struct ShareState<I> {
     /// The shares whose work keeps failing here.
     unfit: ShareSet,
     assignor: Option<Assignor<I>>,
+    /// The table of a leader that has lost its lease, and may get another one under the same record (case 23).
+    paused: Option<Assignor<I>>,
     /// For the leader: how long shares had no owner, until the metrics take it.
     gaps: Gaps,
 }
@@ -128,6 +127,7 @@ impl<I: Id> ShareState<I> {
             owned: BTreeMap::new(),
             first_deadline: None,
             lease: now,
+            borrowed_until: now,
             last_ack: 0,
             confirmed: 0,
             released: 0,
@@ -141,6 +141,7 @@ impl<I: Id> ShareState<I> {
             is_needed: false,
             unfit: ShareSet::default(),
             assignor: None,
+            paused: None,
             gaps: Gaps::default(),
         }
     }
@@ -350,6 +351,7 @@ impl<I: Id> ShareState<I> {
         is_able: bool,
         lead: Option<Lead<I>>,
     ) -> Vec<(I, Message<I>)> {
+        self.borrow_lease(now, settings, lead.as_ref());
         if !is_able {
             self.drain_if(now, settings, |_| true);
         }
@@ -366,8 +368,9 @@ impl<I: Id> ShareState<I> {
     }
 
     fn follow(&mut self, now: Timestamp, me: &I, is_able: bool) -> Vec<(I, Message<I>)> {
-        self.assignor = None;
         let leader = self.leader.clone().filter(|leader| leader != me);
+        let table = self.assignor.take().or(self.paused.take());
+        self.paused = table.filter(|_| leader.is_none());
         match leader {
             Some(leader) if mem::take(&mut self.must_ack) => {
                 let ack = self.ack(now, is_able);
@@ -375,53 +378,6 @@ impl<I: Id> ShareState<I> {
             }
             _ => Vec::new(),
         }
-    }
-
-    fn lead(
-        &mut self,
-        now: Timestamp,
-        settings: &Settings,
-        me: &I,
-        is_able: bool,
-        Lead { token, followers }: Lead<I>,
-    ) -> Vec<(I, Message<I>)> {
-        let assignor = self
-            .assignor
-            .take()
-            .filter(|assignor| assignor.token == token);
-        let mut assignor = assignor
-            .unwrap_or_else(|| Assignor::new(now, token, self.count, settings, self.assigned_at));
-        let is_round_due = now >= assignor.next_round;
-        if !is_round_due && !mem::take(&mut self.must_ack) && !assignor.has_changed {
-            self.assignor = Some(assignor);
-            return Vec::new();
-        }
-        let ack = self.ack(now, is_able);
-        assignor.accept(now, me, &ack, &mut self.gaps);
-        self.confirmed = ack.at;
-        assignor.divide(now, settings);
-        let mut assignments = Vec::new();
-        for id in followers {
-            if is_round_due || assignor.has_changes(&id) {
-                let assignment = assignor.assignment(&id);
-                assignments.push((id, Message::Order(Box::new(assignment))));
-            }
-        }
-        if is_round_due || assignor.has_changes(me) {
-            let assignment = assignor.assignment(me);
-            self.apply(now, settings, me, &assignment);
-            let ack = self.ack(now, is_able);
-            assignor.accept(now, me, &ack, &mut self.gaps);
-        }
-        self.must_ack = false;
-        self.assignor = Some(assignor);
-        assignments
-    }
-
-    /// Whether the leader needs another token, because its assignments have used up half of the sequence numbers. Half, because one step can use many.
-    pub(super) fn needs_token(&self) -> bool {
-        let numbers = self.assignor.as_ref().map_or(0, |assignor| assignor.number);
-        numbers >> (SEQUENCE_BITS - 1) > 0
     }
 }
 

@@ -286,6 +286,7 @@ impl<I: Id> Cluster<Election<I>> {
     /// machine even for good. They slow it down, lose its answers, let it fail before or after it has written, delete its value, and put
     /// a backup back. Now and then, a program
     /// with the rules of client-go competes for the register. Replicas whose register is a copy try to join. Most processes have four schedules, whose runs can fail, and one of whose calendars is edited and paused, and some have a longer minimum promise.
+    /// In some, the work on every share fails.
     pub fn register_elections(
         machines: impl IntoIterator<Item = I>,
         register: I,
@@ -302,7 +303,7 @@ impl<I: Id> Cluster<Election<I>> {
         // After the leader has settled, one that went may still have its shares, and newcomers wait for theirs.
         let moves = longest(|it| it.hold) * 2 + longest(|it| it.drain_timeout) + promise * 2;
         let divided = match all.iter().any(|it| it.shares > 0) {
-            true => moves * 2 + longest(|it| it.calm),
+            true => moves * 2 + longest(|it| it.calm + it.warm_up()),
             false => Duration::ZERO,
         };
         let is_editable = all.iter().all(|it| it.lifetime == lifetime);

@@ -38,6 +38,8 @@ struct Bounds {
     min_promises: &'static [u64],
     /// The lifetime of each replica's records in seconds, if it differs from `lifetime`.
     lifetimes: &'static [u64],
+    /// Into how many shares the work is divided. A silent replica keeps them for a second.
+    shares: u32,
 }
 
 impl Model for Bounds {
@@ -71,6 +73,9 @@ impl Model for Bounds {
             actions.extend(self.begins.iter().filter(fits).copied().map(Some));
             if self.begins.is_empty() || !world.history.is_empty() {
                 actions.extend(World::faults(&event).into_iter().map(Some));
+                if self.shares > 0 && matches!(event, Event::Wake(_)) {
+                    actions.extend([Fault::EndLease, Fault::ResignAndPause].map(Some));
+                }
             }
         }
     }
@@ -126,6 +131,7 @@ fn two() -> Bounds {
         has_watermark: false,
         min_promises: &[],
         lifetimes: &[],
+        shares: 0,
     }
 }
 
@@ -267,6 +273,21 @@ fn a_replica_with_a_copy_of_the_register_never_becomes_a_standby_or_a_successor(
         next: if is_large() { two().next } else { LONG / 2 },
         rates: &[100],
         begins: &[Fault::Copy],
+        ..two()
+    });
+}
+
+/// After the first fault, the leader resumes its table, and its own shares rely on a long lease.
+#[test]
+fn a_share_has_one_owner_after_all_replicas_have_stalled() {
+    check(Bounds {
+        name: "register-shares",
+        faults: if is_large() { 3 } else { 2 },
+        first: 100 * MS,
+        next: 2 * LONG,
+        rates: if is_large() { two().rates } else { &[100] },
+        begins: &[Fault::PauseAll(LONG + 100 * MS)],
+        shares: 2,
         ..two()
     });
 }

@@ -9,7 +9,6 @@ use crate::id::Id;
 use crate::register_election::not_before::NotBefore;
 use crate::register_election::peers::{self, Peer, RTT_SAMPLES};
 use crate::register_election::settings::MAX_MISSED_HEARTBEATS;
-use crate::register_election::shares::ShareState;
 use crate::register_election::{Action, Message, Record, VersionedRecord, standbys};
 
 impl<I: Id> Election<I> {
@@ -283,7 +282,7 @@ impl<I: Id> Election<I> {
 
     /// The work has drained. The leader stays while shares are moving, because a new leader would delay them by the whole `hold`.
     pub(super) fn on_work_done(&mut self, now: Timestamp) {
-        if self.is_draining() && self.shares.as_ref().is_none_or(ShareState::is_settled) {
+        if self.is_draining() && self.shares_allow_handover(now) {
             self.end_lease(now);
         }
     }

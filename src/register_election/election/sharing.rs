@@ -76,6 +76,13 @@ impl<I: Id> Election<I> {
         self.shares.as_ref().is_some_and(ShareState::is_needed)
     }
 
+    /// Whether the leader can release its lease without delaying a share that is moving, or cutting off the work on its own (case 22).
+    pub(super) fn shares_allow_handover(&self, now: Timestamp) -> bool {
+        self.shares
+            .as_ref()
+            .is_none_or(|it| it.is_settled() && !it.relies_on_leadership(now, &self.settings))
+    }
+
     /// Sends assignments as the leader, or acknowledges them as a follower.
     pub(super) fn advance_shares(&mut self, now: Timestamp) {
         let Some(mut shares) = self.shares.take() else {
@@ -87,10 +94,17 @@ impl<I: Id> Election<I> {
         }
         let is_able = self.fitness.is_fit && self.is_available() && !self.is_stuck();
         // Without a lease, a leader may already have been replaced, so it must not extend the leases of shares (case 17).
-        let lead = self.leader.lease().filter(|end| *end > now).map(|_| Lead {
-            token: self.token(),
-            followers: self.peers.iter().map(|(id, _)| id.clone()).collect(),
-        });
+        let lead = self
+            .leader
+            .lease()
+            .filter(|end| *end > now)
+            .map(|end| Lead {
+                token: self.token(),
+                record_token: self.register.newest_token(),
+                lease_end: (!self.is_leaving()).then_some(end),
+                is_overloaded: self.adaptive_lease.outlasts_shares(),
+                followers: self.peers.iter().map(|(id, _)| id.clone()).collect(),
+            });
         for (to, message) in shares.step(now, &self.settings, &self.me, is_able, lead) {
             self.send(to, message);
         }

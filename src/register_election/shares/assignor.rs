@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use super::placement::{self, Candidate, Slot};
+use super::placement::{self, Candidate, Health, Slot};
 use super::probation::{Evidence, Probation};
 use super::set::ShareSet;
 use super::share::{Gaps, Owner, Share};
-use super::{Assignment, AssignmentAck};
+use super::{Assignment, AssignmentAck, SEQUENCE_BITS};
 use crate::election::timestamp::{MICROSECOND, Nanos, Timestamp, nanos};
 use crate::id::Id;
 use crate::register_election::settings::Settings;
@@ -56,7 +56,8 @@ impl Worker {
 /// The leader's table of all shares and replicas.
 #[derive(Clone, Debug)]
 pub(super) struct Assignor<I> {
-    /// The token of the leader's lease.
+    /// The tokens of the leader's first lease with this table, and of its current one.
+    first_token: u64,
     pub(super) token: u64,
     /// How long a silent replica keeps its shares.
     hold: Nanos,
@@ -71,7 +72,7 @@ pub(super) struct Assignor<I> {
     led_until: Option<Timestamp>,
     /// After a replica was lost, newcomers get no share before then.
     stable_at: Timestamp,
-    /// The last ack of a replica that was lost.
+    /// When the last replica that was lost, or else the last leader, was last heard.
     lost_at: Option<Timestamp>,
     workers: BTreeMap<I, Worker>,
     shares: Vec<Share<I>>,
@@ -90,6 +91,7 @@ impl<I: Id> Assignor<I> {
     ) -> Self {
         let (unknown, hold) = (Share::new(Owner::Unknown), nanos(settings.hold));
         Self {
+            first_token: token,
             token,
             hold,
             warm_up: nanos(settings.warm_up()),
@@ -98,11 +100,27 @@ impl<I: Id> Assignor<I> {
             known_at: Some(now + hold),
             led_until,
             stable_at: now,
-            lost_at: None,
+            lost_at: led_until,
             workers: BTreeMap::new(),
             shares: vec![unknown; count as usize],
             has_changed: true,
         }
+    }
+
+    /// Continues under the next lease of the same leader (case 23).
+    pub(super) fn resume(mut self, now: Timestamp, token: u64) -> Self {
+        (self.token, self.next_round) = (token, now);
+        for worker in self.workers.values_mut() {
+            // The replica had no assignment to answer, so its silence means nothing.
+            worker.silent_at = now + self.hold;
+            worker.has_changes = true;
+        }
+        self
+    }
+
+    /// Whether half of the sequence numbers are used up. Half, because one step can use many.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.number >> (SEQUENCE_BITS - 1) > 0
     }
 
     /// Whether no share is about to move. A share without an owner is not, because no replica can take it.
@@ -121,8 +139,9 @@ impl<I: Id> Assignor<I> {
     fn new_worker(&self, now: Timestamp, ack: &AssignmentAck) -> Worker {
         // A process that was already running before the last loss has only stalled or was unreachable. It is not in a crash loop.
         let age = ack.at.saturating_mul(MICROSECOND);
-        let has_returned = self.lost_at.is_some_and(|at| age > now.since(at));
-        let is_newcomer = self.known_at.is_none() && !has_returned;
+        let is_late = self.known_at.is_none();
+        let has_returned = is_late && self.lost_at.is_some_and(|at| age > now.since(at));
+        let is_newcomer = is_late && !has_returned;
         Worker {
             acked_at: 0,
             returned_at: if has_returned { ack.at } else { 0 },
@@ -148,7 +167,7 @@ impl<I: Id> Assignor<I> {
         gaps: &mut Gaps,
     ) {
         // A delayed ack to an earlier leadership may list a share that has moved since.
-        if ack.assignment.0 != self.token {
+        if !(self.first_token..=self.token).contains(&ack.assignment.0) {
             return;
         }
         if !self.workers.contains_key(from) {
@@ -215,11 +234,11 @@ impl<I: Id> Assignor<I> {
         }
     }
 
-    /// Decides who should own each share.
-    pub(super) fn divide(&mut self, now: Timestamp, settings: &Settings) {
+    /// Decides who should own each share. `refuge` is the leader, if stalls make the leases of all other replicas expire.
+    pub(super) fn divide(&mut self, now: Timestamp, settings: &Settings, refuge: Option<&I>) {
         self.has_changed = false;
         self.expire(now, nanos(settings.calm));
-        self.balance(now);
+        self.balance(now, refuge);
         if now >= self.next_round {
             self.next_round = now + settings.heartbeat();
         }
@@ -261,7 +280,7 @@ impl<I: Id> Assignor<I> {
     }
 
     /// Revokes the shares that should move, and assigns the free ones.
-    fn balance(&mut self, now: Timestamp) {
+    fn balance(&mut self, now: Timestamp, refuge: Option<&I>) {
         let only_newcomers = !self.workers.values().any(|it| it.is_candidate(now));
         for worker in self.workers.values_mut() {
             worker.probation.advance(now, self.warm_up);
@@ -270,8 +289,13 @@ impl<I: Id> Assignor<I> {
         // A replica may still work with another number of shares, where the same key has another number (case 19).
         let may_assign = !self.workers.values().any(|worker| worker.is_foreign);
         let candidates = self.workers.iter().filter(|(_, it)| it.is_candidate(now));
-        let (ids, candidates): (Vec<&I>, Vec<_>) =
+        let (ids, mut candidates): (Vec<&I>, Vec<_>) =
             candidates.map(|(id, it)| (id, it.candidate(now))).unzip();
+        for (id, candidate) in ids.iter().zip(&mut candidates) {
+            if refuge.is_some_and(|refuge| refuge != *id) {
+                candidate.health = Health::Suspended;
+            }
+        }
         let index = |id: &I| ids.binary_search(&id).ok();
         let slot = |share: &Share<I>| match &share.owner {
             Owner::Replica(id) if !share.is_revoked => index(id).map_or(Slot::Pending, Slot::Held),

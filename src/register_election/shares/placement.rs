@@ -29,7 +29,7 @@ pub(super) struct Candidate<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
     Good,
-    /// All its work has failed, so it gets no further share.
+    /// It gets no further share, because all its work has failed or its lease keeps expiring.
     Suspended,
     /// It gets one share, to find out whether it works again.
     Probing,

@@ -77,9 +77,15 @@ fn tokens_grow_even_if_a_leader_has_used_up_its_sequence_numbers() {
     let (mut token, mut last, mut owners) = (1, 0, 0);
     for _ in 0..100 {
         now = now + nanos(settings.promise) / 5;
-        let followers = Vec::new();
+        let lead = Lead {
+            token,
+            record_token: 1,
+            lease_end: None,
+            is_overloaded: false,
+            followers: Vec::new(),
+        };
         state.expire(now);
-        state.step(now, &settings, &1, true, Some(Lead { token, followers }));
+        state.step(now, &settings, &1, true, Some(lead));
         token += u64::from(state.needs_token());
         let owned: Vec<(u32, u64)> = state.owned().map(|it| (it.0, it.1)).collect();
         for (_, owned) in &owned {

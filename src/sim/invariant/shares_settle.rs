@@ -10,6 +10,8 @@ use crate::sim::register_election::{Node, connected, cut_off, is_held};
 use crate::sim::world::World;
 
 /// A while after the last fault, each replica that can work owns as many shares as the others, or one more or less, and keeps them.
+///
+/// A replica on which all work fails owns at most one share, as a probe. A leader that has stalled repeatedly may own all of them for a while.
 #[derive(Debug)]
 pub(in crate::sim) struct SharesSettle<I> {
     limit: Duration,
@@ -51,13 +53,35 @@ impl<I: Id> Invariant<Node<I>> for SharesSettle<I> {
         let able = able.filter(|(id, replica)| {
             cut_off(world) != Some(id) || replica.election.explain_no_shares().is_none()
         });
-        let able: Vec<&I> = able.map(|(id, _)| id).collect();
+        let (broken, able): (Vec<_>, Vec<_>) = able.partition(|(_, it)| it.is_broken());
+        let able: Vec<&I> = able.into_iter().map(|(id, _)| id).collect();
+        if leader.election.promise()
+            > leader
+                .settings
+                .longest_promise()
+                .max(leader.settings.promise)
+            && count > 0
+        {
+            self.from = Some(world.now() + self.limit);
+            self.owners.clear();
+            return Ok(());
+        }
         let mut owners = BTreeMap::new();
         let mut loads = Vec::new();
         for id in &able {
             let before = owners.len();
             owners.extend(owned(world, id).map(|(_, number, _)| (number, (*id).clone())));
             loads.push(owners.len() - before);
+        }
+        if !broken.is_empty() && !able.is_empty() {
+            let probes = broken.iter().map(|(id, _)| owned(world, id).count());
+            let probes: Vec<usize> = probes.collect();
+            if probes.iter().any(|it| *it > 1) || owners.len() + broken.len() < count as usize {
+                return Err(format!(
+                    "{able:?} own {loads:?} of {count} shares, and broken replicas {probes:?}"
+                ));
+            }
+            return Ok(());
         }
         let is_even = loads.iter().max().unwrap_or(&0) - loads.iter().min().unwrap_or(&0) <= 1;
         if !able.is_empty() && (!is_even || owners.len() != count as usize) {

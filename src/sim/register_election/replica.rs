@@ -24,6 +24,8 @@ pub(in crate::sim) struct Replica<I> {
     /// The shares whose work must finish, with their tokens, and when it does.
     finishes: BTreeMap<(u32, u64), Instant>,
     pub(super) is_fit: bool,
+    /// The shares whose work has failed here lately, and until when they count as unfit.
+    unfit: BTreeMap<u32, Instant>,
     pub(in crate::sim) schedules: Vec<Schedule>,
     /// The longest lifetime of all machines, so that their schedules agree.
     period: Duration,
@@ -79,6 +81,7 @@ impl<I: Id> Replica<I> {
             state: NodeState::new(HardState::new(0, None, Membership::none())),
             finishes: BTreeMap::new(),
             is_fit: true,
+            unfit: BTreeMap::new(),
             staging: None,
             started: now,
             restarts_at: None,
@@ -89,6 +92,24 @@ impl<I: Id> Replica<I> {
     /// Whether this replica wants shares of this division.
     pub(in crate::sim) fn is_able(&self, shares: u32) -> bool {
         self.is_fit && self.settings.can_lead && self.settings.shares == shares
+    }
+
+    /// Whether the work on every share fails in this process, as with a wrong password.
+    pub(in crate::sim) fn is_broken(&self) -> bool {
+        // A probe must have the time to fail.
+        self.me.1 % 7 == 3 && self.settings.calm >= self.settings.promise * 2
+    }
+
+    /// Tells the election that the work on these shares has ended.
+    fn finish_shares(&mut self, now: Instant, done: Vec<(u32, u64)>) {
+        if self.is_broken() {
+            let until = now + self.settings.calm * 3;
+            self.unfit.extend(done.iter().map(|it| (it.0, until)));
+            self.unfit.retain(|_, until| now < *until);
+            let unfit = self.unfit.keys().copied().collect();
+            self.election.handle(now, Input::SetUnfitShares(unfit));
+        }
+        self.election.handle(now, Input::SharesDone(done));
     }
 
     pub(super) fn handle(&mut self, now: Instant, input: Input<Process<I>>) {
@@ -121,7 +142,7 @@ impl<I: Id> Replica<I> {
             let done: Vec<_> = done.map(|(share, _)| *share).collect();
             if !done.is_empty() {
                 self.finishes.retain(|_, at| *at > now);
-                self.election.handle(now, Input::SharesDone(done));
+                self.finish_shares(now, done);
             }
             self.election.handle_timeout(now);
             self.look(now);
@@ -175,7 +196,10 @@ impl<I: Id> Replica<I> {
         state.lease = election.lease().map(|(_, end)| end);
         state.hard_state.term = election.token();
         for (number, token, _, is_ending) in election.shares() {
-            if is_ending {
+            if self.is_broken() {
+                let fails_at = now + self.settings.promise / 2;
+                self.finishes.entry((number, token)).or_insert(fails_at);
+            } else if is_ending {
                 // Some work takes longer than it may.
                 let time = self.settings.drain_timeout * (token % 7) as u32 / 5;
                 self.finishes.entry((number, token)).or_insert(now + time);

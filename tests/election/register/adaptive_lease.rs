@@ -90,7 +90,7 @@ fn an_overloaded_host_costs_one_lease_and_is_forgotten_after_two_minutes() {
 }
 
 #[test]
-fn with_shares_a_promise_ends_at_one_second() {
+fn with_shares_short_stalls_lengthen_a_promise_only_to_one_second() {
     let mut world = World::new(2, 4);
     world.now += ms(700);
     world.run(200);

@@ -10,6 +10,7 @@ mod lifetime;
 mod losses;
 mod newcomers;
 mod outages;
+mod overload;
 mod placement;
 mod random;
 mod rules;

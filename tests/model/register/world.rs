@@ -22,6 +22,12 @@ pub(super) enum Fault {
     /// The operation takes effect, and the answer is lost.
     LoseAnswer,
     Pause(u64),
+    /// The whole host stalls.
+    PauseAll(u64),
+    /// The leader takes a new token, as it does for the retry of a job.
+    EndLease,
+    /// The leader hands over, and then stalls for longer than its successor waits for the owners of shares.
+    ResignAndPause,
     /// Nothing that the replica sends arrives any more.
     Cut,
     Crash,
@@ -66,6 +72,8 @@ pub(super) struct World {
     pub(super) faults_until: u64,
     /// The last lease: its token and its holder.
     leased: (u64, usize),
+    /// The same for each share.
+    owners: BTreeMap<u32, (u64, usize)>,
     /// The replica that has brought each value of the watermark. `None`: nobody raises a watermark.
     watermarks: Option<BTreeMap<u64, usize>>,
     is_deleted: bool,
@@ -96,6 +104,8 @@ impl World {
         let settings = Settings {
             lifetime: Duration::from_secs(bounds.lifetime),
             drain_timeout: Duration::ZERO,
+            shares: bounds.shares,
+            hold: Duration::from_secs(1),
             ..Settings::default()
         };
         let replicas = (0..bounds.replicas).map(|id| Some(Election::new(id, settings, origin)));
@@ -126,6 +136,7 @@ impl World {
             faults: bounds.faults,
             faults_until: 1_500 * MS + bounds.first,
             leased: (0, 0),
+            owners: BTreeMap::new(),
             watermarks: bounds.has_watermark.then(BTreeMap::new),
             is_deleted: false,
             broken: None,
@@ -141,6 +152,7 @@ impl World {
         world.run(1_500 * MS);
         let standbys = world.value.as_ref().map(|it| it.record.members.len());
         assert_eq!(standbys, Some(count - 1), "{world:?}");
+        assert_eq!(world.owners.len(), bounds.shares as usize, "{world:?}");
         world
     }
 
@@ -264,6 +276,7 @@ impl World {
             }
         }
         self.judge();
+        self.judge_shares();
         self.judge_watermark(id);
     }
 
@@ -311,6 +324,25 @@ impl World {
                 self.broken = Some(format!("{lease:?} after {:?}", self.leased));
             }
             self.leased = lease;
+        }
+    }
+
+    /// Checks the same for each share.
+    fn judge_shares(&mut self) {
+        let mut owned = BTreeMap::new();
+        for (id, replica) in self.replicas.iter().enumerate() {
+            let clock = self.clock(id, self.now);
+            let shares = replica.iter().flat_map(Election::shares);
+            for (share, token, ..) in shares.filter(|(_, _, end, _)| *end > clock) {
+                let owner = (token, id);
+                if let Some(other) = owned.insert(share, id) {
+                    self.broken = Some(format!("{id} and {other} own the share {share}"));
+                }
+                let last = self.owners.insert(share, owner);
+                if last.is_some_and(|last| last != owner && token <= last.0) {
+                    self.broken = Some(format!("share {share}: {owner:?} after {last:?}"));
+                }
+            }
         }
     }
 
@@ -381,6 +413,12 @@ impl World {
                 }
             }
             Fault::Pause(time) => self.paused_until[id] = at + time,
+            Fault::PauseAll(time) => self.paused_until.fill(at + time),
+            Fault::EndLease => self.call(id, Some(Input::LeaseSeenToEnd)),
+            Fault::ResignAndPause => {
+                self.call(id, Some(Input::Resign));
+                self.paused_until[id] = at + 3 * LONG;
+            }
             Fault::Cut => self.cut = Some(id),
             Fault::Delete => {
                 self.value = None;

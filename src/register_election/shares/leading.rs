@@ -1,0 +1,117 @@
+//! What [`ShareState`] does while its replica leads: it runs the [`Assignor`], and lets its own shares last as long as the leadership.
+
+use std::mem;
+
+use super::ShareState;
+use super::assignor::Assignor;
+use crate::election::timestamp::{Timestamp, nanos};
+use crate::id::Id;
+use crate::register_election::Message;
+use crate::register_election::settings::Settings;
+
+/// The facts of the election that a leader needs to divide the work.
+#[derive(Debug)]
+pub(in crate::register_election) struct Lead<I> {
+    /// The token of the current lease, and the first token of the leader's record.
+    pub(in crate::register_election) token: u64,
+    pub(in crate::register_election) record_token: u64,
+    /// The end of the leader's lease. `None`: the leader is about to release it.
+    pub(in crate::register_election) lease_end: Option<Timestamp>,
+    /// The leader keeps stalling for so long that only its own shares survive.
+    pub(in crate::register_election) is_overloaded: bool,
+    pub(in crate::register_election) followers: Vec<I>,
+}
+
+impl<I: Id> ShareState<I> {
+    /// Extends the lease of the leader's own shares to the end of its leadership, which grows on an overloaded host (case 22).
+    pub(super) fn borrow_lease(
+        &mut self,
+        now: Timestamp,
+        settings: &Settings,
+        lead: Option<&Lead<I>>,
+    ) {
+        let token = self.assignor.as_ref().map(|it| it.token);
+        let same = lead.filter(|lead| Some(lead.token) == token);
+        if same.is_none() && self.outlasts_hold(now, settings) {
+            // The leadership has ended early. The next leader waits only for `hold` before it reassigns these shares.
+            (self.lease, self.borrowed_until) = (now, now);
+            self.expire(now);
+        }
+        if let Some(end) = lead
+            .and_then(|it| it.lease_end)
+            .filter(|end| *end > self.lease)
+        {
+            (self.lease, self.borrowed_until) = (end, end);
+        }
+    }
+
+    fn outlasts_hold(&self, now: Timestamp, settings: &Settings) -> bool {
+        self.borrowed_until.since(now) > settings.minus_drift(nanos(settings.hold))
+    }
+
+    /// Whether this leader would lose shares if it released its lease now.
+    pub(in crate::register_election) fn relies_on_leadership(
+        &self,
+        now: Timestamp,
+        settings: &Settings,
+    ) -> bool {
+        !self.owned.is_empty() && self.outlasts_hold(now, settings)
+    }
+
+    /// The table for this lease. That of an earlier lease is still right if nobody else has led since (case 23).
+    fn take_assignor(
+        &mut self,
+        now: Timestamp,
+        settings: &Settings,
+        lead: &Lead<I>,
+    ) -> Assignor<I> {
+        match self.assignor.take().or(self.paused.take()) {
+            Some(assignor) if assignor.token == lead.token => assignor,
+            Some(assignor) if assignor.token >= lead.record_token && !assignor.is_exhausted() => {
+                assignor.resume(now, lead.token)
+            }
+            _ => Assignor::new(now, lead.token, self.count, settings, self.assigned_at),
+        }
+    }
+
+    pub(super) fn lead(
+        &mut self,
+        now: Timestamp,
+        settings: &Settings,
+        me: &I,
+        is_able: bool,
+        lead: Lead<I>,
+    ) -> Vec<(I, Message<I>)> {
+        let mut assignor = self.take_assignor(now, settings, &lead);
+        let is_round_due = now >= assignor.next_round;
+        if !is_round_due && !mem::take(&mut self.must_ack) && !assignor.has_changed {
+            self.assignor = Some(assignor);
+            return Vec::new();
+        }
+        let ack = self.ack(now, is_able);
+        assignor.accept(now, me, &ack, &mut self.gaps);
+        self.confirmed = ack.at;
+        assignor.divide(now, settings, lead.is_overloaded.then_some(me));
+        let mut assignments = Vec::new();
+        for id in lead.followers {
+            if is_round_due || assignor.has_changes(&id) {
+                let assignment = assignor.assignment(&id);
+                assignments.push((id, Message::Order(Box::new(assignment))));
+            }
+        }
+        if is_round_due || assignor.has_changes(me) {
+            let assignment = assignor.assignment(me);
+            self.apply(now, settings, me, &assignment);
+            let ack = self.ack(now, is_able);
+            assignor.accept(now, me, &ack, &mut self.gaps);
+        }
+        self.must_ack = false;
+        self.assignor = Some(assignor);
+        assignments
+    }
+
+    /// Whether the leader needs another token, because its assignments have used up their sequence numbers.
+    pub(in crate::register_election) fn needs_token(&self) -> bool {
+        self.assignor.as_ref().is_some_and(Assignor::is_exhausted)
+    }
+}

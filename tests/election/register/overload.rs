@@ -1,0 +1,103 @@
+//! Shares on a CPU-starved host, where all replicas stall again and again. Time is virtual.
+
+use streamraft::register_election::Input;
+
+use crate::cluster::ms;
+use crate::register::world::World;
+
+/// All replicas stall for `stall` milliseconds. They wake up a few milliseconds apart, beginning with `first`, and run for `run`.
+fn starve(world: &mut World, first: u8, stall: u64, run: u64) {
+    for id in 1..=3 {
+        let delay = u64::from((id + 3 - first) % 3) * 10;
+        world.stalled.insert(id, world.now + ms(stall + delay));
+    }
+    world.run(stall + run);
+}
+
+/// A service whose leader owns all shares, under a lease of several seconds.
+fn overloaded() -> World {
+    let mut world = World::new(3, 6);
+    let leader = world.leader();
+    for _ in 0..3 {
+        starve(&mut world, leader, 2_500, 300);
+    }
+    assert_eq!(world.loads()[&leader], 6);
+    world.forget();
+    world
+}
+
+#[test]
+fn work_restarts_at_most_twice_while_the_host_keeps_stalling_and_spreads_out_afterwards() {
+    for first in 1..=3 {
+        let mut world = World::new(3, 6);
+        let stalls = [2_600, 700, 1_900, 3_300, 1_200, 4_000, 400, 2_100];
+        for (stall, turn) in stalls.into_iter().cycle().zip(0..24) {
+            starve(&mut world, (first + turn) % 3 + 1, stall, 100);
+        }
+        let restarts = world.starts.values().map(Vec::len).max();
+        assert!(restarts <= Some(2), "{:?}", world.starts);
+        assert_eq!(world.loads()[&world.leader()], 6);
+        assert!(world.longest_gap <= ms(4_000), "{:?}", world.longest_gap);
+        world.run(100_000);
+        assert!(world.is_even(6), "{:?}", world.loads());
+    }
+}
+
+/// Case 23. For example, the virtual machine was paused for a snapshot.
+#[test]
+fn after_one_long_stall_the_work_restarts_at_once_and_where_it_was() {
+    let mut world = World::new(3, 6);
+    let leader = world.leader();
+    starve(&mut world, leader, 3_000, 250);
+    assert!(world.is_even(6), "{:?}", world.loads());
+    assert_eq!((world.starts.len(), world.moves), (6, 0));
+}
+
+#[test]
+fn a_leader_that_stalls_alone_is_replaced_and_the_other_replicas_keep_their_shares() {
+    let mut world = World::new(3, 6);
+    let leader = world.leader();
+    for _ in 0..5 {
+        world.stalled.insert(leader, world.now + ms(3_000));
+        world.run(3_500);
+    }
+    assert_ne!(world.leader(), leader);
+    assert_eq!((world.starts.len(), world.loads()[&leader]), (2, 0));
+}
+
+/// Case 22. The world checks that no share has two owners.
+#[test]
+fn a_leader_whose_lease_ends_early_drops_the_shares_that_relied_on_it() {
+    let mut world = overloaded();
+    let leader = world.leader();
+    world.is_job_endless = true;
+    world.tell(leader, Input::Resign);
+    // The drain timeout forces the handover, and the old leader stalls right after it.
+    world.run(3_000);
+    world.stalled.insert(leader, world.now + ms(10_000));
+    world.run(2_500);
+    assert_eq!(world.loads()[&leader], 0);
+    assert_eq!(world.loads().values().sum::<usize>(), 6);
+}
+
+/// Case 22.
+#[test]
+fn a_planned_handover_waits_until_the_shares_of_the_leader_survive_it() {
+    let mut world = overloaded();
+    // By now, the lease has shrunk far enough to run out within the drain timeout.
+    world.run(40_000);
+    let leader = world.leader();
+    world.tell(leader, Input::Resign);
+    world.run(2_500);
+    assert_ne!(world.leader(), leader);
+    assert_eq!((world.starts.len(), world.loads()[&leader]), (0, 6));
+}
+
+#[test]
+fn an_overloaded_leader_that_stops_hands_its_shares_over_at_once() {
+    let mut world = overloaded();
+    world.stop(world.leader());
+    world.run(1_000);
+    assert!(world.is_even(6), "{:?}", world.loads());
+    assert!(world.longest_gap <= ms(10), "{:?}", world.longest_gap);
+}

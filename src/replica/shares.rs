@@ -19,21 +19,21 @@ use crate::membership::Membership;
 use crate::register_election::{Election, Input, ReplicaId};
 use crate::state::{HardState, NodeState, NodeType};
 
-/// The work of a service, divided into numbered shares. Each share has one owner among all replicas, and moves when replicas come and go.
+/// The work of a service, divided into numbered shares. Each share has one owner at a time, and moves when replicas come and go.
 ///
-/// Made by [`Replica::shares`](crate::Replica::shares).
+/// Created by [`Replica::shares`](crate::Replica::shares). See [the guide](crate::guide::shares).
 #[derive(Clone, Debug)]
 #[must_use = "shares do nothing unless their work runs"]
 pub struct Shares(Arc<[Leadership]>);
 
 impl Shares {
-    /// Runs your work for each share that this replica owns. The work gets the number of the share, from 0 on, and a [`Term`].
+    /// Runs `work` once for each share that this replica owns. `work` receives the share's number, starting at 0, and a [`Term`].
     ///
-    /// The `Term` is as in [`Leadership::each`], but for one share: its token fences the writes for this share, and
-    /// [`tick`](Term::tick) returns `false` when the work should finish, because the share is to move. If the work returns by itself, the
-    /// share is idle until it has another owner. All work runs in one task, so it must not block.
+    /// The `Term` behaves as in [`Leadership::each`], but covers one share: its token fences the writes for that share, and
+    /// [`tick`](Term::tick) returns `false` when the share is about to move. If `work` returns earlier, the share stays idle until it
+    /// gets a new owner. All shares run in one task, so `work` must not block.
     ///
-    /// A panic counts like an error in [`try_each`](Self::try_each), and the other shares go on.
+    /// A panic is handled like an error in [`try_each`](Self::try_each), and does not affect the other shares.
     pub fn each<W>(&self, work: W) -> impl Future<Output = ()> + use<W>
     where
         W: AsyncFn(u32, Term),
@@ -45,8 +45,8 @@ impl Shares {
         })
     }
 
-    /// Runs work that can fail for each share: it is tried again after a pause, with another token, and moves to another replica if it keeps
-    /// failing; see [`Leadership::try_each`].
+    /// Like [`each`](Self::each), for work that can fail. A failed share is retried after a pause, with a new token, and moves to another
+    /// replica if it keeps failing. See [`Leadership::try_each`].
     pub fn try_each<W>(&self, work: W) -> impl Future<Output = ()> + use<W>
     where
         W: AsyncFn(u32, Term) -> Result<(), Box<dyn Error + Send + Sync>>,
@@ -79,7 +79,7 @@ impl Shares {
         owned.map(|(number, _)| number).collect()
     }
 
-    /// A view of one share: whether this replica owns it, and with which token. `None`: there is no share with this number.
+    /// Returns a view that shows whether this replica owns the share, and with which token, or `None` if `number` is out of range.
     pub fn get(&self, number: u32) -> Option<&Leadership> {
         self.0.get(number as usize)
     }
@@ -101,7 +101,7 @@ impl Shares {
 }
 
 impl ManualLeadership {
-    /// Creates shares for a test, and for each one the value that grants, ends and revokes it. No share is granted yet.
+    /// Creates `count` shares for a test, and one handle per share that grants and revokes it. Initially, no share is granted.
     pub fn shares(count: u32) -> (Shares, Vec<Self>) {
         let manual: Vec<Self> = (0..count).map(Some).map(Self::of_share).collect();
         (

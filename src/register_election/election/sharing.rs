@@ -32,7 +32,7 @@ impl<I: Id> Election<I> {
             None => "does not divide the work".to_owned(),
         };
         Some(format!(
-            "the leader {theirs}, and this replica into {own}: it gets none until a replica like it leads"
+            "the leader {theirs}, and this replica into {own}, so this replica gets no shares until a replica with the same number leads"
         ))
     }
 

@@ -211,6 +211,10 @@ pub use replica::{
     Member, ReplicaConfig as MemberConfig, ReplicaError as MemberError,
     ReplicaHandle as MemberHandle,
 };
+// Not part of the public interface: what `src/bin/streamraft` needs of the crate's internals.
+#[cfg(all(feature = "tcp", feature = "file"))]
+#[doc(hidden)]
+pub use replica::for_cli as __cli;
 pub use state::{HardState, NodeState, NodeType, Stats};
 #[cfg(all(feature = "codec", feature = "file"))]
 pub use witness::Witnessed;

@@ -2,45 +2,81 @@
 
 mod family;
 mod guard;
+mod host;
+mod protocol;
+mod relay;
+mod stopping;
 
 use std::ffi::OsStr;
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::Shutdown;
+use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use rustix::process::Signal;
 use tokio::time::timeout_at;
 
 use crate::id::Id;
 use crate::leadership::Term;
-use guard::{Order, Report, STEP};
+use guard::STEP;
+use protocol::Report;
+use relay::relay;
+use stopping::Timing;
 
-/// The variable with the fencing token.
+/// The environment variable with the fencing token.
 const TOKEN: &str = "STREAMRAFT_TOKEN";
 
 /// Half the default `drain_timeout` of a replica.
-const GRACE: Duration = Duration::from_secs(10);
+const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
-/// The least time that the last leader's guard gets. Its lease can end early: in a handover, or if its replica is killed.
-const LEAST_WAIT: Duration = Duration::from_millis(500);
+/// The minimum time that the previous leader's guard gets. Its lease can end early: in a handover, or if its replica is killed.
+const MIN_WAIT: Duration = Duration::from_millis(500);
+
+/// The exit code for work that was cut off, as in the `timeout` command.
+const CUT_OFF: i32 = 124;
 
 /// Whether this executable can be started as a guard. Otherwise, that start would run the whole service again.
 static CAN_GUARD: AtomicBool = AtomicBool::new(false);
 
-/// A program that runs only while this replica leads. It ends, with all that it has started, before the next leader's program begins.
+/// A child process that runs only while this replica leads. It exits, with all its descendants, before the next leader's program starts.
 ///
-/// A guard process sees to that, even if the replica is killed or frozen. This needs Linux. [The guide](crate::guide::programs) has an
-/// example, and the limits.
+/// A guard process enforces that, even if the replica is killed or paused. This needs Linux. [The guide](crate::guide::programs) lists
+/// the limits, and describes the `streamraft` command, which does the same without any Rust code.
+///
+/// ```no_run
+/// use streamraft::{Program, Replica};
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), streamraft::ReplicaError> {
+///     Program::init(); // first, because the guard is this executable, too
+///     let replica = Replica::from_env("ORDERS")?;
+///     let job = replica.leadership().try_each(async |mut term| {
+///         let consumer = Program::new("./consumer").args(["--all"]).signal_program_first();
+///         match consumer.run(&mut term).await? {
+///             Some(status) => Err(format!("the consumer has exited with {status}").into()),
+///             None => Ok(()), // it was stopped for a handover
+///         }
+///     });
+///     replica.run(job, Replica::stop_signal()).await
+/// }
+/// ```
+///
+/// That works on a share, too. In a [`Schedule`](crate::Schedule), `Ok` means that the time is done, so return an error for `None`: the
+/// next leader then repeats the run. A test of such a job needs its own `main` (`harness = false`).
 #[derive(Debug)]
 #[must_use = "a program does nothing unless it is run"]
 pub struct Program {
-    /// Starts the guard, whose environment, folder, user and output the program inherits.
+    /// Starts the guard, whose environment, directory, user and output the program inherits.
     command: Command,
     grace: Duration,
+    signal: i32,
+    is_signalled_first: bool,
+    may_finish: bool,
+    fails_on_leftovers: bool,
+    timeout: Duration,
 }
 
 impl Program {
@@ -50,57 +86,136 @@ impl Program {
         CAN_GUARD.store(true, Ordering::Relaxed);
     }
 
-    /// A program by its path, or by a name from `PATH`. Its input is empty, and its output is that of the replica.
+    /// Checks that this process can guard a program. [`run`](Self::run) does the same, but only on the leader, so call this at startup.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unsupported`], with the fix: `main` has not called [`init`](Self::init), the executable was started through
+    /// `ld.so`, or `/proc` is missing or belongs to another PID namespace.
+    pub fn check() -> io::Result<()> {
+        let obstacle = match CAN_GUARD.load(Ordering::Relaxed) {
+            true => host::obstacle(),
+            false => Some("call `Program::init()` first in `main`"),
+        };
+        obstacle.map_or(Ok(()), |obstacle| {
+            let text = format!("cannot guard a program: {obstacle}");
+            Err(io::Error::new(ErrorKind::Unsupported, text))
+        })
+    }
+
+    /// A program by its path, or by a name from `PATH`. Its standard input is empty, and it writes to the replica's output.
     pub fn new(program: impl AsRef<OsStr>) -> Self {
         let mut command = guard::command();
         command.arg(program);
         Self {
             command,
-            grace: GRACE,
+            grace: DEFAULT_GRACE,
+            signal: Signal::TERM.as_raw(),
+            is_signalled_first: false,
+            may_finish: false,
+            fails_on_leftovers: false,
+            timeout: Duration::MAX,
         }
     }
 
-    /// Adds arguments. No shell reads them.
+    /// Adds arguments. No shell interprets them.
     pub fn args(mut self, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Self {
         self.command.args(args);
         self
     }
 
-    /// Sets the time between SIGTERM and SIGKILL. Default 10 s. The end of the [`drain_timeout`](crate::Config::drain_timeout) cuts it short.
+    /// Sets the time between the stop signal and SIGKILL. Default 10 s. The [`drain_timeout`](crate::Config::drain_timeout) cuts it short.
+    ///
+    /// Processes that are still running when the program exits, such as the `gzip` in `dump > >(gzip > file)`, get the same time to
+    /// finish. After that they are stopped, and a warning is logged.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
     }
 
-    /// Sets variables, the folder, the user or the output. To read the output, pass one end of a pipe, not `Stdio::piped()`.
+    /// Sets the signal that asks the program to stop, by its number. Default SIGTERM.
+    pub fn stop_signal(mut self, signal: i32) -> Self {
+        self.signal = signal;
+        self
+    }
+
+    /// Stops the program as `docker stop` does, so that a server can let its workers finish. By default, all descendants get the stop
+    /// signal together with the program.
+    ///
+    /// With this option, only the program gets that signal. Its descendants get SIGTERM when it has exited, or after half of the grace
+    /// period or of the replica's drain timeout, whichever is shorter.
+    pub fn signal_program_first(mut self) -> Self {
+        self.is_signalled_first = true;
+        self
+    }
+
+    /// Lets a batch job run on during a planned handover, so that the next leader need not repeat it.
+    ///
+    /// The stop signal is delayed until only the grace period is left of the replica's drain timeout, and by at least half of that timeout.
+    pub fn finish_before_handover(mut self) -> Self {
+        self.may_finish = true;
+        self
+    }
+
+    /// Reports exit code 124 in place of 0 if the program has left processes behind that did not finish within the
+    /// [grace period](Self::grace). By default, that only causes a warning, because a script may leave an agent or a daemon on purpose.
+    pub fn fail_on_leftovers(mut self) -> Self {
+        self.fails_on_leftovers = true;
+        self
+    }
+
+    /// Stops the program if it runs for longer than `limit`, with the usual signal and grace period, and reports exit code 124.
+    pub fn timeout(mut self, limit: Duration) -> Self {
+        self.timeout = limit;
+        self
+    }
+
+    /// Sets environment variables, the directory, the user or the output. To read the output, pass one end of a pipe, not
+    /// `Stdio::piped()`. Standard input cannot be set, because another replica could not repeat it.
     pub fn configure(mut self, change: impl FnOnce(&mut Command) -> &mut Command) -> Self {
         change(&mut self.command);
         self
     }
 
-    /// Runs the program, with the token in `STREAMRAFT_TOKEN`. Returns its status when it has ended, with all that it has started.
+    /// Runs the program, with the fencing token in `STREAMRAFT_TOKEN`. Returns its status when it and all its descendants have exited.
     ///
-    /// `None`: the work should finish, so the program was stopped or has not begun. A program that cannot be started says why on its
-    /// standard error, and has the status 126 or 127, as in a shell. Dropping the future kills the program.
+    /// Returns `None` if the program was stopped or never started, because the leadership is ending. A program that cannot be started
+    /// says why on its standard error, and has the status 126 or 127, as in a shell. Dropping the future kills the program.
     ///
     /// # Errors
-    /// `main` has not called [`init`](Self::init), the guard cannot be started, or it has stopped the program although the leadership lasts.
+    /// The guard cannot be started, or it has stopped the program although the leadership lasts. The kind is
+    /// [`ErrorKind::Unsupported`] if a retry cannot help, for example because [`check`](Self::check) fails.
     pub async fn run<I: Id>(self, term: &mut Term<I>) -> io::Result<Option<ExitStatus>> {
-        if !CAN_GUARD.load(Ordering::Relaxed) {
-            let text = "a program needs a guard: call `Program::init()` first in `main`";
-            return Err(io::Error::other(text));
+        Self::check()?;
+        if Signal::from_named_raw(self.signal).is_none() {
+            let text = format!("{} is no stop signal: use 1 to 31", self.signal);
+            return Err(io::Error::new(ErrorKind::Unsupported, text));
+        }
+        // `Command` has no getter for its input.
+        if format!("{:#?}", self.command).contains("\n    stdin: Some(") {
+            tracing::warn!(
+                "the program's standard input is always empty, although `configure` has set it: pass the data in a file"
+            );
         }
         let (began, promise) = term.began();
-        let _ = timeout_at(began + promise.max(LEAST_WAIT), term.ending()).await;
+        let _ = timeout_at(began + promise.max(MIN_WAIT), term.ending()).await;
         if term.is_ending() {
             return Ok(None);
         }
         // On a thread, the guard learns of the lease even if the caller is busy. A handover and the next run wait for that thread.
-        term.spawn_blocking(|term| self.supervise(&term)).await
+        let span = tracing::Span::current();
+        term.spawn_blocking(move |term| span.in_scope(|| self.supervise(&term)))
+            .await
     }
 
     fn supervise<I: Id>(self, term: &Term<I>) -> io::Result<Option<ExitStatus>> {
-        let Self { mut command, grace } = self;
+        let drain_timeout = term.drain_timeout();
+        let timing = Timing::new(
+            self.grace,
+            drain_timeout,
+            self.is_signalled_first,
+            self.may_finish,
+        );
+        let mut command = self.command;
         let (socket, other_end) = UnixStream::pair()?;
         socket.set_read_timeout(Some(STEP))?;
         socket.set_write_timeout(Some(STEP))?;
@@ -109,50 +224,42 @@ impl Program {
         // The command holds the guard's end of the socket, and the caller's pipes.
         drop(command);
         let mut guard = guard.map_err(|error| {
-            let text = format!("cannot start the guard of a program: {error}: check its folder and user, and that /proc is mounted");
-            io::Error::new(error.kind(), text)
+            let text = format!("cannot start the guard of a program: {error}: check that its user may enter its directory and run this executable");
+            match error.kind() {
+                ErrorKind::PermissionDenied => io::Error::new(ErrorKind::Unsupported, text),
+                kind => io::Error::new(kind, text),
+            }
         })?;
         (guard.stdout, guard.stderr) = (None, None);
-        let report = relay(socket, term, grace);
-        if let Some(Report::Started(program)) = report {
+        let outcome = relay(socket, term, timing, self.signal, self.timeout);
+        let cut_off = Ok(Some(ExitStatus::from_raw(CUT_OFF << 8)));
+        if let Some(Report::Started(program)) = outcome.report {
             family::kill_session(program);
         }
-        let status = guard.wait()?;
-        let problem = match report {
-            Some(Report::Ended(status)) => return Ok(Some(ExitStatus::from_raw(status))),
-            _ if term.is_ending() => return Ok(None),
-            Some(Report::Stopped) => "its guard has got a signal".to_owned(),
-            Some(Report::Lapsed) => "its guard has not heard of the lease in time".to_owned(),
-            Some(Report::Started(_)) | None => format!("its guard has ended with {status}"),
-        };
-        let text = format!("the program was stopped, because {problem}");
-        Err(io::Error::other(text))
-    }
-}
-
-/// Tells the guard of the lease until the guard has ended. Returns its last report.
-fn relay<I: Id>(mut socket: UnixStream, term: &Term<I>, grace: Duration) -> Option<Report> {
-    let mut last = None;
-    loop {
-        // Read first, so that a pause before the next line shortens the time.
-        let now = guard::now();
-        // A guard that is gone shows in the read below.
-        let _ = match term.lease() {
-            None => socket.shutdown(Shutdown::Write),
-            Some(end) => {
-                let order = Order {
-                    until: now + end.saturating_duration_since(Instant::now()),
-                    grace,
-                    is_ending: term.is_ending(),
-                };
-                socket.write_all(&order.encode())
+        // If this process ignores SIGCHLD, the kernel discards the guard's status, and this call fails once the guard has exited.
+        let status = guard.wait().ok();
+        let (kind, problem) = match outcome.report {
+            Some(Report::Exited(0)) if outcome.has_cut_leftovers && self.fails_on_leftovers => {
+                return cut_off;
             }
+            Some(Report::Stopped) if outcome.has_timed_out => return cut_off,
+            Some(Report::Exited(status)) => return Ok(Some(ExitStatus::from_raw(status))),
+            _ if term.is_ending() => return Ok(None),
+            Some(Report::Stopped) => (ErrorKind::Other, "has received a signal".to_owned()),
+            Some(Report::Lapsed) => (
+                ErrorKind::Other,
+                "has not heard of the lease in time".into(),
+            ),
+            Some(Report::Unsupported) => (
+                ErrorKind::Unsupported,
+                "cannot work on this host, and has printed the reason".to_owned(),
+            ),
+            _ => (
+                ErrorKind::Other,
+                status.map_or("has exited".to_owned(), |it| format!("has ended with {it}")),
+            ),
         };
-        let mut report = [0; Report::LEN];
-        match socket.read_exact(&mut report) {
-            Ok(()) => last = Some(Report::decode(report)),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            Err(_) => return last,
-        }
+        let text = format!("the program was stopped, because its guard {problem}");
+        Err(io::Error::new(kind, text))
     }
 }

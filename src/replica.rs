@@ -8,6 +8,8 @@
 mod address;
 mod config;
 mod error;
+#[doc(hidden)]
+pub mod for_cli;
 mod handle;
 // Hidden here and not at the type, because rustdoc omits `Send` and `Unpin` for a hidden type, and `.ci/interface` checks them.
 #[doc(hidden)]

@@ -3,30 +3,22 @@
 //! ```text
 //! ORDERS_REGISTER=file:/tmp/orders cargo run --example cron -- "*/5 * * * * *" Europe/Berlin
 //! ```
+//!
+//! `calendar.rs` reads the pattern with the crates `croner` and `jiff`. It is shared with `streamraft run --cron`.
+
+#[path = "../../src/bin/streamraft/calendar.rs"]
+mod calendar;
 
 use std::error::Error;
 use std::process::ExitCode;
 use std::time::SystemTime;
 
-use croner::Cron;
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use calendar::{Calendar, parse_zone};
 use streamraft::Replica;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
 const USAGE: &str = r#"give a cron pattern in quotes, and a time zone: "30 2 * * *" Europe/Berlin"#;
-
-/// The next time of the pattern on the clocks of this zone.
-fn calendar(cron: Cron, zone: TimeZone) -> impl Fn(SystemTime) -> Option<SystemTime> {
-    move |after| {
-        let after = Timestamp::try_from(after)
-            .ok()?
-            .to_zoned_datetime(zone.clone());
-        let next = cron.find_next_occurrence(&after, false).ok()?;
-        next.timestamp().try_into().ok()
-    }
-}
 
 #[tokio::main]
 async fn serve() -> Result<(), Failure> {
@@ -35,12 +27,15 @@ async fn serve() -> Result<(), Failure> {
     let Some(&[pattern, zone]) = args.as_deref() else {
         return Err(USAGE.into());
     };
-    let cron: Cron = pattern.parse().map_err(|it| format!("{pattern:?}: {it}"))?;
-    let zone = TimeZone::get(zone)?;
+    let calendar = Calendar::parse(pattern, Some(parse_zone(zone)?))?;
+    if let Some(preview) = calendar.preview(SystemTime::now()) {
+        tracing::info!("{preview}");
+    }
     let mut replica = Replica::from_env("ORDERS")?;
-    let schedule = replica.schedule("report", calendar(cron, zone.clone()))?;
+    let times = calendar.clone();
+    let schedule = replica.schedule("report", move |after| times.next(after))?;
     let job = schedule.run(async |time, term| {
-        let time = Timestamp::try_from(time)?.to_zoned_datetime(zone.clone());
+        let time = calendar.local(time).ok_or("the time is out of range")?;
         println!("the run of {time}, with token {}", term.token().to_text());
         Ok(())
     });
@@ -57,6 +52,8 @@ fn main() -> ExitCode {
 mod tests {
     use std::time::Duration;
 
+    use jiff::Timestamp;
+    use jiff::tz::TimeZone;
     use streamraft::ManualLeadership;
     use tokio::time::{Instant, timeout};
 
@@ -68,7 +65,8 @@ mod tests {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let from = SystemTime::try_from(from.parse::<Timestamp>().unwrap()).unwrap();
         let (manual, start, mut runs) = (ManualLeadership::new(), Instant::now(), Vec::new());
-        let schedule = manual.schedule(calendar(pattern.parse().unwrap(), zone.clone()));
+        let calendar = Calendar::parse(pattern, Some(zone.clone())).unwrap();
+        let schedule = manual.schedule(move |after| calendar.next(after));
         let schedule = schedule.clock(move || from + start.elapsed());
         let job = schedule.run(async |time, _| {
             let time = Timestamp::try_from(time)?.to_zoned_datetime(zone.clone());
@@ -89,8 +87,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_time_that_does_not_exist_runs_after_the_gap() {
-        let runs = runs("30 2 * * *", "2027-03-28T01:00+01:00", 0, 3).await;
-        assert_eq!(runs, ["28. 03:00+02:00"]);
+        for pattern in ["30 2 * * *", "30 2,14 * * *"] {
+            let runs = runs(pattern, "2027-03-28T01:00+01:00", 0, 3).await;
+            assert_eq!(runs, ["28. 03:00+02:00"]);
+        }
     }
 
     #[tokio::test(start_paused = true)]

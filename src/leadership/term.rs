@@ -151,6 +151,12 @@ impl<I: Id> Term<I> {
         (self.run.began.unwrap_or_else(Instant::now), promise)
     }
 
+    /// How long a planned handover waits for the work. `None`: the node is not a replica.
+    #[cfg(all(feature = "process", target_os = "linux"))]
+    pub(crate) fn drain_timeout(&self) -> Option<Duration> {
+        self.lease.owner().jobs.drain_timeout.get().copied()
+    }
+
     /// Runs blocking work on a dedicated thread, and returns a future of its result. The work starts immediately.
     ///
     /// The work gets its own `Term`. **A thread cannot be cancelled from outside**, so the work may continue after

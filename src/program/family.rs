@@ -1,6 +1,6 @@
 //! A program and all processes that it has started, even those that have left its group or lost their parent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
@@ -9,7 +9,11 @@ use rustix::process::{
     Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper, wait,
 };
 
+use super::protocol::Process;
 use crate::blocking::pause;
+
+/// A process that survives SIGKILL for this long is reported.
+const KILL_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Fields in the line `ID (NAME) STATE PARENT GROUP SESSION ..`, counted after the name.
 const PARENT: usize = 1;
@@ -54,34 +58,88 @@ impl Family {
         }
     }
 
-    /// Sends a signal to each process once, parents first.
-    pub(super) fn signal(&self, signal: Signal) {
-        let mut children = processes_by(PARENT);
-        let mut parents = vec![getpid().as_raw_pid()];
-        while let Some(parent) = parents.pop() {
-            for child in children.remove(&parent).unwrap_or_default() {
-                // It may have ended meanwhile.
-                let _ = Pid::from_raw(child).map(|id| kill_process(id, signal));
-                parents.push(child);
+    /// Call this only while the program runs. After its exit, its id may belong to another process.
+    pub(super) fn signal_program(&self, signal: Signal) {
+        send(self.id(), signal);
+    }
+
+    pub(super) fn signal_all(&self, signal: Signal) {
+        for id in descendants() {
+            send(id, signal);
+        }
+    }
+
+    pub(super) fn terminate_rest(&self) {
+        let is_program = |id: &i32| self.status.is_none() && *id == self.id();
+        for id in descendants().into_iter().filter(|id| !is_program(id)) {
+            send(id, Signal::TERM);
+        }
+    }
+
+    pub(super) fn first_survivor() -> Option<Process> {
+        let id = *descendants().first()?;
+        let mut name = fs::read(format!("/proc/{id}/comm")).unwrap_or_default();
+        name.resize(Process::default().name.len(), 0);
+        let name = name.try_into().unwrap_or_default();
+        Some(Process { id, name })
+    }
+
+    /// Kills all processes, and waits until they have exited. Calls `on_survivor` once if that takes long.
+    pub(super) fn kill(&mut self, on_survivor: impl FnOnce(Process)) {
+        // One call reaches most processes, however fast they multiply. After the program's exit, its id may be another's.
+        if self.status.is_none() {
+            kill_group(self.id());
+        }
+        let (mut time, mut waited) = (Duration::from_millis(1), Duration::ZERO);
+        let mut on_survivor = Some(on_survivor);
+        while self.reap() {
+            self.signal_all(Signal::KILL);
+            if let Some(report) = on_survivor.take_if(|_| waited >= KILL_PATIENCE) {
+                report(Self::first_survivor().unwrap_or_default());
             }
+            pause(time);
+            waited += time;
+            // A process can hang in the kernel, or belong to another user.
+            time = Duration::from_millis(100).min(time * 5 / 4);
         }
     }
 }
 
 impl Drop for Family {
     fn drop(&mut self) {
-        // One call reaches most processes, however fast they multiply. After the program's end, its id may be another's.
-        if self.status.is_none() {
-            kill_group(self.id());
-        }
-        let mut time = Duration::from_millis(1);
-        while self.reap() {
-            self.signal(Signal::KILL);
-            pause(time);
-            // A process can hang in the kernel, or belong to another user.
-            time = Duration::from_millis(100).min(time * 5 / 4);
+        self.kill(drop);
+    }
+}
+
+fn send(id: i32, signal: Signal) {
+    // The process may have exited meanwhile.
+    let _ = Pid::from_raw(id).map(|id| kill_process(id, signal));
+}
+
+/// Each descendant of this process once, parents first.
+fn descendants() -> Vec<i32> {
+    let mut by_parent = processes_by(PARENT);
+    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut parents = vec![getpid().as_raw_pid()];
+    while let Some(parent) = parents.pop() {
+        let scanned = by_parent.remove(&parent).unwrap_or_default();
+        let children = scanned.into_iter().chain(listed_children(parent));
+        for child in children.filter(|id| seen.insert(*id)) {
+            found.push(child);
+            parents.push(child);
         }
     }
+    found
+}
+
+/// With `hidepid`, a scan of /proc misses setuid programs and others that may not be traced, such as `ssh-agent`. The list of their
+/// parent still names them. Their own children appear in the guard's list once they are orphans. Not every kernel has these lists.
+fn listed_children(parent: i32) -> Vec<i32> {
+    let threads = fs::read_dir(format!("/proc/{parent}/task"));
+    let threads = threads.into_iter().flatten().flatten();
+    let lists = threads.flat_map(|thread| fs::read_to_string(thread.path().join("children")));
+    let lists: String = lists.collect();
+    lists.split_whitespace().flat_map(str::parse).collect()
 }
 
 fn kill_group(id: i32) {
@@ -97,7 +155,7 @@ pub(super) fn kill_session(program: i32) {
     for id in processes_by(SESSION).remove(&program).unwrap_or_default() {
         // Programs such as `timeout` lead a group of their own.
         kill_group(id);
-        let _ = Pid::from_raw(id).map(|id| kill_process(id, Signal::KILL));
+        send(id, Signal::KILL);
     }
 }
 

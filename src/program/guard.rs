@@ -4,11 +4,11 @@
 //! replica ── socket ── guard ── program ── its children
 //! ```
 //!
-//! The replica sends the end of its lease again and again. If it is frozen, that time passes. If it is killed, the socket closes.
+//! The replica sends the end of its lease again and again. If it is paused, that time passes. If it is killed, the socket closes.
 
 use std::convert::Infallible;
 use std::env::{ArgsOs, args_os};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, parent_id};
@@ -20,12 +20,15 @@ use std::time::Duration;
 
 use rustix::process::{Signal, set_parent_process_death_signal, setsid};
 use rustix::time::{ClockId, clock_gettime};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{FORBIDDEN, SIGCHLD, SIGHUP, SIGINT, SIGTERM};
+use vmm_sys_util::signal::{get_blocked_signals, unblock_signal};
 
 use super::family::Family;
+use super::protocol::{Order, Report};
+use super::stopping::{Moment, Step, Stopping};
 use crate::blocking::pause;
 
-/// The time between two looks at the lease, and at the program.
+/// How often the guard checks the lease and the program.
 pub(super) const STEP: Duration = Duration::from_millis(20);
 
 /// The names under which the executable is started as the guard, and as the process that becomes the program.
@@ -38,72 +41,6 @@ const EXECUTABLE: &str = "/proc/self/exe";
 /// The time on a clock that all processes share.
 pub(super) fn now() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default()
-}
-
-/// From the replica to the guard.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Order {
-    /// The end of the lease.
-    pub(super) until: Duration,
-    pub(super) grace: Duration,
-    pub(super) is_ending: bool,
-}
-
-impl Order {
-    pub(super) fn encode(self) -> Vec<u8> {
-        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        let numbers = [nanos(self.until), nanos(self.grace), self.is_ending.into()];
-        numbers.map(u64::to_le_bytes).concat()
-    }
-
-    fn read(socket: &mut UnixStream) -> io::Result<Self> {
-        let mut numbers = [[0; 8]; 3];
-        socket.read_exact(numbers.as_flattened_mut())?;
-        let [until, grace, is_ending] = numbers.map(u64::from_le_bytes);
-        Ok(Self {
-            until: Duration::from_nanos(until),
-            grace: Duration::from_nanos(grace),
-            is_ending: is_ending != 0,
-        })
-    }
-}
-
-/// From the guard to the replica. After all but the first, none of the program's processes is left.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Report {
-    /// The id of the program's process, and of its group.
-    Started(i32),
-    /// The program has ended by itself, with this raw status.
-    Ended(i32),
-    /// The replica or a signal has asked for the end.
-    Stopped,
-    /// The lease has ended.
-    Lapsed,
-}
-
-impl Report {
-    pub(super) const LEN: usize = 5;
-
-    fn send(self, socket: &mut UnixStream) {
-        let (kind, number) = match self {
-            Self::Started(id) => (0, id),
-            Self::Ended(status) => (1, status),
-            Self::Stopped => (2, 0),
-            Self::Lapsed => (3, 0),
-        };
-        let [a, b, c, d] = number.to_le_bytes();
-        // The replica may be gone.
-        let _ = socket.write_all(&[kind, a, b, c, d]);
-    }
-
-    pub(super) fn decode([kind, number @ ..]: [u8; Self::LEN]) -> Self {
-        match kind {
-            0 => Self::Started(i32::from_le_bytes(number)),
-            1 => Self::Ended(i32::from_le_bytes(number)),
-            2 => Self::Stopped,
-            _ => Self::Lapsed,
-        }
-    }
 }
 
 /// Starts a guard. Add the program and its arguments, and the socket as input.
@@ -135,62 +72,105 @@ pub(super) fn take_over() {
 
 fn guard(program: ArgsOs) -> io::Result<()> {
     let mut socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let report = run(&mut socket, program);
+    match report.as_ref().map_err(io::Error::kind) {
+        Ok(report) => report.send(&mut socket),
+        // A sandbox forbids a system call that the guard needs, or the kernel lacks it.
+        Err(ErrorKind::PermissionDenied | ErrorKind::Unsupported | ErrorKind::InvalidInput) => {
+            Report::Unsupported.send(&mut socket);
+        }
+        Err(_) => {}
+    }
+    report.map(drop)
+}
+
+fn run(socket: &mut UnixStream, program: ArgsOs) -> io::Result<Report> {
     // `killall -9` with the name of the replica must not hit the guard, too.
     rustix::thread::set_name(c"program-guard")?;
-    // systemd sends SIGTERM to all processes of a service.
+    // By default, systemd sends SIGTERM to all processes of a service.
     let has_signal = Arc::new(AtomicBool::new(false));
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::clone(&has_signal))?;
     }
-    let mut order = Order::read(&mut socket)?;
-    if catch_up(&mut socket, &mut order, Duration::ZERO).is_err() || order.until <= now() {
-        Report::Lapsed.send(&mut socket);
-        return Ok(());
+    let mut order = Order::read(socket)?;
+    reset_signals(order.signal)?;
+    if catch_up(socket, &mut order, Duration::ZERO).is_err() || order.until <= now() {
+        return Ok(Report::Lapsed);
     }
     let mut launcher = Command::new(EXECUTABLE);
     launcher.arg0(LAUNCHER).arg(process::id().to_string());
     let mut family = Family::start(launcher.args(program).stdin(Stdio::null()))?;
-    Report::Started(family.id()).send(&mut socket);
-    let mut report = watch(&mut socket, order, &mut family, &has_signal);
-    drop(family);
-    if matches!(report, Report::Ended(_)) {
+    Report::Started(family.id()).send(socket);
+    let report = watch(socket, order, &mut family, &has_signal);
+    family.kill(|survivor| Report::Unkillable(survivor).send(socket));
+    if matches!(report, Report::Exited(_)) {
         // A machine that shuts down may have sent its signal to the program first. That program is not complete.
         pause(STEP * 5);
         if has_signal.load(Ordering::Relaxed) {
-            report = Report::Stopped;
+            return Ok(Report::Stopped);
         }
     }
-    report.send(&mut socket);
+    Ok(report)
+}
+
+/// Ignored and blocked signals are inherited from whoever started the replica. With SIGCHLD ignored, the kernel would discard the
+/// program's status. With the stop signal ignored or blocked, the program would get only SIGKILL.
+fn reset_signals(stop_signal: i32) -> io::Result<()> {
+    // A signal with a handler has its default action again after `exec`.
+    for signal in [SIGCHLD, stop_signal] {
+        if !FORBIDDEN.contains(&signal) {
+            signal_hook::flag::register(signal, Arc::default())?;
+        }
+    }
+    for signal in get_blocked_signals().unwrap_or_default() {
+        // This fails only for the signals that libc reserves.
+        let _ = unblock_signal(signal);
+    }
     Ok(())
 }
 
-/// Returns when the program's processes have ended, or must be killed.
+/// Returns when the program's processes have exited, or must be killed.
 fn watch(
     socket: &mut UnixStream,
     mut order: Order,
     family: &mut Family,
     has_signal: &AtomicBool,
 ) -> Report {
-    // Why the processes have got SIGTERM, and when.
-    let mut stopping: Option<(Report, Duration)> = None;
+    let signal = Signal::from_named_raw(order.signal).unwrap_or(Signal::TERM);
+    let mut stopping = Stopping::default();
     loop {
         let wait = order.until.saturating_sub(now()).min(STEP);
-        let has_lease = catch_up(socket, &mut order, wait).is_ok() && now() < order.until;
-        let is_alive = family.reap();
-        let reason = match family.status() {
-            _ if has_signal.load(Ordering::Relaxed) => Some(Report::Stopped),
-            Some(status) => Some(Report::Ended(status)),
-            None => order.is_ending.then_some(Report::Stopped),
+        let is_connected = catch_up(socket, &mut order, wait).is_ok();
+        let (is_alive, now) = (family.reap(), now());
+        let moment = Moment {
+            now,
+            has_lease: is_connected && now < order.until,
+            is_ending: order.is_ending,
+            has_signal: has_signal.load(Ordering::Relaxed),
+            status: family.status(),
+            is_alive,
         };
-        let is_over = stopping.is_some_and(|(_, since)| now() - since >= order.grace);
-        if !has_lease || !is_alive || is_over {
-            let first = stopping.map(|(reason, _)| reason);
-            return first.or(reason).unwrap_or(Report::Lapsed);
-        }
-        if let (None, Some(reason)) = (stopping, reason) {
-            // A program that has ended may have left a `tee`, or a daemon.
-            family.signal(Signal::TERM);
-            stopping = Some((reason, now()));
+        match stopping.step(moment, order.timing) {
+            Step::Wait => {}
+            Step::SignalProgram => family.signal_program(signal),
+            Step::SignalAll => family.signal_all(signal),
+            Step::TerminateRest => family.terminate_rest(),
+            Step::TerminateLeftovers => {
+                if let Some(leftover) = Family::first_survivor() {
+                    Report::Leftover(leftover).send(socket);
+                }
+                family.terminate_rest();
+            }
+            Step::Finish(report) => {
+                // Without a lease, nothing may delay the kill, and the replica logs that loss itself.
+                if moment.has_lease
+                    && is_alive
+                    && let Some(survivor) = Family::first_survivor()
+                {
+                    Report::Killed(survivor).send(socket);
+                }
+                return report;
+            }
         }
     }
 }
@@ -219,11 +199,11 @@ fn launch(mut args: ArgsOs) -> io::Result<Infallible> {
     let program = args.next().unwrap_or_default();
     let error = Command::new(&program).args(args).exec();
     let is_here = error.kind() == ErrorKind::NotFound && Path::new(&program).is_file();
-    let cure = match program.as_encoded_bytes().contains(&b'/') {
+    let remedy = match program.as_encoded_bytes().contains(&b'/') {
         _ if !is_here => "",
         true => ": check the interpreter in its first line, which must not end with CRLF",
-        false => ": write ./ before the name of a file in this folder",
+        false => ": write ./ before the name of a file in this directory",
     };
-    let text = format!("cannot start {program:?}: {error}{cure}");
+    let text = format!("cannot start {program:?}: {error}{remedy}");
     Err(io::Error::new(error.kind(), text))
 }

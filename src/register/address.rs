@@ -1,5 +1,8 @@
 //! [`open`]: a register from one line of text.
 
+#[cfg(feature = "cli")]
+mod dry_run;
+
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;

@@ -44,6 +44,8 @@ pub(super) struct Kubernetes {
     pause: ArcSwapOption<(Instant, String)>,
     /// A bit for each verb that the API server has allowed.
     allowed: AtomicU8,
+    /// The API server checks each write, but does not store it.
+    pub(super) is_dry_run: bool,
 }
 
 impl Kubernetes {
@@ -117,12 +119,26 @@ impl Kubernetes {
             account: account.map(Path::to_owned),
             pause: ArcSwapOption::empty(),
             allowed: AtomicU8::new(0),
+            is_dry_run: false,
         })
     }
 
     /// `HOST:PORT` of the API server.
     pub(super) fn server(&self) -> &str {
         &self.server
+    }
+
+    /// A version that the Lease does not have, in a form that reaches the API server.
+    #[cfg(feature = "cli")]
+    pub(super) fn outdated_version(&self) -> String {
+        let metadata = json!({
+            "name": self.name,
+            "namespace": self.namespace,
+            "resourceVersion": "1",
+            "uid": "00000000-0000-0000-0000-000000000000",
+        });
+        json!({ "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata })
+            .to_string()
     }
 
     /// The client for the CAs that the account has now. Kubernetes adds a new CA to the file before the API server uses it.
@@ -325,6 +341,7 @@ impl Register for Kubernetes {
             // With `uid` and `resourceVersion`, this neither replaces a newer Lease nor creates one.
             false => (Method::PUT, format!("{}/{}", self.leases, self.name)),
         };
+        let url = url + if self.is_dry_run { "?dryRun=All" } else { "" };
         match self.send(method, &url, Some(&lease)).await? {
             (StatusCode::OK | StatusCode::CREATED, lease) => {
                 Ok(Some(self.decode(lease)?.0.version))

@@ -3,6 +3,8 @@
 mod client;
 mod clouds;
 mod errors;
+#[cfg(feature = "cli")]
+mod scratch;
 mod settings;
 mod store;
 mod trust;

@@ -44,6 +44,8 @@ pub(super) struct Postgres {
     writer: String,
     /// Supplies the password for each new connection, in place of the one in the address.
     pub(super) password: Option<Arc<dyn Fn() -> Password + Send + Sync>>,
+    /// Reads create no table and take no lock, and writes are rolled back.
+    pub(super) is_dry_run: bool,
     state: Mutex<State>,
 }
 
@@ -92,6 +94,7 @@ impl Postgres {
             name: name.to_owned(),
             writer: format!("{:016x}", seed()),
             password: None,
+            is_dry_run: false,
             state: Mutex::new(State {
                 settings: Arc::new(settings),
                 idle: None,
@@ -255,6 +258,7 @@ impl Postgres {
             format!("{}{:016x}", self.writer, seed()),
             hex::encode(value),
         );
+        let is_dry_run = self.is_dry_run;
         let mut arguments = vec![
             ("streamraft.name", &*self.name),
             ("streamraft.operation", verb),
@@ -262,6 +266,10 @@ impl Postgres {
             ("streamraft.version", &version),
             ("streamraft.value", &value),
             ("streamraft.is_new", if is_new { "true" } else { "false" }),
+            (
+                "streamraft.is_dry_run",
+                if is_dry_run { "on" } else { "off" },
+            ),
             ("streamraft.writer", &self.writer),
             ("streamraft.confirmed", &confirmed),
             ("streamraft.home", &home),
@@ -273,7 +281,9 @@ impl Postgres {
                 .as_deref()
                 .map(|it| ("search_path", it)),
         );
-        let done = session.connection.transact(&arguments, &OPERATION).await;
+        let end = if is_dry_run { "rollback" } else { "commit" };
+        let sql = format!("{}; {end}", *OPERATION);
+        let done = session.connection.transact(&arguments, &sql).await;
         if done.as_ref().err().is_none_or(Failure::shows_table) {
             self.state().has_seen_table = true;
         }

@@ -1,9 +1,9 @@
 //! The settings of a [`Replica`](super::Replica).
 
 mod lifetime;
-mod misspelled;
+pub(super) mod misspelled;
 mod open;
-mod parse;
+pub(super) mod parse;
 mod promise;
 mod register;
 mod secret;

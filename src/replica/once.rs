@@ -12,7 +12,7 @@ use crate::leadership::Term;
 use crate::state::TOKENS_PER_SECOND;
 
 /// The watermark of the last completed job: the time of completion as a token, with the status in the lowest byte.
-const COMPLETED: &str = "(completed)";
+pub(super) const COMPLETED: &str = "(completed)";
 
 /// How far the clocks of two hosts may differ.
 const MAX_CLOCK_SKEW: u64 = 60 * TOKENS_PER_SECOND;

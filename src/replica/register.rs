@@ -32,6 +32,8 @@ use startup::Startup;
 
 pub use message::RegisterMessage;
 pub use node::RegisterNode;
+#[cfg(feature = "cli")]
+pub(super) use node::TRIAL_LIFETIME;
 
 pub(super) struct RegisterBackend {
     pub(super) node: Over<RegisterNode, Mesh<ReplicaId, RegisterMessage>>,

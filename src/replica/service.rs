@@ -84,6 +84,7 @@ impl<B: Backend> Service<B> {
         let jobs = leadership.jobs();
         jobs.is_unstarted.store(true, Ordering::Relaxed);
         tracing::info!("this replica is set up, and starts when `run` is called");
+        jobs.drain_timeout.get_or_init(|| drain_timeout);
         Box::new(Self {
             #[cfg(feature = "metrics")]
             reporter: Reporter::new(jobs),

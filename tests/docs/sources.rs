@@ -158,6 +158,8 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     sources.retain(|source| !source.ends_with("src/store/memory.rs"));
     // Disks, host name lookups and a leader's work can block. Only this file gives them threads.
     sources.retain(|source| !source.ends_with("src/blocking.rs"));
+    // The command is no part of the library.
+    sources.retain(|source| !source.starts_with(root().join("src/bin")));
     // These start processes, not tasks.
     sources.retain(|source| !module("src/program").contains(source));
     // A peer and its current dial share the addresses of that peer.
@@ -207,7 +209,7 @@ fn each_module_imports_only_those_before_it_in_the_architecture_chapter() {
         .collect();
     let entrances = ["lib", "guide", "build"].map(|name| root().join(format!("src/{name}.rs")));
     for source in files("src", ".rs") {
-        if entrances.contains(&source) {
+        if entrances.contains(&source) || source.starts_with(root().join("src/bin")) {
             continue;
         }
         let path = source

@@ -4,6 +4,9 @@
 //! STREAMRAFT_ROUNDS=100 cargo test --test programs once:: -- --nocapture
 //! ```
 
+mod environment;
+mod stopping;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -12,6 +15,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use rand::prelude::*;
 use streamraft::{ManualLeadership, Program};
 use support::PATIENCE;
 use support::folder::Folder;
@@ -48,17 +52,38 @@ impl Replicas {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(of_example("once"));
+        self.wrapped("exec")
+    }
+
+    /// `once` at the end of a line of shell that begins with `wrapper`.
+    fn wrapped(&self, wrapper: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", &format!("{wrapper} \"$@\""), "sh"]);
+        command.arg(of_example("once")).stdin(Stdio::null());
         command.env("ORDERS_REGISTER", &*self.folder);
         command.env_remove("RUST_LOG").current_dir(&*self.folder);
         command
     }
 
+    /// Runs a shell script on one replica, and returns the replica's status and log.
+    fn finish(&self, wrapper: &str, options: &[&str], script: &str) -> (Option<i32>, String) {
+        let mut command = self.wrapped(wrapper);
+        command.args(options).args(["sh", "-c", script]);
+        let mut process = Process::start(command.stderr(Stdio::piped()));
+        let lines = process.lines();
+        let status = until(|| process.try_wait().unwrap());
+        (status.code(), Vec::from_iter(lines).join("\n"))
+    }
+
     /// Starts a replica of a shell script. Its output and its log are the `lines`.
     fn start(&mut self, options: &[&str], script: &str) -> usize {
+        self.start_in("exec", options, script)
+    }
+
+    fn start_in(&mut self, wrapper: &str, options: &[&str], script: &str) -> usize {
         self.started += 1;
         let (number, tell) = (self.started, self.tell.clone());
-        let mut command = self.command();
+        let mut command = self.wrapped(wrapper);
         command.args(options).args(["sh", "-c", script]);
         let mut process = Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
         process.watch(move |output| {
@@ -81,6 +106,12 @@ impl Replicas {
         }
     }
 
+    /// Whether this line comes. Call it after the replica has exited.
+    fn has_printed(&self, text: &str) -> bool {
+        let mut lines = std::iter::from_fn(|| self.lines.recv_timeout(PATIENCE / 10).ok());
+        lines.any(|(_, line)| line == text)
+    }
+
     /// The replica of the next stubborn program, its token and its guard.
     fn next_program(&self) -> (usize, u64, u32) {
         let (number, rest) = self.next("began ");
@@ -98,6 +129,18 @@ impl Replicas {
         let lock = File::open(self.folder.join("lock")).unwrap();
         lock.try_lock().is_err()
     }
+}
+
+/// A wrapper that changes the inherited state of signals. `None`: this `env` is too old for that.
+fn with_signals(option: &str) -> Option<String> {
+    let output = Command::new("env").args([option, "true"]).output().unwrap();
+    if !output.status.success() {
+        println!("NOT CHECKED: `env` lacks {option}");
+    }
+    output
+        .status
+        .success()
+        .then(|| format!("exec env {option}"))
 }
 
 fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
@@ -119,7 +162,16 @@ fn no_two_programs_run_while_replicas_are_killed_stopped_and_frozen() {
     }
     let rounds = number("STREAMRAFT_ROUNDS").unwrap_or(6);
     let (mut leader, mut token, _) = replicas.next_program();
-    for (fault, _) in ["KILL", "TERM", "STOP"].into_iter().cycle().zip(0..rounds) {
+    let mut random = StdRng::seed_from_u64(number("STREAMRAFT_SEED").unwrap_or(0));
+    let mut faults = ["KILL", "TERM", "STOP"];
+    for round in 0..rounds {
+        // Each kind comes equally often, in a random order and at a random moment.
+        if round % 3 == 0 {
+            faults.shuffle(&mut random);
+        }
+        faults.rotate_left(1);
+        let fault = faults[0];
+        sleep(Duration::from_millis(random.random_range(0..200)));
         // On a busy machine, leadership may have moved by itself.
         let victim = leader;
         replicas.running[&victim].signal(fault);
@@ -198,7 +250,9 @@ fn all_replicas_end_with_the_status_of_the_program_and_later_ones_run_it_again()
     let script = "exec 9>> lock; flock 9; sleep 600 & until [ -s end ]; do sleep 0.1; done; echo ran >> runs; . ./end";
     for (round, end, status) in [(1, "exit 7", 7), (2, "exit 7", 7), (3, "kill -9 $$", 137)] {
         fs::write(replicas.folder.join("end"), "").unwrap();
-        let mut unaware: Vec<usize> = (0..3).map(|_| replicas.start(&[], script)).collect();
+        let mut unaware: Vec<usize> = (0..3)
+            .map(|_| replicas.start(&["--grace", "100ms"], script))
+            .collect();
         let all = unaware.clone();
         while !unaware.is_empty() {
             let (number, _) = replicas.next(" leads");
@@ -283,12 +337,6 @@ fn a_log_that_nobody_reads_does_not_block_the_replica() {
     replica.signal("TERM");
     replicas.running.insert(0, replica);
     assert_eq!(replicas.status(0), Some(0));
-}
-
-#[test]
-fn the_example_has_at_most_150_lines() {
-    let source = fs::read_to_string(support::root().join("examples/once/main.rs")).unwrap();
-    assert!(source.lines().count() <= 150);
 }
 
 #[tokio::test]

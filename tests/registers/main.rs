@@ -4,6 +4,8 @@
 #![cfg(unix)]
 
 mod client_go;
+#[cfg(target_os = "linux")]
+mod command;
 mod deployment;
 mod kubectl;
 mod kubernetes;

@@ -81,7 +81,7 @@ impl Connection {
         matches!(answer, Ok(Ok(())))
     }
 
-    /// Runs `sql` in one transaction and one round trip, and returns the last row.
+    /// Begins a transaction and runs `sql`, which must end it, in one round trip. Returns the last row.
     ///
     /// `sql` reads its `arguments` with `current_setting`. They are bound as parameters, because the server logs the text of a
     /// statement that fails.
@@ -97,7 +97,7 @@ impl Connection {
         let values = arguments.iter();
         let values = Vec::from_iter(values.map(|(_, it)| (it as &(dyn ToSql + Sync), Type::TEXT)));
         // All locks are taken and released within this one message, so a client that stalls cannot block the other replicas.
-        let work = format!("{REQUIRE_PRIMARY}; {sql}; commit");
+        let work = format!("{REQUIRE_PRIMARY}; {sql}");
         self.used_at = Instant::now();
         let pipeline = try_join3(
             self.client.batch_execute(BEGIN),

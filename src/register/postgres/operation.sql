@@ -6,6 +6,8 @@ declare
   operation text := current_setting('streamraft.operation');
   new_version text := current_setting('streamraft.version');
   new_value bytea := decode(current_setting('streamraft.value'), 'hex');
+  -- For `streamraft status` and `check`. The caller rolls back, but locks of the session would outlast that, and mislead replicas.
+  is_dry_run bool := current_setting('streamraft.is_dry_run');
   -- If the user has changed since the row was found: the schema in which the first user found it.
   required_home text := nullif(current_setting('streamraft.home'), '');
   -- Each connection holds a shared advisory lock on this key and the service's name.
@@ -86,7 +88,7 @@ begin
     end loop;
 
     -- Two replicas may both have found no row. Each looks again under a lock before it creates anything.
-    exit when is_locked or (holders is not null and unknown is null and not must_list and operation <> 'insert');
+    exit when is_locked or is_dry_run or (holders is not null and unknown is null and not must_list and operation <> 'insert');
     perform pg_advisory_xact_lock(8319400208625857121);
     is_locked := true;
   end loop;
@@ -121,12 +123,12 @@ begin
       raise 'replicas of the service % use %.streamraft_registers, and this one would use %.streamraft_registers', to_json(service), content, home
         using errcode = 'SR001', hint = 'give all replicas the same user and search_path, and give different services different names';
     end if;
-    perform pg_advisory_lock_shared(hashtext(heading || service), home::regnamespace::oid::int);
+    perform pg_advisory_lock_shared(hashtext(heading || service), home::regnamespace::oid::int) where not is_dry_run;
   end if;
 
   target := coalesce(home, quote_ident(path[1])) || '.streamraft_registers';
   begin
-    if home is null then
+    if home is null and not (is_dry_run and operation = 'read') then
       home := quote_ident(path[1]); must_list := true;
       execute format('create table %s %s', target, definition);
       -- The creator of the database's first table knows that nobody leads yet, and says so with an empty value.
@@ -153,7 +155,7 @@ begin
       -- One statement finds the version and replaces it, so no other write can come between.
       execute format('update %s set version = $2, value = $3 where name = $1 and version = $4', target)
         using service, new_version, new_value, current_setting('streamraft.before');
-    elsif answer is null then
+    elsif answer is null and home is not null then
       -- "No value" needs the right to read the table.
       execute format('select name from %s limit 0', target);
     elsif holders is not null and current_setting('synchronous_standby_names') <> ''
@@ -173,7 +175,7 @@ begin
     answer := case when written > 0 then new_version end;
   end if;
 
-  if must_list and (answer is not null or is_first) then
+  if must_list and not is_dry_run and (answer is not null or is_first) then
     begin
       execute format('select json_agg(name order by name) from %s', target) into content;
       execute format('comment on column %s.name is %L', target, concat(heading, content));
@@ -182,8 +184,8 @@ begin
       null;
     end;
   end if;
-  perform pg_try_advisory_lock_shared(presence, hashtext(service));
-  perform set_config('streamraft.answer', coalesce(answer, ''), true), set_config('streamraft.home', home, true),
+  perform pg_try_advisory_lock_shared(presence, hashtext(service)) where not is_dry_run;
+  perform set_config('streamraft.answer', coalesce(answer, ''), true), set_config('streamraft.home', coalesce(home, ''), true),
     set_config('streamraft.unknown', coalesce(array_to_string(unknown, ', '), ''), true);
 end $$;
 select current_setting('streamraft.answer'), current_setting('streamraft.unknown'), current_setting('streamraft.home')

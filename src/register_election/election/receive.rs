@@ -95,6 +95,10 @@ impl<I: Id> Election<I> {
                 self.leader.request_write();
             }
             Message::CheckRegister if self.is_named(&from) => self.on_check_register(now, from),
+            // `streamraft status` asks the leader, because neither its heartbeats nor its record show that its writes fail.
+            Message::CheckRegister if self.leads() && self.register.is_failing() => {
+                self.send(from, Message::RegisterChecked(None));
+            }
             Message::RegisterChecked(round) => {
                 if let Some(since) = self.register.failing_since() {
                     self.peers.on_register_checked(&from, round, since);

@@ -25,7 +25,7 @@ const FIELDS: [&str; 17] = [
 ];
 
 /// Logs a warning for each misspelled variable of this process.
-pub(super) fn warn(prefix: &str) {
+pub(crate) fn warn(prefix: &str) {
     let is_set = |name: &str| std::env::var_os(name).is_some();
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();

@@ -25,7 +25,7 @@ pub(super) fn entries(list: &str) -> Vec<String> {
     entries.map(str::to_owned).collect()
 }
 
-pub(super) fn flag(value: &str) -> Result<bool, String> {
+pub(crate) fn flag(value: &str) -> Result<bool, String> {
     match value.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" | "y" | "t" => Ok(true),
         "false" | "no" | "off" | "0" | "n" | "f" => Ok(false),
@@ -34,7 +34,7 @@ pub(super) fn flag(value: &str) -> Result<bool, String> {
 }
 
 /// `20s`, `20 S` or `PT20S`, but not `20`, which could be seconds or milliseconds.
-pub(super) fn duration(value: &str) -> Result<Duration, String> {
+pub(crate) fn duration(value: &str) -> Result<Duration, String> {
     let lower = value.to_ascii_lowercase();
     let iso = lower.strip_prefix('p').map(|rest| rest.replace('t', ""));
     let date = lower.strip_prefix('p').and_then(|it| it.split('t').next());

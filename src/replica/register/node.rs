@@ -35,7 +35,7 @@ use log::NodeLog;
 
 /// The lifetime of the record in a `file:` register. Nobody prepares such a register, so the first start waits for one lifetime, and
 /// frequent writes to it cost nothing.
-const TRIAL_LIFETIME: Duration = Duration::from_secs(2);
+pub(crate) const TRIAL_LIFETIME: Duration = Duration::from_secs(2);
 
 type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
 

@@ -1,0 +1,242 @@
+//! [`Calendar`]: the times of a cron line, in the forms that crontabs, Kubernetes and Quartz accept.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+use streamraft::__cli;
+
+const FORMS: &str = "write five fields in quotes (minute, hour, day, month, weekday) such as '30 2 * * *', six with seconds first, \
+    '@daily' or '@every 5m'";
+
+const MONTHS: &str =
+    "JANUARY FEBRUARY MARCH APRIL MAY JUNE JULY AUGUST SEPTEMBER OCTOBER NOVEMBER DECEMBER";
+const WEEKDAYS: &str = "SUNDAY MONDAY TUESDAY WEDNESDAY THURSDAY FRIDAY SATURDAY";
+
+/// The first and last value of each field from seconds to weekdays, and the names of its values.
+const FIELDS: [(usize, usize, &str); 6] = [
+    (0, 59, ""),
+    (0, 59, ""),
+    (0, 23, ""),
+    (1, 31, ""),
+    (1, 12, MONTHS),
+    (0, 6, WEEKDAYS),
+];
+
+#[derive(Clone, Debug)]
+pub(crate) struct Calendar {
+    rule: Rule,
+    /// `None`: UTC, because the machines may have different local zones.
+    pub(crate) zone: Option<TimeZone>,
+}
+
+#[derive(Clone, Debug)]
+enum Rule {
+    Pattern(Box<Cron>),
+    /// Multiples of this many seconds since 1970, so that all machines agree, whenever they started.
+    Every(u64),
+}
+
+impl Calendar {
+    /// Reads a line, which may begin with its own zone. The error names the form to use.
+    pub(crate) fn parse(line: &str, zone: Option<TimeZone>) -> Result<Self, String> {
+        Self::parse_words(&unquoted(line), zone).map_err(|problem| format!("{line:?}: {problem}"))
+    }
+
+    fn parse_words(line: &str, mut zone: Option<TimeZone>) -> Result<Self, String> {
+        let mut words: Vec<&str> = line.split_whitespace().collect();
+        if let Some((key, name)) = words.first().and_then(|it| it.split_once('='))
+            && matches!(&*key.to_ascii_uppercase(), "CRON_TZ" | "TZ")
+        {
+            let own = parse_zone(name)?;
+            if zone.is_some_and(|other| other.iana_name() != own.iana_name()) {
+                return Err("another time zone is set, too: remove one of the two".to_owned());
+            }
+            zone = Some(own);
+            words.remove(0);
+        }
+        let rule = match words.as_slice() {
+            [first, period @ ..] if first.eq_ignore_ascii_case("@every") => {
+                let period = __cli::duration(&period.join(" "))?;
+                if period.is_zero() || period.subsec_nanos() != 0 {
+                    return Err("the period must be whole seconds, as in '@every 5m'".to_owned());
+                }
+                Rule::Every(period.as_secs())
+            }
+            words => Rule::Pattern(Box::new(parse_pattern(words)?)),
+        };
+        Ok(Self { rule, zone })
+    }
+
+    /// The first time after this one.
+    pub(crate) fn next(&self, after: SystemTime) -> Option<SystemTime> {
+        match &self.rule {
+            Rule::Pattern(cron) => {
+                let next = cron.find_next_occurrence(&self.local(after)?, false).ok()?;
+                next.timestamp().try_into().ok()
+            }
+            Rule::Every(period) => {
+                let periods = after.duration_since(UNIX_EPOCH).ok()?.as_secs() / period;
+                let next = Duration::from_secs(period.checked_mul(periods + 1)?);
+                UNIX_EPOCH.checked_add(next)
+            }
+        }
+    }
+
+    /// A time on the clocks of the calendar's zone.
+    pub(crate) fn local(&self, time: SystemTime) -> Option<ZonedDateTime> {
+        let zone = self.zone.clone().unwrap_or(TimeZone::UTC);
+        Some(Timestamp::try_from(time).ok()?.to_zoned_datetime(zone))
+    }
+
+    /// The next three times with their weekdays, so that a misread pattern shows at once. `None`: there is no further time.
+    pub(crate) fn preview(&self, now: SystemTime) -> Option<String> {
+        let times = std::iter::successors(self.next(now), |time| self.next(*time));
+        let times = times.take(3).map_while(|time| self.local(time));
+        let times: Vec<_> = times
+            .map(|time| time.strftime("%a %Y-%m-%d %H:%M:%S %Z").to_string())
+            .collect();
+        (!times.is_empty()).then(|| format!("the next times are {}", times.join(", ")))
+    }
+}
+
+pub(crate) fn parse_zone(name: &str) -> Result<TimeZone, String> {
+    TimeZone::get(unquoted(name).trim()).map_err(|_| {
+        format!("{name:?} is not a known time zone: write a name such as Europe/Berlin or UTC")
+    })
+}
+
+/// No quote has a meaning in a cron line. They come from YAML, unit files and web pages.
+fn unquoted(text: &str) -> String {
+    text.replace(['"', '\'', '`', '“', '”', '‘', '’', '\u{feff}'], "")
+}
+
+fn parse_pattern(words: &[&str]) -> Result<Cron, String> {
+    let is_nickname = words.first().is_some_and(|it| it.starts_with('@'));
+    let fields = if is_nickname { 1 } else { 5 };
+    let is_path =
+        |word: &&str| word.contains('.') || word.starts_with(['/', '~']) && word.len() > 3;
+    let has_path = words.iter().skip(fields).any(is_path);
+    if has_path || words.len() > fields + 2 || is_nickname && words.len() > 1 {
+        return Err(format!("leave out the user and the command: {FORMS}"));
+    }
+    if words.len() < fields {
+        return Err(FORMS.to_owned());
+    }
+    let mut limits = FIELDS.iter().skip(usize::from(words.len() == 5));
+    let words = words.iter().map(|word| match limits.next() {
+        Some(limits) if !is_nickname => normalize(&word.to_ascii_uppercase(), *limits),
+        _ => (*word).to_owned(),
+    });
+    // As in Vixie cron, `30 2,14 * * *` runs once at each of its times, even on the days on which the clocks change.
+    let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard);
+    let pattern = Vec::from_iter(words).join(" ");
+    let parsed = parser.sloppy_ranges(true).build().parse(&pattern);
+    parsed.map_err(|error| format!("{}: {FORMS}", error.to_string().trim_end_matches('.')))
+}
+
+/// Shortens names such as `MONDAY`, and spells out ranges that wrap around, such as `22-2`.
+fn normalize(field: &str, (first, last, names): (usize, usize, &str)) -> String {
+    let shorten = |part: &str| {
+        let word = part.trim_end_matches(|c: char| !c.is_ascii_alphabetic());
+        let name = names
+            .split(' ')
+            .find(|name| word.len() > 3 && name.starts_with(word));
+        name.map_or(part.to_owned(), |name| part.replace(word, &name[..3]))
+    };
+    let field: String = field
+        .split_inclusive([',', '-', '/', '#'])
+        .map(shorten)
+        .collect();
+    let value = |text: &str| {
+        let named = names.split(' ').position(|it| it.get(..3) == Some(text));
+        let value = named.map(|index| first + index).or(text.parse().ok())?;
+        // Sunday is 0 or 7.
+        let is_valid = (first..=last).contains(&value) || names == WEEKDAYS && value == 7;
+        is_valid.then_some(value)
+    };
+    let unwrap = |item: &str| {
+        let (range, step) = item.split_once('/').unwrap_or((item, "1"));
+        let (from, to) = range.split_once('-')?;
+        let (from, to) = (value(from)?, value(to)?);
+        let step = step.parse().ok().filter(|step| *step > 0 && from > to)?;
+        let values = (from..=last).chain(first..=to).step_by(step);
+        Some(Vec::from_iter(values.map(|it| it.to_string())).join(","))
+    };
+    let items = field.split(',');
+    Vec::from_iter(items.map(|item| unwrap(item).unwrap_or(item.to_owned()))).join(",")
+}
+
+/// These run with the tests of the example `cron`.
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A Friday.
+    fn start() -> SystemTime {
+        let start: Timestamp = "2027-01-01T00:00:01Z".parse().unwrap();
+        start.try_into().unwrap()
+    }
+
+    fn times(line: &str) -> Vec<SystemTime> {
+        let calendar = Calendar::parse(line, None).unwrap();
+        let times = std::iter::successors(calendar.next(start()), |it| calendar.next(*it));
+        times.take(40).collect()
+    }
+
+    #[test]
+    fn a_line_is_read_as_people_have_it() {
+        for (typed, plain) in [
+            ("@every 5m", "*/5 * * * *"),
+            ("@EVERY 1h30m", "@every 90M"),
+            ("0/5 * * * *", "*/5 * * * *"),
+            ("0 22-2 * * *", "0 0,1,2,22,23 * * *"),
+            ("0 0 21-3/2,12 * * ?", "0 1,3,12,21,23 * * *"),
+            ("0 9 * * Monday-friday", "0 9 * * 1-5"),
+            ("0 9 * * tues,Thursday#2", "0 9 * * 2,4#2"),
+            ("0 9 * * FRI-MON", "0 9 * * 0,1,5,6"),
+            ("0 9 * * Saturday-Sunday", "0 9 * * 0,6"),
+            ("0 9 * * 7-2", "0 9 * * 0-2"),
+            ("0 0 30-2 November-feb *", "0 0 1,2,30,31 1,2,11,12 *"),
+            ("\u{feff}\"30  2\t* * *'\r\n", "30 2 * * *"),
+            ("“@daily”", "0 0 * * *"),
+            ("CRON_TZ=\"UTC\"\n30 2 * * *", "30 2 * * *"),
+        ] {
+            assert_eq!(times(typed), times(plain), "{typed}");
+        }
+    }
+
+    #[test]
+    fn a_line_that_cannot_be_read_is_refused_with_the_form_to_use() {
+        for (line, remedy) in [
+            ("", "five fields in quotes"),
+            ("30", "five fields in quotes"),
+            ("H 2 * * *", "five fields in quotes"),
+            ("0 25-2 * * *", "five fields in quotes"),
+            ("0 22-2/0 * * *", "five fields in quotes"),
+            ("0 9 * * Mondäy", "five fields in quotes"),
+            ("30 2 * * * /usr/bin/backup", "leave out the user"),
+            ("@daily root backup", "leave out the user"),
+            ("@every 5", "needs a unit"),
+            ("@every 0s", "whole seconds"),
+            ("@reboot", "not a time"),
+            ("CRON_TZ=Berlin 30 2 * * *", "Europe/Berlin"),
+        ] {
+            let error = Calendar::parse(line, None).unwrap_err();
+            assert!(error.contains(remedy), "{line}: {error}");
+        }
+        let other = TimeZone::posix("CET-1").ok();
+        let error = Calendar::parse("TZ=UTC @daily", other).unwrap_err();
+        assert!(error.contains("remove one of the two"), "{error}");
+    }
+
+    #[test]
+    fn the_preview_shows_three_times_with_their_weekdays() {
+        let preview = |line| Calendar::parse(line, None).unwrap().preview(start());
+        let expected = "the next times are Fri 2027-01-01 02:30:00 UTC, Mon 2027-01-04 02:30:00 UTC, Tue 2027-01-05 02:30:00 UTC";
+        assert_eq!(preview("30 2 * * 1-5").as_deref(), Some(expected));
+        assert_eq!(preview("0 0 0 1 1 * 2020"), None);
+    }
+}

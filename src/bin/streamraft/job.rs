@@ -1,0 +1,258 @@
+//! [`Job`]: a program that runs on the leader, either to completion or forever.
+
+use std::error::Error;
+use std::ffi::{OsStr, OsString};
+use std::io::{self, ErrorKind, IsTerminal};
+use std::os::unix::process::{ExitStatusExt, parent_id};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rustix::process::Signal;
+use streamraft::{__cli, Program, Replica, ReplicaConfig, ReplicaError, Term};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use vmm_sys_util::signal::unblock_signal;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// The exit code after a stop signal that came before the program had completed.
+const INTERRUPTED: u8 = 143;
+
+/// Programs whose name says nothing about the job, because their arguments choose it.
+const LAUNCHERS: &str = "ash bash bun bundle busybox chronic chrt csh curl dash deno docker dotnet env fish flock ionice java ksh \
+    kubectl lua make mysql nice node nodejs nohup npm npx perl php podman poetry psql pwsh pypy python rake rsync rscript ruby runuser \
+    setpriv setsid sh ssh stdbuf su sudo taskset tcsh time timeout uv wget xargs yarn zsh";
+
+const UNREAD_INPUT: &str = "the program will never see this data, because it may run on another machine, or run again: pass the data \
+    in a file, put the whole pipeline into `sh -c`, or add `< /dev/null`";
+
+/// Call this first in `main`, before any thread starts.
+pub(crate) fn init() {
+    Program::init();
+    // A blocked signal is inherited. A replica that missed SIGTERM would get SIGKILL, and could not hand over.
+    for signal in [Signal::TERM, Signal::INT, Signal::HUP] {
+        let _ = unblock_signal(signal.as_raw());
+    }
+}
+
+pub(crate) struct Job {
+    command: Vec<OsString>,
+    grace: Duration,
+    signal: i32,
+    /// Unread input is an error, and not only a warning.
+    refuses_input: bool,
+    has_warned_of_input: AtomicBool,
+    /// A fault that no retry can fix. It stops the replica.
+    fault: watch::Sender<Option<Failure>>,
+}
+
+impl Job {
+    /// Fails if this process cannot guard a program.
+    pub(crate) fn new(
+        command: Vec<OsString>,
+        grace: Duration,
+        signal: i32,
+        refuses_input: bool,
+    ) -> Result<Self, Failure> {
+        Program::check()?;
+        let job = Self {
+            command,
+            grace,
+            signal,
+            refuses_input,
+            has_warned_of_input: AtomicBool::new(false),
+            fault: watch::Sender::new(None),
+        };
+        job.check_input()?;
+        Ok(job)
+    }
+
+    pub(crate) fn replica(&self, config: ReplicaConfig) -> Result<Replica, ReplicaError> {
+        let (grace, drain_timeout) = (self.grace, __cli::drain_timeout(&config));
+        if grace > drain_timeout {
+            tracing::warn!(
+                "the grace period is {grace:?}, but a handover kills the program after the drain timeout of {drain_timeout:?}"
+            );
+        }
+        Replica::new(config)
+    }
+
+    /// Runs the program until it has completed on any replica, and returns its exit code.
+    pub(crate) async fn complete(
+        &self,
+        replica: Replica,
+        adjust: impl Fn(Program) -> Program,
+    ) -> Result<u8, Failure> {
+        if is_started_by_cron() {
+            tracing::warn!(
+                "cron has started this command, but a machine that starts it after the job has completed runs the job again: \
+                 replace the crontab entries with one `streamraft run --cron PATTERN` service on each machine"
+            );
+        }
+        let work = async |mut term| self.run(&adjust, &mut term).await;
+        let code = replica.run_once(work, self.stop_request()).await?;
+        code.map_or_else(|| self.take_fault().map(|()| INTERRUPTED), Ok)
+    }
+
+    /// Restarts the program whenever it exits.
+    pub(crate) async fn keep(
+        &self,
+        replica: Replica,
+        adjust: impl Fn(Program) -> Program,
+    ) -> Result<u8, Failure> {
+        let job = replica.leadership().try_each(async |mut term| {
+            while term.tick(Duration::from_secs(1)).await {
+                if let Some(code @ 1..) = self.run(&adjust, &mut term).await? {
+                    return Err(format!("the program has ended with status {code}").into());
+                }
+            }
+            Ok(())
+        });
+        self.serve(replica, job).await
+    }
+
+    /// Runs a job that never completes, until the replica is told to stop.
+    pub(crate) async fn serve(&self, replica: Replica, job: impl Future) -> Result<u8, Failure> {
+        replica.run(job, self.stop_request()).await?;
+        self.take_fault().map(|()| 0)
+    }
+
+    /// Runs the program once, and returns its exit code as a shell shows it. `None`: it was stopped, or has not started.
+    pub(crate) async fn run(
+        &self,
+        adjust: impl FnOnce(Program) -> Program,
+        term: &mut Term,
+    ) -> Result<Option<u8>, Failure> {
+        let [program, arguments @ ..] = self.command.as_slice() else {
+            return Err("there is no program".into());
+        };
+        let program = Program::new(program).args(arguments).grace(self.grace);
+        let program = adjust(program.stop_signal(self.signal).signal_program_first());
+        let fault = match program.run(term).await {
+            Ok(status) => {
+                self.warn_of_input();
+                let code = status.and_then(|it| it.code().or(it.signal().map(|it| 128 + it)));
+                return Ok(code.map(u8::try_from).transpose()?);
+            }
+            Err(error) if error.kind() == ErrorKind::Unsupported => error,
+            Err(error) => return Err(error.into()),
+        };
+        self.fault.send_replace(Some(fault.into()));
+        term.ending().await;
+        Ok(None)
+    }
+
+    /// Resolves after SIGTERM, SIGINT or SIGHUP, or a permanent fault.
+    async fn stop_request(&self) {
+        let mut faults = self.fault.subscribe();
+        tokio::select! {
+            () = Replica::stop_signal() => {}
+            () = hangup() => tracing::info!("stopping after SIGHUP"),
+            () = self.watch_input() => {}
+            _ = faults.wait_for(Option::is_some) => {}
+        }
+    }
+
+    fn take_fault(&self) -> Result<(), Failure> {
+        self.fault.send_replace(None).map_or(Ok(()), Err)
+    }
+
+    /// The writer of a pipe may take a while. An open pipe alone is no mistake, because CI runners and `ssh` always provide one.
+    async fn watch_input(&self) {
+        let mut pause = Duration::from_millis(50);
+        loop {
+            tokio::time::sleep(pause).await;
+            pause = Duration::from_secs(1).min(pause * 2);
+            if let Err(error) = self.check_input() {
+                self.fault.send_replace(Some(error.into()));
+                return;
+            }
+        }
+    }
+
+    fn check_input(&self) -> Result<(), ReplicaError> {
+        if self.refuses_input && has_unread_input() {
+            return Err(ReplicaError::Setting {
+                name: "standard input".to_owned(),
+                problem: UNREAD_INPUT.to_owned(),
+            });
+        }
+        self.warn_of_input();
+        Ok(())
+    }
+
+    fn warn_of_input(&self) {
+        if has_unread_input() && !self.has_warned_of_input.swap(true, Ordering::Relaxed) {
+            tracing::warn!("standard input: {UNREAD_INPUT}");
+        }
+    }
+}
+
+/// Reads nothing, because the input may belong to a shell loop around this command.
+fn has_unread_input() -> bool {
+    let input = io::stdin();
+    !input.is_terminal() && rustix::io::ioctl_fionread(&input).is_ok_and(|bytes| bytes > 0)
+}
+
+/// Waits for SIGHUP, unless it is ignored, as under `nohup`.
+async fn hangup() {
+    let ignored = process_field("self", "SigIgn").and_then(|it| u64::from_str_radix(&it, 16).ok());
+    if ignored.is_none_or(|mask| mask & 1 == 0)
+        && let Ok(mut hangups) = signal(SignalKind::hangup())
+    {
+        hangups.recv().await;
+        return;
+    }
+    std::future::pending().await
+}
+
+fn is_started_by_cron() -> bool {
+    let parent = |id: &String| process_field(id, "PPid");
+    // cron starts a shell, which may start a wrapper script.
+    let ancestors = std::iter::successors(Some(parent_id().to_string()), parent).take(3);
+    let mut names = ancestors.filter_map(|id| process_field(&id, "Name"));
+    names.any(|name| ["cron", "crond", "supercronic"].contains(&&*name.to_lowercase()))
+}
+
+fn process_field(id: &str, name: &str) -> Option<String> {
+    let status = std::fs::read_to_string(format!("/proc/{id}/status")).ok()?;
+    let mut fields = status.lines().filter_map(|line| line.split_once(':'));
+    Some(fields.find(|it| it.0 == name)?.1.trim().to_owned())
+}
+
+/// The default name of a service: the program's file name.
+pub(crate) fn file_name(program: &OsStr) -> Option<String> {
+    let name = Path::new(program).file_name()?;
+    Some(name.to_string_lossy().into_owned())
+}
+
+/// Whether different jobs are likely to have this file name, such as `sh` or `python3.12`.
+pub(crate) fn is_launcher(name: &str) -> bool {
+    let name = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+    let mut launchers = LAUNCHERS.split_whitespace();
+    launchers.any(|it| it.eq_ignore_ascii_case(name))
+}
+
+/// `TERM`, `sigterm` or `15`.
+pub(crate) fn parse_signal(text: &str) -> Result<i32, String> {
+    let known = [
+        ("HUP", Signal::HUP),
+        ("INT", Signal::INT),
+        ("QUIT", Signal::QUIT),
+        ("ABRT", Signal::ABORT),
+        ("KILL", Signal::KILL),
+        ("USR1", Signal::USR1),
+        ("USR2", Signal::USR2),
+        ("ALRM", Signal::ALARM),
+        ("TERM", Signal::TERM),
+        ("WINCH", Signal::WINCH),
+        ("PWR", Signal::POWER),
+    ];
+    let typed = __cli::tidy(text).to_ascii_uppercase();
+    let typed = typed.trim_start_matches('-').trim_start_matches("SIG");
+    let mut signals = known.iter().map(|(name, signal)| (*name, signal.as_raw()));
+    let found = signals.find(|(name, number)| *name == typed || typed.parse() == Ok(*number));
+    let names = known.map(|it| it.0).join(", ");
+    Ok(found.ok_or(format!("{text:?}: choose one of {names}"))?.1)
+}

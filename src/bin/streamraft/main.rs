@@ -1,0 +1,68 @@
+//! The `streamraft` command: runs a program on one of many machines, and inspects the register that elects that machine.
+//!
+//! The examples `once` and `cron` include `calendar.rs`, `job.rs` and `log.rs` by path, so those files import no other module.
+
+mod calendar;
+mod check;
+#[cfg(target_os = "linux")]
+mod job;
+mod log;
+mod options;
+#[cfg(target_os = "linux")]
+mod run;
+mod settings;
+mod status;
+
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+use settings::Settings;
+use streamraft::ReplicaError;
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// The exit codes of the command itself.
+const WRONG_SETTING: u8 = 2;
+const FAILED: u8 = 125;
+
+#[tokio::main(flavor = "current_thread")]
+async fn execute(command: &str, settings: &Settings) -> Result<u8, Failure> {
+    settings::check_environment()?;
+    match command {
+        "status" => status::status(settings).await,
+        "check" => check::check(settings).await,
+        "init" => check::init(settings).await,
+        #[cfg(target_os = "linux")]
+        _ => run::run(settings).await,
+        #[cfg(not(target_os = "linux"))]
+        _ => Err("guarding a program needs Linux".into()),
+    }
+}
+
+/// Prints a line. Unlike `println!`, this does not panic if the reader has gone, as in `streamraft status | head -n 1`.
+fn print(line: impl std::fmt::Display) {
+    let _ = writeln!(io::stdout(), "{line}");
+}
+
+fn main() -> ExitCode {
+    #[cfg(target_os = "linux")]
+    job::init();
+    let Some((command, arguments)) = options::command().get_matches().remove_subcommand() else {
+        return ExitCode::from(WRONG_SETTING);
+    };
+    let settings = Settings::new(arguments);
+    let flush = log::init(if command == "run" { "info" } else { "warn" });
+    let result = execute(&command, &settings);
+    drop(flush);
+    ExitCode::from(result.unwrap_or_else(|error| {
+        let (code, text) = match error.downcast_ref() {
+            Some(ReplicaError::Setting { name, problem }) => {
+                let name = settings.as_typed(name);
+                (WRONG_SETTING, format!("{name}: {problem}"))
+            }
+            _ => (FAILED, error.to_string()),
+        };
+        let _ = writeln!(io::stderr(), "streamraft: {text}");
+        code
+    }))
+}

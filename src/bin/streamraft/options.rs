@@ -1,0 +1,220 @@
+//! The options of all commands, and their help. `settings` reads the values.
+
+use std::ffi::OsString;
+
+use clap::{Arg, ArgAction, Command, value_parser};
+use streamraft::__cli;
+
+/// The name of an option, the name of its value (empty for a switch), and its help.
+type Row = (&'static str, &'static str, &'static str);
+
+#[rustfmt::skip]
+const SERVICE: &[Row] = &[
+    ("name", "NAME", "The name of the service. Each job needs its own. For `run`, the default is the program's file name"),
+    ("register", "ADDRESS", "Where the machines elect their leader: postgres://user@host/db, s3://bucket, az://container, gs://bucket, kubernetes: or file:/directory"),
+    ("register-file", "FILE", "A file with that address, which keeps its password out of `ps`. The credentials in it may rotate"),
+    ("lifetime", "DURATION", "How long the leader's record counts without a renewal, 5s to 1h [default: 30s, or 2s with file:]"),
+    ("tls-dir", "DIRECTORY", "Certificates for the connections between replicas"),
+];
+
+#[rustfmt::skip]
+const PROGRAM: &[Row] = &[
+    ("keep", "", "Restart the program whenever it exits. After three quick failures, another machine takes over"),
+    ("signal", "SIGNAL", "The signal that asks the program to stop [default: TERM]"),
+    ("grace", "DURATION", "The time between that signal and SIGKILL, and the time that processes get to finish after the program has exited [default: 10s]"),
+    ("drain-timeout", "DURATION", "How long a handover waits for the program in all [default: 20s]"),
+    ("timeout", "DURATION", "Stop a run that takes longer, and count it as failed [default: no limit]"),
+    ("allow-leftovers", "", "Count a run as successful even if processes that it left behind had to be stopped"),
+];
+
+#[rustfmt::skip]
+const CALENDAR: &[Row] = &[
+    ("cron", "PATTERN", "Run the program at these times: '30 2 * * *', six fields with seconds first, '@daily', or '@every 5m', which counts from 1970"),
+    ("zone", "ZONE", "The time zone of the pattern, such as Europe/Berlin. CRON_TZ= in the pattern does the same [default: UTC]"),
+];
+
+#[rustfmt::skip]
+pub(crate) const RUNS: &[Row] = &[
+    ("max-attempts", "NUMBER", "Give up on a time after this many attempts [default: 3]"),
+    ("backoff", "DURATION", "The pause after the first failed attempt. It doubles with each further one [default: 10s]"),
+    ("max-backoff", "DURATION", "The longest pause between two attempts [default: 10m, or --backoff if that is longer]"),
+    ("move-after-failures", "NUMBER", "Let another machine take over after this many failed attempts in a row [default: never]"),
+    ("at-most-once", "", "Never start a time twice. A run that fails or is cut off is lost"),
+    ("skip-missed", "DURATION", "Skip a time whose run cannot start within this delay [default: run the latest missed time]"),
+];
+
+#[rustfmt::skip]
+const REPLICA: &[Row] = &[
+    ("id", "ID", "The name of this replica [default: the host name]"),
+    ("address", "HOST[:PORT]", "Where the other replicas reach this one [default: detected]"),
+    ("listen", "[HOST:]PORT", "Where this replica listens for the other replicas [default: a free port]"),
+    ("service", "URL", "Where clients reach this replica"),
+    ("promise", "DURATION", "How long standbys wait for a silent leader [default: 500ms]"),
+    ("can-lead", "BOOL", "Whether this replica may lead [default: true]"),
+    ("no-proxies", "", "No proxy or NAT stands between the replicas, so a closed connection proves that the leader has exited"),
+];
+
+#[rustfmt::skip]
+const PEERS: &[Row] = &[
+    ("peers", "LIST", "All replicas as HOST:PORT, separated by commas"),
+    ("data-dir", "DIRECTORY", "A directory that survives restarts"),
+    ("peers-secret", "SECRET", "A secret that all replicas share. As an option, it is visible in `ps`"),
+    ("peers-secret-file", "FILE", "A file with that secret"),
+];
+
+const JSON: &[Row] = &[("json", "", "Print one JSON object")];
+
+#[rustfmt::skip]
+const WAIT: &[Row] = &[
+    ("wait", "DURATION", "How long to wait for the register, and for the replicas [default: 8s and 2s]"),
+];
+
+/// The name of each option that an environment variable can set, too.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    let groups = [SERVICE, PROGRAM, CALENDAR, RUNS, REPLICA, PEERS, JSON, WAIT];
+    groups.into_iter().flatten().map(|row| row.0)
+}
+
+const VARIABLES: &str = "Each option is also an environment variable: --drain-timeout is STREAMRAFT_DRAIN_TIMEOUT. The option wins.";
+
+const OVERVIEW: &str = "\
+Examples:
+  export STREAMRAFT_REGISTER=postgres://jobs@db/jobs
+  streamraft check
+  streamraft run --keep -- ./consumer --all
+  streamraft run --name backup --cron '30 2 * * *' --zone Europe/Berlin -- ./backup.sh
+  streamraft status --name backup
+
+Exit codes:
+  0    success
+  2    a wrong option or setting
+  125  another failure of streamraft itself
+  `streamraft COMMAND --help` lists the others.
+
+RUST_LOG=warn makes the log on standard error quiet.";
+
+const RUN: &str = "\
+Examples (start the same command on every machine):
+  streamraft run -- ./migrate.sh              run to completion; all waiting replicas exit with its code
+  streamraft run --keep -- ./consumer --all   keep one instance running
+  streamraft run --name backup --cron '30 2 * * *' --zone Europe/Berlin -- sh -c 'dump > \"/backup/$STREAMRAFT_TIME\"'
+
+Do not put `streamraft run` into a crontab: a machine that starts it after the job has completed runs the job again. Use --cron.
+
+The program's standard input is empty. Its environment has:
+  STREAMRAFT_TOKEN  the fencing token: 20 digits, greater for each new leader
+  STREAMRAFT_TIME   with --cron, the scheduled time, such as 2027-01-31T02:30:00+01:00
+
+SIGTERM, SIGINT and SIGHUP stop the program and hand over. A second SIGTERM or SIGINT kills the program at once.
+
+Exit codes:
+  the program's code, or 128 plus the signal that killed it
+  0    with --keep or --cron: stopped by a signal
+  2    a wrong option or setting, or data on standard input
+  124  work was cut off: by --timeout, or because processes that the program left behind outlasted the grace period
+  125  another failure of streamraft itself
+  126  the program is not executable
+  127  the program was not found
+  143  stopped by a signal before the program had completed";
+
+const STATUS: &str = "\
+Examples:
+  streamraft status --name backup --register postgres://jobs@db/jobs
+  streamraft status --name backup --json | jq -r .leader.id
+
+It writes nothing, and prints no secret. Run it where the replicas' ports are reachable.
+
+States and exit codes:
+  0  leading              the leader answers
+  1  standby_silent       the leader answers, but a standby does not
+  1  leader_silent        the leader does not answer
+  1  leader_cannot_write  the leader answers, but its writes to the register fail
+  1  copied_register      the leader writes to another register, of which this one is a copy
+  1  foreign_holder       another program holds the Kubernetes Lease
+  1  free                 nobody leads, and any replica may lead at once
+  1  no_value             the service has never run, or its value was deleted
+  1  unknown_leader       the replicas are waiting for one lifetime
+  3  register_error       the register cannot be read
+  3  register_silent      the register has not answered in time
+  2  (no state)           a wrong option or setting";
+
+const CHECK: &str = "\
+Examples:
+  streamraft check --register postgres://jobs@db/jobs
+  streamraft check --name backup --register s3://jobs --cron '30 2 * * *'
+
+It is safe while the service runs, and never creates or changes the service's value. In Postgres, its writes are rolled back. In
+Kubernetes, they are dry runs. For a file or an object, it creates and deletes NAME.check-RANDOM beside the value.
+
+Exit codes:
+  0  all tests have passed
+  1  a test has failed
+  2  a wrong option or setting";
+
+const INIT: &str = "\
+Example:
+  streamraft init --name backup --register s3://jobs --no-replica-runs
+
+A replica that finds no value waits for one lifetime, because the value may have been deleted while a leader still runs. This command
+cannot tell the difference either. If a replica does run, two can lead at once. An existing value is never overwritten.
+
+Exit codes:
+  0  the value is now empty
+  1  the service already has a value, or the register has failed
+  2  a wrong option or setting, or no confirmation";
+
+fn arguments(heading: &'static str, rows: &'static [Row]) -> impl Iterator<Item = Arg> {
+    rows.iter().map(move |&(name, value, help)| {
+        let argument = Arg::new(name).long(name).help(help).help_heading(heading);
+        match (name, value) {
+            (_, "") => argument
+                .num_args(0..=1)
+                .require_equals(true)
+                .value_name("BOOL")
+                .default_missing_value("true"),
+            // The library's name for this setting.
+            ("name", _) => argument.value_name(value).alias("cluster"),
+            _ => argument.value_name(value),
+        }
+    })
+}
+
+pub(crate) fn command() -> Command {
+    let subcommand = |name, about: &'static str, details: &str| {
+        let command = Command::new(name).about(about);
+        command.after_help(format!("{VARIABLES}\n\n{details}"))
+    };
+    let program = Arg::new("program").value_name("PROGRAM").required(true);
+    let program = program.num_args(1..).trailing_var_arg(true);
+    let program = program.help("The program and its arguments");
+    let about =
+        "Run a program on exactly one of many machines: to completion, forever, or on a schedule";
+    let run = subcommand("run", about, RUN)
+        .arg(program.value_parser(value_parser!(OsString)))
+        .args(arguments("Program", PROGRAM))
+        .args(arguments("Schedule", CALENDAR))
+        .args(arguments("Schedule", RUNS))
+        .args(arguments("Replica", REPLICA))
+        .args(arguments("Static peer list (with --keep only)", PEERS));
+    let about = "Show the leader, its standbys and the schedules, or why nobody leads";
+    let status = subcommand("status", about, STATUS)
+        .args(arguments("Options", JSON))
+        .args(arguments("Options", WAIT));
+    let about = "Test the register's address, credentials and conditional writes";
+    let check = subcommand("check", about, CHECK).args(arguments("Schedule", CALENDAR));
+    let confirmation = Arg::new("no-replica-runs").long("no-replica-runs");
+    let confirmation = confirmation.help(
+        "Confirm that no replica of this service is running. This has no environment variable",
+    );
+    let about = "Create the empty value of a new service, so that its first start does not wait";
+    let init = subcommand("init", about, INIT).arg(confirmation.action(ArgAction::SetTrue));
+
+    let about = "Runs a program on exactly one of many machines, which elect a leader through Postgres, S3 or Kubernetes";
+    subcommand("streamraft", about, OVERVIEW)
+        .bin_name("streamraft")
+        .version(__cli::VERSION)
+        .args(arguments("Service", SERVICE).map(|it| it.global(true)))
+        .subcommands([run, status, check, init])
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+}

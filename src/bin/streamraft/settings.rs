@@ -1,0 +1,156 @@
+//! [`Settings`]: the value of each setting, from its option or else from its `STREAMRAFT_*` environment variable.
+
+use std::env;
+use std::time::SystemTime;
+
+use clap::ArgMatches;
+use streamraft::{__cli, ReplicaConfig, ReplicaError};
+
+use crate::calendar::{Calendar, parse_zone};
+use crate::options;
+
+const PREFIX: &str = "STREAMRAFT";
+
+/// The library's variable for `--name`.
+const CLUSTER: &str = "STREAMRAFT_CLUSTER";
+
+pub(crate) struct Settings {
+    pub(crate) arguments: ArgMatches,
+}
+
+impl Settings {
+    pub(crate) const fn new(arguments: ArgMatches) -> Self {
+        Self { arguments }
+    }
+
+    fn option(&self, name: &str) -> Option<String> {
+        self.arguments.try_get_one(name).ok().flatten().cloned()
+    }
+
+    fn raw(&self, name: &str) -> Option<String> {
+        self.option(name).or_else(|| read(&variable(name)))
+    }
+
+    /// The parsed value of a setting. An empty variable counts as unset.
+    pub(crate) fn get<T>(
+        &self,
+        name: &str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, ReplicaError> {
+        let value = self.raw(name).filter(|it| !__cli::tidy(it).is_empty());
+        let parsed = value.map(|value| parse(__cli::tidy(&value))).transpose();
+        parsed.map_err(|problem| invalid(name, problem))
+    }
+
+    pub(crate) fn is_on(&self, name: &str) -> Result<bool, ReplicaError> {
+        Ok(self.get(name, __cli::flag)?.unwrap_or(false))
+    }
+
+    /// The name of the service. An empty one usually comes from an unset shell variable, and would make unrelated jobs share a leader.
+    pub(crate) fn name(&self) -> Result<Option<String>, ReplicaError> {
+        let tidy = |name: String| __cli::tidy(&name).to_owned();
+        let cluster = read(CLUSTER).filter(|_| self.option("name").is_none());
+        match (self.raw("name").map(tidy), cluster.map(tidy)) {
+            (Some(name), Some(cluster)) if name != cluster => {
+                let problem = format!("{name:?} differs from {CLUSTER}={cluster:?}: remove one");
+                Err(invalid("name", problem))
+            }
+            (Some(name), _) if name.is_empty() => Err(invalid("name", "it is empty: name the job")),
+            (None, Some(name)) if name.is_empty() => {
+                Err(invalid("cluster", "it is empty: name the job"))
+            }
+            (name, cluster) => Ok(name.or(cluster)),
+        }
+    }
+
+    /// The settings of a replica of this service.
+    pub(crate) fn config(&self, service: &str) -> Result<ReplicaConfig, ReplicaError> {
+        let is_set = |name| {
+            self.raw(name)
+                .is_some_and(|it| !__cli::tidy(&it).is_empty())
+        };
+        if !["register", "register-file", "peers"]
+            .map(is_set)
+            .contains(&true)
+        {
+            let problem = "it is not set: give all machines the same address, such as postgres://user@host/database, \
+                s3://bucket or, to try it out, file:/tmp";
+            return Err(invalid("register", problem));
+        }
+        ReplicaConfig::from_variables(PREFIX, |variable| match option(variable) {
+            _ if variable == CLUSTER => Some(service.to_owned()),
+            Some(name) => self.raw(&name),
+            None => read(variable),
+        })
+    }
+
+    /// The calendar of `--cron` and `--zone`, and its next times.
+    pub(crate) fn calendar(&self) -> Result<Option<(Calendar, String)>, ReplicaError> {
+        // An empty pattern is an error, because the program would otherwise run at once.
+        let Some(line) = self.raw("cron") else {
+            return Ok(None);
+        };
+        let calendar = Calendar::parse(&line, self.get("zone", parse_zone)?);
+        let calendar = calendar.map_err(|problem| invalid("cron", problem))?;
+        let never = || invalid("cron", format!("{line:?}: no future date matches it"));
+        let preview = calendar.preview(SystemTime::now()).ok_or_else(never)?;
+        Ok(Some((calendar, preview)))
+    }
+
+    /// The name of a variable in an error, as the option if the user has typed that, and in both forms if neither is set.
+    pub(crate) fn as_typed(&self, variable: &str) -> String {
+        match option(variable) {
+            Some(name) if self.option(&name).is_some() => format!("--{name}"),
+            Some(name) if read(variable).is_none() => format!("--{name} or {variable}"),
+            _ => variable.to_owned(),
+        }
+    }
+}
+
+pub(crate) fn invalid(option: &str, problem: impl Into<String>) -> ReplicaError {
+    let (name, problem) = (variable(option), problem.into());
+    ReplicaError::Setting { name, problem }
+}
+
+fn variable(option: &str) -> String {
+    format!("{PREFIX}_{}", option.to_uppercase().replace('-', "_"))
+}
+
+fn option(variable: &str) -> Option<String> {
+    let field = variable.strip_prefix(PREFIX)?.strip_prefix('_')?;
+    Some(field.to_lowercase().replace('_', "-"))
+}
+
+fn read(variable: &str) -> Option<String> {
+    env::var_os(variable).map(|value| value.to_string_lossy().into_owned())
+}
+
+/// Refuses a variable that is almost a setting. With `STREAMRAFT_CORN`, for example, a nightly job would run at once.
+///
+/// Other unknown variables get only a warning, because Kubernetes sets some for a Service called `streamraft`.
+pub(crate) fn check_environment() -> Result<(), ReplicaError> {
+    let letters = |name: &str| name.to_uppercase().replace(['_', '-', ' '], "");
+    // A program that runs under this command has the last two, and may call it again.
+    let known = options::names().chain(["cluster", "token", "time"]);
+    let known: Vec<String> = known.map(variable).collect();
+    for (name, _) in env::vars_os() {
+        let name = name.to_string_lossy();
+        if known.iter().any(|it| *it == name) {
+            continue;
+        }
+        let is_meant = |right: &&String| {
+            let allowed = if right.len() < PREFIX.len() + 8 { 1 } else { 2 };
+            strsim::osa_distance(&letters(&name), &letters(right)) <= allowed
+        };
+        if let Some(right) = known.iter().find(is_meant) {
+            return Err(ReplicaError::Setting {
+                name: name.into_owned(),
+                problem: format!("there is no such setting: did you mean {right}?"),
+            });
+        }
+        if name.starts_with(PREFIX) {
+            tracing::warn!("the environment variable {name:?} is ignored: see `streamraft --help`");
+        }
+    }
+    Ok(())
+}

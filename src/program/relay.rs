@@ -1,0 +1,79 @@
+//! The replica's half of the conversation with a guard.
+
+use std::io::{ErrorKind, Read, Write};
+use std::mem;
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
+
+use super::guard;
+use super::protocol::{Order, Report};
+use super::stopping::Timing;
+use crate::id::Id;
+use crate::leadership::Term;
+
+#[derive(Default)]
+pub(super) struct Outcome {
+    /// The guard's last report that was not a warning.
+    pub(super) report: Option<Report>,
+    pub(super) has_cut_leftovers: bool,
+    pub(super) has_timed_out: bool,
+}
+
+/// Tells the guard of the lease until the guard has exited, and logs its warnings.
+pub(super) fn relay<I: Id>(
+    mut socket: UnixStream,
+    term: &Term<I>,
+    mut timing: Timing,
+    signal: i32,
+    timeout: Duration,
+) -> Outcome {
+    let (mut outcome, mut was_ending, began) = (Outcome::default(), false, guard::now());
+    loop {
+        // Read the clock first, so that a stall before the lease is read shortens that lease instead of extending it.
+        let now = guard::now();
+        if now - began >= timeout && !mem::replace(&mut outcome.has_timed_out, true) {
+            tracing::warn!("the program is stopped, because it has run for more than {timeout:?}");
+            timing.delay = Duration::ZERO;
+        }
+        // A guard that is gone shows in the read below.
+        let _ = match term.lease() {
+            None => socket.shutdown(Shutdown::Write),
+            Some(end) => {
+                let order = Order {
+                    until: now + end.saturating_duration_since(Instant::now()),
+                    is_ending: term.is_ending() || outcome.has_timed_out,
+                    timing,
+                    signal,
+                };
+                let delay = timing.delay;
+                if order.is_ending && !mem::replace(&mut was_ending, true) && !delay.is_zero() {
+                    tracing::info!("the program has {delay:?} to finish before it is stopped");
+                }
+                socket.write_all(&order.encode())
+            }
+        };
+        let mut report = [0; Report::LEN];
+        let read = socket.read_exact(&mut report);
+        match read.map(|()| Report::decode(report)) {
+            Ok(Report::Leftover(process)) => {
+                outcome.has_cut_leftovers = true;
+                tracing::warn!(
+                    "the program has exited, but its process {process} has not finished and is terminated, so its output may be \
+                     incomplete: wait for it in the program, or raise the grace period"
+                );
+            }
+            Ok(Report::Killed(process)) => tracing::warn!(
+                "the program's process {process} is killed, because it has not exited within the grace period of {:?}",
+                timing.grace
+            ),
+            Ok(Report::Unkillable(process)) => tracing::error!(
+                "the program's process {process} has survived SIGKILL, and may run beside the next leader's program: it belongs to \
+                 another user or hangs in the kernel, and this replica waits until it has exited"
+            ),
+            Ok(report) => outcome.report = Some(report),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(_) => return outcome,
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The internals that the `streamraft` command needs, because a binary sees only what its library exports.
+//!
+//! **This is not part of the public interface.** Any release may change or remove it.
+
+#[cfg(feature = "cli")]
+mod inspector;
+
+use std::time::Duration;
+
+use super::ReplicaConfig;
+use super::config::{misspelled, parse};
+
+#[cfg(feature = "cli")]
+pub use inspector::{Answers, Inspector, ScheduleState, Snapshot, Value};
+
+/// The version of this crate.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The value without spaces, quotes and a byte-order mark around it.
+#[must_use]
+pub fn tidy(value: &str) -> &str {
+    parse::tidy(value)
+}
+
+/// Reads a duration as all settings do.
+pub fn duration(value: &str) -> Result<Duration, String> {
+    parse::duration(tidy(value))
+}
+
+/// Reads a boolean as all settings do.
+pub fn flag(value: &str) -> Result<bool, String> {
+    parse::flag(tidy(value))
+}
+
+/// Logs a warning for each misspelled environment variable with this prefix.
+pub fn warn_of_misspelled(prefix: &str) {
+    misspelled::warn(prefix);
+}
+
+/// How long a planned handover waits for the job.
+#[must_use]
+pub const fn drain_timeout(config: &ReplicaConfig) -> Duration {
+    config.drain_timeout
+}

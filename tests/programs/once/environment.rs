@@ -1,0 +1,109 @@
+//! The state that `once` inherits from whoever starts it, and its settings.
+
+use std::fs;
+use std::process::Command;
+
+use support::postgres::is_root;
+use support::program::of_example;
+
+use super::{Replicas, with_signals};
+
+fn can_unshare(options: &str) -> bool {
+    let command = ["-c", &format!("unshare {options} true")];
+    let is_allowed = Command::new("sh").args(command).status().unwrap().success();
+    if !is_allowed {
+        println!("NOT CHECKED: `unshare {options}` fails here");
+    }
+    is_allowed
+}
+
+#[test]
+fn an_ignored_sigchld_neither_hides_the_status_nor_repeats_the_program() {
+    let Some(wrapper) = with_signals("--ignore-signal=CHLD") else {
+        return;
+    };
+    let (status, log) = Replicas::new().finish(&wrapper, &[], "exit 7");
+    assert_eq!(status, Some(7), "{log}");
+}
+
+#[test]
+fn a_blocked_sigterm_reaches_the_replica_and_its_program() {
+    let Some(wrapper) = with_signals("--block-signal=TERM,USR1") else {
+        return;
+    };
+    let mut replicas = Replicas::new();
+    // A shell may change the mask, so `grep` is the program.
+    let mut command = replicas.wrapped(&wrapper);
+    let output = command
+        .args(["grep", "SigBlk", "/proc/self/status"])
+        .output();
+    assert_eq!(output.unwrap().stdout, b"SigBlk:\t0000000000000000\n");
+
+    let replica = replicas.start_in(&wrapper, &[], "echo began; sleep 600");
+    replicas.next("began");
+    replicas.running[&replica].signal("TERM");
+    assert_eq!(replicas.status(replica), Some(143));
+}
+
+#[cfg(not(target_feature = "crt-static"))]
+#[test]
+fn a_start_through_the_loader_is_refused() {
+    let maps = fs::read_to_string("/proc/self/maps").unwrap();
+    let loader = maps.split_whitespace().find(|it| it.contains("/ld-"));
+    let wrapper = format!("exec {}", loader.unwrap());
+    let (status, log) = Replicas::new().finish(&wrapper, &[], "true");
+    assert!(status == Some(125) && log.contains("ld.so"), "{log}");
+}
+
+#[test]
+fn the_proc_of_an_outer_pid_namespace_is_refused() {
+    if can_unshare("-rpf") {
+        let (status, log) = Replicas::new().finish("exec unshare -rpf", &[], "true");
+        assert!(status == Some(125) && log.contains("--mount-proc"), "{log}");
+    }
+}
+
+#[test]
+fn a_descendant_that_hidepid_hides_is_stopped() {
+    if !is_root() || !can_unshare("-pf --mount-proc") {
+        return println!("NOT CHECKED: mounting /proc with hidepid needs root");
+    }
+    let mut replicas = Replicas::new();
+    // Another user may not be able to reach the build directory.
+    fs::copy(of_example("once"), replicas.folder.join("copy")).unwrap();
+    // A program that its user may not read cannot be traced, so `hidepid` hides it.
+    let setup = "chmod 777 . && install -m 711 /bin/sleep . && mount -t proc -o hidepid=2 proc /proc && shift \
+        && setpriv --reuid 65534 --regid 65534 --clear-groups ./copy \"$@\"";
+    let wrapper = format!("exec unshare -pfm --kill-child sh -c '{setup}' sh");
+    let script = "setsid ./sleep 600 & while [ -e /proc/$!/stat ]; do sleep 0.1; done; exit 3";
+    let replica = replicas.start_in(&wrapper, &["--grace", "100ms"], script);
+    assert_eq!(replicas.status(replica), Some(3));
+}
+
+#[test]
+fn doubtful_names_are_kept_with_a_warning() {
+    for (wrapper, file, warning) in [
+        ("ORDERS_CLUSTER= exec", "orders", "jobs named \"orders\""),
+        ("exec", "sh", "jobs named \"sh\""),
+        ("ORDERS_CLUSTR=a exec", "sh", "did you mean ORDERS_CLUSTER"),
+    ] {
+        let replicas = Replicas::new();
+        let (status, log) = replicas.finish(wrapper, &[], "true");
+        assert!(status == Some(0) && log.contains(warning), "{log}");
+        assert!(replicas.folder.join(file).is_file());
+    }
+}
+
+#[test]
+fn a_capital_m_means_minutes() {
+    let (_, log) = Replicas::new().finish("exec", &["--grace", "1M"], "true");
+    assert!(log.contains("the grace period is 60s"), "{log}");
+}
+
+#[test]
+fn a_start_from_a_crontab_gets_a_pointer_to_the_schedule() {
+    // A process can rename itself, and this shell stays the parent.
+    let wrapper = "printf cron > /proc/$$/comm; trap : EXIT;";
+    let (_, log) = Replicas::new().finish(wrapper, &[], "true");
+    assert!(log.contains("streamraft run --cron"), "{log}");
+}

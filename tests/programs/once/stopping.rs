@@ -1,0 +1,98 @@
+//! How a program and its descendants are stopped, and what happens to the processes that it leaves behind.
+
+use std::fs;
+
+use super::Replicas;
+
+/// A server whose worker needs a second for its task, and which waits for that worker after SIGTERM.
+const SERVER: &str = r#"trap : TERM; sh -c 'echo began; sleep 1 && echo finished' & wait; wait"#;
+
+#[test]
+fn processes_that_the_program_leaves_behind_may_finish() {
+    let replicas = Replicas::new();
+    let script = "(sleep 1; echo whole > output) &";
+    let (status, log) = replicas.finish("", &["--grace", "100s"], script);
+    assert_eq!(status, Some(0), "{log}");
+    let output = fs::read_to_string(replicas.folder.join("output"));
+    assert_eq!(output.unwrap(), "whole\n");
+}
+
+#[test]
+fn a_leftover_that_outlasts_the_grace_period_is_named_in_the_log() {
+    let script = "trap '' TERM; sleep 600 &";
+    let (status, log) = Replicas::new().finish("", &["--grace", "100ms"], script);
+    assert_eq!(status, Some(0));
+    for text in ["output may be incomplete", "is killed"] {
+        assert!(log.contains(text), "{log}");
+    }
+}
+
+#[test]
+fn input_that_the_program_never_sees_gets_a_warning() {
+    for (wrapper, is_lost) in [
+        ("echo data | exec", true),
+        ("echo data > input; exec < input", true),
+        ("true | exec", false),
+    ] {
+        let (status, log) = Replicas::new().finish(wrapper, &[], "true");
+        let has_warned = log.contains("will never see this data");
+        assert_eq!((status, has_warned), (Some(0), is_lost), "{log}");
+    }
+}
+
+#[test]
+fn a_server_gets_the_signal_before_its_workers() {
+    let mut replicas = Replicas::new();
+    let replica = replicas.start(&["--keep"], SERVER);
+    replicas.next("began");
+    replicas.running[&replica].signal("TERM");
+    assert_eq!(replicas.status(replica), Some(0));
+    assert!(replicas.has_printed("finished"));
+}
+
+#[test]
+fn workers_get_their_signal_before_a_short_drain_timeout_ends() {
+    let mut replicas = Replicas::new();
+    let worker = r#"trap "echo cleaned; exit" TERM; echo began; sleep 600 & wait"#;
+    let script = format!("trap : TERM; sh -c '{worker}' & wait; wait");
+    let wrapper = "ORDERS_DRAIN_TIMEOUT=4s exec";
+    let replica = replicas.start_in(wrapper, &["--keep", "--grace", "1h"], &script);
+    replicas.next("began");
+    replicas.running[&replica].signal("TERM");
+    assert_eq!(replicas.status(replica), Some(0));
+    assert!(replicas.has_printed("cleaned"));
+}
+
+#[test]
+fn the_user_chooses_the_signal_even_if_it_was_ignored() {
+    let mut replicas = Replicas::new();
+    let script = "trap 'echo cleaned; exit' QUIT; echo began; sleep 600 & wait";
+    let options = ["--keep", "--signal", "sigquit"];
+    let replica = replicas.start_in("trap '' QUIT; exec", &options, script);
+    replicas.next("began");
+    replicas.running[&replica].signal("TERM");
+    assert_eq!(replicas.status(replica), Some(0));
+    assert!(replicas.has_printed("cleaned"));
+}
+
+#[test]
+fn a_hangup_stops_the_program_gracefully() {
+    let Some(wrapper) = super::with_signals("--default-signal=HUP") else {
+        return;
+    };
+    let mut replicas = Replicas::new();
+    let replica = replicas.start_in(&wrapper, &["--keep"], SERVER);
+    replicas.next("began");
+    replicas.running[&replica].signal("HUP");
+    assert_eq!(replicas.status(replica), Some(0));
+    assert!(replicas.has_printed("finished"));
+}
+
+#[test]
+fn a_hangup_stays_ignored_under_nohup() {
+    let mut replicas = Replicas::new();
+    let replica = replicas.start_in("trap '' HUP; exec", &[], "echo began; sleep 1; exit 3");
+    replicas.next("began");
+    replicas.running[&replica].signal("HUP");
+    assert_eq!(replicas.status(replica), Some(3));
+}

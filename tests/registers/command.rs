@@ -1,0 +1,120 @@
+//! The `streamraft` command. The tests of `once` cover the code that the two share.
+
+mod check;
+mod run;
+mod status;
+
+use std::fs::{self, File};
+use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use support::PATIENCE;
+use support::folder::Folder;
+use support::postgres::Server;
+use support::process::Process;
+
+/// An operator's shell, with a directory and a register.
+struct Shell {
+    folder: Folder,
+    register: String,
+}
+
+impl Shell {
+    fn new(register: &str) -> Self {
+        let (folder, register) = (Folder::new(), register.to_owned());
+        Self { folder, register }
+    }
+
+    fn with_file() -> Self {
+        let mut shell = Self::new("");
+        shell.register = format!("file:{}", shell.folder.display());
+        shell
+    }
+
+    /// A command line, in which `$S` is the command. `STREAMRAFT_BINARY` replaces it by an installed one.
+    fn command(&self, line: &str) -> Command {
+        let built = env!("CARGO_BIN_EXE_streamraft-command").into();
+        let mut command = Command::new("sh");
+        command.args(["-c", line]).env_clear().stdin(Stdio::null());
+        command.env("PATH", std::env::var_os("PATH").unwrap());
+        command.env("S", std::env::var_os("STREAMRAFT_BINARY").unwrap_or(built));
+        command.env("STREAMRAFT_REGISTER", &self.register);
+        command.current_dir(&*self.folder);
+        command
+    }
+
+    /// The exit code, and both outputs.
+    fn run(&self, line: &str) -> (i32, String) {
+        let output = self
+            .command(&format!("exec 2>&1; {line}"))
+            .output()
+            .unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        (output.status.code().unwrap(), text)
+    }
+
+    #[track_caller]
+    fn expect(&self, line: &str, code: i32, text: &str) -> String {
+        let found = self.run(line);
+        assert!(
+            found.0 == code && found.1.contains(text),
+            "{line}: {found:?}"
+        );
+        found.1
+    }
+
+    /// Starts `streamraft run` for the service `job`, with its log in the file `ID.log`.
+    fn start(&self, id: &str, arguments: &str) -> Process {
+        let mut command = self.command(&format!("exec $S run --name job --id {id} {arguments}"));
+        let log = File::create(self.folder.join(format!("{id}.log"))).unwrap();
+        Process::start(command.stderr(log))
+    }
+
+    fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.folder.join(file)).unwrap_or_default()
+    }
+
+    /// Waits until the status of the service `job` has this state and fulfils the condition.
+    #[track_caller]
+    fn await_status(&self, state: &str, holds: impl Fn(&Value) -> bool) -> Value {
+        let began = Instant::now();
+        loop {
+            let output = self
+                .command("$S status --name job --json")
+                .output()
+                .unwrap();
+            let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+            if status["state"] == state && holds(&status) {
+                assert_eq!(output.status.success(), state == "leading");
+                return status;
+            }
+            assert!(began.elapsed() < PATIENCE, "never {state}: {status}");
+            sleep(Duration::from_millis(100));
+        }
+    }
+}
+
+#[track_caller]
+fn until(holds: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < PATIENCE);
+        sleep(Duration::from_millis(20));
+    }
+}
+
+fn address(server: &Server, user: &str) -> String {
+    let (folder, port) = (server.folder.display(), server.port());
+    format!("host={folder} port={port} user={user} dbname=postgres")
+}
+
+/// Runs statements as the administrator, and returns their rows.
+fn sql(server: &Server, statements: &str) -> String {
+    let mut psql = server.command("psql");
+    psql.args(["-XAtq", "-c", statements, &address(server, "test")]);
+    let output = psql.stdout(Stdio::piped()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}

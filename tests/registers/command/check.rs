@@ -1,0 +1,95 @@
+//! `streamraft check` and `streamraft init`, and that only `init` changes a register.
+
+use streamraft::Register;
+use streamraft::register::open;
+use support::postgres::Server;
+
+use super::{Shell, address, sql};
+use crate::servers::{self, Kind};
+
+const CHECK: &str = "$S check --name job";
+const INIT: &str = "$S init --name job --no-replica-runs";
+
+/// Takes a service from no value to a record. `stored` returns all that the store holds.
+fn only_init_and_run_write(shell: &Shell, stored: impl Fn() -> String) {
+    let look = |state: &str| {
+        let before = stored();
+        shell.expect(CHECK, 0, "conditional writes: tested");
+        shell.expect("$S status --name job", 1, state);
+        shell.expect("$S init --name job", 2, "--no-replica-runs");
+        assert_eq!(stored(), before);
+    };
+    look("no_value");
+    shell.expect(INIT, 0, "now has an empty value");
+    shell.expect(INIT, 0, "already has an empty value");
+    look("free");
+    // Without the empty value, this would wait for an hour.
+    shell.expect("timeout 100 $S run --name job --lifetime 1h true", 0, "");
+    look("with exit code 0");
+    let before = stored();
+    shell.expect(INIT, 1, "left unchanged");
+    assert_eq!(stored(), before);
+}
+
+#[test]
+fn a_file_is_checked_and_created() {
+    let shell = Shell::with_file();
+    only_init_and_run_write(&shell, || shell.run("ls -A; cat job").1);
+    shell.expect("$S check --register ./missing/job", 1, "missing");
+}
+
+#[test]
+fn postgres_is_checked_without_creating_a_table() {
+    let server = Server::require("");
+    only_init_and_run_write(&Shell::new(&address(&server, "test")), || {
+        match &*sql(&server, "select to_regclass('streamraft_registers')") {
+            "" => String::new(),
+            _ => "table ".to_owned() + &sql(&server, "select xmin, * from streamraft_registers"),
+        }
+    });
+}
+
+#[test]
+fn missing_rights_in_postgres_are_named_with_their_fix() {
+    let server = Server::require("");
+    let role = "create role jobs login; revoke create on schema public from public";
+    sql(&server, role);
+    let shell = Shell::new(&address(&server, "jobs"));
+    shell.expect(CHECK, 1, "create table if not exists");
+    Shell::new(&address(&server, "test")).expect(INIT, 0, "");
+    sql(&server, "grant select on streamraft_registers to jobs");
+    shell.expect("$S status --name job", 1, "free");
+    shell.expect(CHECK, 1, "grant select, insert, update");
+    sql(&server, "grant update on streamraft_registers to jobs");
+    shell.expect(CHECK, 0, "could not recreate the value");
+    Shell::new(&address(&server, "nobody")).expect(CHECK, 1, "FAILED  read");
+}
+
+fn check_a_server(kind: Kind) {
+    let server = servers::Server::start(kind);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let register = open(&server.address("job"), "job").unwrap();
+    let stored = || format!("{:?}", runtime.block_on(register.read()).unwrap());
+    only_init_and_run_write(&Shell::new(&server.address("job")), stored);
+    let bucket = server.folder.join("data/votes").read_dir();
+    assert!(bucket.into_iter().flatten().count() <= 1);
+}
+
+#[test]
+fn an_object_is_checked_and_created() {
+    check_a_server(Kind::Minio);
+}
+
+#[test]
+fn a_lease_is_checked_and_created() {
+    check_a_server(Kind::Kubernetes);
+}
+
+#[test]
+fn a_store_that_ignores_conditions_fails_the_check_and_keeps_its_value() {
+    let server = servers::Server::start(Kind::S3rver);
+    let shell = Shell::new(&server.address("job"));
+    shell.expect(INIT, 0, "now has");
+    shell.expect(CHECK, 1, "use a store with conditional writes");
+    shell.expect("$S status --name job", 1, "free");
+}

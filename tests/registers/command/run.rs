@@ -1,0 +1,196 @@
+//! `streamraft run`, and the settings of all commands.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use streamraft::ReplicaConfig;
+use support::postgres::Server;
+
+use super::{Shell, address, until};
+
+#[test]
+fn the_help_has_examples_exit_codes_and_every_setting_of_a_replica() {
+    let shell = Shell::with_file();
+    shell.expect("$S --version", 0, streamraft::__cli::VERSION);
+    for command in ["", "run", "status", "check", "init"] {
+        let help = shell.expect(&format!("$S {command} --help"), 0, "Example");
+        assert!(help.contains("xit codes:"), "{help}");
+    }
+    let asked = RefCell::new(Vec::new());
+    let config = ReplicaConfig::from_variables("X", |name| {
+        asked
+            .borrow_mut()
+            .extend(name.strip_prefix("X_").map(str::to_lowercase));
+        matches!(name, "X_PEERS" | "X_DATA_DIR").then(|| "a:1".to_owned())
+    });
+    assert!(config.is_ok());
+    let (_, help) = shell.run("$S run --help");
+    for field in asked.take() {
+        let option = format!("--{}", field.replace('_', "-").replace("cluster", "name"));
+        assert!(
+            help.contains(&option),
+            "src/bin/streamraft/options.rs lacks {option}"
+        );
+    }
+}
+
+#[test]
+fn a_doubtful_setting_is_refused_before_anything_runs() {
+    let shell = Shell::with_file();
+    for (line, code, text) in [
+        ("$S run sh -c true", 2, "would share one leader"),
+        (
+            "$S run /usr/bin/python3.12 a.py",
+            2,
+            "--name or STREAMRAFT_NAME",
+        ),
+        (
+            "STREAMRAFT_CLUSTER= $S run true",
+            2,
+            "STREAMRAFT_CLUSTER: it is empty",
+        ),
+        ("$S run --name ' ' true", 2, "--name: it is empty"),
+        (
+            "STREAMRAFT_NAME=a STREAMRAFT_CLUSTER=b $S run true",
+            2,
+            "remove one",
+        ),
+        (
+            "STREAMRAFT_CORN=@daily $S run true",
+            2,
+            "did you mean STREAMRAFT_CRON?",
+        ),
+        (
+            "STREAMRAFT_DRAINTIMOUT=1s $S run true",
+            2,
+            "STREAMRAFT_DRAIN_TIMEOUT?",
+        ),
+        ("STREAMRAFT_CRON= $S run true", 2, "five fields"),
+        ("STREAMRAFT_REGISTER= $S run true", 2, "postgres://"),
+        (
+            "$S run --grace 5 true",
+            2,
+            "--grace: 5: a duration needs a unit",
+        ),
+        ("$S run --lifetime 1s true", 2, "--lifetime: 1s"),
+        ("$S run --timeout 0s true", 2, "above 0"),
+        ("$S run --signal STOP true", 2, "choose one of"),
+        ("$S run --zone UTC true", 2, "needs --cron"),
+        ("$S run --keep --cron @daily true", 2, "choose one"),
+        ("$S run --cron '0 0 30 2 *' true", 2, "no future date"),
+        (
+            "$S run --cron @daily --zone Berlin true",
+            2,
+            "Europe/Berlin",
+        ),
+        ("$S run --keep ./missing", 127, "no such program"),
+        ("$S run --cron @daily /dev/null", 126, "chmod"),
+    ] {
+        shell.expect(line, code, text);
+    }
+    assert_eq!(shell.folder.read_dir().unwrap().count(), 0);
+}
+
+#[test]
+fn an_option_wins_over_its_variable_and_both_are_tidied() {
+    let shell = Shell::with_file();
+    let variables = "STREAMRAFT_NAME=a STREAMRAFT_GRACE='\"1M\" ' STREAMRAFT_KEEP=yes";
+    let line = format!("{variables} $S run --name \"'b'\" --keep=no -- sh -c 'exit 7'");
+    shell.expect(&line, 7, "the grace period is 60s");
+    shell.expect("$S status --name b", 1, "with exit code 7");
+}
+
+#[test]
+fn work_that_was_cut_off_is_no_success() {
+    let shell = Shell::with_file();
+    let run = |options: &str| format!("$S run --name job --grace 100ms {options}");
+    shell.expect(&run("sh -c 'sleep 600 &'"), 124, "may be incomplete");
+    let allowed = run("--allow-leftovers sh -c 'sleep 600 &'");
+    shell.expect(&allowed, 0, "may be incomplete");
+    let script = "trap 'echo cleaned; exit' TERM; sleep 600 & wait";
+    let slow = format!("$S run --name job --timeout 2s sh -c \"{script}\"");
+    shell.expect(&slow, 124, "cleaned");
+}
+
+#[test]
+fn input_is_refused_even_if_it_comes_late() {
+    let shell = Shell::with_file();
+    shell.expect("echo data > in; $S run true < in", 2, "< /dev/null");
+    let late = "until [ -e began ]; do sleep 0.1; done; echo data";
+    let line = format!("({late}) | $S run --name job sh -c ': > began; sleep 600'");
+    shell.expect(&line, 2, "will never see this data");
+}
+
+#[test]
+fn the_next_three_times_are_shown_in_the_zone_of_the_line() {
+    let shell = Shell::with_file();
+    let line = "--cron 'CRON_TZ=Asia/Tokyo 30 2 * * Monday'";
+    let _replica = shell.start("a", &format!("{line} true"));
+    until(|| shell.read("a.log").matches(" 02:30:00 JST").count() == 3);
+    shell.expect(&format!("$S check {line}"), 0, "the next times are Mon ");
+}
+
+#[test]
+fn a_failing_job_gets_three_attempts_by_default() {
+    let shell = Shell::with_file();
+    let _replica = shell.start(
+        "a",
+        "--backoff 100ms --cron '@every 6s' sh -c 'echo $STREAMRAFT_TIME >> runs; false'",
+    );
+    let attempts = || {
+        let runs = shell.read("runs");
+        let lines: Vec<&str> = runs.lines().collect();
+        Vec::from_iter(lines.chunk_by(|a, b| a == b).map(<[_]>::len))
+    };
+    // On an overloaded host, the next time may come before the third attempt.
+    until(|| attempts().iter().rev().skip(1).any(|it| *it >= 3));
+    assert_eq!(attempts().iter().max(), Some(&3));
+    let status = shell.await_status("leading", |it| it["schedules"][0]["next_due"].is_string());
+    assert!(status["schedules"][0]["last_success"].is_null());
+}
+
+#[test]
+fn each_time_runs_once_through_a_killed_leader_and_a_rolling_restart() {
+    let server = Server::require("");
+    let shell = Shell::new(&address(&server, "test"));
+    // The long promise keeps an overloaded host from causing failovers of its own.
+    let arguments = "--promise 2s --cron '@every 4s' --zone Asia/Tokyo \
+        sh -c 'echo $STREAMRAFT_TIME >> began; sleep 0.5; echo $STREAMRAFT_TIME >> ended'";
+    let mut replicas = ["0", "1", "2"].map(|id| shell.start(id, arguments));
+    let leader = || {
+        let status = shell.await_status("leading", |it| it["standbys"][1].is_object());
+        let id = status["leader"]["id"].as_str().unwrap();
+        id[..1].parse::<usize>().unwrap()
+    };
+    let await_more = |file| {
+        let before = shell.read(file);
+        until(|| shell.read(file) != before);
+    };
+    // A run that is killed, or whose success is not recorded yet, would rightly be repeated.
+    let killed = leader();
+    await_more("ended");
+    let last = shell
+        .read("ended")
+        .lines()
+        .last()
+        .unwrap()
+        .parse::<jiff::Timestamp>();
+    let last = last.unwrap().to_string();
+    shell.await_status("leading", |it| it["schedules"][0]["watermark"] == last);
+    replicas[killed].kill().unwrap();
+    replicas[killed] = shell.start(&killed.to_string(), arguments);
+
+    for _ in 0..3 {
+        let stopped = leader();
+        await_more("began");
+        replicas[stopped].signal("TERM");
+        assert!(replicas[stopped].wait().unwrap().success());
+        replicas[stopped] = shell.start(&stopped.to_string(), arguments);
+    }
+    await_more("ended");
+    let (ended, began) = (shell.read("ended"), shell.read("began"));
+    assert!(began.starts_with(&ended), "{began}\n{ended}");
+    let times = BTreeSet::from_iter(began.lines());
+    assert_eq!(times.len(), began.lines().count(), "{began}");
+    assert!(times.iter().all(|it| it.ends_with("+09:00")), "{began}");
+}

@@ -11,7 +11,7 @@
 //! | protect a database from the late writes of a former leader | [`fencing`] |
 //! | run a job at given times | [`schedules`] |
 //! | divide queues, tenants or partitions among all replicas | [`shares`] |
-//! | run any program on one machine at a time | [`programs`] |
+//! | run any program on one machine at a time, with the `streamraft` command | [`programs`] |
 //!
 //! # Deploy and operate
 //!

@@ -21,7 +21,7 @@ pub(super) struct Stored<C> {
 
 impl<C: Hash> Stored<C> {
     /// A digest of the content, as in S3. So a version comes back if a content does.
-    fn version(&self) -> Option<u64> {
+    pub(super) fn version(&self) -> Option<u64> {
         let mut hasher = DefaultHasher::new();
         self.content.as_ref()?.hash(&mut hasher);
         Some(hasher.finish())
@@ -149,11 +149,6 @@ impl<I: PartialEq, C: Clone + Hash> Register<I, C> {
 
     pub(super) const fn content(&self) -> Option<&C> {
         self.stored.content.as_ref()
-    }
-
-    /// The content, if it is on disk and only nodes have ever written it.
-    pub(super) fn unedited(&self) -> Option<&C> {
-        self.content().filter(|_| !self.stored.was_edited)
     }
 
     pub(super) fn version(&self) -> Option<u64> {

@@ -85,14 +85,6 @@ pub(super) fn cut_off<I: Id>(world: &World<Node<I>>) -> Option<&I> {
     })
 }
 
-/// The register, unless it is down.
-pub(super) fn register<I: Id>(world: &World<Node<I>>) -> Option<&Register<I>> {
-    world.running().find_map(|(_, node)| match node {
-        Node::Register(place) => Some(&place.register),
-        Node::Replica(_) => None,
-    })
-}
-
 /// Whether a client-go program holds the Lease. The time for the replicas to settle begins after that.
 pub(super) fn is_held<I: Id>(world: &World<Node<I>>) -> bool {
     world.running().any(|(_, node)| match node {

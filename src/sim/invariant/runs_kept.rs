@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Event, Invariant};
 use crate::id::Id;
 use crate::register_election::Record;
+use crate::sim::register_election::Node;
 use crate::sim::register_election::schedules::{Run, Schedule};
-use crate::sim::register_election::{Node, register};
 use crate::sim::world::World;
 
 /// - No time runs again while the register has it, or twice in a schedule that is "at most once".
@@ -28,6 +28,8 @@ struct History {
     /// The last watermark in the register, and the greatest one.
     mark: u64,
     greatest: u64,
+    /// The greatest watermark that a replica has seen. The register may confirm a write, and be edited before its disk has that write.
+    seen: u64,
     /// A leader has found no watermark, so the schedule may start again from the present.
     may_restart: bool,
 }
@@ -53,7 +55,7 @@ impl History {
             return Ok(());
         }
         self.greatest = mark;
-        if !stored.had_leader {
+        if !stored.had_leader && mark > self.seen {
             return Err(format!(
                 "{mark} was put back, but the register only had {greatest}"
             ));
@@ -121,32 +123,42 @@ impl<I: Id> Invariant<Node<I>> for RunsKept<I> {
         let Event::Drained { node } = event else {
             return Ok(());
         };
-        let Some(Node::Replica(replica)) = world.node(node) else {
+        // Not the running register's content: a write that is lost in its crash was never confirmed to anybody.
+        let Some(saved) = world.ids().find_map(|id| world.saved(id)?.as_ref()) else {
             return Ok(());
         };
-        for schedule in &replica.schedules {
-            let history = self.schedules.entry(schedule.name).or_default();
-            history.done.extend([schedule.done, schedule.given_up]);
-        }
-        let Some(register) = register(world) else {
-            return Ok(());
-        };
-        let (record, election) = (register.content(), &replica.election);
+        let record = saved.content.as_ref();
         let stored = Stored {
-            was_edited: register.unedited().is_none(),
+            was_edited: saved.was_edited,
             has_leader: record.is_some_and(|it| it.leader.is_some()),
             had_leader: record.is_some_and(|it| it.token > 0),
         };
+        let Some(Node::Replica(replica)) = world.node(node) else {
+            // The register has changed, and may change again before any replica acts.
+            let replicas = world.running().filter_map(|(_, node)| match node {
+                Node::Replica(replica) => Some(replica),
+                Node::Register(_) => None,
+            });
+            let schedules = replicas.map(|it| &it.schedules).find(|it| !it.is_empty());
+            return schedules.into_iter().flatten().try_for_each(|schedule| {
+                let history = self.schedules.entry(schedule.name).or_default();
+                let checked = history.check_mark(schedule, mark_in(record, schedule.name), stored);
+                checked.map_err(|problem| format!("schedule {}: {problem}", schedule.name))
+            });
+        };
+        let election = &replica.election;
         // This replica has read the first record after a deletion, and has nothing more to do about it.
         let has_accepted_loss = record.is_some_and(|it| it.token == 0 && it.holder().is_none())
             && replica.settings.can_lead
-            && election.idle_at_version().and_then(|it| it.parse().ok()) == register.version();
+            && election.idle_at_version().and_then(|it| it.parse().ok()) == saved.version();
         for schedule in &replica.schedules {
             let (name, mark) = (schedule.name, mark_in(record, schedule.name));
             let history = self.schedules.entry(name).or_default();
+            history.done.extend([schedule.done, schedule.given_up]);
             let is_new =
                 |run: &Run| self.running.insert(((*node).clone(), name), *run) != Some(*run);
             let seen = election.watermark(name).map_or(0, |(seen, _)| seen);
+            history.seen = history.seen.max(seen);
             let mut checked = history.check_mark(schedule, mark, stored);
             if let Some(run) = schedule.running.filter(is_new) {
                 checked = checked.and(history.check_run(schedule, run, stored.was_edited));

@@ -98,7 +98,7 @@ impl Schedule {
             since: edits * length,
             until: (edits + 1).saturating_mul(length),
             period,
-            offset: (edits % 5 != 4).then_some(edits * 37 % 97 * period / 97),
+            offset: (edits % 3 != 1).then_some(edits * 37 % 97 * period / 97),
         }
     }
 

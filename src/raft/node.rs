@@ -464,7 +464,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
                 tracing::warn!(node = ?self.node_id(), free, "the disk is nearly full: delete data, or enlarge the volume");
             }
             (Some(_), None) => {
-                tracing::warn!(node = ?self.node_id(), "the disk has enough free space again")
+                tracing::warn!(node = ?self.node_id(), "the disk has enough free space again");
             }
             _ => {}
         }

@@ -10,6 +10,7 @@ use crate::sim::world::World;
 /// No share has two owners at the same true time, each by its own clock, and each owner has a greater token than all before it.
 ///
 /// Shares of two divisions never have owners at the same time: the same work can have different numbers in them.
+/// Only a replica with the leader's lease may own a share for longer than the next leader would wait.
 #[derive(Debug, Default)]
 pub(in crate::sim) struct OneOwner {
     /// The greatest token of each share.
@@ -25,6 +26,11 @@ impl<I: Id> Invariant<Node<I>> for OneOwner {
         let Event::Drained { node } = event else {
             return Ok(());
         };
+        if outlasts_next_leader(world, node) {
+            return Err(format!(
+                "{node:?} owns a share for longer than a new leader waits"
+            ));
+        }
         for (count, number, token) in owned(world, node) {
             let newest = self.tokens.entry((count, number)).or_default();
             if token < *newest && !world.has_forgotten_terms() {
@@ -48,6 +54,17 @@ impl<I: Id> Invariant<Node<I>> for OneOwner {
         }
         Ok(())
     }
+}
+
+fn outlasts_next_leader<I: Id>(world: &World<Node<I>>, id: &I) -> bool {
+    let (Some(Node::Replica(replica)), Some(now)) =
+        (world.node(id), world.clock_at(id, world.now()))
+    else {
+        return false;
+    };
+    let leads_until = replica.election.lease().map_or(now, |(_, end)| end);
+    let limit = leads_until.max(now + replica.settings.hold);
+    replica.election.shares().any(|(_, _, end, _)| end > limit)
 }
 
 /// The shares that a machine owns now: the number of all shares, its own number, and its token.

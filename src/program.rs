@@ -173,6 +173,12 @@ impl Program {
     /// `Stdio::piped()`. Standard input cannot be set, because another replica could not repeat it.
     pub fn configure(mut self, change: impl FnOnce(&mut Command) -> &mut Command) -> Self {
         change(&mut self.command);
+        // `Command` has no getter for its input.
+        if format!("{:#?}", self.command).contains("\n    stdin: Some(") {
+            tracing::warn!(
+                "the program's standard input is always empty, although `configure` has set it: pass the data in a file"
+            );
+        }
         self
     }
 
@@ -189,12 +195,6 @@ impl Program {
         if Signal::from_named_raw(self.signal).is_none() {
             let text = format!("{} is no stop signal: use 1 to 31", self.signal);
             return Err(io::Error::new(ErrorKind::Unsupported, text));
-        }
-        // `Command` has no getter for its input.
-        if format!("{:#?}", self.command).contains("\n    stdin: Some(") {
-            tracing::warn!(
-                "the program's standard input is always empty, although `configure` has set it: pass the data in a file"
-            );
         }
         let (began, promise) = term.began();
         let _ = timeout_at(began + promise.max(MIN_WAIT), term.ending()).await;

@@ -1,12 +1,18 @@
 //! `streamraft check` and `streamraft init`.
 
+use std::time::Duration;
+
 use streamraft::__cli::{Inspector, Value};
 use streamraft::ReplicaError;
+use tokio::time::timeout;
 
 use crate::settings::{Settings, invalid};
 use crate::{Failure, print};
 
 const HAS_FAILED: u8 = 1;
+
+/// Replicas cannot elect a leader through a register that is slower than this.
+pub(crate) const REGISTER_WAIT: Duration = Duration::from_secs(8);
 
 /// The name for a place that no service uses.
 const NO_NAME: &str = "streamraft-check";
@@ -14,29 +20,29 @@ const NO_NAME: &str = "streamraft-check";
 /// An inspector, and the name of its service. Without `--name`, the address may still lead to a record, which names its service.
 pub(crate) async fn inspect(
     settings: &Settings,
+    wait: Duration,
 ) -> Result<(Inspector, Option<String>), ReplicaError> {
     let open = |name: Option<&str>| Inspector::new(&settings.config(name.unwrap_or(NO_NAME))?);
     let name = match settings.name()? {
         Some(name) => Some(name),
-        None => open(None)?.stored_name().await,
+        None => timeout(wait, open(None)?.stored_name())
+            .await
+            .unwrap_or(None),
     };
     Ok((open(name.as_deref())?, name))
 }
 
 pub(crate) async fn check(settings: &Settings) -> Result<u8, Failure> {
     let calendar = settings.calendar()?;
-    let (inspector, name) = inspect(settings).await?;
+    let (inspector, name) = inspect(settings, REGISTER_WAIT).await?;
     let report =
         |verdict: &str, test: &str, text: &str| print(format!("{verdict:<8}{test}: {text}"));
     if let Some((_, preview)) = calendar {
         report("ok", "schedule", &preview);
     }
     let servers = inspector.servers();
-    report(
-        "ok",
-        "address",
-        servers.as_deref().unwrap_or("on this machine"),
-    );
+    let servers = servers.as_deref().unwrap_or("this machine");
+    report("ok", "address", &format!("valid, and points to {servers}"));
     let found = match inspector.read().await {
         Ok(Value::Missing) if name.is_none() => {
             "allowed; add --name to test one service".to_owned()

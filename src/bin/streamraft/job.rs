@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind, IsTerminal};
+use std::os::unix::fs::FileTypeExt;
 use std::os::unix::process::{ExitStatusExt, parent_id};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,6 +66,12 @@ impl Job {
             fault: watch::Sender::new(None),
         };
         job.check_input()?;
+        // A short job may complete before a slow writer has sent anything.
+        if std::fs::metadata("/proc/self/fd/0").is_ok_and(|it| it.file_type().is_fifo()) {
+            tracing::info!(
+                "standard input is a pipe, which the program cannot read: its input is always empty"
+            );
+        }
         Ok(job)
     }
 

@@ -8,11 +8,10 @@ use streamraft::__cli::{self, Answers, Inspector, Snapshot, Value};
 use streamraft::register_election::ReplicaId;
 use tokio::time::timeout;
 
+use crate::check::{REGISTER_WAIT, inspect};
 use crate::settings::{Settings, invalid};
-use crate::{Failure, check, print};
+use crate::{Failure, print};
 
-/// Replicas cannot elect a leader through a register that is slower than this.
-const REGISTER_WAIT: Duration = Duration::from_secs(8);
 const REPLICA_WAIT: Duration = Duration::from_secs(2);
 
 /// How often the replicas are asked if the leader keeps changing meanwhile.
@@ -80,7 +79,7 @@ pub(crate) async fn status(settings: &Settings) -> Result<u8, Failure> {
         settings.get("wait", __cli::duration)?,
         settings.is_on("json")?,
     );
-    let (inspector, name) = check::inspect(settings).await?;
+    let (inspector, name) = inspect(settings, wait.unwrap_or(REGISTER_WAIT)).await?;
     let report = examine(&inspector, wait).await?;
     if name.is_none() && matches!(report.state, State::NoValue(_)) {
         let problem =

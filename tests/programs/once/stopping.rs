@@ -1,6 +1,10 @@
 //! How a program and its descendants are stopped, and what happens to the processes that it leaves behind.
 
 use std::fs;
+use std::process::Stdio;
+
+use streamraft::Program;
+use support::traces::listen;
 
 use super::Replicas;
 
@@ -37,7 +41,18 @@ fn input_that_the_program_never_sees_gets_a_warning() {
         let (status, log) = Replicas::new().finish(wrapper, &[], "true");
         let has_warned = log.contains("will never see this data");
         assert_eq!((status, has_warned), (Some(0), is_lost), "{log}");
+        let is_pipe = wrapper.contains('|');
+        assert_eq!(log.contains("standard input is a pipe"), is_pipe, "{log}");
     }
+}
+
+#[test]
+fn input_that_is_configured_for_a_program_gets_a_warning() {
+    let (log, _listening) = listen(tracing::Level::WARN);
+    let program = Program::new("cat").configure(|it| it.stdout(Stdio::null()));
+    assert_eq!(log.count("standard input"), 0);
+    drop(program.configure(|it| it.stdin(Stdio::piped())));
+    assert_eq!(log.count("standard input"), 1);
 }
 
 #[test]

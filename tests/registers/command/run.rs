@@ -98,6 +98,8 @@ fn an_option_wins_over_its_variable_and_both_are_tidied() {
     let line = format!("{variables} $S run --name \"'b'\" --keep=no -- sh -c 'exit 7'");
     shell.expect(&line, 7, "the grace period is 60s");
     shell.expect("$S status --name b", 1, "with exit code 7");
+    let line = "$S run --name b printf '<%s>' --name 'c  $d' --help 2> /dev/null";
+    shell.expect(line, 0, "<--name><c  $d><--help>");
 }
 
 #[test]

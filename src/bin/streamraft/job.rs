@@ -211,7 +211,7 @@ async fn hangup() {
         hangups.recv().await;
         return;
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
 
 fn is_started_by_cron() -> bool {

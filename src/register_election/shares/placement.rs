@@ -6,6 +6,11 @@
 //! 2. Shares without an owner go to the least loaded replicas. In a rolling update, those are the new ones.
 //! 3. Running shares move only for a replica that is below its part and has [warmed up](has_warmed_up), or for a probe.
 
+#![expect(
+    clippy::indexing_slicing,
+    reason = "each index is a position in `candidates` or `slots`, and none comes from a message"
+)]
+
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 

@@ -11,6 +11,7 @@
 //! | protect a database from the late writes of a former leader | [`fencing`] |
 //! | run a job at given times | [`schedules`] |
 //! | divide queues, tenants or partitions among all replicas | [`shares`] |
+//! | send each request to the leader, or to the owner of its key | [`routing`] |
 //! | run any program on one machine at a time, with the `streamraft` command | [`programs`] |
 //!
 //! # Deploy and operate
@@ -68,6 +69,7 @@ page!(performance);
 page!(programs, "tcp", "file", "process");
 page!(registers, "tcp", "file");
 page!(replicated_log, "raft");
+page!(routing, "tcp", "file");
 page!(schedules, "tcp", "file");
 page!(security, "tcp", "file");
 page!(shares, "tcp", "file");

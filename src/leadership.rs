@@ -1,11 +1,15 @@
 //! Views of a node's leadership for the rest of the program.
 
+#[cfg(all(feature = "tcp", feature = "file"))]
+mod directory;
 mod each;
 mod jobs;
 #[cfg(feature = "groups")]
 pub(crate) mod lease_extension;
 mod manual;
 mod publisher;
+#[cfg(all(feature = "tcp", feature = "file"))]
+mod route;
 mod runs;
 mod scheduled_runs;
 mod term;
@@ -35,6 +39,8 @@ pub use manual::ManualLeadership;
 use publisher::LeaseCell;
 #[cfg(any(feature = "raft", all(feature = "tcp", feature = "file")))]
 pub(crate) use publisher::Publisher;
+#[cfg(all(feature = "tcp", feature = "file"))]
+pub use route::{Route, RouteError, RouteGuard};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use runs::Outcome;
 #[cfg(all(feature = "tcp", feature = "file"))]

@@ -191,6 +191,8 @@ pub use election::Election;
 pub use error::Error;
 pub use id::{Id, NodeId};
 pub use leadership::{Leadership, ManualLeadership, Term, Token, WhileLeader};
+#[cfg(all(feature = "tcp", feature = "file"))]
+pub use leadership::{Route, RouteError, RouteGuard};
 pub use membership::{Membership, MembershipVersion};
 pub use message::{ClusterTag, Command, Inbound, LogPosition, Message, MessageKind, MsgRouter};
 pub use node::TinyRaft;

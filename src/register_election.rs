@@ -20,6 +20,7 @@ mod foreign_holder;
 mod id;
 mod leader;
 mod lifetimes;
+mod linger;
 mod not_before;
 mod peers;
 pub(crate) mod progress;
@@ -42,6 +43,7 @@ pub use election::Election;
 pub use id::ReplicaId;
 pub use record::{Record, VersionedRecord};
 pub use settings::Settings;
+pub use shares::owners::{OwnersAck, OwnersUpdate};
 pub use shares::{Assignment, AssignmentAck};
 
 /// A message between two replicas.
@@ -87,6 +89,10 @@ pub enum Message<I> {
     CheckRegister,
     /// Answers [`CheckRegister`](Self::CheckRegister) with the round of heartbeats in which the sender's last write succeeded.
     RegisterChecked(Option<u64>),
+    /// From a replica that routes requests: asks the leader for the owners of the shares.
+    OwnersAck(Box<OwnersAck>),
+    /// From the leader to a replica that has asked: the owners that have changed.
+    Owners(Box<OwnersUpdate>),
 }
 
 /// How suitable a replica is as a leader.
@@ -127,6 +133,8 @@ pub enum Kind {
     RequestWrite,
     CheckRegister,
     RegisterChecked,
+    OwnersAck,
+    Owners,
 }
 
 impl<I> Message<I> {
@@ -142,6 +150,8 @@ impl<I> Message<I> {
             Self::RequestWrite(..) => Kind::RequestWrite,
             Self::CheckRegister => Kind::CheckRegister,
             Self::RegisterChecked(_) => Kind::RegisterChecked,
+            Self::OwnersAck(_) => Kind::OwnersAck,
+            Self::Owners(_) => Kind::Owners,
             Self::Ended | Self::Unknown => Kind::Other,
         }
     }
@@ -209,6 +219,10 @@ pub enum Input<I> {
     /// only watches the watermark. The input is ignored if the name is not valid for
     /// [a schedule](crate::guide::schedules), or if there are already 100 names.
     RaiseMark(String, u64),
+    /// From now on, keep [`Election::owner_address`] up to date.
+    WatchOwners,
+    /// The service addresses of the replicas that [`Election::unknown_services`] lists. An empty one says that the replica has none.
+    SetServices(Vec<(I, Arc<str>)>),
 }
 
 /// An output of an [`Election`].

@@ -19,6 +19,7 @@ mod metrics;
 mod once;
 mod peers;
 mod register;
+mod routing;
 mod run;
 mod schedule;
 mod service;

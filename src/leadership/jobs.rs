@@ -22,7 +22,8 @@ pub(crate) struct Jobs {
     pub(crate) drain_timeout: std::sync::OnceLock<Duration>,
     /// Nobody has polled the replica yet, and no job has warned of that.
     pub(crate) is_unstarted: AtomicBool,
-
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) directory: super::directory::Directory,
     /// The number of jobs that have returned although they could still work.
     pub(crate) returned: AtomicU64,
 }

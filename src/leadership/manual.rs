@@ -132,6 +132,8 @@ pub(super) struct Control {
 
 impl Control {
     fn show(&self, state: &NodeState) {
+        #[cfg(all(feature = "tcp", feature = "file"))]
+        self.publisher.view().set_manual_owner(None);
         self.publisher.show(state.clone(), state);
     }
 

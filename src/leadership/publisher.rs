@@ -133,6 +133,13 @@ impl LeaseCell {
         }
     }
 
+    /// The token under which a new request may begin. `None`: there is no lease, or it is about to end.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(super) fn admitted_token<I: Id>(&self, shown: &NodeState<I>) -> Option<Token> {
+        let (term, _) = self.load().filter(|_| !shown.is_draining())?;
+        (self.spent.load(Ordering::Acquire) != term).then_some(Token(term))
+    }
+
     /// A job cannot do its work on this node, and will hardly be able to for this long.
     pub(super) fn set_unfit_for(&self, time: Duration) {
         let until = self.since_origin(now() + time);
@@ -223,6 +230,18 @@ impl<I: Id> Publisher<I> {
 
     /// Whether a `Term` exists: work that may finish before this leader hands over.
     pub(crate) fn has_work(&self) -> bool {
+        #[cfg(all(feature = "tcp", feature = "file"))]
+        if self
+            .lease
+            .owner
+            .get()
+            .is_some_and(|it| it.jobs.directory.is_used())
+        {
+            // Until the views show the drain, a request could begin right after this check, and lose its lease in a planned handover.
+            // The count is read by a write, so that a request which is counted later sees everything that this thread has seen.
+            let admits_requests = self.lease.admitted_token(&self.states.borrow()).is_some();
+            return admits_requests || self.lease.jobs.fetch_add(0, Ordering::AcqRel) > 0;
+        }
         self.lease.jobs.load(Ordering::Acquire) > 0
     }
 

@@ -209,6 +209,8 @@ const MACHINE: u8 = 6;
 const REQUEST_WRITE: u8 = 7;
 const CHECK_REGISTER: u8 = 8;
 const REGISTER_CHECKED: u8 = 9;
+const OWNERS_ACK: u8 = 10;
+const OWNERS: u8 = 11;
 
 impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
     const NAME: &'static str = "anywhere";
@@ -261,6 +263,8 @@ impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
             Self::RequestWrite(token, number) => to.value(&(REQUEST_WRITE, token, number)),
             Self::CheckRegister => to.value(&CHECK_REGISTER),
             Self::RegisterChecked(round) => to.value(&(REGISTER_CHECKED, round)),
+            Self::OwnersAck(ack) => to.value(&(OWNERS_ACK, ack)),
+            Self::Owners(update) => to.value(&(OWNERS, update)),
             Self::Ended | Self::Unknown => Err(CodecError::NotSendable {
                 reason: "it is a report of the receiver's own transport",
             }),
@@ -293,6 +297,8 @@ impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
             REQUEST_WRITE => Self::RequestWrite(from.value()?, from.value()?),
             CHECK_REGISTER => Self::CheckRegister,
             REGISTER_CHECKED => Self::RegisterChecked(from.value()?),
+            OWNERS_ACK => Self::OwnersAck(from.value()?),
+            OWNERS => Self::Owners(from.value()?),
             // Only a newer release knows it.
             _ => {
                 from.rest();

@@ -10,6 +10,7 @@ mod lead;
 mod lost_register;
 mod operations;
 mod receive;
+mod routing;
 mod sharing;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use super::claims::Claims;
 use super::follower::Follower;
 use super::leader::Leader;
 use super::lifetimes::Lifetimes;
+use super::linger::Linger;
 use super::peers::Peers;
 use super::progress::Progress;
 use super::record::{MAX_DURATION, Record};
@@ -28,6 +30,7 @@ use super::register_state::RegisterState;
 use super::secrets::Secrets;
 use super::settings::Settings;
 use super::shares::ShareState;
+use super::shares::owners::Owners;
 use super::shutdown::Shutdown;
 use super::watermarks::Watermarks;
 use super::write_check::WriteCheck;
@@ -59,6 +62,8 @@ pub struct Election<I> {
     watermarks: Watermarks,
     /// `None`: the work is not divided.
     shares: Option<ShareState<I>>,
+    owners: Owners<I>,
+    linger: Linger,
     /// Goes into the records in which this replica leads, so that others on its host can prove that it has exited.
     exit_proof: Option<String>,
     machine: Option<u64>,
@@ -110,6 +115,8 @@ impl<I: Id> Election<I> {
             secrets: Secrets::default(),
             watermarks: Watermarks::default(),
             shares: (settings.shares > 0).then(|| ShareState::new(settings.shares, start)),
+            owners: Owners::new(),
+            linger: Linger::default(),
             exit_proof: None,
             machine: None,
             revision: 0,
@@ -140,6 +147,8 @@ impl<I: Id> Election<I> {
                 let wanted = (Progress::at(value), true);
                 self.watermarks.want(name, wanted, self.register.record());
             }
+            (Input::WatchOwners, _) => self.owners.subscribe(now),
+            (Input::SetServices(services), _) => self.owners.set_services(services),
             (Input::SetUnfitShares(numbers), Some(shares)) => shares.set_unfit(&numbers),
             (Input::SharesDone(done), Some(shares)) => shares.release(&done),
             (Input::FinishShares(numbers), Some(shares)) => {
@@ -327,6 +336,11 @@ impl<I: Id> Election<I> {
     /// Whether a replica that was told to stop may exit.
     #[must_use]
     pub fn is_done(&self) -> bool {
+        self.has_left() && (self.linger.deadline().is_none() || self.shutdown.has_timed_out())
+    }
+
+    /// Whether a stopping replica has no part in the election any more. It may still route requests.
+    fn has_left(&self) -> bool {
         // A standby that left while the record still lists it would cost the leader its lease.
         let is_needed = self.is_leader_or_standby()
             || self.register.pending_write().is_some()
@@ -385,10 +399,13 @@ impl<I: Id> Election<I> {
             self.end_lease(now);
         } else if self.leads() {
             self.lead(now);
-        } else if !self.is_done() {
+        } else if !self.has_left() {
             self.follow(now);
+        } else if !self.is_done() {
+            self.send_hellos(now);
         }
         self.advance_shares(now);
+        self.advance_routing(now);
     }
 
     /// The next instant at which this replica may have something to do. One that changes nothing only costs a call.
@@ -406,6 +423,8 @@ impl<I: Id> Election<I> {
             self.register.next_poll().0,
             self.next_retry().0,
             self.shares.as_ref().and_then(ShareState::next_deadline),
+            self.owners.next_deadline(),
+            self.linger.deadline(),
             // As a follower.
             self.takeover().and_then(|takeover| takeover.at.0),
             silent_at,
@@ -429,6 +448,7 @@ impl<I: Id> Election<I> {
         if self.shutdown.is_requested() {
             // The second request does not wait for the work.
             self.end_lease(now);
+            self.linger.cancel();
         }
         self.shutdown.request(
             now,

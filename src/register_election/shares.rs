@@ -6,6 +6,7 @@
 
 mod assignor;
 mod leading;
+pub(crate) mod owners;
 mod placement;
 mod probation;
 mod set;

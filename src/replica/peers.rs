@@ -101,6 +101,10 @@ impl Backend for PeersBackend {
         self.mesh().service_of(self.state().leader()?)
     }
 
+    fn own_address(&self) -> Option<&str> {
+        self.mesh().service_of(self.identity().0)
+    }
+
     fn lease_span(&self) -> Duration {
         self.lease_span
     }

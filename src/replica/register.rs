@@ -42,6 +42,8 @@ pub(super) struct RegisterBackend {
     pub(super) shares: Option<Shares>,
     /// The last result of the health check that the node was given.
     is_fit: bool,
+    /// Identifies the hints about owners that requests see.
+    shown_owners: (u64, bool),
 }
 
 impl RegisterBackend {
@@ -60,8 +62,21 @@ impl RegisterBackend {
             startup,
             shares: None,
             is_fit: true,
+            shown_owners: (0, false),
         };
         Ok(Service::new(backend, leadership, drain_timeout))
+    }
+
+    /// Gives a leader the service addresses of new owners. The mesh has them from the handshake, even for replicas of earlier releases.
+    fn supply_services(&mut self) {
+        let (node, mesh) = (self.node.get_ref(), self.node.transport());
+        let services = node.unknown_services().filter_map(|id| {
+            let has_none = || id == node.node_id() || mesh.connected().any(|it| it == id);
+            let service = mesh.service_of(id).or_else(|| has_none().then_some(""))?;
+            Some((id.clone(), service.into()))
+        });
+        let services = services.collect();
+        self.node.get_mut().set_services(services);
     }
 }
 
@@ -78,6 +93,11 @@ impl Backend for RegisterBackend {
     fn leader_address(&self) -> Option<&str> {
         let leader = self.node.get_ref().leader()?;
         self.node.transport().service_of(leader)
+    }
+
+    fn own_address(&self) -> Option<&str> {
+        let me = self.node.get_ref().node_id();
+        self.node.transport().service_of(me)
     }
 
     fn lease_span(&self) -> Duration {
@@ -126,7 +146,11 @@ impl Backend for RegisterBackend {
             self.node.get_mut().replace_election(node);
             *self.node.transport_mut() = mesh;
         }
-        service::poll_state(&mut self.node, cx).map_err(|never| match never {})
+        self.node.get_mut().take_requests();
+        let polled = service::poll_state(&mut self.node, cx);
+        self.supply_services();
+        self.node.get_ref().publish_owners(&mut self.shown_owners);
+        polled.map_err(|never| match never {})
     }
 
     fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()> {

@@ -35,6 +35,9 @@ pub(super) trait Backend: Send {
     /// The address at which clients reach the leader.
     fn leader_address(&self) -> Option<&str>;
 
+    /// The address at which clients reach this replica.
+    fn own_address(&self) -> Option<&str>;
+
     /// How long a lease lasts after its heartbeat was sent.
     fn lease_span(&self) -> Duration;
 
@@ -85,6 +88,8 @@ impl<B: Backend> Service<B> {
         jobs.is_unstarted.store(true, Ordering::Relaxed);
         tracing::info!("this replica is set up, and starts when `run` is called");
         jobs.drain_timeout.get_or_init(|| drain_timeout);
+        jobs.directory
+            .set_own(backend.own_address().unwrap_or_default());
         Box::new(Self {
             #[cfg(feature = "metrics")]
             reporter: Reporter::new(jobs),
@@ -124,9 +129,14 @@ impl<B: Backend + ?Sized> Service<B> {
         let _span = self.start().entered();
         let backend = &mut self.backend;
         backend.set_fit(self.shared.is_fit());
+        let directory = &self.leadership.jobs().directory;
+        directory.register(cx.waker());
         let polled = backend.poll_state(cx);
         let is_leader = backend.state().leader() == Some(backend.identity().0);
-        self.shared.set_leader(backend.leader_address(), is_leader);
+        let address = backend.leader_address();
+        self.shared.set_leader(address, is_leader);
+        let follows = backend.state().leader().is_some() && !is_leader;
+        directory.set_leader(follows.then(|| address.unwrap_or_default()));
         #[cfg(feature = "metrics")]
         backend.report(&mut self.reporter);
         polled

@@ -84,6 +84,10 @@ impl Shares {
         self.0.get(number as usize)
     }
 
+    pub(super) fn count(&self) -> u32 {
+        u32::try_from(self.0.len()).unwrap_or(u32::MAX)
+    }
+
     fn all<F, R>(&self, run: R) -> impl Future<Output = ()> + use<F, R>
     where
         F: Future<Output = ()>,

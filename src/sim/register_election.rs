@@ -3,6 +3,7 @@
 
 mod client_go;
 mod replica;
+mod routing;
 pub(super) mod schedules;
 pub(super) mod staging;
 
@@ -29,6 +30,7 @@ use crate::register_election::{self, Input, Record, Settings};
 use crate::state::{HardState, NodeState, TOKENS_PER_SECOND};
 use client_go::ClientGo;
 use replica::Replica;
+use routing::HintsSettle;
 
 /// A machine, and a number that is new at each start.
 type Process<I> = (I, u32);
@@ -359,6 +361,7 @@ impl<I: Id> Cluster<Election<I>> {
             .faults(faults.stalls().clocks().conditions().inputs())
             .invariant(move || LeaderSettles::within(settled))
             .invariant(move || SharesSettle::within(settled + divided))
+            .invariant(move || HintsSettle::within(settled + divided))
     }
 
     /// The name of [`register_elections`](Self::register_elections) in earlier releases.

@@ -24,6 +24,7 @@ mod released_591148c;
 #[path = "../released/aa73668.rs"]
 mod released_aa73668;
 mod replicas;
+mod routing;
 mod schedule;
 mod settings;
 mod shares;

@@ -60,7 +60,7 @@ impl<I: Id> Election<I> {
 
     /// When a stopping replica exits at the latest, if its work is done and it only waits for the register.
     pub(crate) fn leaves_by(&self) -> Option<Instant> {
-        let is_waiting = !self.has_work() && !self.is_done();
+        let is_waiting = !self.has_work() && !self.has_left();
         Some(
             self.shutdown
                 .deadline()

@@ -133,7 +133,7 @@ impl<I: Id> Election<I> {
     }
 
     /// While no heartbeat arrives, greets the leader, its standbys and its successors. One of them may lead by now.
-    fn send_hellos(&mut self, now: Timestamp) {
+    pub(super) fn send_hellos(&mut self, now: Timestamp) {
         if self.follower.poll_hello(now, &self.settings) {
             for id in self.contacts().cloned().collect::<Vec<I>>() {
                 self.send(id, Message::Hello);

@@ -38,6 +38,10 @@ impl<I: Id> Election<I> {
                 .shares
                 .as_mut()
                 .is_some_and(|it| it.absorb_ack(now, from, ack)),
+            Message::OwnersAck(ack) if self.owners.is_publishing() && is_idle() => {
+                self.absorb_owners_ack(now, from, ack);
+                true
+            }
             _ => false,
         }
     }
@@ -88,6 +92,12 @@ impl<I: Id> Election<I> {
                     shares.on_ack(now, &from, &ack);
                 }
             }
+            Message::OwnersAck(ack) => self.on_owners_ack(now, &from, &ack),
+            Message::Owners(update) if self.follows(&from) => {
+                if let Some(shares) = &self.shares {
+                    self.owners.on_update(now, shares, &update);
+                }
+            }
             Message::Machine(machine) => self.peers.set_machine(&from, machine),
             Message::RequestWrite(token, number)
                 if self.leads() && (token, number) == self.register.newest() =>
@@ -107,6 +117,7 @@ impl<I: Id> Election<I> {
             Message::Hello
             | Message::Heir(_)
             | Message::Order(_)
+            | Message::Owners(_)
             | Message::RequestWrite(..)
             | Message::CheckRegister
             | Message::Unknown => {}

@@ -130,6 +130,16 @@ impl<I: Id> Assignor<I> {
         self.shares.iter().all(is_settled)
     }
 
+    /// The replica that accepts requests for each share, if any. Omits the shares whose owner this leader does not know yet.
+    pub(super) fn owners(&self) -> impl Iterator<Item = (u32, Option<&I>)> {
+        let shares = (0..).zip(&self.shares);
+        shares.filter_map(|(number, share)| match &share.owner {
+            Owner::Unknown => None,
+            Owner::Replica(id) if share.is_taken && !share.is_revoked => Some((number, Some(id))),
+            Owner::Replica(_) | Owner::Nobody => Some((number, None)),
+        })
+    }
+
     /// How many shares nobody owns, as far as the leader knows. A new leader does not know yet, and most have owners.
     pub(super) fn free(&self) -> usize {
         let is_free = |share: &&Share<I>| !share.is_taken && share.owner != Owner::Unknown;

@@ -3,6 +3,7 @@
 mod drive;
 mod log;
 mod provisional;
+mod routing;
 
 use std::convert::Infallible;
 use std::fmt;

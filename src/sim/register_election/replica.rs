@@ -185,6 +185,7 @@ impl<I: Id> Replica<I> {
         for schedule in &mut self.schedules {
             schedule.act(now, date, &mut self.election);
         }
+        super::routing::drive(now, &self.me, &mut self.election);
         let (election, state) = (&self.election, &mut self.state);
         state.node_type = if election.leads() {
             NodeType::Leader

@@ -13,6 +13,7 @@ mod outages;
 mod overload;
 mod placement;
 mod random;
+mod routing;
 mod rules;
 mod shares;
 mod watermarks;

@@ -54,6 +54,10 @@ pub(crate) struct World {
     pub(crate) stalled: BTreeMap<u8, Duration>,
     /// Until this time, these messages are lost.
     pub(crate) lost: (Duration, fn(&Message<u8>) -> bool),
+    /// The messages about owners, with their receivers.
+    pub(crate) routing: Vec<(u8, Message<u8>)>,
+    /// The service address of a replica is this text and its id.
+    pub(crate) scheme: String,
     /// Owners are not recorded.
     pub(crate) is_unseen: bool,
     /// The owner of each share, with its token, and since when there is none.
@@ -115,6 +119,8 @@ impl World {
             stalled: BTreeMap::new(),
             starts: BTreeMap::new(),
             lost: (Duration::ZERO, |_| false),
+            routing: Vec::new(),
+            scheme: "http://".to_owned(),
             is_unseen: shares > 1_000,
             owners: BTreeMap::new(),
             gaps: BTreeMap::new(),
@@ -309,11 +315,19 @@ impl World {
             if !done.is_empty() {
                 replica.handle(now, Input::SharesDone(done));
             }
+            let address = |id: &u8| (*id, format!("{}{id}", self.scheme).into());
+            let services: Vec<_> = replica.unknown_services().map(address).collect();
+            if !services.is_empty() {
+                replica.handle(now, Input::SetServices(services));
+            }
             match replica.poll_output() {
                 Some(Output::Send(_, message))
                     if self.now < self.lost.0 && (self.lost.1)(&message) => {}
                 Some(Output::Send(to, _)) if !self.can_connect(id, to) => {}
                 Some(Output::Send(to, message)) => {
+                    if matches!(message, Message::Owners(_) | Message::OwnersAck(_)) {
+                        self.routing.push((to, message.clone()));
+                    }
                     self.put(self.delay, Event::Input(to, Input::Message(id, message)));
                 }
                 Some(Output::Operate(number, action)) => {

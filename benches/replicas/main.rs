@@ -25,6 +25,9 @@ struct Args {
     /// The numbers of replicas.
     #[arg(default_values_t = [10, 100, 1_000])]
     replicas: Vec<usize>,
+    /// Makes every replica route requests, so that it follows the owners of all shares.
+    #[arg(long)]
+    route: bool,
     /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
@@ -66,6 +69,7 @@ fn thread_cpu() -> Duration {
 #[derive(Default)]
 struct Fleet {
     register: InMemory,
+    routes: bool,
     /// The view and the CPU time of each replica. The first one leads.
     replicas: Vec<(Leadership, Rc<Cell<Duration>>)>,
     polls: Rc<Cell<u64>>,
@@ -74,9 +78,13 @@ struct Fleet {
 impl Fleet {
     fn start(&mut self, shares: u32, schedules: usize) {
         let config = ReplicaConfig::named("orders").address("127.0.0.1");
+        let config = config.service(format!("http://orders-{}:8080", self.replicas.len()));
         let mut replica =
             Replica::with_register(&config, self.register.clone()).expect("a replica");
         let shares = (shares > 0).then(|| replica.shares(shares).expect("shares"));
+        if let Some(shares) = shares.clone().filter(|_| self.routes) {
+            spawn_local(async move { shares.route("alice", Duration::MAX).await.is_ok() });
+        }
         let shares = shares.map(|it| it.each(async |_, mut term| term.ending().await));
         let hourly = |after: SystemTime| Some(after + Duration::from_secs(3_600));
         // The longest names make the largest heartbeats.
@@ -114,8 +122,11 @@ impl Fleet {
     }
 }
 
-async fn measure(count: usize, shares: u32, schedules: usize) {
-    let mut fleet = Fleet::default();
+async fn measure(count: usize, shares: u32, schedules: usize, routes: bool) {
+    let mut fleet = Fleet {
+        routes,
+        ..Fleet::default()
+    };
     fleet.start(shares, schedules);
     fleet.pass(Duration::from_millis(200)).await;
     (1..count).for_each(|_| fleet.start(shares, schedules));
@@ -144,7 +155,10 @@ fn main() {
     println!(
         "| replicas | shares | schedules | leader, of one core | median follower |\n|---|---|---|---|---|"
     );
-    for count in Args::parse().replicas {
+    let Args {
+        replicas, route, ..
+    } = Args::parse();
+    for count in replicas {
         for (shares, schedules) in [(0, 0), (1_000, 0), (0, 100)] {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             let runtime = runtime
@@ -153,7 +167,8 @@ fn main() {
                 .build()
                 .expect("a runtime");
             // A task of the set, so that it takes turns with the replicas.
-            let task = async move { spawn_local(measure(count.max(1), shares, schedules)).await };
+            let measured = measure(count.max(1), shares, schedules, route);
+            let task = async move { spawn_local(measured).await };
             LocalSet::new().block_on(&runtime, task).expect("no panic");
         }
     }

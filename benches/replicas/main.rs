@@ -130,7 +130,9 @@ async fn measure(count: usize, shares: u32, schedules: usize, routes: bool) {
     fleet.start(shares, schedules);
     fleet.pass(Duration::from_millis(200)).await;
     (1..count).for_each(|_| fleet.start(shares, schedules));
-    fleet.pass(Duration::from_secs(4)).await;
+    // 1,000 replicas that route need three more seconds to receive their first table of owners.
+    let warm_up = if routes { 8 } else { 4 };
+    fleet.pass(Duration::from_secs(warm_up)).await;
     fleet
         .replicas
         .iter()

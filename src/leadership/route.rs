@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use super::directory::{Addresses, Directory, NoAddress};
 use super::{Leadership, ManualLeadership, Token};
+use crate::state::NodeState;
 
 /// Where a request must be served. Returned by [`Leadership::route`] and [`Shares::route`](crate::Shares::route).
 #[derive(Debug)]
@@ -65,7 +66,7 @@ impl RouteGuard {
     /// request, which would otherwise block its share until the drain timeout. Cancel safe.
     pub async fn ending(&self) {
         let mut states = self.view.states.clone();
-        let draining = states.wait_for(|state| state.is_draining());
+        let draining = states.wait_for(NodeState::is_draining);
         let draining = async { drop(draining.await) };
         self.view.until_lost(self.token, draining).await;
     }

@@ -207,7 +207,9 @@ impl Timetable {
         self.ending_since = now.is_ending.then(|| self.ending_since.unwrap_or(now.date));
         let Progress { mark, plan } = now.stored;
         let has_changed = is_new_token && last.is_none_or(|it| it.stored != now.stored);
-        if mark > self.mark || mark == self.mark && mark > 0 && has_changed {
+        // A start that never reached the register counts for nothing if the schedule turns out to exist.
+        let is_first = last.is_none_or(|it| it.stored.mark == 0);
+        if mark > self.mark || mark > 0 && (is_first || mark == self.mark && has_changed) {
             // A release without plans counts every time after its watermark as due.
             let plan = plan.unwrap_or_else(|| Plan {
                 due: next(calendar, mark),

@@ -22,6 +22,9 @@ impl Watermark {
         if found.mark > self.seen.mark {
             self.is_own = is_own;
         }
+        // This replica wanted to start a schedule that turns out to exist. Its later start would skip the times in between.
+        self.wanted
+            .take_if(|(wanted, _)| self.seen.mark == 0 && wanted.plan.is_some() && !is_own);
         // If another leader has changed the plan, it knew more than this replica did when it made its own.
         self.wanted.take_if(|(wanted, _)| {
             wanted.mark < found.mark || wanted.mark == found.mark && (*wanted == found || !is_own)
@@ -138,5 +141,33 @@ impl Watermarks {
             has_changed = true;
         }
         has_changed.then(|| record.with_watermarks(&all))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::register_election::progress::Plan;
+
+    #[test]
+    fn a_start_that_was_never_stored_does_not_replace_an_older_watermark() {
+        let (mut watermarks, empty) = (
+            Watermarks::default(),
+            Record::<u8>::first(false, Duration::ZERO),
+        );
+        let start = Progress {
+            mark: 45,
+            plan: Some(Plan::default()),
+        };
+        watermarks.want("a".to_owned(), (start, true), Some(&empty));
+        let entry = Entry {
+            name: "a",
+            progress: Progress::at(20),
+            is_unknown_to_leader: false,
+        };
+        let written = watermarks.write(&empty.with_watermarks(&[entry]));
+        assert!(written.watermarks().eq([entry]));
     }
 }

@@ -410,3 +410,12 @@ fn failures_in_a_row_ask_for_a_move_and_a_new_leadership_starts_afresh() {
         assert_eq!(leader.timetable.should_move(), moves, "{second}");
     }
 }
+
+#[test]
+fn a_start_that_was_never_stored_skips_nothing() {
+    let mut leader = Leader::new(policy(false, true, 999), Progress::default());
+    assert_eq!(leader.try_at(45, &every(10, 0)), Save);
+    // The lease ends, and another replica puts back what it remembers.
+    (leader.now.token, leader.now.stored) = (2, planned(20, 30));
+    assert_eq!(leader.runs(55..56, &every(10, 0)), [30, 40, 50]);
+}

@@ -44,7 +44,7 @@ pub use route::{Route, RouteError, RouteGuard};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use runs::Outcome;
 #[cfg(all(feature = "tcp", feature = "file"))]
-pub(crate) use scheduled_runs::{InProgress, ScheduledRuns};
+pub(crate) use scheduled_runs::{BRIEF_RUN, InProgress, ScheduledRuns};
 pub use term::Term;
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use threads::Threads;

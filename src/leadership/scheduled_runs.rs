@@ -7,11 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// A run that takes less than this is brief.
+#[cfg(all(feature = "tcp", feature = "file"))]
+pub(crate) const BRIEF_RUN: std::time::Duration = std::time::Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The names of the runs in progress, in the order in which they began.
-    running: BTreeMap<u64, Arc<str>>,
+    /// The names and start times of the runs in progress, the oldest first.
+    running: BTreeMap<u64, (Arc<str>, Instant)>,
     next: u64,
     /// How many jobs keep new runs from beginning.
     blockers: usize,
@@ -23,11 +28,16 @@ pub(crate) struct ScheduledRuns(watch::Sender<State>);
 impl ScheduledRuns {
     /// Counts a run as in progress until the result is dropped. `None`: it must not begin, because the token is about to end.
     #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn begin(&self, name: &Arc<str>) -> Option<InProgress<'_>> {
+    pub(crate) fn begin(&self, name: &Arc<str>, is_brief: bool) -> Option<InProgress<'_>> {
         let mut begun = None;
         self.0.send_if_modified(|state| {
-            if state.blockers == 0 {
-                state.running.insert(state.next, Arc::clone(name));
+            // While a failing job has to wait for a long run anyway, brief runs cost it little.
+            let is_long = |(_, began): &(_, Instant)| began.elapsed() >= BRIEF_RUN;
+            if state.blockers == 0 || is_brief && state.running.values().next().is_some_and(is_long)
+            {
+                state
+                    .running
+                    .insert(state.next, (Arc::clone(name), Instant::now()));
                 begun = Some(state.next);
                 state.next += 1;
             }
@@ -38,14 +48,15 @@ impl ScheduledRuns {
 
     /// The name of the oldest run in progress.
     pub(super) fn oldest(&self) -> Option<Arc<str>> {
-        self.0.borrow().running.values().next().cloned()
+        let state = self.0.borrow();
+        state.running.values().next().map(|it| Arc::clone(&it.0))
     }
 
     /// Waits until no run is in progress. No run begins until the result is dropped.
     ///
-    /// New runs may still begin while the present ones last, or one long run would hold up all other schedules. After that they may
-    /// not, or runs that overlap could keep the caller waiting forever.
-    pub(super) async fn block(&self) -> Blocked<'_> {
+    /// New runs may still begin while the present ones last, or one long run would hold up all other schedules. After that only
+    /// brief ones may, or runs that overlap could keep the caller waiting forever.
+    pub(crate) async fn block(&self) -> Blocked<'_> {
         let mut states = self.0.subscribe();
         let present = states.borrow().next;
         let have_ended = |it: &State| it.running.range(..present).next().is_none();
@@ -73,7 +84,7 @@ impl Drop for InProgress<'_> {
     }
 }
 
-pub(super) struct Blocked<'a>(&'a ScheduledRuns);
+pub(crate) struct Blocked<'a>(&'a ScheduledRuns);
 
 impl Drop for Blocked<'_> {
     fn drop(&mut self) {

@@ -4,11 +4,8 @@ mod calendar;
 mod policy;
 
 use super::progress::{Attempts, Plan, Progress};
-use calendar::{Calendar, Changes, Verdict, next};
+use calendar::{Calendar, Changes, Verdict, is_random, next};
 pub(crate) use policy::Policy;
-
-/// How often the calendar of a paused schedule is asked. It may search for long before it gives up.
-const PAUSE_CHECK_INTERVAL: u64 = 60_000;
 
 /// How long a handover waits for the register to store the result of an attempt that does not change the watermark.
 const FLUSH_TIMEOUT: u64 = 1_000;
@@ -46,7 +43,7 @@ pub(crate) enum Notice {
     Skipped(u64),
     /// The calendar has changed or resumed. This time of the new calendar does not run, because it had passed by then.
     Changed(Option<u64>),
-    /// This time runs, although the calendar no longer has it.
+    /// This time runs, although the calendar no longer has it. Later missed times of the old calendar are unknown, and skipped.
     Owed(u64),
     /// The calendar's answers depend on the clock or on chance.
     Unstable,
@@ -60,6 +57,8 @@ pub(crate) enum Notice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sequel {
     RetryIn(u64),
+    /// The next time is due before the pause ends, and replaces this one.
+    Replaced,
     NextLeader,
     Lost,
 }
@@ -69,7 +68,7 @@ pub(crate) enum Sequel {
 struct Run {
     time: u64,
     token: u64,
-    /// The watermark and the next time after this run. They are fixed before it begins, so that an edit during the run is noticed.
+    /// The watermark and the next time after this run.
     then: (u64, Option<u64>),
     earlier: Option<Attempts>,
 }
@@ -106,8 +105,7 @@ pub(crate) struct Timetable {
     /// This leadership has been idle or has begun a run, so no earlier leader can have tried the next time.
     is_settled: bool,
     changes: Changes,
-    /// When the calendar of a paused schedule was last asked.
-    asked_at: Option<u64>,
+
     ending_since: Option<u64>,
     /// The failed attempts in a row in this process.
     failures: u32,
@@ -148,7 +146,6 @@ impl Timetable {
             // A new schedule begins now. The next leader must know that, or it would not notice a missed first time.
             let start = now.date.max(1);
             self.advance((start, next(calendar, start)));
-            self.asked_at = Some(now.date);
             return Step::Save;
         }
         match self.plan.due {
@@ -189,10 +186,14 @@ impl Timetable {
         self.running?.then.1
     }
 
-    /// Whether another replica should lead, because the work keeps failing on this one.
+    /// Whether another replica should lead, because the work keeps failing on this one. The count then starts again.
     #[cfg(any(test, all(feature = "tcp", feature = "file")))]
-    pub(crate) fn should_move(&self) -> bool {
-        self.failures >= self.policy.move_after
+    pub(crate) fn take_move(&mut self) -> bool {
+        let should_move = self.failures >= self.policy.move_after;
+        if should_move {
+            self.failures = 0;
+        }
+        should_move
     }
 
     /// Takes over what other leaders have stored.
@@ -200,9 +201,8 @@ impl Timetable {
         let last = self.last.replace(now);
         let is_new_token = last.is_none_or(|it| it.token != now.token);
         if is_new_token {
-            (self.is_settled, self.asked_at, self.ending_since) = (false, None, None);
+            (self.is_settled, self.ending_since) = (false, None);
             self.changes = Changes::default();
-            self.failures %= self.policy.move_after.max(1);
         }
         self.ending_since = now.is_ending.then(|| self.ending_since.unwrap_or(now.date));
         let Progress { mark, plan } = now.stored;
@@ -253,19 +253,49 @@ impl Timetable {
 
     /// A pause is not caught up on: the schedule resumes with the calendar's first time from now on.
     fn try_to_resume(&mut self, now: Moment, calendar: &impl Calendar) -> Step {
+        let start = self.changes.start_of_change(None, now.date).max(self.mark);
+        self.changes.agree(now.date);
         self.is_settled = true;
-        let is_recent = |at: u64| (at..at + PAUSE_CHECK_INTERVAL).contains(&now.date);
-        if self.asked_at.is_some_and(is_recent) {
-            return Step::Wait(None);
-        }
-        self.asked_at = Some(now.date);
-        let start = now.date.max(self.mark);
-        let Some(due) = next(calendar, start) else {
+        // Some calendars pause by their argument, and never return a time for the old watermark.
+        let mut answers = [self.mark, start]
+            .into_iter()
+            .map(|mark| (mark, next(calendar, mark)));
+        let Some(answer) = answers.find(|(_, due)| due.is_some()) else {
             return Step::Wait(None);
         };
-        self.notices.push(Notice::Changed(None));
-        self.advance((start, Some(due)));
+        let then = self.replan(calendar, answer, start);
+        self.advance(then);
         Step::Retry(now.date)
+    }
+
+    /// The watermark and the next time under a calendar that counts only after `start`. `answer` is its next time after `mark`.
+    fn replan(
+        &mut self,
+        calendar: &impl Calendar,
+        (mark, answer): (u64, Option<u64>),
+        start: u64,
+    ) -> (u64, Option<u64>) {
+        let passed = answer.filter(|time| *time <= start);
+        self.notices.push(Notice::Changed(passed));
+        passed.map_or((mark, answer), |_| (start, next(calendar, start)))
+    }
+
+    /// Follows edits of the calendar during a run, also those by the work itself. Call it every second, and before the result.
+    pub(crate) fn watch_calendar(&mut self, date: u64, calendar: &impl Calendar) {
+        let Some(run) = self.running else {
+            return;
+        };
+        let ((mark, due), answer) = (run.then, next(calendar, run.then.0));
+        if answer != due && !is_random(calendar, mark, answer) {
+            // A calendar that had no next time was waiting for this run to provide one, so that time counts even if it has passed.
+            let start = due.map_or(mark, |_| self.changes.start_of_change(due, date));
+            let then = match answer {
+                Some(time) if time <= start => self.replan(calendar, (mark, answer), start),
+                _ => (mark, answer),
+            };
+            self.running = Some(Run { then, ..run });
+        }
+        self.changes.agree(date);
     }
 
     fn follow_plan(&mut self, now: Moment, calendar: &impl Calendar, due: u64) -> Step {
@@ -289,17 +319,17 @@ impl Timetable {
                 };
                 self.catch_up(now, &joined, due, since)
             }
-            Verdict::Changed(answer, since) => {
-                let passed = answer.filter(|time| *time <= since);
+            Verdict::Changed(answer, start) => {
+                let (then, changes) = (
+                    self.replan(calendar, (self.mark, answer), start),
+                    self.changes,
+                );
+                let is_dropped = due <= now.date && then.1 != Some(due);
                 self.notices
-                    .extend((due <= since).then_some(Notice::Skipped(due)));
-                self.notices.push(Notice::Changed(passed));
-                self.plan.attempts = None;
-                self.plan.due = answer;
-                self.asked_at = Some(now.date);
-                if passed.is_some() {
-                    self.advance((since, next(calendar, since)));
-                }
+                    .extend(is_dropped.then_some(Notice::Skipped(due)));
+                self.advance(then);
+                // No run has happened, so the count of changes goes on.
+                self.changes = changes;
                 Step::Retry(now.date)
             }
         }
@@ -332,7 +362,7 @@ impl Timetable {
             earlier: self.plan.attempts.filter(|it| it.time == time),
         };
         let is_too_old = time < policy.oldest(now.date);
-        if time > first || is_too_old {
+        if time > first && run.earlier.is_none() || is_too_old {
             self.notices.push(Notice::Skipped(first));
         }
         let spent = run.earlier.filter(|it| it.count >= policy.max_attempts);
@@ -364,7 +394,7 @@ impl Timetable {
     /// Moves on to a new watermark and its next time.
     fn advance(&mut self, (mark, due): (u64, Option<u64>)) {
         (self.mark, self.plan.due, self.plan.attempts) = (mark, due, None);
-        (self.changes, self.asked_at) = (Changes::default(), None);
+        self.changes.forget_answers();
     }
 
     pub(crate) fn on_done(&mut self, date: u64) {
@@ -390,7 +420,10 @@ impl Timetable {
             return Sequel::Lost;
         }
         self.plan.attempts = Some(attempts);
-        Sequel::RetryIn(attempts.retry_at - date)
+        match run.then.1 {
+            Some(next) if next <= attempts.retry_at && !self.policy.runs_each => Sequel::Replaced,
+            _ => Sequel::RetryIn(attempts.retry_at - date),
+        }
     }
 }
 

@@ -6,16 +6,15 @@ mod watch;
 
 use std::error::Error;
 use std::fmt;
-use std::pin::pin;
+
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures_util::future::select;
 use tracing::Instrument;
 
 use super::watermark::WatermarkHandle;
 use crate::leadership::{Leadership, ManualLeadership, Outcome, Term};
-use runner::Runner;
+use runner::{Runner, beside, move_on_request};
 
 /// A timer is never exact, so a shorter limit would skip runs on a healthy leader.
 const MIN_DELAY: Duration = Duration::from_secs(1);
@@ -36,12 +35,14 @@ pub struct Schedule {
     runner: Runner,
 }
 
-/// Everything that a schedule reads.
+/// Everything that the futures of one schedule share.
 struct Sources {
     leadership: Leadership,
     watermark: WatermarkHandle,
     calendar: Box<dyn Fn(SystemTime) -> Option<SystemTime> + Send + Sync>,
     clock: Box<dyn Fn() -> SystemTime + Send + Sync>,
+    /// Set while the schedule waits for another replica to take over.
+    wants_move: tokio::sync::watch::Sender<bool>,
 }
 
 impl Schedule {
@@ -55,6 +56,7 @@ impl Schedule {
             watermark,
             calendar: Box::new(calendar),
             clock: Box::new(SystemTime::now),
+            wants_move: tokio::sync::watch::Sender::new(false),
         };
         let runner = Runner::default();
         Self { sources, runner }
@@ -151,10 +153,9 @@ impl Schedule {
                 runner.attempt(&own, &term, time, run).await;
             }
         });
-        let next = |mark| sources.next(if mark == 0 { sources.date() } else { mark });
-        let watch = watch::watch(leadership, watermark, next);
-        let both = async { drop(select(pin!(job), pin!(watch)).await) };
-        both.instrument(span).await;
+        let watch = watch::watch(&sources);
+        let endless = beside(watch, move_on_request(&sources));
+        beside(job, endless).instrument(span).await;
     }
 }
 

@@ -88,6 +88,7 @@ impl Leader {
         for second in seconds {
             while let Run(time) = self.at(second, calendar) {
                 runs.push(time / S);
+                self.timetable.watch_calendar(second * S, calendar);
                 self.timetable.on_done(second * S);
             }
         }
@@ -240,29 +241,66 @@ fn a_changed_calendar_survives_a_failover_and_is_caught_up_on_afterwards() {
     );
 }
 
-#[test]
-fn an_edit_during_a_run_counts_from_its_end() {
-    let mut leader = Leader::new(Policy::default(), planned(10, 100));
-    assert_eq!(leader.at(100, &every(100, 0)), Run(100 * S));
-    leader.timetable.on_done(150 * S);
-    assert_eq!(leader.runs(150..300, &every(100, 30)), [230]);
+/// A calendar with these times, in seconds.
+fn list(times: &[u64]) -> impl Calendar {
+    |after| times.iter().map(|it| it * S).find(|it| *it > after)
 }
 
 #[test]
-fn a_paused_calendar_is_asked_once_a_minute_and_in_each_leadership() {
-    let (questions, tens) = (Cell::new(0), every(10, 0));
-    let paused = |_| {
-        questions.set(questions.get() + 1);
-        None
-    };
+fn an_edit_during_a_run_counts_from_the_moment_at_which_it_is_made() {
+    // The run of 100 lasts until 150.
+    for (before, edited_at, after, runs) in [
+        (&[100, 200][..], 140, &[100, 130, 230][..], &[230][..]),
+        (&[100, 200], 110, &[100, 130, 140, 200], &[130, 140, 200]),
+        (&[100, 130, 200], 120, &[100, 200], &[200]),
+        (&[100, 130], 150, &[100, 210], &[210]),
+        // One time of the backlog is removed.
+        (&[100, 110, 120, 130], 140, &[100, 120, 130], &[120, 130]),
+        // The work itself adds the next time.
+        (&[100], 150, &[100, 130], &[130]),
+    ] {
+        let mut leader = Leader::new(policy(false, true, 999), planned(10, 100));
+        assert_eq!(leader.at(100, &list(before)), Run(100 * S));
+        for second in 101..=150 {
+            let times = if second < edited_at { before } else { after };
+            leader.timetable.watch_calendar(second * S, &list(times));
+        }
+        leader.timetable.on_done(150 * S);
+        assert_eq!(leader.runs(150..300, &list(after)), runs, "{after:?}");
+    }
+}
+
+#[test]
+fn removing_a_failing_time_keeps_the_times_behind_it() {
+    let (mut leader, times) = (
+        Leader::new(policy(false, true, 999), planned(10, 100)),
+        [100, 110, 120],
+    );
+    assert_eq!(leader.at(130, &list(&times)), Run(100 * S));
+    leader.timetable.on_failed(130 * S, false);
+    assert_eq!(leader.runs(131..140, &list(&times[1..])), [110, 120]);
+}
+
+#[test]
+fn a_time_that_is_added_for_this_very_moment_runs() {
+    for others in [&[][..], &[900]] {
+        let mut leader = Leader::new(Policy::default(), Progress::default());
+        assert_eq!(leader.runs(1..50, &list(others)), NO_RUNS);
+        assert_eq!(leader.runs(50..60, &list(&[&[50], others].concat())), [50]);
+    }
+}
+
+#[test]
+fn a_pause_is_not_caught_up_on_and_the_first_time_after_it_runs() {
+    let tens = every(10, 0);
     let mut leader = Leader::new(policy(false, true, 999), planned(10, 20));
-    assert_eq!(leader.runs(15..200, &paused), NO_RUNS);
-    assert_eq!(questions.get(), 2 + 3);
-    assert_eq!(leader.successor().runs(200..225, &tens), [210, 220]);
-    assert_eq!(leader.runs(200..275, &tens), [260, 270]);
-    assert_eq!(leader.runs(275..300, &paused), NO_RUNS);
-    leader.now.token += 1;
-    assert_eq!(leader.runs(305..315, &tens), [310]);
+    assert_eq!(leader.runs(15..205, &|_| None), NO_RUNS);
+    assert_eq!(leader.successor().runs(205..225, &tens), [210, 220]);
+    assert_eq!(leader.runs(205..225, &tens), [210, 220]);
+    assert_eq!(leader.runs(225..228, &|_| None), NO_RUNS);
+    assert_eq!(leader.runs(228..235, &tens), [230]);
+    let holidays = |after| tens(after).filter(|it| !(250 * S..290 * S).contains(it));
+    assert_eq!(leader.runs(235..305, &holidays), [240, 290, 300]);
 }
 
 #[test]
@@ -271,7 +309,10 @@ fn a_pause_ends_the_retries_and_names_the_skipped_time() {
     assert_eq!(leader.at(20, &every(10, 0)), Run(20 * S));
     leader.timetable.on_failed(20 * S, false);
     assert_eq!(leader.runs(21..50, &|_| None), NO_RUNS);
-    assert_eq!(leader.notices()[0], Notice::Skipped(20 * S));
+    assert_eq!(
+        leader.notices(),
+        [Notice::Changed(None), Notice::Skipped(20 * S)]
+    );
 }
 
 #[test]
@@ -388,7 +429,7 @@ fn the_next_leader_reports_an_only_attempt_without_a_result() {
 }
 
 #[test]
-fn failures_in_a_row_ask_for_a_move_and_a_new_leadership_starts_afresh() {
+fn failures_in_a_row_ask_for_a_move_and_then_count_again() {
     let policy = Policy {
         move_after: 2,
         ..policy(true, false, 99)
@@ -407,7 +448,7 @@ fn failures_in_a_row_ask_for_a_move_and_a_new_leadership_starts_afresh() {
             true => drop(leader.timetable.on_failed(second * S, false)),
             false => leader.timetable.on_done(second * S),
         }
-        assert_eq!(leader.timetable.should_move(), moves, "{second}");
+        assert_eq!(leader.timetable.take_move(), moves, "{second}");
     }
 }
 

@@ -25,6 +25,7 @@ enum WaitReason {
     NotDue,
     ClockIsBehind,
     Paused,
+    Blocked,
 }
 
 impl Log {
@@ -34,6 +35,15 @@ impl Log {
             Some(_) => WaitReason::NotDue,
             None => WaitReason::Paused,
         };
+        self.wait_for(reason, now, until);
+    }
+
+    /// A failing job keeps the run that is due from beginning.
+    pub(super) fn blocked(&mut self, now: Moment) {
+        self.wait_for(WaitReason::Blocked, now, None);
+    }
+
+    fn wait_for(&mut self, reason: WaitReason, now: Moment, until: Option<u64>) {
         if self.waiting.replace((reason, now.token)) == Some((reason, now.token)) {
             return;
         }
@@ -43,9 +53,12 @@ impl Log {
             WaitReason::ClockIsBehind => tracing::warn!(
                 "the schedule is idle until after its last run, at {last}: correct the clock of this host, or rename the schedule if another host's clock was ahead"
             ),
-            WaitReason::Paused => tracing::warn!(
-                "the schedule is paused, because its calendar returns no next time: the calendar is asked again once a minute"
+            WaitReason::Blocked => tracing::warn!(
+                "the next run is delayed until the other scheduled runs have finished, because a failing job needs a new token or another leader"
             ),
+            WaitReason::Paused => {
+                tracing::warn!("the schedule is paused, because its calendar returns no next time")
+            }
         }
     }
 
@@ -65,8 +78,8 @@ impl Log {
                 }
             }
             Notice::Owed(time) => tracing::warn!(
-                "the calendar no longer returns {}, which was already due and still runs: unless the calendar was edited, it must compute \
-                 the next time from its argument, not from the clock",
+                "the calendar no longer returns {}, which was already due: that time still runs, and any other missed times are skipped. \
+                 Unless the calendar was edited, it must compute the next time from its argument, not from the clock",
                 text(time)
             ),
             Notice::Unstable if std::mem::replace(&mut self.has_named_instability, true) => {}
@@ -95,6 +108,7 @@ pub(super) fn failure(time: u64, error: &(dyn Error + 'static), sequel: Sequel) 
             let pause = format_duration(Duration::from_millis(pause));
             format!("it is tried again in {pause}")
         }
+        Sequel::Replaced => "the next time replaces it".to_owned(),
         Sequel::Lost => "it is not tried again".to_owned(),
     };
     tracing::warn!(error, "the run of {} has failed: {sequel}", text(time));

@@ -1,20 +1,28 @@
 //! [`Runner`]: takes the steps of a [`Timetable`] in each leadership, and runs the attempts.
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Sources;
 use super::log::{self, CutOff, Log};
-use crate::leadership::{InProgress, Outcome, Term};
+use crate::leadership::{BRIEF_RUN, InProgress, Outcome, Term};
 
 use crate::register_election::timetable::{Moment, Step, Timetable};
 
-/// A waiting schedule reads the wall clock at this interval, because the clock can be set while a timer runs.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The limits of the interval at which the clock and the calendar are read, because both can change while a timer runs.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A run that a failing job delays by more than this many milliseconds is logged.
+const BLOCKED_GRACE: u64 = 1_000;
+
+/// The node notices within a heartbeat that a job has reported it as unfit.
+const NODE_REACTION: Duration = Duration::from_millis(250);
 
 /// The limits of the wait before a run is reported as too long. It lasts one period at first, and doubles after each warning.
 const MIN_PATIENCE: Duration = Duration::from_secs(1);
@@ -25,6 +33,8 @@ pub(super) struct Runner {
     pub(super) timetable: Timetable,
     pub(super) timeout: Option<Duration>,
     log: Log,
+    /// The last attempt was so short that the next one hardly delays a failing job.
+    is_brief: bool,
 }
 
 impl Runner {
@@ -39,7 +49,7 @@ impl Runner {
         let mut in_progress = None;
         loop {
             // Before the decision, so that a failing job either waits for this run or has already blocked it.
-            in_progress = in_progress.or_else(|| runs.begin(&watermark.name));
+            in_progress = in_progress.or_else(|| runs.begin(&watermark.name, self.is_brief));
             let (is_ending, is_blocked) = (term.is_ending(), in_progress.is_none());
             let seen = (*changes.borrow_and_update())?;
             let now = Moment {
@@ -54,7 +64,9 @@ impl Runner {
                 term.ending().await;
                 return None;
             }
+            let asked_at = Instant::now();
             let step = self.timetable.step(now, &|after| sources.next(after));
+            let interval = check_interval(asked_at.elapsed());
             for notice in self.timetable.notices.drain(..) {
                 self.log.notice(notice);
             }
@@ -64,7 +76,14 @@ impl Runner {
             let until = match step {
                 Step::Run(time) => return Some((time, in_progress)),
                 Step::Finish if is_ending => return None,
-                Step::Finish | Step::Save => None,
+                Step::Finish => {
+                    let due = now.stored.plan.and_then(|it| it.due);
+                    if due.is_some_and(|due| due + BLOCKED_GRACE < now.date) {
+                        self.log.blocked(now);
+                    }
+                    None
+                }
+                Step::Save => None,
                 Step::Retry(at) => Some(at),
                 Step::Wait(until) => {
                     self.log.wait(now, until);
@@ -73,7 +92,7 @@ impl Runner {
             };
             in_progress.take_if(|_| !self.timetable.has_claim());
             let left = until.map(|it| Duration::from_millis(it.saturating_sub(now.date)));
-            let left = left.map_or(CLOCK_CHECK_INTERVAL, |it| it.min(CLOCK_CHECK_INTERVAL));
+            let left = left.map_or(interval, |it| it.min(interval));
             let change = async {
                 match (is_ending, is_blocked) {
                     (true, _) => std::future::pending().await,
@@ -97,39 +116,78 @@ impl Runner {
     ) {
         let period = self.timetable.time_after_run().map(|next| next - time);
         let period = period.map_or(MAX_PATIENCE, Duration::from_millis);
+        let (began, calendar) = (Instant::now(), |after| sources.next(after));
+        let timetable = &mut self.timetable;
         let attempt = async {
-            let is_lost = self.timetable.policy.is_at_most_once;
+            let is_lost = timetable.policy.is_at_most_once;
             let cut_off = CutOff { time, is_lost };
-            let error = term
-                .catch(&sources.watermark.name, self.timeout, work)
-                .await;
-            std::mem::forget(cut_off);
-            match error {
-                None => self.timetable.on_done(sources.date()),
-                Some(error) => {
-                    let sequel = self.timetable.on_failed(sources.date(), term.is_ending());
-                    log::failure(time, &*error, sequel);
+            let watch = async {
+                loop {
+                    let asked_at = Instant::now();
+                    timetable.watch_calendar(sources.date(), &calendar);
+                    sleep(check_interval(asked_at.elapsed())).await;
                 }
+            };
+            let work = term.catch(&sources.watermark.name, self.timeout, work);
+            let error = beside(work, watch).await;
+            std::mem::forget(cut_off);
+            timetable.watch_calendar(sources.date(), &calendar);
+            if let Some(error) = error {
+                let sequel = timetable.on_failed(sources.date(), term.is_ending());
+                log::failure(time, &*error, sequel);
+                if timetable.take_move() {
+                    sources.wants_move.send_replace(true);
+                }
+            } else {
+                timetable.on_done(sources.date());
+                sources.wants_move.send_replace(false);
             }
             term.await_threads().await;
         };
-        match select(pin!(attempt), pin!(warn_of_overrun(time, period))).await {
-            Either::Left(((), _)) => {}
-            Either::Right((never, _)) => match never {},
-        }
-        if self.timetable.should_move() {
-            tracing::warn!(
-                "the schedule keeps failing on this replica: handing leadership to another replica, if one is fit"
-            );
-            sources.leadership.report_unfit();
-        }
+        beside(attempt, warn_of_overrun(time, period)).await;
+        self.is_brief = began.elapsed() < BRIEF_RUN;
     }
 }
 
-async fn warn_of_overrun(time: u64, period: Duration) -> std::convert::Infallible {
+/// Runs `endless` for as long as `main` lasts.
+pub(super) async fn beside<T>(
+    main: impl Future<Output = T>,
+    endless: impl Future<Output = Infallible>,
+) -> T {
+    match select(pin!(main), pin!(endless)).await {
+        Either::Left((output, _)) => output,
+        Either::Right((never, _)) => match never {},
+    }
+}
+
+/// A calendar without a next time may search for long before it gives up. It gets at most a hundredth of the time.
+fn check_interval(last_question: Duration) -> Duration {
+    (last_question * 100).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)
+}
+
+/// Hands leadership over whenever the schedule asks for it, unless it succeeds while it waits for the other scheduled runs.
+pub(super) async fn move_on_request(sources: &Sources) -> Infallible {
+    let (leadership, mut requests) = (&sources.leadership, sources.wants_move.subscribe());
+    loop {
+        let _ = requests.wait_for(|wants_move| *wants_move).await;
+        tracing::warn!(
+            "the schedule keeps failing on this replica: once no scheduled run is in progress, a fit replica takes over, if there is one"
+        );
+        let hand_over = async {
+            let _blocked = leadership.scheduled_runs().block().await;
+            leadership.report_unfit();
+            sleep(NODE_REACTION).await;
+        };
+        let withdrawn = async { drop(requests.wait_for(|wants_move| !wants_move).await) };
+        select(pin!(hand_over), pin!(withdrawn)).await;
+        sources.wants_move.send_replace(false);
+    }
+}
+
+async fn warn_of_overrun(time: u64, period: Duration) -> Infallible {
     let (began, mut patience) = (Instant::now(), period.max(MIN_PATIENCE));
     loop {
-        tokio::time::sleep(patience.min(MAX_PATIENCE)).await;
+        sleep(patience.min(MAX_PATIENCE)).await;
         patience = began.elapsed();
         log::overrun(time, patience);
     }

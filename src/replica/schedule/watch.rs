@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use crate::leadership::Leadership;
-use crate::replica::watermark::WatermarkHandle;
+use super::Sources;
 
 /// How often the gauges are set while nothing changes.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -16,29 +15,16 @@ const GRACE: Duration = Duration::from_secs(10);
 
 const REPEAT: Duration = Duration::from_secs(3_600);
 
-/// `next` returns the calendar's time after a watermark, which is 0 if the schedule has not started.
-pub(super) async fn watch(
-    leadership: &Leadership,
-    watermark: &WatermarkHandle,
-    next: impl Fn(u64) -> Option<u64>,
-) -> Infallible {
-    let mut changes = watermark.subscribe();
+pub(super) async fn watch(sources: &Sources) -> Infallible {
+    let (leadership, mut changes) = (&sources.leadership, sources.watermark.subscribe());
     let mut warn_at = None;
-    // The next time after the last watermark that had no plan.
+    #[cfg(feature = "metrics")]
     let mut unplanned = None;
     loop {
         let seen = *changes.borrow_and_update();
-        if let Some(progress) = seen.map(|it| it.progress) {
-            if progress.plan.is_none() && unplanned.is_none_or(|(mark, _)| mark != progress.mark) {
-                unplanned = Some((progress.mark, next(progress.mark)));
-            }
-            #[cfg(feature = "metrics")]
-            crate::replica::metrics::report_schedule(
-                leadership.jobs(),
-                &watermark.name,
-                (progress.plan).map_or(unplanned.and_then(|(_, due)| due), |it| it.due),
-                progress.plan.and_then(|it| it.succeeded_at),
-            );
+        #[cfg(feature = "metrics")]
+        if let Some(seen) = seen {
+            report(sources, seen.progress, &mut unplanned);
         }
         let is_lacking = seen.is_some_and(|it| it.is_unknown_to_leader);
         let leader = is_lacking.then(|| leadership.state().leader().cloned());
@@ -56,4 +42,31 @@ pub(super) async fn watch(
         }
         let _ = timeout(INTERVAL, changes.changed()).await;
     }
+}
+
+/// Sets the gauges. `unplanned` remembers the calendar's next time after the last watermark that had no plan.
+#[cfg(feature = "metrics")]
+fn report(
+    sources: &Sources,
+    progress: crate::register_election::progress::Progress,
+    unplanned: &mut Option<(u64, Option<u64>)>,
+) {
+    let mark = progress.mark;
+    let ask = || {
+        (
+            mark,
+            sources.next(if mark == 0 { sources.date() } else { mark }),
+        )
+    };
+    unplanned.take_if(|(of, _)| *of != mark);
+    let due = progress
+        .plan
+        .map_or_else(|| unplanned.get_or_insert_with(ask).1, |it| it.due);
+    let succeeded_at = progress.plan.and_then(|it| it.succeeded_at);
+    crate::replica::metrics::report_schedule(
+        sources.leadership.jobs(),
+        &sources.watermark.name,
+        due,
+        succeeded_at,
+    );
 }

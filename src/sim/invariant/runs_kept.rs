@@ -84,7 +84,10 @@ impl History {
     fn check_run(&mut self, schedule: &Schedule, run: Run, was_edited: bool) -> Result<(), String> {
         let (time, mark) = (run.time, self.mark);
         let is_repeat = !self.begun.insert(time);
-        if run.calendar.has(time) && time < run.calendar.since {
+        // An edit counts from up to 2 s before it is noticed, and a schedule that was already behind keeps its backlog.
+        let last = self.begun.range(..time).next_back();
+        let was_behind = last.is_some_and(|last| last + schedule.period <= time);
+        if run.calendar.has(time) && time + 2_000 < run.calendar.since && !was_behind {
             return Err(format!(
                 "{time} runs, although its calendar was not in force then"
             ));

@@ -106,6 +106,11 @@ impl Schedule {
         self.wakes_at = None;
         let token = election.lease().map(|(token, _)| token);
         self.running.take_if(|run| Some(run.token) != token);
+        if self.running.is_some() {
+            let calendar = self.calendar(date);
+            self.timetable
+                .watch_calendar(date, &|after| calendar.next(after));
+        }
         if let Some(run) = self.running.take_if(|run| run.ends_at <= now) {
             self.finish(run, date, election.is_draining());
         }

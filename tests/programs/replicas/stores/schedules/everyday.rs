@@ -202,6 +202,53 @@ async fn runs_that_always_overlap_do_not_keep_a_failing_job_waiting_forever() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_failing_schedule_moves_beside_overlapping_runs_and_delays_no_brief_one_for_long() {
+    let (fleet, (log, _listening)) = (&Fleet::new(), listen(Level::WARN));
+    let replica = async |replica, from| {
+        let mut node = fleet.node(replica);
+        let all = [
+            ("long", 60, 0, 45),
+            ("later", 60, 30, 45),
+            ("brief", 5, 0, 0),
+            ("failing", 500, 61, 0),
+        ];
+        let all = all.map(|(name, period, offset, duration)| {
+            let schedule = fleet.schedule(&mut node, name, every(period, offset));
+            schedule.move_after_failures(2).run(async move |_, term| {
+                sleep(secs(duration)).await;
+                assert!(!term.is_ending());
+                if (name, replica) == ("failing", "a") {
+                    return Err("no database".into());
+                }
+                fleet.note(name);
+                Ok(())
+            })
+        });
+        fleet
+            .run(node, futures::future::join_all(all), (from, 160))
+            .await;
+    };
+    tokio::join!(replica("a", 0), replica("b", 1));
+    // The runs of 30 and 60 were in progress at the second failure, and the one of 90 began before they had ended.
+    // The next leader keeps the pause after the attempt at 122.
+    assert_eq!(
+        (fleet.when("later"), fleet.when("failing")),
+        (vec![75, 135], vec![152])
+    );
+    assert!(
+        fleet.when("brief").into_iter().eq((5..160).step_by(5)),
+        "{:?}",
+        fleet.events
+    );
+    assert_eq!(
+        log.count("the next run is delayed"),
+        1,
+        "{:#?}",
+        log.lines()
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_schedule_that_hangs_times_out_moves_and_gives_up_as_the_user_has_chosen() {
     let recorder = PrometheusBuilder::new().build_recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);

@@ -114,7 +114,7 @@ impl<I: Id + DeserializeOwned> Record<I> {
         let record = decode(service, lifetime, value).map_err(RegisterError::new)?;
         Ok(record.unwrap_or_else(|| {
             tracing::warn!(
-                "the register: somebody has changed its value by hand, so it is ignored. The leader restores it, or a new leader replaces it in {lifetime:?}"
+                "the register: its value was edited by hand, and is ignored. The leader will restore it, or a new leader will replace it in {lifetime:?}"
             );
             Self::first(false, lifetime)
         }))

@@ -17,6 +17,7 @@ pub(crate) struct Policy {
     /// An attempt without a result may have crashed its process. The next replica waits at least this long, so that others can restart.
     pub(crate) min_crash_pause: u64,
     /// After this many failures in a row, another replica should lead.
+    #[cfg(any(test, all(feature = "tcp", feature = "file")))]
     pub(crate) move_after: u32,
 }
 
@@ -29,6 +30,7 @@ impl Default for Policy {
             max_attempts: u32::MAX,
             backoff: (1_000, 30_000),
             min_crash_pause: 10_000,
+            #[cfg(any(test, all(feature = "tcp", feature = "file")))]
             move_after: u32::MAX,
         }
     }

@@ -32,6 +32,8 @@ struct History {
     seen: u64,
     /// A leader has found no watermark, so the schedule may start again from the present.
     may_restart: bool,
+    /// The starts of the calendars that came into force while the leader was behind.
+    kept_backlogs: BTreeSet<u64>,
 }
 
 impl<I> RunsKept<I> {
@@ -85,8 +87,7 @@ impl History {
         let (time, mark) = (run.time, self.mark);
         let is_repeat = !self.begun.insert(time);
         // An edit counts from up to 2 s before it is noticed, and a schedule that was already behind keeps its backlog.
-        let last = self.begun.range(..time).next_back();
-        let was_behind = last.is_some_and(|last| last + schedule.period <= time);
+        let was_behind = self.kept_backlogs.contains(&run.calendar.since);
         if run.calendar.has(time) && time + 2_000 < run.calendar.since && !was_behind {
             return Err(format!(
                 "{time} runs, although its calendar was not in force then"
@@ -161,6 +162,7 @@ impl<I: Id> Invariant<Node<I>> for RunsKept<I> {
             let is_new =
                 |run: &Run| self.running.insert(((*node).clone(), name), *run) != Some(*run);
             let seen = election.watermark(name).map_or(0, |(seen, _)| seen);
+            history.kept_backlogs.insert(schedule.kept_backlog_at);
             history.seen = history.seen.max(seen);
             let mut checked = history.check_mark(schedule, mark, stored);
             if let Some(run) = schedule.running.filter(is_new) {

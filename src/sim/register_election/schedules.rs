@@ -31,6 +31,10 @@ pub(in crate::sim) struct Schedule {
     pub(in crate::sim) done: u64,
     /// The time that this process has last given up on, after all its attempts.
     pub(in crate::sim) given_up: u64,
+    /// The start of the last calendar that came into force while this process was leading and behind, so that it kept its backlog.
+    pub(in crate::sim) kept_backlog_at: u64,
+    /// The token and the start of the calendar at the last call.
+    last: (Option<u64>, u64),
     pub(super) wakes_at: Option<Instant>,
 }
 
@@ -58,6 +62,8 @@ pub(super) fn all(lifetime: Duration) -> Vec<Schedule> {
         is_edited: name == "edited",
         done: 0,
         given_up: 0,
+        kept_backlog_at: 0,
+        last: (None, 0),
         wakes_at: None,
     };
     kinds.map(schedule).into()
@@ -106,8 +112,19 @@ impl Schedule {
         self.wakes_at = None;
         let token = election.lease().map(|(token, _)| token);
         self.running.take_if(|run| Some(run.token) != token);
+        let calendar = self.calendar(date);
+        let (last_token, last_since) = std::mem::replace(&mut self.last, (token, calendar.since));
+        let due = election
+            .progress(self.name)
+            .and_then(|(it, _)| it.plan?.due);
+        if token.is_some()
+            && token == last_token
+            && last_since != calendar.since
+            && due.is_some_and(|due| due <= date)
+        {
+            self.kept_backlog_at = calendar.since;
+        }
         if self.running.is_some() {
-            let calendar = self.calendar(date);
             self.timetable
                 .watch_calendar(date, &|after| calendar.next(after));
         }

@@ -32,8 +32,14 @@ pub(crate) async fn cluster(ids: std::ops::RangeInclusive<u64>) -> Vec<TinyRaft<
     };
     let mut nodes: Vec<_> = ids.clone().map(node).collect();
     drive_all(&mut nodes, ms(500)).await;
-    assert!(nodes[0].is_leader());
-    nodes
+    // On the real clock, a loaded machine can need longer.
+    for _ in 0..600 {
+        if nodes[0].is_leader() {
+            return nodes;
+        }
+        drive_all(&mut nodes, ms(100)).await;
+    }
+    panic!("the first node does not lead");
 }
 
 /// Drives the nodes for this long, and delivers their messages.

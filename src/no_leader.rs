@@ -145,18 +145,20 @@ impl fmt::Display for NoLeader {
                      have their disks. Restore the disks. If they are permanently lost, {remedy}"
                 )
             }
-            Self::NoVote { waits_for } => {
-                f.write_str("this node started on an empty disk, and cannot vote until a leader restores its vote. If no \
-                     leader can be elected, ")?;
-                match waits_for {
-                    Some(nodes) => write!(
-                        f,
-                        "a new cluster forms once these nodes also run on empty disks: {nodes}. If they were removed, \
-                         delete the store of this node"
-                    ),
-                    None => f.write_str("call `force_nodes` on this node to keep its log"),
-                }
-            }
+            Self::NoVote { waits_for } => explain_no_vote(f, waits_for.as_deref()),
         }
+    }
+}
+
+fn explain_no_vote(f: &mut fmt::Formatter<'_>, waits_for: Option<&str>) -> fmt::Result {
+    f.write_str("this node started on an empty disk, and cannot vote until a leader restores its vote. If no \
+         leader can be elected, ")?;
+    match waits_for {
+        Some(nodes) => write!(
+            f,
+            "a new cluster forms once these nodes also run on empty disks: {nodes}. If they were removed, \
+             delete the store of this node"
+        ),
+        None => f.write_str("call `force_nodes` on this node to keep its log"),
     }
 }

@@ -105,7 +105,8 @@ pub(crate) struct Timetable {
     /// This leadership has been idle or has begun a run, so no earlier leader can have tried the next time.
     is_settled: bool,
     changes: Changes,
-
+    /// The same for the time after the run in progress, which says nothing about the time of that run.
+    changes_ahead: Changes,
     ending_since: Option<u64>,
     /// The failed attempts in a row in this process.
     failures: u32,
@@ -288,14 +289,14 @@ impl Timetable {
         let ((mark, due), answer) = (run.then, next(calendar, run.then.0));
         if answer != due && !is_random(calendar, mark, answer) {
             // A calendar that had no next time was waiting for this run to provide one, so that time counts even if it has passed.
-            let start = due.map_or(mark, |_| self.changes.start_of_change(due, date));
+            let start = due.map_or(mark, |_| self.changes_ahead.start_of_change(due, date));
             let then = match answer {
                 Some(time) if time <= start => self.replan(calendar, (mark, answer), start),
                 _ => (mark, answer),
             };
             self.running = Some(Run { then, ..run });
         }
-        self.changes.agree(date);
+        self.changes_ahead.agree(date);
     }
 
     fn follow_plan(&mut self, now: Moment, calendar: &impl Calendar, due: u64) -> Step {
@@ -388,6 +389,7 @@ impl Timetable {
 
     fn begin(&mut self, run: Run) -> Step {
         (self.running, self.is_settled) = (Some(run), true);
+        self.changes_ahead.agree(self.last.map_or(0, |it| it.date));
         Step::Run(run.time)
     }
 
@@ -397,9 +399,15 @@ impl Timetable {
         self.changes.forget_answers();
     }
 
+    /// Moves on from a run that has succeeded, or has failed for good.
+    fn leave(&mut self, run: Run) {
+        self.changes = self.changes_ahead;
+        self.advance(run.then);
+    }
+
     pub(crate) fn on_done(&mut self, date: u64) {
         if let Some(run) = self.running.take() {
-            self.advance(run.then);
+            self.leave(run);
             (self.plan.succeeded_at, self.failures) = (Some(date), 0);
         }
     }
@@ -416,7 +424,7 @@ impl Timetable {
         self.failures = self.failures.saturating_add(u32::from(!is_ending));
         let attempts = run.attempts(date, self.policy.pause(run.number()));
         if self.policy.is_at_most_once || attempts.count >= self.policy.max_attempts {
-            self.advance(run.then);
+            self.leave(run);
             return Sequel::Lost;
         }
         self.plan.attempts = Some(attempts);

@@ -61,7 +61,7 @@ pub(super) fn place(
     let failing: ShareSet = candidates.iter().flat_map(|it| it.unfit.iter()).collect();
     plan.keep_owners(slots);
     plan.place_failing(slots, &failing);
-    let targets = plan.targets(max_warm_up);
+    let targets = plan.targets(max_warm_up, &failing);
     plan.revoke_excess(&targets, &failing);
     plan.assign_free(slots, &targets);
     plan.owners
@@ -145,7 +145,7 @@ impl<'a> Plan<'a> {
     }
 
     /// How many shares each candidate should own when all pending shares have been assigned.
-    fn targets(&self, max_warm_up: Nanos) -> Vec<usize> {
+    fn targets(&self, max_warm_up: Nanos, failing: &ShareSet) -> Vec<usize> {
         let mut targets = self.loads.clone();
         let mut unowned = self.owners.len() - self.loads.iter().sum::<usize>();
         self.add_probes(&mut targets, &mut unowned);
@@ -159,7 +159,7 @@ impl<'a> Plan<'a> {
         }
         // The youngest replica wins a tie, because a rolling update stops it last.
         self.spread(&mut targets, unowned, |at| self.candidates[at].uptime);
-        if self.must_rebalance(&targets, max_warm_up) {
+        if self.must_rebalance(&targets, max_warm_up, failing) {
             let taken = |at: &usize| std::mem::take(&mut targets[*at]);
             let total = self.trusted.iter().map(taken).sum();
             // The most loaded replica wins a tie, so that few shares move.
@@ -185,9 +185,17 @@ impl<'a> Plan<'a> {
     }
 
     /// Whether a replica that may take running shares is at least two below another.
-    fn must_rebalance(&self, targets: &[usize], max_warm_up: Nanos) -> bool {
+    fn must_rebalance(&self, targets: &[usize], max_warm_up: Nanos, failing: &ShareSet) -> bool {
+        // A share that fails everywhere goes from replica to replica. If it counted as load, a healthy share would move after each step.
+        let mut healthy = targets.to_vec();
+        for owner in failing
+            .iter()
+            .filter_map(|share| *self.owners.get(share as usize)?)
+        {
+            healthy[owner] = healthy[owner].saturating_sub(1);
+        }
         let uptimes = self.trusted.iter().map(|at| self.candidates[*at].uptime);
-        let (oldest, highest) = (uptimes.max().unwrap_or(0), self.highest(targets));
+        let (oldest, highest) = (uptimes.max().unwrap_or(0), self.highest(&healthy));
         self.trusted.iter().any(|at| {
             let it = &self.candidates[*at];
             // A replica that has lost a failing share gets none in exchange, because that one might fail there, too.
@@ -299,6 +307,7 @@ mod tests {
             ("the remainder stays", &[OLD, OLD], "abbbb", "a-bbb"),
             ("a failing share moves, without an exchange", &[hurt, OLD], "Aabb", "babb"),
             ("a share that fails everywhere stays", &[hurt, hurt], "Aaab", "aaab"),
+            ("a failing share is no reason to rebalance", &[OLD, hurt, OLD], "cbbcca", "cbbcca"),
             ("a share that has failed is not revoked", &[hurt, OLD, OLD], "bbb", "b--"),
             ("a broken replica gets nothing", &[broken, OLD], "AAb.", "bbbb"),
             ("a broken replica keeps what runs", &[broken, OLD], "bbaa", "bbaa"),

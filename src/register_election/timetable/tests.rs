@@ -460,3 +460,15 @@ fn a_start_that_was_never_stored_skips_nothing() {
     (leader.now.token, leader.now.stored) = (2, planned(20, 30));
     assert_eq!(leader.runs(55..56, &every(10, 0)), [30, 40, 50]);
 }
+
+#[test]
+fn a_failed_attempt_at_an_overdue_time_of_the_old_calendar_starts_no_backlog_of_the_new_one() {
+    let (mut leader, new) = (
+        Leader::new(policy(false, true, 999), planned(100, 200)),
+        every(100, 30),
+    );
+    assert_eq!(leader.at(450, &new), Run(200 * S));
+    leader.timetable.watch_calendar(451 * S, &new);
+    leader.timetable.on_failed(451 * S, false);
+    assert_eq!(leader.runs(451..540, &new), [200, 530]);
+}

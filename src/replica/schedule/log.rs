@@ -57,7 +57,7 @@ impl Log {
                 "the next run is delayed until the other scheduled runs have finished, because a failing job needs a new token or another leader"
             ),
             WaitReason::Paused => {
-                tracing::warn!("the schedule is paused, because its calendar returns no next time")
+                tracing::warn!("the schedule is paused, because its calendar returns no next time");
             }
         }
     }
@@ -79,7 +79,7 @@ impl Log {
             }
             Notice::Owed(time) => tracing::warn!(
                 "the calendar no longer returns {}, which was already due: that time still runs, and any other missed times are skipped. \
-                 Unless the calendar was edited, it must compute the next time from its argument, not from the clock",
+                 This is expected after a change of the schedule. Otherwise, the calendar wrongly depends on the clock",
                 text(time)
             ),
             Notice::Unstable if std::mem::replace(&mut self.has_named_instability, true) => {}
@@ -117,7 +117,7 @@ pub(super) fn failure(time: u64, error: &(dyn Error + 'static), sequel: Sequel) 
 pub(super) fn overrun(time: u64, elapsed: Duration) {
     let elapsed = format_duration(Duration::from_secs(elapsed.as_secs()));
     tracing::warn!(
-        "the run for {} is still in progress after {elapsed}, and holds up the next one: `Schedule::timeout` ends a run that hangs",
+        "the run for {} is still in progress after {elapsed}, and holds up the next one: set a timeout for runs that can hang",
         text(time)
     );
 }

@@ -97,7 +97,7 @@ impl Runner {
                 match (is_ending, is_blocked) {
                     (true, _) => std::future::pending().await,
                     (false, true) => {
-                        drop(select(pin!(term.ending()), pin!(runs.unblocked())).await)
+                        select(pin!(term.ending()), pin!(runs.unblocked())).await;
                     }
                     (false, false) => term.ending().await,
                 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Event, Invariant};
 use crate::id::Id;
 use crate::register_election::Record;
+use crate::register_election::progress::Progress;
 use crate::sim::register_election::Node;
 use crate::sim::register_election::schedules::{Run, Schedule};
 use crate::sim::world::World;
@@ -28,6 +29,8 @@ struct History {
     /// The last watermark in the register, and the greatest one.
     mark: u64,
     greatest: u64,
+    /// The next time beside the last watermark. A replica whose clock is wrong may have planned it with another calendar.
+    due: Option<u64>,
     /// The greatest watermark that a replica has seen. The register may confirm a write, and be edited before its disk has that write.
     seen: u64,
     /// A leader has found no watermark, so the schedule may start again from the present.
@@ -46,7 +49,14 @@ impl<I> RunsKept<I> {
 }
 
 impl History {
-    fn check_mark(&mut self, schedule: &Schedule, mark: u64, stored: Stored) -> Result<(), String> {
+    fn check_mark(
+        &mut self,
+        schedule: &Schedule,
+        progress: Progress,
+        stored: Stored,
+    ) -> Result<(), String> {
+        let mark = progress.mark;
+        let due = std::mem::replace(&mut self.due, progress.plan.and_then(|it| it.due));
         let before = std::mem::replace(&mut self.mark, mark);
         if mark < before && !stored.was_edited {
             return Err(format!("the watermark has fallen from {before} to {mark}"));
@@ -69,7 +79,10 @@ impl History {
         // After an edit, the schedule starts from the present. So times are promised between two runs under the same calendar.
         let calendar = schedule.calendar(greatest);
         if schedule.is_edited
-            && (!self.done.contains(&greatest) || mark >= calendar.until || !calendar.has(greatest))
+            && (!self.done.contains(&greatest)
+                || mark >= calendar.until
+                || !calendar.has(greatest)
+                || due != calendar.next(greatest))
         {
             return Ok(());
         }
@@ -112,10 +125,10 @@ struct Stored {
     had_leader: bool,
 }
 
-fn mark_in<I: Id>(record: Option<&Record<I>>, name: &str) -> u64 {
+fn progress_in<I: Id>(record: Option<&Record<I>>, name: &str) -> Progress {
     let mut all = record.into_iter().flat_map(Record::watermarks);
     all.find(|it| it.name == name)
-        .map_or(0, |it| it.progress.mark)
+        .map_or_else(Progress::default, |it| it.progress)
 }
 
 impl<I: Id> Invariant<Node<I>> for RunsKept<I> {
@@ -146,7 +159,8 @@ impl<I: Id> Invariant<Node<I>> for RunsKept<I> {
             let schedules = replicas.map(|it| &it.schedules).find(|it| !it.is_empty());
             return schedules.into_iter().flatten().try_for_each(|schedule| {
                 let history = self.schedules.entry(schedule.name).or_default();
-                let checked = history.check_mark(schedule, mark_in(record, schedule.name), stored);
+                let checked =
+                    history.check_mark(schedule, progress_in(record, schedule.name), stored);
                 checked.map_err(|problem| format!("schedule {}: {problem}", schedule.name))
             });
         };
@@ -156,7 +170,7 @@ impl<I: Id> Invariant<Node<I>> for RunsKept<I> {
             && replica.settings.can_lead
             && election.idle_at_version().and_then(|it| it.parse().ok()) == saved.version();
         for schedule in &replica.schedules {
-            let (name, mark) = (schedule.name, mark_in(record, schedule.name));
+            let (name, progress) = (schedule.name, progress_in(record, schedule.name));
             let history = self.schedules.entry(name).or_default();
             history.done.extend([schedule.done, schedule.given_up]);
             let is_new =
@@ -164,10 +178,11 @@ impl<I: Id> Invariant<Node<I>> for RunsKept<I> {
             let seen = election.watermark(name).map_or(0, |(seen, _)| seen);
             history.kept_backlogs.insert(schedule.kept_backlog_at);
             history.seen = history.seen.max(seen);
-            let mut checked = history.check_mark(schedule, mark, stored);
+            let mut checked = history.check_mark(schedule, progress, stored);
             if let Some(run) = schedule.running.filter(is_new) {
                 checked = checked.and(history.check_run(schedule, run, stored.was_edited));
             }
+            let mark = progress.mark;
             if has_accepted_loss && seen > mark {
                 checked = Err(format!(
                     "it remembers {seen}, and leaves {mark} in the register"

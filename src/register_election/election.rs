@@ -353,7 +353,7 @@ impl<I: Id> Election<I> {
     pub(crate) fn idle_at_version(&self) -> Option<&str> {
         let register = &self.register;
         let is_busy =
-            register.operation_deadline().is_some() || register.is_failing() || self.is_done();
+            register.operation_deadline().is_some() || register.is_failing() || self.has_left();
         register.known().filter(|_| !is_busy)?.version.as_deref()
     }
 

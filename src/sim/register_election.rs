@@ -361,7 +361,7 @@ impl<I: Id> Cluster<Election<I>> {
             .faults(faults.stalls().clocks().conditions().inputs())
             .invariant(move || LeaderSettles::within(settled))
             .invariant(move || SharesSettle::within(settled + divided))
-            .invariant(move || HintsSettle::within(settled + divided))
+            .invariant(move || HintsSettle::within(settled + divided, promise))
     }
 
     /// The name of [`register_elections`](Self::register_elections) in earlier releases.

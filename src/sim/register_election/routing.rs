@@ -1,5 +1,6 @@
 //! Simulated replicas that route requests, and the invariant for their hints.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::{Letter, Node, Process, connected, cut_off, is_held};
@@ -38,11 +39,65 @@ pub(super) struct HintsSettle {
     limit: Duration,
     /// The hints must be right from this time on.
     from: Option<Duration>,
+    /// Shares still move after the last fault, for example as probes. A hint may be ahead of such a move, or behind it, by this long.
+    lag: Duration,
+    /// Since when a process has had a wrong hint for a share.
+    wrong_since: BTreeMap<(u32, u32), Duration>,
 }
 
 impl HintsSettle {
-    pub(super) const fn within(limit: Duration) -> Self {
-        Self { limit, from: None }
+    pub(super) const fn within(limit: Duration, lag: Duration) -> Self {
+        Self {
+            limit,
+            from: None,
+            lag,
+            wrong_since: BTreeMap::new(),
+        }
+    }
+
+    fn check_hints<I: Id>(&mut self, world: &World<Node<I>>) -> Result<(), String> {
+        let wrong_before = std::mem::take(&mut self.wrong_since);
+        let leader = world.lease_holders().next();
+        let Some(Node::Replica(leader)) = leader.and_then(|(id, _)| world.node(id)) else {
+            return Ok(());
+        };
+        let count = leader.settings.shares;
+        // One entry for each share, and an address, a subscription and a place in the queue for each machine.
+        let limit = count as usize + 3 * world.ids().count();
+        if let Some(len) = leader.election.owners().feed_len().filter(|it| *it > limit) {
+            return Err(format!("the leader keeps {len} entries for {count} shares"));
+        }
+        let mut owners = vec![None; count as usize];
+        for (_, replica) in connected(world) {
+            for (share, ..) in replica
+                .election
+                .shares()
+                .filter(|(.., is_draining)| !is_draining)
+            {
+                if let Some(owner) = owners.get_mut(share as usize) {
+                    *owner = Some(address(&replica.me));
+                }
+            }
+        }
+        let routing = connected(world).filter(|(id, it)| {
+            cut_off(world) != Some(id) && routes(it.me.1) && it.settings.shares == count
+        });
+        for (id, replica) in routing {
+            for (share, owner) in (0..).zip(&owners) {
+                let (hint, key) = (replica.election.owner_address(share), (replica.me.1, share));
+                if hint == owner.as_deref() {
+                    continue;
+                }
+                let since = wrong_before.get(&key).copied().unwrap_or(world.now());
+                if since + self.lag < world.now() {
+                    return Err(format!(
+                        "{id:?} routes share {share} to {hint:?} instead of {owner:?}"
+                    ));
+                }
+                self.wrong_since.insert(key, since);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -71,38 +126,8 @@ impl<I: Id> Invariant<Node<I>> for HintsSettle {
         }
         let is_due = self.from.is_some_and(|from| world.now() >= from);
         match event {
-            Event::Drained { .. } if is_due => check_hints(world),
+            Event::Drained { .. } if is_due => self.check_hints(world),
             _ => Ok(()),
         }
     }
-}
-
-fn check_hints<I: Id>(world: &World<Node<I>>) -> Result<(), String> {
-    let leader = world.lease_holders().next();
-    let Some(Node::Replica(leader)) = leader.and_then(|(id, _)| world.node(id)) else {
-        return Ok(());
-    };
-    let count = leader.settings.shares;
-    // One entry for each share, and an address, a subscription and a place in the queue for each machine.
-    let limit = count as usize + 3 * world.ids().count();
-    if let Some(len) = leader.election.owners().feed_len().filter(|it| *it > limit) {
-        return Err(format!("the leader keeps {len} entries for {count} shares"));
-    }
-    let mut owners = vec![None; count as usize];
-    for (_, replica) in connected(world) {
-        for (share, ..) in replica.election.shares() {
-            if let Some(owner) = owners.get_mut(share as usize) {
-                *owner = Some(address(&replica.me));
-            }
-        }
-    }
-    for (id, replica) in connected(world).filter(|(id, _)| cut_off(world) != Some(id)) {
-        let hints = (0..count).map(|share| replica.election.owner_address(share));
-        let should_know = routes(replica.me.1) && replica.settings.shares == count;
-        if should_know && !hints.clone().eq(owners.iter().map(Option::as_deref)) {
-            let hints: Vec<_> = hints.collect();
-            return Err(format!("{id:?} has the hints {hints:?} for {owners:?}"));
-        }
-    }
-    Ok(())
 }

@@ -332,8 +332,9 @@ fn a_random_calendar_keeps_its_first_answer_and_loses_no_run() {
 
 #[test]
 fn a_calendar_that_counts_from_the_clock_runs_and_is_reported() {
-    let all: [(fn(u64) -> u64, _); 2] = [
-        (|now| now / 10 * 10 + 10, Notice::Owed(20 * S)),
+    let next_ten: fn(u64) -> u64 = |now| now / 10 * 10 + 10;
+    let all = [
+        (next_ten, Notice::Owed(20 * S)),
         (|now| now + 10, Notice::Unstable),
     ];
     for (from_now, notice) in all {

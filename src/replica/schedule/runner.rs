@@ -77,7 +77,8 @@ impl Runner {
                 Step::Run(time) => return Some((time, in_progress)),
                 Step::Finish if is_ending => return None,
                 Step::Finish => {
-                    let due = now.stored.plan.and_then(|it| it.due);
+                    let plan = now.stored.plan.unwrap_or_default();
+                    let due = plan.attempts.map(|it| it.retry_at).or(plan.due);
                     if due.is_some_and(|due| due + BLOCKED_GRACE < now.date) {
                         self.log.blocked(now);
                     }

@@ -73,9 +73,9 @@ impl Fleet {
         }
     }
 
-    fn note(&self, event: impl ToString) {
+    fn note(&self, event: &str) {
         let second = self.service.start.elapsed().as_secs();
-        self.events.borrow_mut().push((second, event.to_string()));
+        self.events.borrow_mut().push((second, event.to_owned()));
     }
 
     /// The seconds at which this has happened.

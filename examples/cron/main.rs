@@ -28,6 +28,9 @@ async fn serve() -> Result<(), Failure> {
         return Err(USAGE.into());
     };
     let calendar = Calendar::parse(pattern, Some(parse_zone(zone)?))?;
+    if let Some(doubt) = &calendar.doubt {
+        tracing::warn!("{pattern:?}: {doubt}");
+    }
     if let Some(preview) = calendar.preview(SystemTime::now()) {
         tracing::info!("{preview}");
     }

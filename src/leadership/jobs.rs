@@ -22,6 +22,9 @@ pub(crate) struct Jobs {
     pub(crate) drain_timeout: std::sync::OnceLock<Duration>,
     /// Nobody has polled the replica yet, and no job has warned of that.
     pub(crate) is_unstarted: AtomicBool,
+    /// The job of `run_once` has completed, so the replica stops without waiting for anything.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) is_complete: AtomicBool,
     #[cfg(all(feature = "tcp", feature = "file"))]
     pub(crate) directory: super::directory::Directory,
     /// The number of jobs that have returned although they could still work.

@@ -33,7 +33,7 @@ pub(super) fn relay<I: Id>(
         // Read the clock first, so that a stall before the lease is read shortens that lease instead of extending it.
         let now = guard::now();
         if now - began >= timeout && !mem::replace(&mut outcome.has_timed_out, true) {
-            tracing::warn!("the program is stopped, because it has run for more than {timeout:?}");
+            tracing::warn!("the program has timed out after {timeout:?}, and is stopped");
             timing.delay = Duration::ZERO;
         }
         // A guard that is gone shows in the read below.

@@ -3,7 +3,8 @@
 use std::error::Error;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
-use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use super::{Replica, ReplicaError};
@@ -78,8 +79,12 @@ impl Replica {
         });
         let mut shutdown = pin!(shutdown);
         let mut complete = pin!(async { watermark.reached(past().await.saturating_add(1)).await });
+        let jobs = Arc::clone(self.0.leadership.jobs());
         let stop = poll_fn(|cx| match complete.as_mut().poll(cx) {
-            Poll::Ready(_) => Poll::Ready(()),
+            Poll::Ready(_) => {
+                jobs.is_complete.store(true, Ordering::Relaxed);
+                Poll::Ready(())
+            }
             Poll::Pending => shutdown.as_mut().poll(cx).map(drop),
         });
         self.run(job, stop).await?;

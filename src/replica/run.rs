@@ -4,6 +4,7 @@ use std::future::{Future, pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -119,7 +120,9 @@ fn begin_stop(replica: &mut Replica, is_repeated: bool, cx: &mut Context<'_>) ->
         tracing::warn!("stopping at once, without waiting for the job");
         return stop;
     }
-    if replica.0.backend.has_work() || replica.0.leadership.has_work() {
+    let is_complete = &replica.0.leadership.jobs().is_complete;
+    let has_work = replica.0.backend.has_work() || replica.0.leadership.has_work();
+    if has_work && !is_complete.load(Ordering::Relaxed) {
         let hint = if are_caught() {
             "; send another signal to stop immediately"
         } else {

@@ -86,7 +86,7 @@ impl<B: Backend> Service<B> {
     pub(super) fn new(backend: B, leadership: Leadership, drain_timeout: Duration) -> Box<Self> {
         let jobs = leadership.jobs();
         jobs.is_unstarted.store(true, Ordering::Relaxed);
-        tracing::info!("this replica is set up, and starts when `run` is called");
+        tracing::debug!("this replica is set up, and starts when `run` is called");
         jobs.drain_timeout.get_or_init(|| drain_timeout);
         jobs.directory
             .set_own(backend.own_address().unwrap_or_default());

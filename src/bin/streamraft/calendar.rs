@@ -30,6 +30,8 @@ pub(crate) struct Calendar {
     rule: Rule,
     /// `None`: UTC, because the machines may have different local zones.
     pub(crate) zone: Option<TimeZone>,
+    /// Why the times may not be the intended ones, and the form to use. The command refuses such a line, and the example warns.
+    pub(crate) doubt: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -67,7 +69,8 @@ impl Calendar {
             }
             words => Rule::Pattern(Box::new(parse_pattern(words)?)),
         };
-        Ok(Self { rule, zone })
+        let doubt = doubt_of_zone(zone.as_ref()).or_else(|| doubt_of_pattern(&words));
+        Ok(Self { rule, zone, doubt })
     }
 
     /// The first time after this one.
@@ -108,6 +111,46 @@ pub(crate) fn parse_zone(name: &str) -> Result<TimeZone, String> {
     })
 }
 
+fn doubt_of_zone(zone: Option<&TimeZone>) -> Option<String> {
+    let name = zone?.iana_name()?;
+    let is_local = ["localtime", "posixrules"].contains(&&*name.to_ascii_lowercase());
+    is_local.then(|| format!("the zone {name:?} can differ between machines: write a name such as Europe/Berlin or UTC"))
+}
+
+/// Finds what other schedulers read differently, or what cannot mean what it seems to say.
+fn doubt_of_pattern(words: &[&str]) -> Option<String> {
+    if words.first()?.starts_with('@') {
+        return None;
+    }
+    let has_seconds = words.len() > 5;
+    for (word, (first, last, _)) in words.iter().zip(&FIELDS[usize::from(!has_seconds)..]) {
+        let mut steps = word
+            .split(',')
+            .filter_map(|it| it.split_once('/')?.1.parse::<usize>().ok());
+        if let Some(step) = steps.find(|step| *step > last - first + 1) {
+            return Some(format!(
+                "the step {step} exceeds its field, which has only the values {first} to {last}: write a period, such as '@every 90m'"
+            ));
+        }
+    }
+    let &[day, _, weekday, ..] = words.get(2 + usize::from(has_seconds)..)? else {
+        return None;
+    };
+    let mut weekdays = weekday
+        .split(',')
+        .filter_map(|it| it.split(['/', '#']).next());
+    if has_seconds && day == "?" && weekdays.any(|it| it.contains(|c: char| c.is_ascii_digit())) {
+        return Some("Quartz counts Sunday as 1, and cron counts it as 0: write weekdays as names, such as MON-FRI".to_owned());
+    }
+    let days = [day, weekday];
+    let are_alternatives =
+        !weekday.starts_with('+') && !days.iter().any(|it| matches!(*it, "*" | "?"));
+    (are_alternatives && days.iter().any(|it| it.starts_with("*/"))).then(|| {
+        "schedulers disagree on whether both day fields must match if one begins with */: for both, put + before the weekday, as in \
+         '0 0 */2 * +MON', and for either, write a range, as in '0 0 1-31/2 * MON'".to_owned()
+    })
+}
+
 /// No quote has a meaning in a cron line. They come from YAML, unit files and web pages.
 fn unquoted(text: &str) -> String {
     text.replace(['"', '\'', '`', '“', '”', '‘', '’', '\u{feff}'], "")
@@ -139,6 +182,12 @@ fn parse_pattern(words: &[&str]) -> Result<Cron, String> {
 
 /// Shortens names such as `MONDAY`, and spells out ranges that wrap around, such as `22-2`.
 fn normalize(field: &str, (first, last, names): (usize, usize, &str)) -> String {
+    if let Some(field) = field.strip_prefix('+') {
+        return format!(
+            "+{}",
+            normalize(field.trim_start_matches('+'), (first, last, names))
+        );
+    }
     let shorten = |part: &str| {
         let word = part.trim_end_matches(|c: char| !c.is_ascii_alphabetic());
         let name = names
@@ -230,6 +279,19 @@ mod tests {
         let other = TimeZone::posix("CET-1").ok();
         let error = Calendar::parse("TZ=UTC @daily", other).unwrap_err();
         assert!(error.contains("remove one of the two"), "{error}");
+    }
+
+    #[test]
+    fn a_doubtful_line_keeps_its_released_meaning() {
+        for (line, meaning) in [
+            ("0 0 */2 * 1", "0 0 1-31/2 * MON"),
+            ("0 30 2 ? * 2", "0 30 2 ? * TUE"),
+            ("*/90 * * * *", "*/60 * * * *"),
+        ] {
+            let doubt = |line| Calendar::parse(line, None).unwrap().doubt;
+            assert!(doubt(line).is_some() && doubt(meaning).is_none(), "{line}");
+            assert_eq!(times(line), times(meaning), "{line}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::os::unix::process::{ExitStatusExt, parent_id};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use streamraft::{__cli, Program, Replica, ReplicaConfig, ReplicaError, Term};
@@ -19,6 +19,9 @@ type Failure = Box<dyn Error + Send + Sync>;
 
 /// The exit code after a stop signal that came before the program had completed.
 const INTERRUPTED: u8 = 143;
+
+/// The exit code for work that was cut off.
+const CUT_OFF: u8 = 124;
 
 /// Programs whose name says nothing about the job, because their arguments choose it.
 const LAUNCHERS: &str = "ash bash bun bundle busybox chronic chrt csh curl dash deno docker dotnet env fish flock ionice java ksh \
@@ -41,7 +44,9 @@ pub(crate) struct Job {
     command: Vec<OsString>,
     grace: Duration,
     signal: i32,
-    /// Unread input is an error, and not only a warning.
+    /// A run that takes longer is stopped.
+    pub(crate) timeout: Duration,
+    /// Unread input is an error at startup, and during a one-shot job. Otherwise it is only a warning.
     refuses_input: bool,
     has_warned_of_input: AtomicBool,
     /// A fault that no retry can fix. It stops the replica.
@@ -61,17 +66,12 @@ impl Job {
             command,
             grace,
             signal,
+            timeout: Duration::MAX,
             refuses_input,
             has_warned_of_input: AtomicBool::new(false),
             fault: watch::Sender::new(None),
         };
         job.check_input()?;
-        // A short job may complete before a slow writer has sent anything.
-        if std::fs::metadata("/proc/self/fd/0").is_ok_and(|it| it.file_type().is_fifo()) {
-            tracing::info!(
-                "standard input is a pipe, which the program cannot read: its input is always empty"
-            );
-        }
         Ok(job)
     }
 
@@ -97,8 +97,14 @@ impl Job {
                  replace the crontab entries with one `streamraft run --cron PATTERN` service on each machine"
             );
         }
+        // A short job may complete before a slow writer has sent anything.
+        if std::fs::metadata("/proc/self/fd/0").is_ok_and(|it| it.file_type().is_fifo()) {
+            tracing::warn!(
+                "standard input is a pipe, but the program's input is always empty: pass data in a file, or add `< /dev/null`"
+            );
+        }
         let work = async |mut term| self.run(&adjust, &mut term).await;
-        let code = replica.run_once(work, self.stop_request()).await?;
+        let code = replica.run_once(work, self.stop_request(true)).await?;
         code.map_or_else(|| self.take_fault().map(|()| INTERRUPTED), Ok)
     }
 
@@ -110,8 +116,9 @@ impl Job {
     ) -> Result<u8, Failure> {
         let job = replica.leadership().try_each(async |mut term| {
             while term.tick(Duration::from_secs(1)).await {
+                let began = Instant::now();
                 if let Some(code @ 1..) = self.run(&adjust, &mut term).await? {
-                    return Err(format!("the program has ended with status {code}").into());
+                    return Err(self.failure(code, began));
                 }
             }
             Ok(())
@@ -121,7 +128,7 @@ impl Job {
 
     /// Runs a job that never completes, until the replica is told to stop.
     pub(crate) async fn serve(&self, replica: Replica, job: impl Future) -> Result<u8, Failure> {
-        replica.run(job, self.stop_request()).await?;
+        replica.run(job, self.stop_request(false)).await?;
         self.take_fault().map(|()| 0)
     }
 
@@ -135,6 +142,7 @@ impl Job {
             return Err("there is no program".into());
         };
         let program = Program::new(program).args(arguments).grace(self.grace);
+        let program = program.timeout(self.timeout);
         let program = adjust(program.stop_signal(self.signal).signal_program_first());
         let fault = match program.run(term).await {
             Ok(status) => {
@@ -150,13 +158,21 @@ impl Job {
         Ok(None)
     }
 
+    /// Explains the exit code of a failed run.
+    pub(crate) fn failure(&self, code: u8, began: Instant) -> Failure {
+        match code == CUT_OFF && began.elapsed() >= self.timeout {
+            true => format!("the program has timed out after {:?}", self.timeout).into(),
+            false => format!("the program has ended with status {code}").into(),
+        }
+    }
+
     /// Resolves after SIGTERM, SIGINT or SIGHUP, or a permanent fault.
-    async fn stop_request(&self) {
+    async fn stop_request(&self, is_one_shot: bool) {
         let mut faults = self.fault.subscribe();
         tokio::select! {
             () = Replica::stop_signal() => {}
             () = hangup() => tracing::info!("stopping after SIGHUP"),
-            () = self.watch_input() => {}
+            () = self.watch_input(is_one_shot) => {}
             _ = faults.wait_for(Option::is_some) => {}
         }
     }
@@ -166,12 +182,15 @@ impl Job {
     }
 
     /// The writer of a pipe may take a while. An open pipe alone is no mistake, because CI runners and `ssh` always provide one.
-    async fn watch_input(&self) {
+    async fn watch_input(&self, is_one_shot: bool) {
         let mut pause = Duration::from_millis(50);
         loop {
             tokio::time::sleep(pause).await;
             pause = Duration::from_secs(1).min(pause * 2);
-            if let Err(error) = self.check_input() {
+            if !is_one_shot {
+                // A stray line from a supervisor must not stop a healthy service.
+                self.warn_of_input();
+            } else if let Err(error) = self.check_input() {
                 self.fault.send_replace(Some(error.into()));
                 return;
             }

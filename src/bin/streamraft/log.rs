@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
 /// Logs the events that `RUST_LOG` selects, or else those of this level. Dropping the result flushes the log.
@@ -14,6 +14,9 @@ pub(crate) fn init(default_level: &str) -> WorkerGuard {
         it.parse::<Targets>().inspect_err(warn).ok()
     });
     let filter = filter.unwrap_or_else(|| default_level.parse().unwrap_or_default());
+    // `RUST_LOG=myapp=debug` is meant for the program, and must not hide that the program fails.
+    let level = filter.default_level().unwrap_or(LevelFilter::WARN);
+    let filter = filter.with_default(level);
     // The program can fill the pipe that it shares with the log. A replica that waited there would lose its lease.
     let lossy = NonBlockingBuilder::default().buffered_lines_limit(1_000);
     let (stderr, flush) = lossy.finish(io::stderr());

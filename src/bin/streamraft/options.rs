@@ -10,7 +10,7 @@ type Row = (&'static str, &'static str, &'static str);
 
 #[rustfmt::skip]
 const SERVICE: &[Row] = &[
-    ("name", "NAME", "The name of the service. Each job needs its own. For `run`, the default is the program's file name"),
+    ("name", "NAME", "The name of the service. Each job needs its own. For a program without arguments, the default is its file name"),
     ("register", "ADDRESS", "Where the machines elect their leader: postgres://user@host/db, s3://bucket, az://container, gs://bucket, kubernetes: or file:/directory"),
     ("register-file", "FILE", "A file with that address, which keeps its password out of `ps`. The credentials in it may rotate"),
     ("lifetime", "DURATION", "How long the leader's record counts without a renewal, 5s to 1h [default: 30s, or 2s with file:]"),
@@ -75,13 +75,29 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     groups.into_iter().flatten().map(|row| row.0)
 }
 
+/// Whether this word is an option of `run`, with or without `=VALUE`.
+#[cfg(target_os = "linux")]
+pub(crate) fn is_option_of_run(word: &str) -> bool {
+    let name = word.strip_prefix("--").and_then(|it| it.split('=').next());
+    let rows = [SERVICE, PROGRAM, CALENDAR, RUNS, REPLICA, PEERS];
+    let names = rows.into_iter().flatten().map(|row| row.0);
+    name.is_some_and(|name| names.chain(["cluster", "help"]).any(|it| it == name))
+}
+
+/// Whether this word is a switch without a value, such as `--keep`.
+#[cfg(target_os = "linux")]
+pub(crate) fn is_switch(word: &str) -> bool {
+    let mut rows = [PROGRAM, RUNS, REPLICA].into_iter().flatten();
+    rows.any(|row| row.1.is_empty() && word.strip_prefix("--") == Some(row.0))
+}
+
 const VARIABLES: &str = "Each option is also an environment variable: --drain-timeout is STREAMRAFT_DRAIN_TIMEOUT. The option wins.";
 
 const OVERVIEW: &str = "\
 Examples:
   export STREAMRAFT_REGISTER=postgres://jobs@db/jobs
   streamraft check
-  streamraft run --keep -- ./consumer --all
+  streamraft run --name consumer --keep -- ./consumer --all
   streamraft run --name backup --cron '30 2 * * *' --zone Europe/Berlin -- ./backup.sh
   streamraft status --name backup
 
@@ -95,13 +111,16 @@ RUST_LOG=warn makes the log on standard error quiet.";
 
 const RUN: &str = "\
 Examples (start the same command on every machine):
-  streamraft run -- ./migrate.sh              run to completion; all waiting replicas exit with its code
-  streamraft run --keep -- ./consumer --all   keep one instance running
+  streamraft run -- ./migrate.sh                              run to completion; all waiting replicas exit with its code
+  streamraft run --name consumer --keep -- ./consumer --all   keep one instance running
   streamraft run --name backup --cron '30 2 * * *' --zone Europe/Berlin -- sh -c 'dump > \"/backup/$STREAMRAFT_TIME\"'
+
+Put all options before `--`, and the program after it. A program with arguments needs --name.
 
 Do not put `streamraft run` into a crontab: a machine that starts it after the job has completed runs the job again. Use --cron.
 
-The program's standard input is empty. Its environment has:
+The program's standard input is empty. Of the STREAMRAFT_* settings, it inherits only REGISTER, REGISTER_FILE, LIFETIME and TLS_DIR.
+Its environment also has:
   STREAMRAFT_TOKEN  the fencing token: 20 digits, greater for each new leader
   STREAMRAFT_TIME   with --cron, the scheduled time, such as 2027-01-31T02:30:00+01:00
 
@@ -110,10 +129,10 @@ SIGTERM, SIGINT and SIGHUP stop the program and hand over. A second SIGTERM or S
 Exit codes:
   the program's code, or 128 plus the signal that killed it
   0    with --keep or --cron: stopped by a signal
-  2    a wrong option or setting, or data on standard input
+  2    a wrong option or setting, or data on standard input (a running --keep or --cron service only warns)
   124  work was cut off: by --timeout, or because processes that the program left behind outlasted the grace period
   125  another failure of streamraft itself
-  126  the program is not executable
+  126  the program is not executable, or its #! line is wrong
   127  the program was not found
   143  stopped by a signal before the program had completed";
 
@@ -123,6 +142,9 @@ Examples:
   streamraft status --name backup --json | jq -r .leader.id
 
 It writes nothing, and prints no secret. Run it where the replicas' ports are reachable.
+
+The exit code describes the election, not the job. To monitor a schedule, read overdue_since, succeeded_since_watermark and
+unknown_to_leader in --json. A time is overdue until its run has ended.
 
 States and exit codes:
   0  leading              the leader answers
@@ -159,8 +181,8 @@ A replica that finds no value waits for one lifetime, because the value may have
 cannot tell the difference either. If a replica does run, two can lead at once. An existing value is never overwritten.
 
 Exit codes:
-  0  the value is now empty
-  1  the service already has a value, or the register has failed
+  0  the value is empty: this command has created it, or it was empty already
+  1  the service already has a value that is not empty, or the register has failed
   2  a wrong option or setting, or no confirmation";
 
 fn arguments(heading: &'static str, rows: &'static [Row]) -> impl Iterator<Item = Arg> {

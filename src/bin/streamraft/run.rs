@@ -1,10 +1,13 @@
 //! `streamraft run`.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::process::Command;
+use std::time::{Duration, Instant, SystemTime};
 
 use jiff::tz::TimeZone;
 use rustix::process::Signal;
@@ -12,7 +15,7 @@ use streamraft::{__cli, Program, Replica, ReplicaError, Schedule};
 
 use crate::calendar::Calendar;
 use crate::job::{self, Job};
-use crate::settings::{Settings, invalid};
+use crate::settings::{Settings, invalid, job_variables};
 use crate::{Failure, options};
 
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
@@ -28,16 +31,17 @@ const SCHEDULE: &str = "cron";
 pub(crate) async fn run(settings: &Settings) -> Result<u8, Failure> {
     let command = settings.arguments.get_many::<OsString>("program");
     let command: Vec<OsString> = command.into_iter().flatten().cloned().collect();
+    check_separator(&command)?;
     let program = command.first().cloned().unwrap_or_default();
     let (calendar, keeps) = (settings.calendar()?, settings.is_on("keep")?);
     check_mode(settings, calendar.is_some(), keeps)?;
-    let config = settings.config(&service_name(settings, &program)?)?;
+    let config = settings.config(&service_name(settings, &program, command.len() > 1)?)?;
     let grace = settings.get("grace", __cli::duration)?;
     let signal = settings.get("signal", job::parse_signal)?;
     let allows_leftovers = settings.is_on("allow-leftovers")?;
     let timeout = settings.get("timeout", positive_duration)?;
     let adjust = |program: Program| {
-        let program = program.timeout(timeout.unwrap_or(Duration::MAX));
+        let program = program.configure(|it| job_variables().fold(it, Command::env_remove));
         match allows_leftovers {
             true => program,
             false => program.fail_on_leftovers(),
@@ -52,7 +56,8 @@ pub(crate) async fn run(settings: &Settings) -> Result<u8, Failure> {
         return Ok(code);
     }
     let signal = signal.unwrap_or(Signal::TERM.as_raw());
-    let job = Job::new(command, grace.unwrap_or(DEFAULT_GRACE), signal, true)?;
+    let mut job = Job::new(command, grace.unwrap_or(DEFAULT_GRACE), signal, true)?;
+    job.timeout = timeout.unwrap_or(Duration::MAX);
     let mut replica = job.replica(config)?;
     let Some((calendar, preview)) = calendar else {
         return match keeps {
@@ -74,14 +79,39 @@ pub(crate) async fn run(settings: &Settings) -> Result<u8, Failure> {
             program.configure(|it| it.env("STREAMRAFT_TIME", &time))
         };
         tracing::info!("the run of {time} starts");
+        let began = Instant::now();
         match job.run(adjust, &mut term).await? {
             Some(0) => tracing::info!("the run of {time} has succeeded"),
-            Some(code) => return Err(format!("the program has exited with code {code}").into()),
+            Some(code) => return Err(job.failure(code, began)),
             None => return Err("the program was stopped before it had completed".into()),
         }
         Ok(())
     });
     job.serve(replica, runs).await
+}
+
+/// Refuses a command line in which a word for `streamraft` has become part of the program's command.
+fn check_separator(command: &[OsString]) -> Result<(), ReplicaError> {
+    // The command is always the end of the line, so this is the word before it.
+    let before = std::env::args_os().nth_back(command.len());
+    let before = before.unwrap_or_default().to_string_lossy().into_owned();
+    let words = Vec::from_iter(command.iter().map(|it| it.to_string_lossy()));
+    let Some((first, rest)) = words.split_first().filter(|_| before != "--") else {
+        return Ok(());
+    };
+    let problem = if options::is_switch(&before) && __cli::flag(first).is_ok() {
+        format!("{first:?} would be the program: write {before} alone, or {before}={first}")
+    } else if rest.iter().any(|it| it == "--") {
+        format!("{first:?} stands before `--`, but is no option")
+    } else if let Some(option) = rest.iter().find(|it| options::is_option_of_run(it)) {
+        format!("{option:?} stands after the program, so it would go to {first:?}")
+    } else {
+        return Ok(());
+    };
+    Err(ReplicaError::Setting {
+        name: "the command line".to_owned(),
+        problem: format!("{problem}. The form is `streamraft run OPTIONS -- PROGRAM ARGUMENTS`"),
+    })
 }
 
 /// Refuses settings that this mode would ignore.
@@ -102,11 +132,18 @@ fn check_mode(settings: &Settings, has_calendar: bool, keeps: bool) -> Result<()
     Ok(())
 }
 
-fn service_name(settings: &Settings, program: &OsStr) -> Result<String, ReplicaError> {
+fn service_name(
+    settings: &Settings,
+    program: &OsStr,
+    has_arguments: bool,
+) -> Result<String, ReplicaError> {
     if let Some(name) = settings.name()? {
         return Ok(name);
     }
-    let Some(name) = job::file_name(program).filter(|name| !job::is_launcher(name)) else {
+    // `dump.sh db1` and `dump.sh db2` are two jobs. Under one name, only one would run, and both would report its success.
+    let Some(name) =
+        job::file_name(program).filter(|name| !has_arguments && !job::is_launcher(name))
+    else {
         let problem = format!(
             "it is not set, and all jobs that start with {program:?} would share one leader: name this job"
         );
@@ -167,15 +204,45 @@ fn find(program: &OsStr) -> Result<(), (u8, &'static str)> {
         let directories = std::env::split_paths(&path);
         directories.map(|it| it.join(program)).collect()
     };
-    let found: Vec<_> = candidates.iter().flat_map(|it| it.metadata()).collect();
+    let found: Vec<_> = candidates.iter().filter(|it| it.exists()).collect();
     let is_executable =
-        |it: &std::fs::Metadata| it.is_file() && it.permissions().mode() & 0o111 != 0;
+        |it: std::fs::Metadata| it.is_file() && it.permissions().mode() & 0o111 != 0;
+    if let Some(file) = found
+        .iter()
+        .find(|it| it.metadata().is_ok_and(is_executable))
+    {
+        return check_interpreter(file).map_err(|problem| (126, problem));
+    }
     match found.as_slice() {
-        found if found.iter().any(is_executable) => Ok(()),
         [_, ..] => Err((126, "it is not an executable file: run `chmod +x` on it")),
         [] if Path::new(program).is_file() => {
             Err((127, "write ./ before the name of a file in this directory"))
         }
         [] => Err((127, "there is no such program: check its path, or PATH")),
+    }
+}
+
+/// Checks the `#!` line of a script. A file that cannot be read may still be executable, so it passes.
+fn check_interpreter(file: &Path) -> Result<(), &'static str> {
+    let mut start = Vec::new();
+    // The kernel reads no more than this.
+    let _ = File::open(file).and_then(|it| it.take(256).read_to_end(&mut start));
+    let line = start.split(|byte| *byte == b'\n').next();
+    let Some(line) = line.and_then(|it| it.strip_prefix(b"#!")) else {
+        return Ok(());
+    };
+    if line.ends_with(b"\r") {
+        return Err(
+            "its #! line ends with CRLF: convert the file to Unix line endings, as `dos2unix` does",
+        );
+    }
+    let interpreter = line
+        .split(u8::is_ascii_whitespace)
+        .find(|it| !it.is_empty());
+    match interpreter.is_none_or(|it| Path::new(OsStr::from_bytes(it)).exists()) {
+        true => Ok(()),
+        false => {
+            Err("the interpreter in its #! line does not exist: install it, or correct the line")
+        }
     }
 }

@@ -65,6 +65,14 @@ impl Settings {
 
     /// The settings of a replica of this service.
     pub(crate) fn config(&self, service: &str) -> Result<ReplicaConfig, ReplicaError> {
+        // In a directory or a bucket, the name becomes a path.
+        let mut parts = __cli::tidy(service).split(['/', '\\']);
+        if parts.any(|part| matches!(part, "" | "." | "..")) {
+            let problem = format!(
+                "{service:?} could lead out of the register's directory: choose a plain name, such as backup-db1"
+            );
+            return Err(invalid("name", problem));
+        }
         let is_set = |name| {
             self.raw(name)
                 .is_some_and(|it| !__cli::tidy(&it).is_empty())
@@ -92,6 +100,9 @@ impl Settings {
         };
         let calendar = Calendar::parse(&line, self.get("zone", parse_zone)?);
         let calendar = calendar.map_err(|problem| invalid("cron", problem))?;
+        if let Some(doubt) = &calendar.doubt {
+            return Err(invalid("cron", format!("{line:?}: {doubt}")));
+        }
         let never = || invalid("cron", format!("{line:?}: no future date matches it"));
         let preview = calendar.preview(SystemTime::now()).ok_or_else(never)?;
         Ok(Some((calendar, preview)))
@@ -125,9 +136,19 @@ fn read(variable: &str) -> Option<String> {
     env::var_os(variable).map(|value| value.to_string_lossy().into_owned())
 }
 
-/// Refuses a variable that is almost a setting. With `STREAMRAFT_CORN`, for example, a nightly job would run at once.
+/// The variables that the program must not inherit. With `STREAMRAFT_CRON`, a nested `streamraft run` would never exit.
 ///
-/// Other unknown variables get only a warning, because Kubernetes sets some for a Service called `streamraft`.
+/// Those that describe the register remain, so that a nested command finds it.
+#[cfg(target_os = "linux")]
+pub(crate) fn job_variables() -> impl Iterator<Item = String> {
+    let inherited = ["register", "register-file", "lifetime", "tls-dir"];
+    let names = options::names().chain(["cluster"]);
+    names
+        .filter(move |it| !inherited.contains(it))
+        .map(variable)
+}
+
+/// Refuses a variable that is no setting. With `STREAMRAFT_CORN` or `STREAMRAFT_SCHEDULE`, a nightly job would run at once.
 pub(crate) fn check_environment() -> Result<(), ReplicaError> {
     let letters = |name: &str| name.to_uppercase().replace(['_', '-', ' '], "");
     // A program that runs under this command has the last two, and may call it again.
@@ -142,15 +163,30 @@ pub(crate) fn check_environment() -> Result<(), ReplicaError> {
             let allowed = if right.len() < PREFIX.len() + 8 { 1 } else { 2 };
             strsim::osa_distance(&letters(&name), &letters(right)) <= allowed
         };
-        if let Some(right) = known.iter().find(is_meant) {
-            return Err(ReplicaError::Setting {
-                name: name.into_owned(),
-                problem: format!("there is no such setting: did you mean {right}?"),
-            });
-        }
-        if name.starts_with(PREFIX) {
-            tracing::warn!("the environment variable {name:?} is ignored: see `streamraft --help`");
-        }
+        let problem = match known.iter().find(is_meant) {
+            Some(right) => format!("did you mean {right}?"),
+            None if !name.starts_with(PREFIX) => continue,
+            None if is_from_platform(&name) => {
+                tracing::warn!("the environment variable {name:?} is ignored");
+                continue;
+            }
+            None if name.contains("ZONE") || name.ends_with("_TZ") => {
+                format!("did you mean {PREFIX}_ZONE?")
+            }
+            None if name.contains("SCHEDULE") || name.contains("CRON") => {
+                format!("did you mean {PREFIX}_CRON?")
+            }
+            None => "remove it, or see `streamraft run --help`".to_owned(),
+        };
+        return Err(ReplicaError::Setting {
+            name: name.into_owned(),
+            problem: format!("there is no such setting: {problem}"),
+        });
     }
     Ok(())
+}
+
+/// Kubernetes sets variables for each Service whose name begins with `streamraft`, and images often name the installed version.
+fn is_from_platform(name: &str) -> bool {
+    name.contains("_PORT") || name.ends_with("_SERVICE_HOST") || name.ends_with("_VERSION")
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
 use serde_json::json;
-use streamraft::__cli::{self, Answers, Inspector, Snapshot, Value};
+use streamraft::__cli::{self, Answers, Inspector, ScheduleState, Snapshot, Value};
 use streamraft::register_election::ReplicaId;
 use tokio::time::timeout;
 
@@ -25,6 +25,8 @@ enum State {
     CopiedRegister(Duration),
     ForeignHolder(String, Duration),
     Free,
+    /// Free, after a one-shot job.
+    Completed,
     NoValue(Duration),
     UnknownLeader(Duration),
     RegisterError(String),
@@ -56,6 +58,8 @@ impl State {
             Self::Free => ("free", 1,
                 "Nobody leads, and any replica may lead at once. Start one. If replicas are running, at least one must have \
                  --can-lead true and be able to write to the register: see their logs.".to_owned()),
+            Self::Completed => ("free", 1,
+                "Nobody leads. The service's last one-shot job has completed, and a replica that starts now runs its job again.".to_owned()),
             Self::NoValue(lifetime) => ("no_value", 1, format!(
                 "The register has no value for this service: it has never run, the name is wrong, or the value was deleted. A replica \
                  that finds no value waits for {lifetime:?}, because somebody may still lead.")),
@@ -130,9 +134,12 @@ async fn examine(inspector: &Inspector, wait: Option<Duration>) -> Result<Report
     Ok(Report { state, found })
 }
 
-fn judge(Snapshot { record, .. }: &Snapshot, answers: &Answers) -> State {
+fn judge(snapshot: &Snapshot, answers: &Answers) -> State {
+    let record = &snapshot.record;
+    let is_complete = snapshot.completed.is_some() && snapshot.schedules.is_empty();
     let is_silent = |id| !answers.connected.contains(id);
     match (&record.leader, answers.heartbeat) {
+        (None, _) if record.is_free && is_complete => State::Completed,
         (None, _) if record.is_free => State::Free,
         (None, _) => State::UnknownLeader(record.lifetime),
         (_, None) => State::LeaderSilent(record.lifetime),
@@ -169,21 +176,37 @@ impl Report {
         // As in STREAMRAFT_TOKEN. JavaScript would round a number of this size.
         object["token"] = format!("{:020}", record.token).into();
         object["lifetime_seconds"] = record.lifetime.as_secs().into();
-        let schedules = snapshot.schedules.iter();
-        object["schedules"] = schedules
-            .map(|it| {
-                json!({
-                    "name": it.name, "last_success": it.last_success.and_then(text), "watermark": text(it.watermark),
-                    "next_due": it.next_due.and_then(text), "unfinished_attempts": it.attempts,
-                })
-            })
-            .collect();
+        object["schedules"] = snapshot.schedules.iter().map(schedule_to_json).collect();
         let completed = snapshot.completed;
         object["completed"] = completed
             .map(|(at, code)| json!({ "at": text(at), "exit_code": code }))
             .into();
         object
     }
+}
+
+fn schedule_to_json(it: &ScheduleState) -> serde_json::Value {
+    let overdue_since = it.next_due.filter(|due| *due < SystemTime::now());
+    json!({
+        "name": it.name, "last_success": it.last_success.and_then(text), "watermark": text(it.watermark),
+        "next_due": it.next_due.and_then(text), "overdue_since": overdue_since.and_then(text), "unfinished_attempts": it.attempts,
+        "succeeded_since_watermark": it.last_success >= Some(it.watermark), "unknown_to_leader": it.is_unknown_to_leader,
+    })
+}
+
+/// What an operator could overlook in the times of a schedule.
+#[rustfmt::skip]
+fn schedule_notes(it: &serde_json::Value) -> impl Iterator<Item = &'static str> {
+    let has_succeeded = it["last_success"].is_string();
+    let notes = [
+        (it["unknown_to_leader"] == true, "The leader does not have this schedule, so nothing runs it."),
+        (it["overdue_since"].is_string(), "The overdue run is still going, hangs, waits for a retry, or has no leader."),
+        (!has_succeeded, "No run has succeeded yet: the schedule is new, or its runs have failed or were skipped."),
+        (has_succeeded && it["succeeded_since_watermark"] == false,
+            "The last handled time is later than the last success: its run has failed, was skipped, or is an at-most-once run whose \
+             result is not stored yet."),
+    ];
+    notes.into_iter().filter_map(|(applies, note)| applies.then_some(note))
 }
 
 fn text(time: SystemTime) -> Option<String> {
@@ -226,16 +249,20 @@ fn print_table(object: &serde_json::Value) {
     rows("lifetime", "lifetime_seconds", &|it| format!("{it}s"));
     rows("schedule", "schedules", &|it| {
         let labels = [
-            ("last_success", "last successful run"),
-            ("watermark", "nothing due up to"),
-            ("next_due", "next run"),
+            ("last_success", "last success ended"),
+            ("watermark", "handled up to"),
+            match it["overdue_since"].is_string() {
+                true => ("overdue_since", "overdue since"),
+                false => ("next_due", "next run"),
+            },
             ("unfinished_attempts", "unfinished attempts"),
         ];
         let parts = labels.map(|(key, label)| match &it[key] {
             serde_json::Value::Null => format!("\n{:11}{label:<21}none", ""),
             value => format!("\n{:11}{label:<21}{}", "", plain(value)),
         });
-        plain(&it["name"]) + &parts.concat()
+        let notes = Vec::from_iter(schedule_notes(it).map(|note| format!("\n{:11}{note}", "")));
+        plain(&it["name"]) + &parts.concat() + &notes.concat()
     });
     rows("completed", "completed", &|it| {
         format!("{} with exit code {}", plain(&it["at"]), it["exit_code"])

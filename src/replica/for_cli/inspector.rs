@@ -68,12 +68,14 @@ pub struct ScheduleState {
     pub name: String,
     /// No time up to this one needs a run any more.
     pub watermark: SystemTime,
-    /// When the last run succeeded. Release 0.1.2 stores only the watermark, which then takes its place.
+    /// When the last successful run ended. Release 0.1.2 stores only the watermark, which then takes its place.
     pub last_success: Option<SystemTime>,
-    /// `None`: the schedule is paused, or the leader's release does not store this.
+    /// `None`: the schedule is paused, the leader does not have it, or the leader's release does not store this.
     pub next_due: Option<SystemTime>,
     /// How many attempts at the current time have not succeeded.
     pub attempts: u32,
+    /// The leader does not have this schedule, so nothing runs it.
+    pub is_unknown_to_leader: bool,
 }
 
 /// What the replicas in a record have answered.
@@ -230,11 +232,13 @@ impl Snapshot {
                 completed = Some((time(seconds * 1_000), mark as u8));
                 continue;
             }
+            let due = plan.and_then(|it| it.due);
             schedules.push(ScheduleState {
                 name: entry.name.to_owned(),
                 watermark: time(mark),
                 last_success: plan.map_or(Some(mark), |it| it.succeeded_at).map(time),
-                next_due: plan.and_then(|it| it.due).map(time),
+                next_due: due.filter(|_| !entry.is_unknown_to_leader).map(time),
+                is_unknown_to_leader: entry.is_unknown_to_leader,
                 attempts: plan.and_then(|it| it.attempts).map_or(0, |it| it.count),
             });
         }

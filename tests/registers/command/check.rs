@@ -39,6 +39,40 @@ fn a_file_is_checked_and_created() {
 }
 
 #[test]
+fn a_name_cannot_lead_out_of_the_directory() {
+    let shell = Shell::with_file();
+    shell.run("mkdir inner");
+    for name in ["../esc", "$PWD/esc", "a/../../esc", ".."] {
+        for command in ["init --no-replica-runs", "check", "status", "run true"] {
+            let line = format!("STREAMRAFT_NAME={name} $S --register file:$PWD/inner {command}");
+            shell.expect(&line, 2, "choose a plain name");
+        }
+    }
+    assert_eq!(shell.run("find . -mindepth 1").1, "./inner\n");
+}
+
+#[test]
+fn an_ambiguous_cron_line_is_refused_with_a_form_that_works() {
+    let shell = Shell::with_file();
+    for (line, code, text) in [
+        ("'0 0 */2 * 1'", 2, "+MON"),
+        ("'0 0 1 * */2'", 2, "+MON"),
+        ("'0 0 */2 * +Monday'", 0, "times are Mon "),
+        ("'0 30 2 ? * 2'", 2, "as names"),
+        ("'0 30 2 ? * 6#3 *'", 2, "as names"),
+        ("'0 30 2 ? * MON#2'", 0, "times are Mon "),
+        ("'30 2 ? * 1'", 0, "times are Mon "),
+        ("'0 12 * * ? *'", 2, "five fields"),
+        ("'*/90 * * * *'", 2, "@every"),
+        ("'0 0 */36 * * *'", 2, "@every"),
+        ("@daily --zone localtime", 2, "Europe/Berlin"),
+        ("'TZ=LocalTime @daily'", 2, "Europe/Berlin"),
+    ] {
+        shell.expect(&format!("$S check --cron {line}"), code, text);
+    }
+}
+
+#[test]
 fn postgres_is_checked_without_creating_a_table() {
     let server = Server::require("");
     only_init_and_run_write(&Shell::new(&address(&server, "test")), || {

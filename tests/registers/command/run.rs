@@ -2,9 +2,12 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::io::Write;
+use std::process::Stdio;
 
 use streamraft::ReplicaConfig;
 use support::postgres::Server;
+use support::process::Process;
 
 use super::{Shell, address, until};
 
@@ -76,6 +79,32 @@ fn a_doubtful_setting_is_refused_before_anything_runs() {
         ("$S run --timeout 0s true", 2, "above 0"),
         ("$S run --signal STOP true", 2, "choose one of"),
         ("$S run --zone UTC true", 2, "needs --cron"),
+        ("$S run --name a --keep true -- ./j.sh", 2, "--keep=true"),
+        (
+            "$S run --name a --allow-leftovers false ./j.sh",
+            2,
+            "--allow-leftovers=false",
+        ),
+        ("$S run --name a echo -- ./j.sh", 2, "before `--`"),
+        (
+            "$S run --name a echo --cron @daily",
+            2,
+            "OPTIONS -- PROGRAM",
+        ),
+        ("$S run --name a echo x --grace=1s", 2, "OPTIONS -- PROGRAM"),
+        ("$S run -- echo db1", 2, "would share one leader"),
+        (
+            "STREAMRAFT_SCHEDULE=@daily $S run true",
+            2,
+            "STREAMRAFT_CRON?",
+        ),
+        ("STREAMRAFT_TIMEZONE=UTC $S run true", 2, "STREAMRAFT_ZONE?"),
+        ("STREAMRAFT_RETRIES=1 $S run true", 2, "no such setting"),
+        (
+            "STREAMRAFT_SERVICE_HOST=a STREAMRAFT_PORT_80_TCP=b $S run ./missing",
+            127,
+            "is ignored",
+        ),
         ("$S run --keep --cron @daily true", 2, "choose one"),
         ("$S run --cron '0 0 30 2 *' true", 2, "no future date"),
         (
@@ -98,7 +127,7 @@ fn an_option_wins_over_its_variable_and_both_are_tidied() {
     let line = format!("{variables} $S run --name \"'b'\" --keep=no -- sh -c 'exit 7'");
     shell.expect(&line, 7, "the grace period is 60s");
     shell.expect("$S status --name b", 1, "with exit code 7");
-    let line = "$S run --name b printf '<%s>' --name 'c  $d' --help 2> /dev/null";
+    let line = "$S run --name b -- printf '<%s>' --name 'c  $d' --help 2> /dev/null";
     shell.expect(line, 0, "<--name><c  $d><--help>");
 }
 
@@ -121,6 +150,58 @@ fn input_is_refused_even_if_it_comes_late() {
     let late = "until [ -e began ]; do sleep 0.1; done; echo data";
     let line = format!("({late}) | $S run --name job sh -c ': > began; sleep 600'");
     shell.expect(&line, 2, "will never see this data");
+}
+
+#[test]
+fn a_pipe_gets_a_warning_and_does_not_stop_a_service() {
+    let shell = Shell::with_file();
+    shell.expect("true | RUST_LOG=warn $S run true", 0, "is a pipe");
+    let line = "exec $S run --name job --cron '@every 1s' -- sh -c 'echo >> runs' 2> log";
+    let mut replica = Process::start(shell.command(line).stdin(Stdio::piped()));
+    until(|| !shell.read("runs").is_empty());
+    writeln!(replica.stdin.as_mut().unwrap()).unwrap();
+    until(|| shell.read("log").contains("will never see this data"));
+    let runs = shell.read("runs").len();
+    until(|| shell.read("runs").len() > runs + 1);
+}
+
+#[test]
+fn the_program_inherits_the_register_but_not_the_settings_of_its_job() {
+    let shell = Shell::with_file();
+    let line = "STREAMRAFT_NAME=job STREAMRAFT_CRON='@every 1s' STREAMRAFT_AT_MOST_ONCE=1 \
+        exec $S run -- sh -c '$S run -- true && echo done > nested' 2> log";
+    let _replica = Process::start(&mut shell.command(line));
+    until(|| !shell.read("nested").is_empty());
+    shell.expect("$S status --name true", 1, "with exit code 0");
+}
+
+#[test]
+fn a_timeout_is_logged_despite_a_filter_for_the_program() {
+    let shell = Shell::with_file();
+    let line = "RUST_LOG=myapp=debug exec $S run --name job --cron '@every 1s' --timeout 100ms -- sleep 600 2> log";
+    let _replica = Process::start(&mut shell.command(line));
+    // Once when the program is stopped, and once as the reason for the failure.
+    until(|| shell.read("log").matches("has timed out").count() >= 4);
+    assert!(!shell.read("log").contains("status 124"));
+}
+
+#[test]
+fn a_completed_job_logs_no_advice_that_does_not_apply() {
+    let log = Shell::with_file().expect("$S run true", 0, "has stopped");
+    assert!(
+        !log.contains("another signal") && !log.contains("`run`"),
+        "{log}"
+    );
+}
+
+#[test]
+fn a_script_that_cannot_start_is_refused_at_startup() {
+    let shell = Shell::with_file();
+    for (first, cause) in [(r"/bin/sh\r", "CRLF"), ("/missing -e", "does not exist")] {
+        let line =
+            format!(r"printf '#!{first}\n' > j; chmod +x j; timeout 60 $S run --cron @daily ./j");
+        shell.expect(&line, 126, cause);
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use support::postgres::Server;
 
-use super::{Shell, address, sql};
+use super::{Shell, address, sql, until};
 use crate::servers::{self, Kind};
 
 const KEEP: &str = "--keep sleep 600";
@@ -25,7 +25,7 @@ fn a_running_service_is_shown_without_its_secrets() {
         "service    job",
         "leader  ",
         "token  ",
-        "last successful run  2",
+        "last success ended   2",
     ] {
         assert!(table.contains(row), "{table}");
     }
@@ -33,6 +33,31 @@ fn a_running_service_is_shown_without_its_secrets() {
     let (_, secrets) = stored.split_once("\"words\":\"").unwrap();
     let secret = secrets.split([' ', '"']).nth(2).unwrap();
     assert!(!format!("{status}{table}").contains(secret));
+}
+
+#[test]
+fn a_failed_a_hung_and_a_removed_schedule_are_shown() {
+    let shell = Shell::with_file();
+    let script = "if [ -e hang ]; then sleep 600; fi; [ ! -e fail ]";
+    let replica = shell.start(
+        "a",
+        &format!("--max-attempts 1 --cron '@every 1s' -- sh -c '{script}'"),
+    );
+    let await_schedule = |holds: fn(&serde_json::Value) -> bool| {
+        shell.await_status("leading", |it| holds(&it["schedules"][0]));
+    };
+    let await_text = |text| until(|| shell.run("$S status --name job").1.contains(text));
+    await_schedule(|it| it["succeeded_since_watermark"] == true);
+    shell.run(": > fail");
+    await_schedule(|it| it["succeeded_since_watermark"] == false);
+    await_text("later than the last success");
+    shell.run(": > hang");
+    await_schedule(|it| it["overdue_since"].is_string());
+    await_text("overdue since");
+    drop(replica);
+    let _replica = shell.start("a", KEEP);
+    await_schedule(|it| it["unknown_to_leader"] == true && it["next_due"].is_null());
+    await_text("The leader does not have this schedule");
 }
 
 #[test]
@@ -56,6 +81,8 @@ fn a_service_without_a_leader_is_explained() {
 
     shell.expect("$S run --name job true", 0, "");
     shell.await_status("free", |_| true);
+    let text = shell.expect("$S status --name job", 1, "one-shot job has completed");
+    assert!(!text.contains("Start one"), "{text}");
     shell.expect(
         "$S status --name other --register ./job",
         3,

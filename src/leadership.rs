@@ -3,6 +3,7 @@
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod directory;
 mod each;
+mod guard_count;
 mod jobs;
 #[cfg(feature = "groups")]
 pub(crate) mod lease_extension;
@@ -272,7 +273,9 @@ impl<I: Id> Leadership<I> {
     /// Whether a job of this node works, on its thread or on others.
     #[cfg(all(feature = "tcp", feature = "file"))]
     pub(crate) fn has_work(&self) -> bool {
-        self.lease.jobs.load(Ordering::Acquire) > 0 || !self.lease.threads.are_idle()
+        self.lease.jobs.load(Ordering::Acquire) > 0
+            || !self.lease.guards.is_zero()
+            || !self.lease.threads.are_idle()
     }
 
     /// The threads on which the jobs of this node do blocking work.

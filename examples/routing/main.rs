@@ -1,14 +1,16 @@
 //! Counts each customer's visits on the replica that owns that customer. Any replica accepts a request.
 //! Start it in three terminals: `ORDERS_REGISTER=file:/tmp/orders cargo run --example routing`.
 
-use std::{collections::BTreeMap, env, error::Error, future::pending, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, env, error::Error, fmt::Debug, future::pending, sync::Mutex};
 
 use axum::extract::{Extension, Path, State};
 use axum::http::{Request, StatusCode, request::Parts};
 use axum::{body::Body, body::Bytes, middleware, response::Result, routing::post};
 use hyper_util::client::legacy::{Client, connect::HttpConnector};
 use streamraft::{Replica, ReplicaConfig, Route, RouteGuard, Shares, Token};
-use tokio::{net::TcpListener, time::Instant, time::sleep};
+use tokio::{net::TcpListener, time::Duration, time::Instant, time::sleep, time::timeout};
+
+const PATIENCE: Duration = Duration::from_secs(30); // for a frozen owner or a stalled client
 
 /// Middleware that serves a request here, or proxies it to the owner of its key.
 pub(crate) async fn to_owner(
@@ -28,15 +30,21 @@ pub(crate) async fn to_owner(
             }
             _ if is_forwarded => Err(StatusCode::MISDIRECTED_REQUEST)?,
             Ok(Route::There(owner)) if Instant::now() < deadline => owner,
-            Ok(Route::There(_)) => Err(StatusCode::SERVICE_UNAVAILABLE)?,
+            Ok(Route::There(at)) => {
+                Err((StatusCode::SERVICE_UNAVAILABLE, format!("{at} is down")))?
+            }
             Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?,
         };
-        let uri = format!("{owner}{}", head.uri).parse();
-        *request.uri_mut() = uri.map_err(|_| StatusCode::BAD_GATEWAY)?;
-        match client.request(request).await {
+        let failed =
+            |status, cause: &dyn Debug| (status, format!("the owner {owner}: {cause:?}\n"));
+        let path = head.uri.path_and_query().map_or("/", |it| it.as_str());
+        let uri = format!("{}{path}", owner.trim_end_matches('/')).parse();
+        *request.uri_mut() = uri.map_err(|it| failed(StatusCode::BAD_GATEWAY, &it))?;
+        // After an error or a timeout, the owner may have carried the request out, so no retry is safe.
+        let response = timeout(PATIENCE, client.request(request)).await;
+        match response.map_err(|it| failed(StatusCode::GATEWAY_TIMEOUT, &it))? {
             Ok(it) if it.status() != StatusCode::MISDIRECTED_REQUEST => break Ok(it.map(Body::new)),
-            // The owner may have carried the request out, so a retry could do it twice.
-            Err(error) if !error.is_connect() => Err(StatusCode::BAD_GATEWAY)?,
+            Err(error) if !error.is_connect() => Err(failed(StatusCode::BAD_GATEWAY, &error))?,
             // The share has moved, or its owner is down. Nothing has happened, so ask again.
             _ => sleep(Duration::from_millis(20)).await,
         }
@@ -66,6 +74,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let layer = middleware::from_fn_with_state((replica.shares(100)?, client), to_owner);
     let app = axum::Router::new().route("/customers/{name}", post(visit).layer(layer));
     let web = axum::serve(web, app).with_graceful_shutdown(replica.handle().ended());
-    let (ran, served) = tokio::join!(replica.run(pending::<()>(), Replica::stop_signal()), web);
-    Ok(ran.map(|()| served)??)
+    let web = tokio::spawn(web.into_future());
+    replica.run(pending::<()>(), Replica::stop_signal()).await?;
+    Ok(timeout(PATIENCE, web).await???)
 }

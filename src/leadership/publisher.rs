@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 
+use super::guard_count::GuardCount;
 use super::jobs::Owner;
 #[cfg(feature = "groups")]
 use super::lease_extension::LeaseExtension;
@@ -35,6 +36,7 @@ pub(super) struct LeaseCell {
     must_end: Option<Arc<AtomicBool>>,
     /// How many jobs hold a `Term`.
     pub(super) jobs: AtomicUsize,
+    pub(super) guards: GuardCount,
     /// The threads on which the node's jobs do blocking work.
     pub(super) threads: Threads,
     /// Until when a job of this node cannot do its work, in nanoseconds since `origin`.
@@ -181,6 +183,7 @@ impl LeaseCell {
                 .fetch_update(Ordering::AcqRel, Ordering::Acquire, extend);
         } else {
             self.term.store(0, Ordering::Release);
+            self.guards.reset();
             self.end.store(end, Ordering::Release);
             self.term.store(term, Ordering::Release);
         }
@@ -210,6 +213,7 @@ impl<I: Id> Publisher<I> {
             end: AtomicU64::new(0),
             spent: AtomicU64::new(0),
             jobs: AtomicUsize::new(0),
+            guards: GuardCount::default(),
             threads: Threads::default(),
             unfit_until: AtomicU64::new(0),
             owner: OnceLock::new(),
@@ -228,7 +232,7 @@ impl<I: Id> Publisher<I> {
         Leadership::new(Arc::clone(&self.lease), self.states.subscribe())
     }
 
-    /// Whether a `Term` exists: work that may finish before this leader hands over.
+    /// Whether a `Term` or a guard exists: work that may finish before this leader hands over.
     pub(crate) fn has_work(&self) -> bool {
         #[cfg(all(feature = "tcp", feature = "file"))]
         if self
@@ -238,11 +242,11 @@ impl<I: Id> Publisher<I> {
             .is_some_and(|it| it.jobs.directory.is_used())
         {
             // Until the views show the drain, a request could begin right after this check, and lose its lease in a planned handover.
-            // The count is read by a write, so that a request which is counted later sees everything that this thread has seen.
-            let admits_requests = self.lease.admitted_token(&self.states.borrow()).is_some();
-            return admits_requests || self.lease.jobs.fetch_add(0, Ordering::AcqRel) > 0;
+            if self.lease.admitted_token(&self.states.borrow()).is_some() {
+                return true;
+            }
         }
-        self.lease.jobs.load(Ordering::Acquire) > 0
+        self.lease.jobs.load(Ordering::Acquire) > 0 || !self.lease.guards.is_zero()
     }
 
     /// Whether the jobs can do their work, as far as they know.

@@ -3,7 +3,7 @@
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+
 use std::task::Poll;
 use std::time::Duration;
 use std::{error, fmt};
@@ -11,6 +11,7 @@ use std::{error, fmt};
 use tokio::sync::watch;
 
 use super::directory::{Addresses, Directory, NoAddress};
+use super::guard_count::Generation;
 use super::{Leadership, ManualLeadership, Token};
 use crate::state::NodeState;
 
@@ -34,14 +35,18 @@ pub enum Route {
 #[must_use = "dropping the guard lets a planned handover go ahead"]
 pub struct RouteGuard {
     token: Token,
+    generation: Generation,
     view: Leadership,
 }
 
 impl RouteGuard {
     fn new(view: &Leadership, token: Token) -> Self {
-        view.lease.jobs.fetch_add(1, Ordering::AcqRel);
-        let view = view.clone();
-        Self { token, view }
+        let (generation, view) = (view.lease.guards.add(), view.clone());
+        Self {
+            token,
+            generation,
+            view,
+        }
     }
 
     /// The fencing token. It changes whenever another replica may have been the owner in between, so state that is cached under
@@ -74,13 +79,15 @@ impl RouteGuard {
 
 impl Clone for RouteGuard {
     fn clone(&self) -> Self {
-        Self::new(&self.view, self.token)
+        self.view.lease.guards.add_clone(self.generation);
+        let view = self.view.clone();
+        Self { view, ..*self }
     }
 }
 
 impl Drop for RouteGuard {
     fn drop(&mut self) {
-        let was_last = self.view.lease.jobs.fetch_sub(1, Ordering::AcqRel) == 1;
+        let was_last = self.view.lease.guards.remove(self.generation);
         if was_last && self.view.states.borrow().is_draining() {
             // Otherwise the waiting requests would lose up to a heartbeat interval.
             self.view.directory().wake_node();

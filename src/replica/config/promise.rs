@@ -21,7 +21,7 @@ impl ReplicaConfig {
     /// extension.
     ///
     /// **The trade-off:** after each leader crash, the job is down for the length of the promise. Planned handovers are
-    /// not affected. The leader's value applies to all replicas, so you can change it with a rolling update.
+    /// [rarely affected](crate::guide::failover#overloaded-hosts-and-slow-networks). The leader's value applies to all replicas, so you can change it with a rolling update.
     ///
     /// | configuration | allowed range |
     /// |---|---|

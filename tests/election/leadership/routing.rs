@@ -135,3 +135,19 @@ async fn a_waiting_request_fails_as_soon_as_its_replica_is_gone() {
     let error = route.unwrap_err().to_string();
     assert_eq!(error, "no route to the leader: this replica has stopped");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_guard_that_has_outlived_its_lease_holds_up_no_later_handover() {
+    let manual = ManualLeadership::new();
+    let view = manual.leadership();
+    manual.grant();
+    let stale = here(&view).unwrap();
+    manual.grant();
+    let _clone = stale.clone();
+    assert!(manual.hand_over(Duration::from_secs(20)).await);
+    // Dropping it does not release a request of the current lease either.
+    manual.grant();
+    let _current = here(&view).unwrap();
+    drop(stale);
+    assert!(!manual.hand_over(Duration::from_secs(20)).await);
+}

@@ -1,5 +1,6 @@
 //! [`Directory`]: the addresses that a replica publishes for [`route`](super::Leadership::route), and what the requests tell it in return.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
@@ -52,7 +53,8 @@ pub(crate) struct Directory {
     /// A request has arrived since the replica last checked.
     has_request: AtomicBool,
     needs_owners: AtomicBool,
-    node: AtomicWaker,
+    /// A panic leaves the waker usable, and `Term` and `ManualLeadership`, which reach it, have always been unwind safe.
+    node: AssertUnwindSafe<AtomicWaker>,
 }
 
 /// The side of the requests.

@@ -1,5 +1,10 @@
 //! [`GuardCount`]: how many requests of the current lease are in progress.
 
+#![cfg_attr(
+    not(all(feature = "tcp", feature = "file")),
+    expect(dead_code, reason = "only a replica routes")
+)]
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The low half counts the guards, and the high half numbers the leases. A request that has outlived its lease does not count for the

@@ -35,7 +35,7 @@ pub(super) struct AdaptiveLease<I> {
     /// The promise that recent delays call for, and when it is halved.
     learned: Nanos,
     decays_at: Timestamp,
-    /// How many stalls have exceeded the longest promise that suits shares, since the promise was last that short.
+    /// How many stalls were too long for the longest promise that suits shares, since the promise was last that short.
     long_stalls: u8,
     /// The round-trip time to the farthest current or future standby.
     max_rtt: Nanos,
@@ -146,11 +146,14 @@ impl<I: Id> AdaptiveLease<I> {
             } else {
                 stall * GROWTH
             };
+            // Short stalls of the leader and a standby add up, so the lease can keep expiring although no single stall exceeds the limit.
+            let is_too_short = stall > nanos(settings.longest_promise())
+                || has_lost_lease && self.learned >= self.bounded(settings, Nanos::MAX);
             self.grow(now, settings, need, Some(Cause::Stall));
             // With shares, the promise is kept short, so that a standby replaces a stalled leader before the shares expire. If the whole
             // host stalls for longer than that, the standbys stall too, and each takeover only delays the shares further.
             let long = self.bounded_by(settings, need, settings.lifetime / 2);
-            if stall > nanos(settings.longest_promise()) && long > self.bounded(settings, need) {
+            if is_too_short && long > self.bounded(settings, need) {
                 self.learn(now, settings, long);
                 self.long_stalls = self.long_stalls.saturating_add(1);
                 if self.long_stalls == 2 {

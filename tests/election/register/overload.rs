@@ -43,6 +43,17 @@ fn work_restarts_at_most_twice_while_the_host_keeps_stalling_and_spreads_out_aft
     }
 }
 
+#[test]
+fn stalls_below_a_second_do_not_end_the_lease_of_a_leader_with_shares_again_and_again() {
+    let mut world = World::new(3, 6);
+    let (leader, before) = (world.leader(), world.leases.len());
+    for _ in 0..20 {
+        starve(&mut world, leader, 920, 300);
+    }
+    assert!(world.leases.len() - before <= 2, "{:?}", world.leases);
+    assert!(world.starts.is_empty(), "{:?}", world.starts);
+}
+
 /// Case 23. For example, the virtual machine was paused for a snapshot.
 #[test]
 fn after_one_long_stall_the_work_restarts_at_once_and_where_it_was() {

@@ -147,16 +147,17 @@ impl<I: Id> AdaptiveLease<I> {
                 stall * GROWTH
             };
             // Short stalls of the leader and a standby add up, so the lease can keep expiring although no single stall exceeds the limit.
-            let is_too_short = stall > nanos(settings.longest_promise())
-                || has_lost_lease && self.learned >= self.bounded(settings, Nanos::MAX);
+            let is_repeated = has_lost_lease && self.learned >= self.bounded(settings, Nanos::MAX);
+            let is_too_short = is_repeated || stall > nanos(settings.longest_promise());
             self.grow(now, settings, need, Some(Cause::Stall));
             // With shares, the promise is kept short, so that a standby replaces a stalled leader before the shares expire. If the whole
             // host stalls for longer than that, the standbys stall too, and each takeover only delays the shares further.
             let long = self.bounded_by(settings, need, settings.lifetime / 2);
             if is_too_short && long > self.bounded(settings, need) {
                 self.learn(now, settings, long);
-                self.long_stalls = self.long_stalls.saturating_add(1);
-                if self.long_stalls == 2 {
+                let before = self.long_stalls;
+                self.long_stalls = before.saturating_add(1 + u8::from(is_repeated));
+                if before < 2 && self.outlasts_shares() {
                     tracing::warn!(node = ?self.node, "this replica keeps stalling for longer than the lease of shares allows, so while it leads, it takes all shares that lose their owner: give the replicas a CPU request");
                 }
             }

@@ -52,6 +52,11 @@ fn stalls_below_a_second_do_not_end_the_lease_of_a_leader_with_shares_again_and_
     }
     assert!(world.leases.len() - before <= 2, "{:?}", world.leases);
     assert!(world.starts.is_empty(), "{:?}", world.starts);
+    // The shares of a follower that stalls go to the leader, whose lease is the only one that has grown.
+    let follower = world.another();
+    world.stalled.insert(follower, world.now + ms(10_000));
+    world.run(9_000);
+    assert_eq!(world.loads()[&leader], 4, "{:?}", world.loads());
 }
 
 /// Case 23. For example, the virtual machine was paused for a snapshot.

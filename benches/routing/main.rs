@@ -1,4 +1,4 @@
-//! What routing costs: the call itself, the extra hop, and how long requests wait while replicas stop, start and die.
+//! Measures the cost of routing: the call itself, the extra hop, and how long requests wait while replicas stop, start and die.
 //!
 //! Run `cargo bench --package routing-bench`. The replicas are processes on this host, with a register in a file.
 

@@ -41,7 +41,7 @@ impl Timing {
     }
 }
 
-/// What the guard sees at one moment.
+/// A snapshot of the guard's observations.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Moment {
     pub(super) now: Duration,

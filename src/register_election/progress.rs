@@ -40,7 +40,7 @@ pub(crate) struct Progress {
     pub(crate) plan: Option<Plan>,
 }
 
-/// What follows a watermark.
+/// A schedule's state beyond its watermark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
     /// The next time, under the calendar that was in force when the plan was made. `None`: the schedule is paused.

@@ -53,7 +53,7 @@ pub(crate) enum Notice {
     GaveUp(u64, u32),
 }
 
-/// What follows a failed attempt.
+/// The consequence of a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sequel {
     RetryIn(u64),
@@ -105,7 +105,7 @@ pub(crate) struct Timetable {
     /// This leadership has been idle or has begun a run, so no earlier leader can have tried the next time.
     is_settled: bool,
     changes: Changes,
-    /// The same for the time after the run in progress, which says nothing about the time of that run.
+    /// Tracks changes to the time after the current run. It is separate, so that a failed attempt leaves `changes` as it was.
     changes_ahead: Changes,
     ending_since: Option<u64>,
     /// The failed attempts in a row in this process.

@@ -9,7 +9,7 @@ use crate::id::Id;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Watermark {
-    /// What the next write should store, and whether that write is needed at once.
+    /// The progress that the next write should store, and whether that write is needed at once.
     wanted: Option<(Progress, bool)>,
     /// The greatest watermark in any record, with its newest plan. It outlasts a deletion, so that this replica can put it back.
     seen: Progress,

@@ -45,7 +45,7 @@ async fn job() {
     replica.run(job, Replica::stop_signal()).await.expect("a clean end");
 }
 
-/// The same for six shares. Each line also names its share.
+/// Runs the job on six shares. Each printed line also names its share.
 async fn shares() {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
     let mut replica = Replica::from_env("ORDERS").expect("a replica");

@@ -194,7 +194,7 @@ fn schedule_to_json(it: &ScheduleState) -> serde_json::Value {
     })
 }
 
-/// What an operator could overlook in the times of a schedule.
+/// Points out problems that an operator could overlook in a schedule's times.
 #[rustfmt::skip]
 fn schedule_notes(it: &serde_json::Value) -> impl Iterator<Item = &'static str> {
     let has_succeeded = it["last_success"].is_string();

@@ -1,4 +1,4 @@
-//! What [`ShareState`] does while its replica leads: it runs the [`Assignor`], and lets its own shares last as long as the leadership.
+//! The leader's side of [`ShareState`]: it runs the [`Assignor`], and lets its own shares last as long as the leadership.
 
 use std::mem;
 

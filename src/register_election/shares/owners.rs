@@ -87,7 +87,7 @@ struct Subscription {
     is_unanswered: bool,
 }
 
-/// What this replica knows of the owners, and while it leads, what it has told its subscribers.
+/// This replica's table of owners and, while it leads, the state of its subscribers.
 #[derive(Clone, Debug)]
 pub(crate) struct Owners<I> {
     table: Table,

@@ -27,7 +27,7 @@ pub(super) struct Probation {
     working_since: Option<Timestamp>,
 }
 
-/// What an ack shows about the work on a replica.
+/// The health of a replica's work, according to one ack.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Evidence {
     /// The replica has unfit shares, and was assigned no others.

@@ -32,7 +32,7 @@ pub struct Inspector {
     lifetime: Duration,
 }
 
-/// What the register holds.
+/// The contents of the register.
 #[derive(Debug)]
 #[expect(clippy::exhaustive_enums, reason = "the command explains each")]
 pub enum Value {
@@ -78,7 +78,7 @@ pub struct ScheduleState {
     pub is_unknown_to_leader: bool,
 }
 
-/// What the replicas in a record have answered.
+/// The answers of the replicas that a record names.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Answers {

@@ -12,13 +12,14 @@ use std::path::Path;
 use std::{env, fs, io};
 
 /// The guide, and the reference pages. Each of those is part of the documentation of the `.rs` file with the same name.
-const PAGES: [&str; 9] = [
+const PAGES: [&str; 10] = [
     "src/guide",
     "src/config.md",
     "src/groups.md",
     "src/node.md",
     "src/raft.md",
     "src/raft/store/disk.md",
+    "src/replica.md",
     "src/replica/config.md",
     "src/sim.md",
     "src/witness.md",

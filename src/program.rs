@@ -65,7 +65,8 @@ static CAN_GUARD: AtomicBool = AtomicBool::new(false);
 /// ```
 ///
 /// That works on a share, too. In a [`Schedule`](crate::Schedule), `Ok` means that the time is done, so return an error for `None`: the
-/// next leader then repeats the run. A test of such a job needs its own `main` (`harness = false`).
+/// next leader then repeats the run. A handover stops the program immediately, unless you call
+/// [`finish_before_handover`](Self::finish_before_handover). A test of such a job needs its own `main` (`harness = false`).
 #[derive(Debug)]
 #[must_use = "a program does nothing unless it is run"]
 pub struct Program {

@@ -87,6 +87,8 @@ pub use shares::Shares;
 /// A replica spawns no tasks, although the HTTP client for Kubernetes and object stores does. It is a [`Stream`] of its
 /// node's states and a [`Sink`] of [`Command`]s, and [`run`](Self::run) polls it for you. Dropping a replica stops the
 /// node; if the node is the leader, it hands over.
+///
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica.md"))]
 #[derive(Debug)]
 #[must_use = "a replica does nothing unless it is polled"]
 pub struct Replica(Box<Service>);

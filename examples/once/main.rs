@@ -5,6 +5,8 @@
 //! ```
 //!
 //! This example shares its code with `streamraft run`, which is the one to install. For your own service, start from `Program`.
+//! The example reads `ORDERS_*` variables, and only warns where the command fails: about leftover processes, piped input and
+//! ambiguous job names.
 
 #[cfg(target_os = "linux")]
 #[path = "../../src/bin/streamraft/job.rs"]

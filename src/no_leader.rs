@@ -57,18 +57,20 @@ pub(crate) enum NoLeader {
 impl fmt::Display for NoLeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::WaitingForOthers => f.write_str("waiting for one of the others to lead"),
+            Self::WaitingForOthers => {
+                f.write_str("waiting for another replica to become the leader")
+            }
             Self::RegisterFails(problem) => write!(f, "the register: {problem}"),
             Self::RegisterIsSilent => f.write_str("the register has not answered yet"),
             Self::RegisterWasEmpty(lifetime) => write!(
                 f,
-                "the register was empty, so somebody may still lead: waiting for a full lifetime of {lifetime:?}, \
-                 which is normal on the first start"
+                "the register had no value, which is normal on the first start: waiting for a full lifetime of \
+                 {lifetime:?}, in case the value was deleted while a leader was running"
             ),
             Self::RegisterIsACopy(leader, lifetime) => write!(
                 f,
-                "the register names {leader}, but lacks its writes, so it is probably a copy: electing a separate \
-                 leader after {lifetime:?} in total"
+                "the writes of the leader {leader} do not appear in this register, so the register is probably a \
+                 copy: electing a separate leader after {lifetime:?} in total"
             ),
             Self::ForeignHolder(holder, lifetime) => write!(
                 f,
@@ -77,11 +79,11 @@ impl fmt::Display for NoLeader {
                  choose another name for the Lease"
             ),
             Self::StandbysAreSilent => {
-                f.write_str("this replica waits for answers from its standbys")
+                f.write_str("this replica is waiting for its standbys to answer")
             }
             Self::LeaderDoesNotWrite(leader) => write!(
                 f,
-                "{leader} runs, but does not write to the register: its log says why"
+                "{leader} is running, but is not writing to the register: see its log for the reason"
             ),
             Self::LeaderIsSilent {
                 id,
@@ -92,7 +94,8 @@ impl fmt::Display for NoLeader {
             } => {
                 write!(
                     f,
-                    "{id} at {address} is silent, and may lead for {lifetime:?} after its last write; if it "
+                    "{id} at {address} is not responding, but its lease may last for {lifetime:?} after its last \
+                     write; if it "
                 )?;
                 if *is_loopback {
                     return f.write_str("runs on another machine, it needs the setting `address`");
@@ -105,7 +108,7 @@ impl fmt::Display for NoLeader {
             }
             Self::FoundersAreSilent(silent) => write!(
                 f,
-                "no answer from {silent}; a new cluster needs all its nodes once"
+                "no answer from {silent}; a new cluster needs all of its nodes for the first election"
             ),
             Self::NoQuorum {
                 silent,
@@ -119,13 +122,13 @@ impl fmt::Display for NoLeader {
             ),
             Self::SomeRefuse { silent } => write!(
                 f,
-                "no answer from {silent}, and other voters refuse their votes for now"
+                "no answer from {silent}, and other voters are currently refusing to vote for this node"
             ),
             Self::AllAnswer => f.write_str("all voters answer, but this node may not lead yet"),
             Self::NotConnected(missing) => write!(f, "no connection with {missing}"),
             Self::Restarted(span) => write!(
                 f,
-                "this node withholds its vote for {span:?} after startup, because a lease of that length may still be \
+                "this node is withholding its vote for {span:?} after startup, because a lease of that length may still be \
                  valid"
             ),
             Self::DisksAreLost {

@@ -122,7 +122,7 @@ impl<I: Id> StatusLog<I> {
             }
         }
         for id in membership.voters.iter().filter(|id| !before.is_voter(id)) {
-            tracing::info!("{id:?} has a vote now: it is in the list and has caught up");
+            tracing::info!("{id:?} is now a voter: it is in the list and has caught up");
         }
     }
 

@@ -266,8 +266,8 @@ impl Applying {
             self.has_new_rules |= machine.sessions.rules() != rules;
         };
         if catch_unwind(AssertUnwindSafe(|| self.machine.send_modify(apply))).is_err() {
-            let cure = "start all nodes with a release that answers it without a panic";
-            return Err(format!("entry {} of the log has panicked: {cure}", entry.index).into());
+            let fix = "start all nodes with a release that answers it without a panic";
+            return Err(format!("entry {} of the log has panicked: {fix}", entry.index).into());
         }
         let told = told.map_err(|error| format!("entry {} of the log: {error}", entry.index))?;
         if let Some((ticket, outcome)) = told {

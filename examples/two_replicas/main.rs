@@ -169,7 +169,7 @@ impl Story {
         fs::rename(&here, &away)?;
         let gap = self.longest_gap(Duration::from_secs(3));
         self.tell(&format!(
-            "the register is away: the job goes on, with no pause over {} ms",
+            "the register is unreachable: the job continues, and its longest pause is {} ms",
             gap.as_millis()
         ));
         let worker = self.worker(None)?;
@@ -180,14 +180,14 @@ impl Story {
             return Err("a replica works with only one of three votes".into());
         }
         self.tell(&format!(
-            "{} was killed too: nobody works, because one of three votes is not enough",
+            "{} was killed too: the job stops, because one of three votes is not enough",
             IDS[worker]
         ));
         let since = Instant::now();
         fs::rename(&away, &here)?;
         self.worker(Some(1 - worker))?;
         self.tell(&format!(
-            "the register is back: {} works after {} ms",
+            "the register is back: {} runs the job after {} ms",
             IDS[1 - worker],
             since.elapsed().as_millis()
         ));

@@ -24,7 +24,7 @@ pub(crate) enum Cause {
 
 impl Cause {
     pub(crate) fn trace<I: Id>(self, node: &I) {
-        let (cause, cure) = match self {
+        let (cause, remedy) = match self {
             Self::SlowAnswers => (
                 "the other voters are responding slowly",
                 "check for a slow network, or for voters that are starved of CPU or disk I/O",
@@ -36,7 +36,7 @@ impl Cause {
         };
         tracing::warn!(
             ?node,
-            "{cause}, so leases and failovers may take longer for a few minutes: {cure}"
+            "{cause}, so leases and failovers may take longer for a few minutes: {remedy}"
         );
     }
 }

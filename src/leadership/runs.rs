@@ -203,7 +203,7 @@ impl<I: Id> Runs<I> {
             warn!(
                 self,
                 schedule = owner.scheduled_runs.oldest().as_deref(),
-                "the job waits for a scheduled run to finish, because its retry renews the token of all jobs: give the job a share \
+                "the job is waiting for a scheduled run to finish, because its retry renews the token of all jobs: give the job a share \
                  of its own if it cannot wait"
             );
             pause = WAIT_REPEAT;
@@ -218,7 +218,7 @@ impl<I: Id> Runs<I> {
             if is_unstarted.swap(false, Ordering::Relaxed) {
                 warn!(
                     self,
-                    "the job cannot begin, because nobody runs its replica: await `replica.run(job, Replica::stop_signal())`"
+                    "the job cannot start, because its replica is not being polled: await `replica.run(job, Replica::stop_signal())`"
                 );
             }
         }
@@ -231,7 +231,7 @@ impl<I: Id> Runs<I> {
             warn!(
                 self,
                 %token,
-                "the job cannot begin, because blocking work of its last run goes on: let that work ask `Term::is_ending` between \
+                "the job cannot start, because blocking work from its previous run is still running: have that work check `Term::is_ending` between \
                  its steps"
             );
             self.leadership.lease.set_unfit_for(RECOVERY);
@@ -274,7 +274,7 @@ impl<I: Id> Runs<I> {
         // Another task may have the `Term`, and go on with the work.
         let has_left = !is_planned && Arc::strong_count(&self.last) == 1;
         if has_left {
-            warn!(self, %token, "the job has ended: it runs again only in the next leadership");
+            warn!(self, %token, "the job has returned, and will not run again until the next leadership");
         }
         has_left
     }
@@ -311,7 +311,7 @@ impl<I: Id> Runs<I> {
         } else {
             ""
         };
-        warn!(self, %token, error, failures, "the job has failed: it is tried again in {pause:?}{or}");
+        warn!(self, %token, error, failures, "the job failed: retrying in {pause:?}{or}");
         pause
     }
 }

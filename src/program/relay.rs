@@ -33,7 +33,7 @@ pub(super) fn relay<I: Id>(
         // Read the clock first, so that a stall before the lease is read shortens that lease instead of extending it.
         let now = guard::now();
         if now - began >= timeout && !mem::replace(&mut outcome.has_timed_out, true) {
-            tracing::warn!("the program has timed out after {timeout:?}, and is stopped");
+            tracing::warn!("the program has timed out after {timeout:?}: stopping it");
             timing.delay = Duration::ZERO;
         }
         // A guard that is gone shows in the read below.
@@ -64,7 +64,7 @@ pub(super) fn relay<I: Id>(
                 );
             }
             Ok(Report::Killed(process)) => tracing::warn!(
-                "the program's process {process} is killed, because it has not exited within the grace period of {:?}",
+                "killing the program's process {process}, because it did not exit within the grace period of {:?}",
                 timing.grace
             ),
             Ok(Report::Unkillable(process)) => tracing::error!(

@@ -42,7 +42,7 @@ impl Source {
         let address = read(self.file.as_ref()?);
         let has_warned = self.has_warned.swap(address.is_err(), Relaxed);
         if let (Err(error), false) = (&address, has_warned) {
-            tracing::warn!("the register keeps its last credentials: {error}");
+            tracing::warn!("keeping the register's previous credentials: {error}");
         }
         address.ok()
     }

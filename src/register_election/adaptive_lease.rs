@@ -207,7 +207,7 @@ impl<I: Id> AdaptiveLease<I> {
             let rtt = Duration::from_nanos(rtt);
             tracing::warn!(
                 node = ?self.node,
-                "a round trip to the other replicas takes {rtt:?}, which is too long for a lease, so a failover takes {lifetime:?}: run one nearer to this one"
+                "a round trip to the other replicas takes {rtt:?}, which is too long for a lease, so a failover takes {lifetime:?}: run at least one replica closer to this one"
             );
         }
     }
@@ -246,7 +246,7 @@ impl<I: Id> AdaptiveLease<I> {
             ),
             Cause::Stall => tracing::warn!(
                 ?node,
-                "this node was not run in time, so leases and failovers may take longer for a few minutes: give it a CPU request, and do not block its thread"
+                "this node was starved of CPU or blocked, so leases and failovers may take longer for a few minutes: give it a CPU request, and do not block its thread"
             ),
         }
     }

@@ -41,8 +41,10 @@ pub(crate) enum Step {
 pub(crate) enum Notice {
     /// Missed times are skipped, beginning with this one.
     Skipped(u64),
-    /// The calendar has changed or resumed. This time of the new calendar does not run, because it had passed by then.
+    /// The calendar has changed. This time of the new calendar does not run, because it had passed by then.
     Changed(Option<u64>),
+    /// The calendar has a next time again. This time does not run, because it fell into the pause.
+    Resumed(Option<u64>),
     /// This time runs, although the calendar no longer has it. Later missed times of the old calendar are unknown, and skipped.
     Owed(u64),
     /// The calendar's answers depend on the clock or on chance.
@@ -60,7 +62,8 @@ pub(crate) enum Sequel {
     /// The next time is due before the pause ends, and replaces this one.
     Replaced,
     NextLeader,
-    Lost,
+    /// The run is not repeated. It has had this many attempts.
+    Lost(u32),
 }
 
 /// An attempt that is about to begin, or has begun.
@@ -264,20 +267,23 @@ impl Timetable {
         let Some(answer) = answers.find(|(_, due)| due.is_some()) else {
             return Step::Wait(None);
         };
-        let then = self.replan(calendar, answer, start);
+        let then = self.replan(calendar, answer, start, Notice::Resumed);
         self.advance(then);
         Step::Retry(now.date)
     }
 
     /// The watermark and the next time under a calendar that counts only after `start`. `answer` is its next time after `mark`.
+    ///
+    /// A calendar without an answer gets no `notice`, because the next step reports the pause.
     fn replan(
         &mut self,
         calendar: &impl Calendar,
         (mark, answer): (u64, Option<u64>),
         start: u64,
+        notice: fn(Option<u64>) -> Notice,
     ) -> (u64, Option<u64>) {
         let passed = answer.filter(|time| *time <= start);
-        self.notices.push(Notice::Changed(passed));
+        self.notices.extend(answer.map(|_| notice(passed)));
         passed.map_or((mark, answer), |_| (start, next(calendar, start)))
     }
 
@@ -291,7 +297,9 @@ impl Timetable {
             // A calendar that had no next time was waiting for this run to provide one, so that time counts even if it has passed.
             let start = due.map_or(mark, |_| self.changes_ahead.start_of_change(due, date));
             let then = match answer {
-                Some(time) if time <= start => self.replan(calendar, (mark, answer), start),
+                Some(time) if time <= start => {
+                    self.replan(calendar, (mark, answer), start, Notice::Changed)
+                }
                 _ => (mark, answer),
             };
             self.running = Some(Run { then, ..run });
@@ -322,7 +330,7 @@ impl Timetable {
             }
             Verdict::Changed(answer, start) => {
                 let (then, changes) = (
-                    self.replan(calendar, (self.mark, answer), start),
+                    self.replan(calendar, (self.mark, answer), start, Notice::Changed),
                     self.changes,
                 );
                 let is_dropped = due <= now.date && then.1 != Some(due);
@@ -415,7 +423,7 @@ impl Timetable {
     /// `is_ending`: the work was told to finish, so the error is not its fault.
     pub(crate) fn on_failed(&mut self, date: u64, is_ending: bool) -> Sequel {
         let Some(run) = self.running.take() else {
-            return Sequel::Lost;
+            return Sequel::Lost(0);
         };
         if is_ending && !self.policy.is_at_most_once {
             self.plan.attempts = run.earlier;
@@ -425,7 +433,7 @@ impl Timetable {
         let attempts = run.attempts(date, self.policy.pause(run.number()));
         if self.policy.is_at_most_once || attempts.count >= self.policy.max_attempts {
             self.leave(run);
-            return Sequel::Lost;
+            return Sequel::Lost(attempts.count);
         }
         self.plan.attempts = Some(attempts);
         match run.then.1 {

@@ -73,7 +73,7 @@ async fn the_leader_names_the_member_that_holds_the_switch_back() {
     }
     group.run(ms(3_000)).await;
     assert_eq!(write(&mut group, "").await.unwrap(), "0");
-    assert_eq!(log.count("rules 1 wait for the members {3}"), 1);
+    assert_eq!(log.count("rules 1 are waiting for the members {3}"), 1);
 
     let client = group.client(1);
     let answer = group.until(client.serve(SWITCH.to_vec(), |_| "")).await;

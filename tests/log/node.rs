@@ -395,7 +395,7 @@ async fn an_unpolled_sole_voter_leads_until_a_second_voter_joins() {
     }
     assert_eq!(group.nodes[&2].state().voters(), [1, 2]);
     assert!(
-        traced.count("2 has a vote now") > 0,
+        traced.count("2 is now a voter") > 0,
         "{:#?}",
         traced.lines()
     );

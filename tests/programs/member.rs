@@ -427,7 +427,7 @@ async fn a_replica_without_a_leader_says_what_it_waits_for() {
     let member = |index| Member::new(replicas.config(index)).expect("good settings");
     let mut members = vec![member(0)];
     let says = |text: &str| log.count(text) > 0;
-    let founds = "no leader: no answer from b, c; a new cluster needs all its nodes once";
+    let founds = "no leader: no answer from b, c; a new cluster needs all of its nodes";
     drive(&mut members, until(|| says(founds))).await;
     members.extend([member(1), member(2)]);
     let handle = members[0].handle();

@@ -31,7 +31,7 @@ pub(crate) async fn a_replica_waits_for_a_holder_and_releases_the_lease(server: 
     replica.says(r#""go\nERROR" holds the Lease"#).await;
     replica.has_not_worked();
     assert_eq!(spec(server, "moved"), held);
-    first.says("the register was empty").await;
+    first.says("the register had no value").await;
     let holder = spec(server, "new")["holderIdentity"].take();
     assert!(holder.as_str().is_some_and(|it| !it.is_empty()));
 

@@ -177,7 +177,7 @@ pub(crate) async fn only_the_end_of_its_process_frees_the_place_of_a_leader(addr
     first.says(WORKS).await;
     first.process.signal("STOP");
     let second = Running::start(address);
-    second.says("is silent").await;
+    second.says("is not responding").await;
     second.has_not_worked();
 
     drop((second, first));
@@ -220,14 +220,14 @@ async fn replicas_on_minio_survive_a_deletion_and_send_few_requests() {
 async fn a_deletion_brings_no_version_back(server: &Server) {
     let address = server.address("deleted");
     let sleeper = Running::start(&address);
-    sleeper.says("the register was empty").await;
+    sleeper.says("the register had no value").await;
     sleeper.process.signal("STOP");
     let leader = Running::start(&address);
     leader.says(WORKS).await;
     // Otherwise it may repair the register too early for this test.
     leader.process.signal("STOP");
     server.delete("deleted");
-    Running::start(&address).says("was empty").await;
+    Running::start(&address).says("had no value").await;
     sleeper.process.signal("CONT");
     sleep(Duration::from_secs(2)).await;
     sleeper.has_not_worked();
@@ -243,7 +243,7 @@ async fn a_leader_without_a_lease_restores_no_deleted_record(server: &Server) {
     sleep(LIFETIME).await;
     server.delete("outdated");
     leader.process.signal("CONT");
-    leader.says("the register was empty").await;
+    leader.says("the register had no value").await;
 }
 
 /// `MinIO` needs a read before each write, except that of a leader with a lease.

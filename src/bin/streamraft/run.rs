@@ -69,7 +69,9 @@ pub(crate) async fn run(settings: &Settings) -> Result<u8, Failure> {
     tracing::info!("{preview}");
     let offset = |zone: TimeZone| zone.to_offset(jiff::Timestamp::now());
     if calendar.zone.is_none() && offset(TimeZone::system()) != offset(TimeZone::UTC) {
-        tracing::warn!("the pattern is read in UTC, not in this machine's time zone: set --zone");
+        tracing::warn!(
+            "the pattern is interpreted in UTC, not in this machine's time zone: set --zone"
+        );
     }
     let runs = schedule.run(async |time: SystemTime, mut term| {
         let time = calendar.local(time).ok_or("the time is out of range")?;
@@ -78,10 +80,10 @@ pub(crate) async fn run(settings: &Settings) -> Result<u8, Failure> {
             let program = adjust(program).finish_before_handover();
             program.configure(|it| it.env("STREAMRAFT_TIME", &time))
         };
-        tracing::info!("the run of {time} starts");
+        tracing::info!("starting the run for {time}");
         let began = Instant::now();
         match job.run(adjust, &mut term).await? {
-            Some(0) => tracing::info!("the run of {time} has succeeded"),
+            Some(0) => tracing::info!("the run for {time} succeeded"),
             Some(code) => return Err(job.failure(code, began)),
             None => return Err("the program was stopped before it had completed".into()),
         }

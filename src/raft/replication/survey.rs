@@ -256,7 +256,7 @@ impl<I: Id> Leading<I> {
             self.reminded = Some(now);
             tracing::warn!(
                 node = ?log.election.node_id(),
-                "rules {rules} wait for the members {members:?}: upgrade those members to a release that supports and allows \
+                "rules {rules} are waiting for the members {members:?}: upgrade those members to a release that supports and allows \
                  these rules, or remove them from the cluster"
             );
         }

@@ -309,10 +309,30 @@ fn a_pause_ends_the_retries_and_names_the_skipped_time() {
     assert_eq!(leader.at(20, &every(10, 0)), Run(20 * S));
     leader.timetable.on_failed(20 * S, false);
     assert_eq!(leader.runs(21..50, &|_| None), NO_RUNS);
-    assert_eq!(
-        leader.notices(),
-        [Notice::Changed(None), Notice::Skipped(20 * S)]
-    );
+    assert_eq!(leader.notices(), [Notice::Skipped(20 * S)]);
+}
+
+#[test]
+fn a_pause_is_not_reported_as_a_change_and_its_end_names_the_first_skipped_time() {
+    for (resumed_at, skipped) in [(17, None), (55, Some(20 * S))] {
+        let mut leader = Leader::new(Policy::default(), planned(10, 20));
+        assert_eq!(leader.runs(11..resumed_at, &|_| None), NO_RUNS);
+        leader.at(resumed_at, &every(10, 0));
+        assert_eq!(leader.notices(), [Notice::Resumed(skipped)]);
+    }
+}
+
+#[test]
+fn a_run_that_is_given_up_reports_its_attempts() {
+    let policy = Policy {
+        max_attempts: 2,
+        ..Policy::default()
+    };
+    let mut leader = Leader::new(policy, planned(10, 100));
+    for (second, sequel) in [(100, Sequel::RetryIn(S)), (101, Sequel::Lost(2))] {
+        assert_eq!(leader.at(second, &every(100, 0)), Run(100 * S));
+        assert_eq!(leader.timetable.on_failed(second * S, false), sequel);
+    }
 }
 
 #[test]

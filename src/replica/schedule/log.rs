@@ -66,15 +66,24 @@ impl Log {
         match notice {
             Notice::Skipped(first) => {
                 let first = text(first);
-                tracing::warn!("the schedule skips missed times, beginning with {first}");
+                tracing::warn!("skipping missed runs, beginning with {first}");
             }
             Notice::Changed(passed) => {
                 self.waiting = None;
                 match passed.map(text) {
                     Some(time) => tracing::warn!(
-                        "the calendar has changed, and applies from now on: its time {time} has already passed, and is not caught up on"
+                        "the calendar has changed, and applies from now on: skipping its run for {time}, which is already in the past"
                     ),
                     None => tracing::info!("the calendar has changed, and applies from now on"),
+                }
+            }
+            Notice::Resumed(passed) => {
+                self.waiting = None;
+                match passed.map(text) {
+                    Some(time) => tracing::info!(
+                        "the schedule has resumed: skipping the runs that fell due during the pause, beginning with {time}"
+                    ),
+                    None => tracing::info!("the schedule has resumed"),
                 }
             }
             Notice::Owed(time) => tracing::warn!(
@@ -103,15 +112,16 @@ impl Log {
 
 pub(super) fn failure(time: u64, error: &(dyn Error + 'static), sequel: Sequel) {
     let sequel = match sequel {
-        Sequel::NextLeader => "the next leader tries it again".to_owned(),
+        Sequel::NextLeader => "the next leader will retry it".to_owned(),
         Sequel::RetryIn(pause) => {
             let pause = format_duration(Duration::from_millis(pause));
-            format!("it is tried again in {pause}")
+            format!("retrying in {pause}")
         }
-        Sequel::Replaced => "the next time replaces it".to_owned(),
-        Sequel::Lost => "it is not tried again".to_owned(),
+        Sequel::Replaced => "not retrying, because the next run is due first".to_owned(),
+        Sequel::Lost(1) => "giving up after 1 attempt".to_owned(),
+        Sequel::Lost(attempts) => format!("giving up after {attempts} attempts"),
     };
-    tracing::warn!(error, "the run of {} has failed: {sequel}", text(time));
+    tracing::warn!(error, "the run for {} failed: {sequel}", text(time));
 }
 
 pub(super) fn overrun(time: u64, elapsed: Duration) {
@@ -132,7 +142,7 @@ impl Drop for CutOff {
     fn drop(&mut self) {
         let sequel = match self.is_lost {
             true => "it is lost, because the schedule is `at_most_once`",
-            false => "the next leader tries it again",
+            false => "the next leader will retry it",
         };
         let time = text(self.time);
         tracing::warn!(

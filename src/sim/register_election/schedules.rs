@@ -153,7 +153,7 @@ impl Schedule {
     fn finish(&mut self, run: Run, date: u64, is_ending: bool) {
         let can_give_up = self.timetable.policy.max_attempts < u32::MAX;
         if date.is_multiple_of(7) || can_give_up && (run.time / self.period).is_multiple_of(5) {
-            if self.timetable.on_failed(date, is_ending) == Sequel::Lost {
+            if let Sequel::Lost(_) = self.timetable.on_failed(date, is_ending) {
                 self.given_up = run.time;
             }
         } else {

@@ -319,7 +319,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
                 }
                 // Traced once and not at every dial, because a peer can be down for a long time.
                 if !self.is_connected() && !std::mem::replace(&mut self.is_unreachable, true) {
-                    tracing::info!(peer = ?self.id, %addr, %error, "cannot reach a peer (will dial again)");
+                    tracing::info!(peer = ?self.id, %addr, %error, "cannot reach a peer (will retry)");
                 }
             }
         }

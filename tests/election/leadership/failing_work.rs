@@ -231,7 +231,7 @@ async fn a_shutdown_signal_that_outlives_its_work_does_not_count_as_work() {
     let job = view.each(async |term| kept.push(term.shutdown_signal()));
     let _ = timeout(SECOND, job).await;
     let has_finished = manual.hand_over(SECOND).await;
-    assert_eq!((has_finished, log.count("the job has ended")), (true, 1));
+    assert_eq!((has_finished, log.count("the job has returned")), (true, 1));
 }
 
 /// A leadership with a failed job that waits for a new token, while another job takes 30 s to finish.

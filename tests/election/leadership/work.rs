@@ -410,5 +410,5 @@ async fn a_job_that_ends_early_is_reported_once() {
     let moves_its_term = leadership.each(async |term| kept.set(Some(term)));
     let run = async { tokio::join!(ends, moves_its_term, drive(&mut node, ms(20_000))) };
     let _ = tokio::time::timeout(ms(10_000), run).await;
-    assert_eq!(log.count("the job has ended"), 1);
+    assert_eq!(log.count("the job has returned"), 1);
 }

@@ -149,7 +149,13 @@ fn a_replica_that_is_too_far_for_the_longest_promise_is_no_standby() {
     world.delay = ms(420);
     world.start(2);
     world.run(10_000);
-    assert_eq!((world.leases.len(), traced.count("run one nearer")), (1, 1));
+    assert_eq!(
+        (
+            world.leases.len(),
+            traced.count("run at least one replica closer")
+        ),
+        (1, 1)
+    );
 }
 
 #[test]

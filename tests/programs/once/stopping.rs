@@ -26,7 +26,7 @@ fn a_leftover_that_outlasts_the_grace_period_is_named_in_the_log() {
     let script = "trap '' TERM; sleep 600 &";
     let (status, log) = Replicas::new().finish("", &["--grace", "100ms"], script);
     assert_eq!(status, Some(0));
-    for text in ["output may be incomplete", "is killed"] {
+    for text in ["output may be incomplete", "killing the program"] {
         assert!(log.contains(text), "{log}");
     }
 }

@@ -110,7 +110,7 @@ async fn the_log_and_the_metrics_tell_two_services_and_their_mistakes_apart() {
     }
     let is_named = |it: &String| it.contains("share=1") && it.contains("a bad message");
     assert!(lines.iter().any(is_named), "{lines:#?}");
-    assert_eq!(log.count("nobody runs"), 0);
+    assert_eq!(log.count("is not being polled"), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,7 +121,7 @@ async fn a_job_says_once_that_nobody_runs_its_replica() {
     let _ = timeout(60 * SECOND, job).await;
     assert_eq!(
         (
-            log.count("nobody runs its replica"),
+            log.count("its replica is not being polled"),
             log.count("has started")
         ),
         (1, 0)

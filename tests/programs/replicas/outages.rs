@@ -185,7 +185,7 @@ async fn a_leader_that_keeps_writing_is_called_unreachable_once_and_missing_only
     is_down.store(true, Relaxed);
     until(|| follower.is_leader()).await;
     assert!(
-        log.count("is silent, and may lead for 30s") > 0,
+        log.count("is not responding, but its lease may last for 30s") > 0,
         "{:#?}",
         log.lines()
     );
@@ -201,7 +201,7 @@ async fn a_replica_with_a_copy_of_the_register_says_so_and_leads_its_own() {
     let production = spawn(&config, original.clone());
     until(|| production.is_leader()).await;
     // On a starved machine, the lifetime can pass before the two have connected.
-    while log.count("but lacks its writes") == 0 {
+    while log.count("do not appear in this register") == 0 {
         let copy = Row::new(original.0.lock().unwrap().last().unwrap().clone());
         let staging = spawn(&config, copy);
         until(|| staging.is_leader() && production.is_leader()).await;

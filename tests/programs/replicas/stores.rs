@@ -233,7 +233,7 @@ async fn an_outage_is_named_in_few_lines_and_the_job_resumes_within_a_second() {
             assert!(took < Duration::from_millis(1_100), "{took:?}");
             let lines = log.lines();
             assert!(log.count(reason) > 0 && lines.len() < 15, "{lines:#?}");
-            assert_eq!(log.count("is silent"), 0, "{lines:#?}");
+            assert_eq!(log.count("is not responding"), 0, "{lines:#?}");
         }
     }
 }

@@ -104,7 +104,7 @@ async fn times_without_a_leader_are_run_as_the_user_has_chosen() {
         service.at(250).await;
         service.run_until(310).await;
         assert_eq!(*service.runs.borrow(), runs);
-        let line = "skips missed times, beginning with 2027-01-15T08:01:00";
+        let line = "skipping missed runs, beginning with 2027-01-15T08:01:00";
         assert_eq!(log.count(line), usize::from(runs[0] > 60), "{runs:?}");
     }
 }

@@ -16,11 +16,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     });
     let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
-    let (to_node, from_node) = node.split(); // Sink<Inbound>, Stream<Item = MsgRouter>
+    let (to_node, from_node) = node.split(); // the node's Sink and Stream
     let stop = Replica::stop_signal().map(|()| Ok(Command::Stop.into()));
     let incoming = stream::select(from_peers, stop.into_stream()).forward(to_node);
     tokio::select! {
-        done = from_node.map(Ok).forward(to_peers) => Ok(done?), // after the handover
+        done = from_node.map(Ok).forward(to_peers) => Ok(done?), // completes after the handover
+        // This branch polls both futures, but never ends the `select!`.
         never = future::join(incoming, job).then(|_| future::pending()) => never,
     }
 }

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::{env, fs, io};
 
 /// The guide, and the reference pages. Each of those is part of the documentation of the `.rs` file with the same name.
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 11] = [
     "src/guide",
     "src/config.md",
     "src/groups.md",
@@ -21,6 +21,7 @@ const PAGES: [&str; 10] = [
     "src/raft/store/disk.md",
     "src/replica.md",
     "src/replica/config.md",
+    "src/replica/register/node.md",
     "src/sim.md",
     "src/witness.md",
 ];

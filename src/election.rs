@@ -12,7 +12,7 @@
 //! | What does a leader do? | `lead.rs`, `transfer.rs`, `drain.rs`, `lag.rs`, `reconfigure.rs` |
 //! | What leaves the node, and when must it be called again? | `outbox.rs`, `timer.rs` |
 //!
-//! A function is `#[cold]` if no heartbeat round calls it. The compiler then keeps its code apart, and a round takes 6 % fewer
+//! A function is `#[cold]` if no heartbeat round calls it. The compiler then keeps its code apart, and a round takes 6% fewer
 //! instructions.
 
 mod campaign;

@@ -1,6 +1,6 @@
 //! The guide to streamraft. Read [`how_it_works`] first: it states the guarantee and defines the terms that the other pages use.
 //!
-//! The code samples need `tokio` with the feature `full`, and most of them also need the crate `futures`.
+//! The code samples need `tokio` with the `full` feature, and most of them also need the `futures` crate.
 //!
 //! # Write the work
 //!
@@ -35,9 +35,14 @@
 //! | drive a node as a `Stream` and a `Sink` | [`compose`] |
 //! | connect nodes over your own sockets, QUIC or a message broker | [`transports`] |
 //! | replicate state with Raft | [`replicated_log`] |
-//! | run thousands of elections in one process | the module `groups` |
-//! | test with simulated faults | the module `sim` |
+//! | run thousands of elections in one process | the `groups` module |
+//! | test with simulated faults | the `sim` module |
 //! | change this crate, or find the test behind a guarantee | [`contributing`] |
+
+#![allow(
+    clippy::doc_markdown,
+    reason = "product names such as MySQL are not code"
+)]
 
 /// The text of a page, with the links that `src/build.rs` has translated for rustdoc.
 macro_rules! text {

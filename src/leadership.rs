@@ -176,7 +176,7 @@ impl<I: Id> Leadership<I> {
         }
     }
 
-    /// Returns a view whose jobs have this name in the log, and in the label `name` of `streamraft_job_failures_total`.
+    /// Returns a view whose jobs have this name in the log, and in the `name` label of `streamraft_job_failures_total`.
     ///
     /// ```
     /// # async fn job(leadership: streamraft::Leadership) {
@@ -237,7 +237,7 @@ impl<I: Id> Leadership<I> {
         self.states.has_changed().is_ok()
     }
 
-    /// Makes the jobs of this view count for a replica. Call it before anybody else has the view.
+    /// Makes the jobs of this view count for a replica. Call it before anyone else has the view.
     #[cfg(all(feature = "tcp", feature = "file"))]
     pub(crate) fn belong_to(&self, jobs: &Arc<Jobs>, share: Option<u32>) {
         let _ = self.lease.owner.set(Box::new(jobs::Owner {

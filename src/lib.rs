@@ -1,6 +1,6 @@
 //! Leader election for tokio services. Run several replicas of your service, and this crate runs your job on one of them at a time.
 //!
-//! The replicas elect their leader through a *register*, which is one small value in a store such as Kubernetes, Postgres or S3, or among themselves
+//! The replicas elect their leader through a *register*, which is a small record in a store such as Kubernetes, Postgres or S3, or among themselves
 //! with Raft. The leader holds a *lease*, which tells it when to stop, and a *fencing token*, which lets a database reject a former leader.
 //! [How it works](guide::how_it_works) states the guarantee and its conditions, and the [guide] covers deployment and operation.
 //!
@@ -45,10 +45,10 @@
 //!
 //! async fn run(me: SocketAddr, nodes: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
 //!     let node = TinyRaft::new(Config::with_id(me, nodes.to_vec())?)?;
-//!     let peers = nodes.iter().map(|&id| (id, id)); // each id is also the address
+//!     let peers = nodes.iter().map(|&id| (id, id)); // (id, address) pairs
 //!     let mesh = Mesh::builder("orders", me).listen(me).peers(peers);
 //!     let (to_peers, from_peers) = Adapter::new(&node, mesh.build()?).split();
-//!     let (to_node, from_node) = node.split(); // Sink<Inbound>, Stream<Item = MsgRouter>
+//!     let (to_node, from_node) = node.split(); // the node's Sink and Stream
 //!     let from_node = from_node.inspect(|item| println!("{item:?}"));
 //!     let outgoing = from_node.map(Ok).forward(to_peers);
 //!     let _ = tokio::try_join!(outgoing, from_peers.forward(to_node).map(Ok))?;

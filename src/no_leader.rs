@@ -118,7 +118,7 @@ impl fmt::Display for NoLeader {
             } => write!(
                 f,
                 "no answer from {silent}; {quorum} of {all} voters must answer, and {answering} can: start the \
-                 unreachable voters, or repair the network"
+                 unreachable voters, or restore connectivity"
             ),
             Self::SomeRefuse { silent } => write!(
                 f,
@@ -145,7 +145,7 @@ impl fmt::Display for NoLeader {
                 write!(
                     f,
                     "these voters lost their disks, and with them their votes: {lost}. {quorum} of {all} voters must \
-                     have their disks. Restore the disks. If they are permanently lost, {remedy}"
+                     have their disks. Remount the disks. If they are permanently lost, {remedy}"
                 )
             }
             Self::NoVote { waits_for } => explain_no_vote(f, waits_for.as_deref()),

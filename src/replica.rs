@@ -80,7 +80,7 @@ pub use shares::Shares;
 ///     persists its vote in a directory. To add, remove or replace a replica, edit the list and do a rolling restart.
 /// - **Deployments.** A replica that is shutting down lets its job finish, hands over to another replica, and then
 ///   exits.
-/// - **Metrics** are reported to the `metrics` facade if the `metrics` feature is enabled.
+/// - **[Metrics](#metrics)** are reported to the `metrics` facade if the `metrics` feature is enabled.
 /// - **Health.** A [handle](Self::handle) reports whether the replica is alive and where the leader is, and accepts the
 ///   result of your health check.
 ///

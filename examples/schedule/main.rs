@@ -40,21 +40,21 @@ async fn every_hour<F: Future<Output = Result<(), Failure>>>(
     Ok(())
 }
 
-async fn once(address: &str, hour: i64, token: Token) -> Result<(), Failure> {
+async fn run_round(address: &str, hour: i64, token: Token) -> Result<(), Failure> {
     let (mut database, connection) = tokio_postgres::connect(address, NoTls).await?;
     tokio::spawn(connection);
     database.batch_execute(TABLES).await?;
     // The insert waits if an old leader is still at work on this hour. The limit ends that transaction if its leader has vanished.
-    let round = database.transaction().await?;
+    let tx = database.transaction().await?;
     let limit = "set local idle_in_transaction_session_timeout = '10s'";
-    round.batch_execute(limit).await?;
+    tx.batch_execute(limit).await?;
     let insert = "insert into runs values ('invoices', $1) on conflict do nothing";
-    if round.execute(insert, &[&hour]).await? == 1 {
-        // Your work. Everything that it writes must belong to `round`.
+    if tx.execute(insert, &[&hour]).await? == 1 {
+        // Do your work here. All writes must go through `tx`.
         let number = i64::try_from(token.get())?; // a `bigint` does not round it
         let insert = "insert into invoices values ($1, $2)";
-        round.execute(insert, &[&hour, &number]).await?;
-        round.commit().await?;
+        tx.execute(insert, &[&hour, &number]).await?;
+        tx.commit().await?;
         println!("hour {hour} is done, with token {}", token.to_text());
     }
     Ok(())
@@ -71,7 +71,7 @@ async fn main() -> Result<(), Failure> {
     let replica = Replica::from_env("ORDERS")?;
     let job = replica.leadership().try_each(async |term| {
         let token = term.token();
-        let round = |hour| once(&address, hour, token);
+        let round = |hour| run_round(&address, hour, token);
         every_hour(term, period, SystemTime::now, round).await
     });
     Ok(replica.run(job, Replica::stop_signal()).await?)

@@ -38,7 +38,7 @@ pub(super) struct Kubernetes {
     namespace: String,
     name: String,
     server: String,
-    /// The directory with the CAs and the token, which Kubernetes replaces from time to time. `None`: somebody else signs in.
+    /// The directory with the CAs and the token, which Kubernetes replaces from time to time. `None`: someone else signs in.
     account: Option<PathBuf>,
     /// The API server wants no request until then. Meanwhile each operation fails with this error.
     pause: ArcSwapOption<(Instant, String)>,

@@ -56,7 +56,7 @@ struct State {
     /// A connection without a running operation.
     idle: Option<Session>,
     last_server: Option<Server>,
-    /// This replica has seen a table. If it is gone, somebody has dropped it, and a leader may still run.
+    /// This replica has seen a table. If it is gone, someone has dropped it, and a leader may still run.
     has_seen_table: bool,
     /// The log has named the tables whose services are unknown.
     has_warned: bool,

@@ -3,7 +3,7 @@
 //! It sends two writes that the register must refuse: one that creates a value although there is one, and one from a version that was
 //! replaced. Both come from what the register has really shown, because a client refuses a made-up version without asking its server.
 //!
-//! Somebody may delete the value just then, and a good register accepts the write. So a probe writes only what is as safe as a
+//! Someone may delete the value just then, and a good register accepts the write. So a probe writes only what is as safe as a
 //! deletion, and a rule counts as broken only after the second time.
 
 use std::error::Error;

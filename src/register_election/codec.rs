@@ -101,7 +101,7 @@ impl<I: Id + DeserializeOwned> Record<I> {
     /// [`decode`](Self::decode) for a status page.
     ///
     /// An empty value says that nobody leads. A value that was edited by hand is logged, and yields a record with an unknown leader, which
-    /// everybody waits out. Both get the given [`lifetime`](field@super::Settings::lifetime).
+    /// everyone waits out. Both get the given [`lifetime`](field@super::Settings::lifetime).
     ///
     /// # Errors
     /// The value belongs to another service or program, or only a newer release can read it. Report
@@ -123,7 +123,7 @@ impl<I: Id + DeserializeOwned> Record<I> {
     /// Decodes the value of a register, for a status page or another tool. The replicas write a `Record<ReplicaId>`. The result lacks
     /// the secrets by which the replicas know each other, so it is safe to show.
     ///
-    /// `None`: no replica has written this value, somebody has changed it by hand, or only a newer release can read it.
+    /// `None`: no replica has written this value, someone has changed it by hand, or only a newer release can read it.
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         let head = serde_json::from_slice::<Head>(value);
@@ -136,7 +136,7 @@ impl<I: Id + DeserializeOwned> Record<I> {
     }
 }
 
-/// An empty value says that nobody leads yet, written by somebody who knows it. `None`: somebody has changed the record.
+/// An empty value says that nobody leads yet, written by someone who knows it. `None`: someone has changed the record.
 ///
 /// The error says what is wrong with the value and how to fix it.
 fn decode<I: Id + DeserializeOwned>(

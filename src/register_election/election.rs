@@ -181,7 +181,7 @@ impl<I: Id> Election<I> {
         Some(Output::Send(to, message))
     }
 
-    /// Sets the wall-clock time at `now`, in the unit of [`Settings::date`]. Somebody may have corrected the clock since the start.
+    /// Sets the wall-clock time at `now`, in the unit of [`Settings::date`]. Someone may have corrected the clock since the start.
     pub fn set_date(&mut self, now: Instant, date: u64) {
         let age = self.age(Timestamp::new(now, self.origin));
         self.settings.set_date(date, age);

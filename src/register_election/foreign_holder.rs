@@ -13,7 +13,7 @@ pub(super) const HOLDER: &str = "holder";
 const OTHERS: &str = "others";
 
 impl<I: Id> Record<I> {
-    /// The meaning of this record after somebody else has taken the Lease for `duration`. `name` goes into the log as it is.
+    /// The meaning of this record after someone else has taken the Lease for `duration`. `name` goes into the log as it is.
     #[cfg(any(feature = "sim", all(feature = "tcp", feature = "file")))]
     pub(crate) fn held(mut self, name: String, duration: Duration) -> Self {
         // If the holder took the Lease too early, the leader of this record may still have a lease. A held record names no leader and no

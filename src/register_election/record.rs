@@ -40,9 +40,9 @@ pub struct Record<I> {
     pub number: u64,
     /// The first fencing token of this leader. A greater one belongs to a newer leader, and a newer record.
     pub token: u64,
-    /// The leader. `None`: nobody, or somebody unknown; see [`is_free`](Self::is_free).
+    /// The leader. `None`: nobody, or someone unknown; see [`is_free`](Self::is_free).
     pub leader: Option<I>,
-    /// It is certain that nobody has a lease, so anybody may lead at once.
+    /// It is certain that nobody has a lease, so anyone may lead at once.
     pub is_free: bool,
     /// The standbys: the replicas that may take over when their promise ends. The leader's lease needs an answer from each.
     pub members: Vec<I>,

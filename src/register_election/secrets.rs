@@ -74,7 +74,7 @@ impl fmt::Debug for Secrets {
 }
 
 impl<I: Id> Record<I> {
-    /// Secrets count only under the token that they were written with. A leader of 0.1.1 keeps the field, and sends it to anybody in its
+    /// Secrets count only under the token that they were written with. A leader of 0.1.1 keeps the field, and sends it to anyone in its
     /// heartbeats. That leader has another token, so the leaked secrets admit nobody.
     pub(crate) fn secrets(&self) -> (u64, Vec<u128>) {
         let field = self.more.get(FIELD).map_or("", |it| it.trim_matches('"'));

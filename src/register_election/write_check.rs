@@ -1,6 +1,6 @@
 //! The evidence that a standby can write the register while its leader cannot (case 20).
 //!
-//! A read would be no evidence: a database that has become read-only answers reads for everybody, and a handover would then stop the job.
+//! A read would be no evidence: a database that has become read-only answers reads for everyone, and a handover would then stop the job.
 
 use super::not_before::NotBefore;
 use crate::election::timestamp::{Nanos, Timestamp};
@@ -66,7 +66,7 @@ impl WriteEvidence {
 
     /// When the standby last wrote, if it has been writing for at least `span` while the leader failed.
     ///
-    /// One write is not enough: at the end of an outage that affected everybody, a standby may simply be the first to notice.
+    /// One write is not enough: at the end of an outage that affected everyone, a standby may simply be the first to notice.
     pub(super) fn sustained(self, failing_since: Timestamp, span: Nanos) -> Option<Timestamp> {
         let (first, last) = self.writes?;
         (first >= failing_since && first + span <= last).then_some(last)

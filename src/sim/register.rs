@@ -13,7 +13,7 @@ const BACKUPS: usize = 20;
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Stored<C> {
     pub(super) content: Option<C>,
-    /// Somebody other than a node has changed the content.
+    /// Someone other than a node has changed the content.
     pub(super) was_edited: bool,
     /// Nobody may know the newest token any more.
     pub(super) has_forgotten: bool,
@@ -175,7 +175,7 @@ impl<I: PartialEq, C: Clone + Hash> Register<I, C> {
         self.cut_off.as_ref()
     }
 
-    /// Somebody changes or deletes the content. Returns whether there was any. `forgets`: the nodes do not find the newest token again.
+    /// Someone changes or deletes the content. Returns whether there was any. `forgets`: the nodes do not find the newest token again.
     pub(super) fn edit(&mut self, content: Option<C>, forgets: bool) -> bool {
         if self.stored.content.is_none() {
             return false;
@@ -187,7 +187,7 @@ impl<I: PartialEq, C: Clone + Hash> Register<I, C> {
         true
     }
 
-    /// Somebody puts the oldest backup back. Returns whether there was any.
+    /// Someone puts the oldest backup back. Returns whether there was any.
     pub(super) fn restore(&mut self) -> bool {
         if self.backups.is_empty() {
             return false;

@@ -85,7 +85,7 @@ pub(crate) struct Voter<I> {
     seen: Option<((u32, u64), Instant)>,
     /// The newest version that this node has ever seen.
     newest: (u32, u64),
-    /// The register shows an older version than before: somebody has restored a backup.
+    /// The register shows an older version than before: someone has restored a backup.
     went_back: bool,
     /// The newest message. It replaces an older one that waits.
     waiting: Option<Request<I>>,

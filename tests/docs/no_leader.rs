@@ -11,8 +11,11 @@ fn each_reason_has_one_row_and_each_row_one_reason() {
     let page = read("src/guide/troubleshooting.md");
     let rows = page.lines().filter(|line| line.starts_with("| `"));
     let rows: Vec<&str> = rows.filter_map(|row| quoted(row).next()).collect();
-    // A row shows the beginning of a text, with `..` for each value.
-    let fits = |row: &str, arm: &str| format!("\"{row}").split("..").all(|it| arm.contains(it));
+    // A row shows the beginning of a text, with a placeholder such as `<id>` for each value.
+    let fits = |row: &str, arm: &str| {
+        let text = format!("\"{row}");
+        text.split(['<', '>']).step_by(2).all(|it| arm.contains(it))
+    };
     for arm in &arms {
         let count = rows.iter().filter(|row| fits(row, arm)).count();
         assert_eq!(count, 1, "rows for {arm}");

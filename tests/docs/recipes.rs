@@ -35,15 +35,15 @@ async fn talk(
     mut term: Term,
     connect: impl Future<Output = io::Result<impl AsyncWrite + Unpin>>,
 ) -> io::Result<()> {
-    let wait = Duration::from_secs(12); // the partner's 10 s, and a margin
+    let wait = Duration::from_secs(12); // the server's 10 s idle timeout, plus a margin
     if timeout(wait, term.ending()).await.is_ok() {
-        return Ok(());
+        return Ok(()); // leadership ended during the wait
     }
-    let mut partner = connect.await?;
+    let mut server = connect.await?;
     while term.tick(Duration::from_secs(3)).await {
-        partner.write_all(b"ping\n").await?; // and your messages
+        server.write_all(b"ping\n").await?; // send your own messages here too
     }
-    partner.shutdown().await
+    server.shutdown().await
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn the_recipes_show_the_code_that_is_tested() {
         assert!(here.contains(code), "{name}");
     }
     let example = read("examples/schedule/main.rs");
-    for line in block("fn once").lines().skip(1) {
+    for line in block("fn run_round").lines().skip(1) {
         assert!(example.contains(line), "{line}");
     }
 }

@@ -24,7 +24,10 @@ async fn the_fence_and_the_hourly_job_free_the_row_of_a_silent_leader() {
     let fence = fence.split_once("\n\n").expect("tables, and a transaction");
     let runs = snippets("src/guide/fencing.md", "sql").remove(1);
     let blocks = snippets("src/guide/fencing.md", "");
-    let once = blocks.iter().find(|it| it.contains("fn once")).unwrap();
+    let once = blocks
+        .iter()
+        .find(|it| it.contains("fn run_round"))
+        .unwrap();
     let once: Vec<&str> = once.split('"').skip(1).step_by(2).collect();
     for (tables, round) in [fence, (&runs, &once.join(";"))] {
         let round = round.replace("$1", "7").replace("'10s'", "'100ms'");

@@ -218,7 +218,7 @@ fn normalize(field: &str, (first, last, names): (usize, usize, &str)) -> String 
     Vec::from_iter(items.map(|item| unwrap(item).unwrap_or(item.to_owned()))).join(",")
 }
 
-/// These run with the tests of the example `cron`.
+/// These run with the tests of the `cron` example.
 #[cfg(test)]
 mod tests {
     use super::*;

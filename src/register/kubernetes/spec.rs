@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::register::Others;
 
-/// The holder while somebody unknown may lead. client-go would take a Lease without a holder at once.
+/// The holder while someone unknown may lead. client-go would take a Lease without a holder at once.
 const UNKNOWN: &str = "streamraft-unknown";
 
 /// The usual `LeaseDuration` of client-go in seconds, for a Lease that names none.

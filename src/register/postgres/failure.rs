@@ -108,7 +108,7 @@ impl Failure {
         matches!(self, Self::Silent(_))
     }
 
-    /// Whether somebody has created or dropped a table without the lock, such as a replica of an earlier release. Nothing was written.
+    /// Whether someone has created or dropped a table without the lock, such as a replica of an earlier release. Nothing was written.
     pub(super) fn is_race(&self) -> bool {
         let codes = [
             SqlState::DUPLICATE_TABLE,

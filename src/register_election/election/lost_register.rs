@@ -1,6 +1,6 @@
 //! The rules for a leader that cannot reach the register, and for its standbys (case 20).
 //!
-//! A released lease never resumes, so a handover during an outage that affects everybody would stop the job. The leader therefore stays,
+//! A released lease never resumes, so a handover during an outage that affects everyone would stop the job. The leader therefore stays,
 //! unless a standby shows that it can write, or the leader has no lease anyway.
 
 use super::Election;

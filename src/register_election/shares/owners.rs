@@ -55,7 +55,7 @@ pub struct OwnersUpdate {
 /// The hints of this replica. They outlast a change of the leader, because most shares stay where they are.
 #[derive(Clone, Debug, Default)]
 struct Table {
-    /// By share. Empty until somebody needs it.
+    /// By share. Empty until someone needs it.
     hints: Vec<Hint>,
     version: Option<Version>,
     /// Grows with each change of `hints`.

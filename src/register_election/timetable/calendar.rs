@@ -9,7 +9,7 @@ const MAX_DOUBT: u64 = 2_000;
 /// A new answer is asked for this many more times at once, to tell an edited calendar from a random one.
 const REPEATS: usize = 8;
 
-/// This many different answers between two runs are more than somebody's edits would explain.
+/// This many different answers between two runs are more than someone's edits would explain.
 const MAX_CHANGES: u32 = 5;
 
 /// Returns the next time after the given one.
@@ -54,7 +54,7 @@ pub(super) enum Verdict {
     Unchanged,
     /// The calendar gives another answer. Ask again at this time.
     Unconfirmed(u64),
-    /// The planned time passed before anybody noticed the change, so it still gets its run. The new calendar counts after this time.
+    /// The planned time passed before anyone noticed the change, so it still gets its run. The new calendar counts after this time.
     Owed(u64),
     /// The calendar gives this answer now, and counts after this time.
     Changed(Option<u64>, u64),

@@ -12,7 +12,7 @@ impl ReplicaConfig {
     /// Sets how long the leader's record in the register stays valid without being renewed, from 5 s to 1 hour.
     /// Defaults to 30 s, or to 2 s with a `file:` register.
     ///
-    /// During an outage of the register, the job and all shares keep running for 90 % of the lifetime, minus up to 10
+    /// During an outage of the register, the job and all shares keep running for 90% of the lifetime, minus up to 10
     /// s. With a lifetime of 5 minutes, that is over 4 minutes. Failover after a leader crash still takes half a
     /// second, because the standbys monitor the leader directly.
     ///

@@ -17,7 +17,7 @@ impl ReplicaConfig {
     /// Sets how long the other replicas wait for an unresponsive leader before they take over. Defaults to 500 ms. The
     /// wait is [extended automatically](crate::guide::failover) on an overloaded host or a slow network.
     ///
-    /// With a longer promise, the job survives a stall of up to about 80 % of the promise, even before any automatic
+    /// With a longer promise, the job survives a stall of up to about 80% of the promise, even before any automatic
     /// extension.
     ///
     /// **The trade-off:** after each leader crash, the job is down for the length of the promise. Planned handovers are

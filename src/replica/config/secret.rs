@@ -15,7 +15,7 @@ use crate::transport::MeshBuilder;
 const TEXT: &str = "peers_secret";
 const FILE: &str = "peers_secret_file";
 
-/// Stands for the secret in all output. If the field were left out, settings that are written and read again would admit anybody.
+/// Stands for the secret in all output. If the field were left out, settings that are written and read again would admit anyone.
 const HIDDEN: &str = "<hidden>";
 
 const MAX_FILE_LEN: u64 = 4096;

@@ -45,8 +45,8 @@ type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
 ///
 /// The node reads and writes the register while its stream is polled. It spawns no tasks, and leaves connections to
 /// other nodes to a transport. A [`Replica`](crate::Replica) is this node running [over](Self::over) its
-/// [mesh](Self::with_mesh). The [guide](crate::guide::compose#the-register-node) shows how to drive it with `forward`
-/// and [over your own sockets](crate::guide::transports#a-register-node-over-your-own-sockets).
+/// [mesh](Self::with_mesh). The [guide](crate::guide::compose#the-register-node) shows how to drive it with `forward`.
+/// You can also run it [over your own sockets](#over-your-own-sockets).
 ///
 /// ```no_run
 /// use streamraft::{RegisterNode, Replica, ReplicaConfig, register};
@@ -88,6 +88,8 @@ type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
 /// - **Closing** the sink [stops](Self::stop) the node. Keep polling the stream until it ends.
 /// - **Errors** from the register are logged, and the node retries. The node also logs why it has no leader.
 /// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point.
+///
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replica/register/node.md"))]
 #[must_use = "a node does nothing unless it is polled"]
 pub struct RegisterNode {
     election: Election<ReplicaId>,

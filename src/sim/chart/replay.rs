@@ -1,4 +1,4 @@
-//! A recorded run as JSON lines, for the page of the example `dashboard`.
+//! A recorded run as JSON lines, for the page of the `dashboard` example.
 //!
 //! The JSON is written by hand. `serde_json` implements comparisons between numbers and its `Value`. With that dependency, some
 //! comparisons in tests that use the simulator would be ambiguous and no longer compile.

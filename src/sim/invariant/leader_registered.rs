@@ -9,7 +9,7 @@ use crate::sim::world::World;
 ///
 /// No replica with a copy of the register is a standby or owns a share.
 ///
-/// Not checked after somebody has edited the register.
+/// Not checked after someone has edited the register.
 #[derive(Debug)]
 pub(in crate::sim) struct LeaderRegistered;
 

@@ -25,7 +25,7 @@ pub(in crate::sim) struct Schedule {
     /// In milliseconds.
     pub(in crate::sim) period: u64,
     pub(in crate::sim) running: Option<Run>,
-    /// Somebody edits the calendar every few periods, and sometimes pauses it.
+    /// Someone edits the calendar every few periods, and sometimes pauses it.
     pub(in crate::sim) is_edited: bool,
     /// The time of the last run that has succeeded here.
     pub(in crate::sim) done: u64,

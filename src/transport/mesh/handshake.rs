@@ -79,7 +79,7 @@ impl HandshakeError {
 
     /// Whether one side speaks TLS and the other does not. `Some(true)`: the other one does.
     ///
-    /// If the other side is a peer that was dialled, TLS is set on only some nodes. Anybody can dial this node without TLS, such as a
+    /// If the other side is a peer that was dialled, TLS is set on only some nodes. Anyone can dial this node without TLS, such as a
     /// health check.
     pub(super) fn peer_has_tls(&self) -> Option<bool> {
         match self {
@@ -140,7 +140,7 @@ impl fmt::Display for HandshakeError {
 pub(super) enum Side<I> {
     /// This node has dialled this peer.
     Dialling(I),
-    /// Somebody has dialled this node.
+    /// Someone has dialled this node.
     Accepting(Arc<Progress>),
 }
 

@@ -16,7 +16,7 @@ const MOST_OF_STRANGERS: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Notices<I> {
-    /// By peer (`None`: somebody who has dialled this node) and problem.
+    /// By peer (`None`: someone who has dialled this node) and problem.
     open: BTreeMap<(Option<I>, String), Notice>,
     quiet: Duration,
 }

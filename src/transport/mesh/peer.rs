@@ -36,7 +36,7 @@ enum Dial<I, M> {
     Dialling(Handshake<I, M>),
 }
 
-/// Another connection with somebody who has the peer's id. Nothing is sent on it before [`choose`] has chosen it.
+/// Another connection with someone who has the peer's id. Nothing is sent on it before [`choose`] has chosen it.
 struct Second<M> {
     connection: Connection<M>,
     /// When it is closed if nothing has happened: the first one has answered after all, or nobody needs either of them.

@@ -1,4 +1,4 @@
-//! A handshake with somebody who has dialled this node.
+//! A handshake with someone who has dialled this node.
 //!
 //! Absent here: how many there may be.
 

@@ -4,10 +4,10 @@ use std::task::{Context, Poll};
 use streamraft::{Over, TinyRaft, transport::Mesh};
 
 pin_project_lite::pin_project! {
-    /// Yields a fencing token at each tick, while its node leads.
+    /// Yields a fencing token on each tick while the node is the leader.
     struct Tokens {
         #[pin]
-        node: Over<TinyRaft, Mesh>, // node.over(mesh)
+        node: Over<TinyRaft, Mesh>, // created by `node.over(mesh)`
         tick: tokio::time::Interval,
     }
 }
@@ -17,7 +17,7 @@ impl Stream for Tokens {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<u64>> {
         let mut this = self.project();
-        // Polling runs the election. After `Pending`, the node's timer and sockets wake this task.
+        // Polling runs the election. Once it is `Pending`, a timer or the mesh wakes this task.
         while let Poll::Ready(state) = this.node.as_mut().poll_next(cx) {
             match state {
                 Some(Ok(state)) => println!("{} in term {}", state.node_type(), state.term()),

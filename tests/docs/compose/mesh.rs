@@ -4,10 +4,10 @@ use streamraft::{Config, TinyRaft, transport::Adapter, transport::Mesh};
 
 async fn run(me: SocketAddr, nodes: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
     let node = TinyRaft::new(Config::with_id(me, nodes.to_vec())?)?;
-    let peers = nodes.iter().map(|&id| (id, id)); // each id is also the address
+    let peers = nodes.iter().map(|&id| (id, id)); // (id, address) pairs
     let mesh = Mesh::builder("orders", me).listen(me).peers(peers);
     let (to_peers, from_peers) = Adapter::new(&node, mesh.build()?).split();
-    let (to_node, from_node) = node.split(); // Sink<Inbound>, Stream<Item = MsgRouter>
+    let (to_node, from_node) = node.split(); // the node's Sink and Stream
     let from_node = from_node.inspect(|item| println!("{item:?}"));
     let outgoing = from_node.map(Ok).forward(to_peers);
     let _ = tokio::try_join!(outgoing, from_peers.forward(to_node).map(Ok))?;

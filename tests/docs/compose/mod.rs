@@ -44,7 +44,11 @@ fn program(name: &str) -> String {
 
 #[test]
 fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
-    let pages = ["src/guide/compose.md", "src/guide/transports.md"];
+    let pages = [
+        "src/guide/compose.md",
+        "src/guide/transports.md",
+        "src/replica/register/node.md",
+    ];
     let guide = pages.map(|page| snippets(page, "rust")).concat();
     for name in [
         "mesh",

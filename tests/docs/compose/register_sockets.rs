@@ -23,27 +23,27 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let (peer, framed) = handshake.await.ok()?.ok()?; // authenticate the peer here
         Some((peer, framed.map_codec(FrameCodec::new)))
     };
-    // The node's latest contacts, and the peers that are being dialled or are connected.
-    let (contacts, dialled) = (RefCell::new(Vec::new()), RefCell::new(BTreeSet::new()));
+    // The node's latest contacts, and the peers that we are dialing or connected to.
+    let (contacts, dialed) = (RefCell::new(Vec::new()), RefCell::new(BTreeSet::new()));
     let dial = async |(peer, address): (_, std::sync::Arc<str>)| {
         if let Ok(Ok(socket)) = timeout(limit, TcpStream::connect(&*address)).await
             && let Some(connection) = greet(socket).await.filter(|(id, _)| *id == peer)
         {
             return Some(connection);
         }
-        dialled.borrow_mut().remove(&peer);
+        dialed.borrow_mut().remove(&peer);
         None
     };
     let mut tick = interval(Duration::from_millis(50));
     let dials = stream::poll_fn(|cx| tick.poll_tick(cx).map(Some))
         .flat_map(|_| stream::iter(contacts.borrow().clone()))
-        .filter(|(peer, _)| ready(dialled.borrow_mut().insert(Clone::clone(peer))))
+        .filter(|(peer, _)| ready(dialed.borrow_mut().insert(Clone::clone(peer))))
         .map(dial);
     let accepts = stream::poll_fn(|cx| listener.poll_accept(cx).map(Some));
     let accepts = accepts.map(async |it| greet(it.ok()?.0).await);
     let connections = stream::select(accepts.buffer_unordered(16), dials.buffer_unordered(16));
     let transport = Router::from_connections(connections.filter_map(ready));
-    let transport = transport.inspect_err(|lost| _ = dialled.borrow_mut().remove(lost.peer()));
+    let transport = transport.inspect_err(|lost| _ = dialed.borrow_mut().remove(lost.peer()));
     let (to_peers, from_peers) = Adapter::new(&node, transport).split();
     let (to_node, from_node) = node.split();
     let from_node = from_node.inspect(|item| {

@@ -12,12 +12,12 @@ async fn serve(mut node: TinyRaft, mesh: Mesh, stop: impl Future) -> Result<(), 
             item = node.next() => {
                 let Some(item) = item else { return Ok(peers.close().await?) };
                 if let MsgRouter::ToSelf(state) = &item { println!("{state:?}") }
-                peers.send(item).await?; // never waits for a peer
+                peers.send(item).await?; // a slow peer cannot block this
             }
             Some(input) = peers.next() => {
-                let _ = node.send(input?).await; // only a stopped node refuses a message
+                let _ = node.send(input?).await; // fails only if the node has stopped
             }
-            Some(_) = stop.next() => node.stop(), // a leader hands over, then its stream ends
+            Some(_) = stop.next() => node.stop(), // hands over if leader, then ends the stream
             _ = tick.tick() => if node.is_leader() { println!("token {}", node.state().term()) },
         }
     }

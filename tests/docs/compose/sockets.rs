@@ -15,7 +15,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let greet = async |socket: TcpStream| {
         socket.set_nodelay(true).ok()?;
         let (peer, framed) = timeout(limit, hello.handshake(socket)).await.ok()?.ok()?;
-        let framed = framed.map_codec(FrameCodec::new); // adds keep-alives
+        let framed = framed.map_codec(FrameCodec::new); // adds keep-alive frames
         nodes.contains(&peer).then_some((peer, framed))
     };
     let dial = async |peer| loop {
@@ -28,7 +28,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let (mut redial, lost) = mpsc::channel(nodes.len());
     let wanted = stream::iter(nodes.clone()).chain(lost);
-    let dials = wanted.filter(|peer| ready(*peer > me)).map(dial); // the smaller id dials
+    let dials = wanted.filter(|peer| ready(*peer > me)).map(dial); // dial only larger ids
     let listener = TcpListener::bind(me).await?;
     let accepts = stream::poll_fn(|cx| listener.poll_accept(cx).map(Some));
     let accepts = accepts.map(async |it| greet(it.ok()?.0).await);

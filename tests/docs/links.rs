@@ -112,3 +112,16 @@ fn no_page_has_lines_that_only_rustdoc_hides() {
     });
     assert!(pages.is_empty(), "{pages:#?}");
 }
+
+#[test]
+fn the_rows_of_each_table_have_the_same_number_of_cells() {
+    for page in pages() {
+        let text = prose(&read(&page)).replace("\\|", "");
+        for table in text.split("\n\n").filter(|it| it.starts_with('|')) {
+            let rows: Vec<&str> = table.lines().filter(|it| it.starts_with('|')).collect();
+            let cells = |row: &&str| row.matches('|').count();
+            let is_even = rows.iter().all(|row| cells(row) == cells(&rows[0]));
+            assert!(rows.len() > 2 && is_even, "{}: {table}", page.display());
+        }
+    }
+}

@@ -20,8 +20,8 @@ impl ReplicaConfig {
     /// With a longer promise, the job survives a stall of up to about 80% of the promise, even before any automatic
     /// extension.
     ///
-    /// **The trade-off:** after each leader crash, the job is down for the length of the promise. Planned handovers are
-    /// [rarely affected](crate::guide::failover#overloaded-hosts-and-slow-networks). The leader's value applies to all replicas, so you can change it with a rolling update.
+    /// **The trade-off:** after each leader crash, the job is down for the length of the promise. The leader's value
+    /// applies to all replicas, so you can change it with a rolling update.
     ///
     /// | configuration | allowed range |
     /// |---|---|
@@ -32,6 +32,19 @@ impl ReplicaConfig {
     /// With a static peer list, the promise is the [`lease_duration`](Config::lease_duration). A promise above 1 s also
     /// becomes the [`election_timeout`](Config::election_timeout), so a leader that is partitioned or whose disk hangs
     /// takes that long to step down. After all replicas restart, there is also no leader for that long.
+    ///
+    /// # Limits of the automatic extension
+    ///
+    /// - **With a register**, the promise grows to at most 16 times this setting, and never beyond 15 s, or 1 s with a
+    ///   `file:` register. It is halved after each period of 60 times this setting without delays.
+    /// - **With a static peer list**, it grows to at most 8 s, or stays at this setting if that is higher.
+    /// - **With [shares](crate::Shares)**, it is normally capped at 1 s, because work on all shares stops if there is no
+    ///   leader for more than a second. The limit for a register applies instead once the leader has stalled for more
+    ///   than 1 s, or has lost its lease at that cap.
+    ///
+    /// An extended promise normally does not delay a planned handover. The exception is a replica that gives up
+    /// leadership but keeps its shares, as it does when the leader-only job keeps failing. The extension also lengthened
+    /// the leases on those shares, so the handover waits up to 5.4 s for it to expire.
     pub fn promise(mut self, promise: Duration) -> Self {
         self.promise = Some(promise);
         self

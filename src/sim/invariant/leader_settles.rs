@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Event, Invariant};
 use crate::id::Id;
-use crate::sim::register_election::{Node, connected, is_held};
+use crate::sim::register_election::{Node, connected, cut_off, is_held};
 use crate::sim::world::World;
 
 /// A while after the last fault, a replica has the lease and keeps it, and as many others as possible may take over from it.
@@ -54,9 +54,12 @@ impl<I: Id> Invariant<Node<I>> for LeaderSettles<I> {
         };
         let members = replica.election.record().map_or(0, |it| it.members.len());
         let others = connected(world).count().saturating_sub(1);
-        if members != others.min(replica.settings.members) {
+        // A replica that cannot read the register never confirms the leader. It still answers, and stays a standby if it was one (case 11).
+        let with_cut_off = others + usize::from(cut_off(world).is_some());
+        let limit = replica.settings.members;
+        if !(others.min(limit)..=with_cut_off.min(limit)).contains(&members) {
             return Err(format!(
-                "only {members} of {others} other replicas may take over from {leader:?}"
+                "{leader:?} has {members} standbys, although {others} other replicas are connected"
             ));
         }
         Ok(())

@@ -46,3 +46,9 @@ pub(crate) fn cluster(seed: u64) -> Builder<impl Protocol<Id = u64>> {
 fn no_random_fault_breaks_an_invariant_of_replicas_with_a_register() {
     run_random("simulation of a register", FEW, cluster);
 }
+
+/// In this run, a standby sends a takeover, loses the register for good, and keeps answering the next leader.
+#[test]
+fn a_standby_that_cannot_confirm_its_leader_breaks_no_invariant() {
+    cluster(2_603).run(2_603).unwrap();
+}

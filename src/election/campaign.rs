@@ -397,6 +397,6 @@ mod tests {
         }
         let [candidate, voter] = nodes.map(|node| node.explain_failure().unwrap().to_string());
         assert!(candidate.contains("all voters answer"), "{candidate}");
-        assert!(voter.contains("withholds its vote for 8s"), "{voter}");
+        assert!(voter.contains("is withholding its vote for 8s"), "{voter}");
     }
 }

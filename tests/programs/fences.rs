@@ -46,7 +46,7 @@ fn statements() -> (Vec<String>, String) {
     let page = fs::read_to_string(page).expect("the page");
     let sql = page
         .split("```sql\n")
-        .find(|rest| rest.starts_with("create table fence"))
+        .find(|rest| rest.starts_with("-- Once:"))
         .and_then(|rest| rest.split("```").next());
     let mut statements: Vec<String> = sql
         .expect("a block of SQL")
@@ -55,7 +55,7 @@ fn statements() -> (Vec<String>, String) {
         .filter(|statement| !statement.is_empty())
         .collect();
     let update = statements.pop().expect("a statement");
-    statements.retain(|statement| !statement.starts_with("set local"));
+    statements.retain(|statement| !statement.contains("set local"));
     (statements, update)
 }
 

@@ -136,7 +136,7 @@ async fn a_release_with_an_earlier_time_of_day_does_not_run_at_once() {
     );
     assert_eq!(*fleet.service.runs.borrow(), [100, 230]);
     assert_eq!(
-        log.count("its time 2027-01-15T08:02:10.000Z has already passed"),
+        log.count("skipping its run for 2027-01-15T08:02:10.000Z"),
         1
     );
 }

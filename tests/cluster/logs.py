@@ -12,7 +12,7 @@ from pathlib import Path
 
 CLUSTER = Path(os.environ["CLUSTER"])
 ROUND = re.compile(r"(?:token (?P<token>\d+)|order (?P<order>\S+)) round \d+ (?P<event>begins|ends)")
-LOST = re.compile(r"no longer leads|in place of this replica")
+LOST = re.compile(r"no longer leads|in place of this replica|Requested to terminate, exiting")
 
 
 @dataclass
@@ -26,7 +26,7 @@ class Process:
 
 @dataclass
 class Round:
-    """A piece of work. For client-go, one round lasts from taking the Lease until the process ends."""
+    """A piece of work. For client-go, one round lasts from taking the Lease until the process ends or logs that it is exiting."""
 
     process: Process
     order: str | None  # rounds of different orders may overlap

@@ -41,9 +41,6 @@ enum Shared {
     Register,
 }
 
-/// A leader that is paused for this long has lost its lease afterwards.
-const LEASE: Duration = Duration::from_millis(500);
-
 /// Whether this process is running the job.
 static IS_BUSY: AtomicBool = AtomicBool::new(false);
 
@@ -156,13 +153,16 @@ fn check(test: &str, shared: Shared) -> Result<(), Failure> {
     let (mut leader, mut token) = crew.leader(0)?;
     for round in 0..rounds {
         match round % 3 {
-            0 => {
-                // Pauses from 0.2 s to 1.6 s: shorter than a lease, longer, and long enough for another leader.
+            0 if round % 2 == 0 => {
+                // Pauses from 0.2 s to 1.6 s. Any of them may leave the lease intact, because earlier delays lengthen it.
                 let time = Duration::from_millis(200 + round * 201 % 1_400);
                 pause(&mut crew, &leader, time)?;
-                if time < LEASE {
-                    continue;
-                }
+                continue;
+            }
+            0 => {
+                crew.signal(&leader, "STOP")?;
+                crew.leader(token)?;
+                crew.signal(&leader, "CONT")?;
             }
             1 => {
                 crew.kill(&leader)?;

@@ -1,6 +1,7 @@
 //! The programs of the guide's page on composing, word for word, and tests that run them.
 
 mod embed;
+#[cfg_attr(not(unix), allow(dead_code, reason = "its test needs signals"))]
 mod mesh;
 #[cfg(unix)]
 mod processes;
@@ -11,6 +12,7 @@ mod register_mesh;
 #[cfg(unix)]
 mod register_sockets;
 mod select;
+#[cfg_attr(not(unix), allow(dead_code, reason = "its test needs signals"))]
 mod sockets;
 
 use streamraft::transport::Mesh;

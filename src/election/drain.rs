@@ -85,6 +85,7 @@ impl<I: Id> Election<I> {
     }
 
     /// The owner has finished its work. No effect on a node that does not wait for that.
+    #[cold]
     pub(crate) fn end_drain(&mut self, now: Instant) {
         let now = self.timestamp(now);
         self.check_quorum(now);

@@ -269,6 +269,8 @@ impl<I: Id> Publisher<I> {
     }
 
     /// Shows a loss at once, and a lease that was extended. Never shows leadership of a term that was not shown before.
+    // Inlined, its stack frame would cost a dozen instructions per input even in nodes without a view.
+    #[inline(never)]
     pub(crate) fn update(&self, state: &NodeState<I>) {
         let Some(shown) = self.lease.load() else {
             return;

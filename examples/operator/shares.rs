@@ -10,7 +10,7 @@ use std::error::Error;
 
 use kube::{Client, Config};
 use metrics_exporter_prometheus::PrometheusBuilder;
-use streamraft::{ReplicaConfig, Replica};
+use streamraft::{Replica, ReplicaConfig};
 
 use register::LeaseRegister;
 

@@ -9,6 +9,8 @@ mod error;
 #[cfg(feature = "file")]
 mod file;
 pub(crate) mod last_write;
+#[cfg(any(feature = "file", feature = "raft-redb"))]
+pub(crate) mod lock;
 mod memory;
 #[cfg(feature = "file")]
 mod record;

@@ -14,6 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 
+use super::lock::FileLock;
 use super::{FileStoreError, VoteStore, record};
 use crate::blocking::{Answer, Worker};
 use crate::id::{Id, NodeId};
@@ -52,8 +53,6 @@ use crate::state::HardState;
 /// - **NFS.** With the mount option `nolock` or `local_lock=all`, locking succeeds but does not exclude processes on
 ///   other machines, so two processes with the same id could both vote. Use a local disk, or mount without these
 ///   options.
-/// - **Child processes.** A child process can briefly inherit the lock while it starts. If `open` fails right after a
-///   store was dropped, try again.
 /// - **Misuse.** A node that was not restored from its file could vote twice. The store therefore rejects a state with
 ///   an older term, a different vote in the same term, or a different disk id ([`FileStoreError::NotRestored`]).
 /// - **Cost.** A save takes two syncs. Saving a state that is already in the file does no I/O.
@@ -216,7 +215,7 @@ struct VoteFile {
     folder: PathBuf,
     /// The lock is on a file of its own, since every save replaces the vote file. A running write shares it: the next store on
     /// this file must not start before that write has finished.
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl VoteFile {
@@ -238,7 +237,7 @@ impl VoteFile {
             .write(true)
             .open(with_suffix(".lock"))
             .map_err(|error| failed("opening the lock file", error))?;
-        lock.try_lock().map_err(|error| match error {
+        let lock = FileLock::try_new(lock).map_err(|error| match error {
             TryLockError::WouldBlock => FileStoreError::Locked {
                 path: path.to_owned(),
             },

@@ -474,15 +474,14 @@ async fn a_replica_with_a_loopback_address_listens_only_there() {
     // While this port is taken on one address, nothing else can listen on all addresses.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = taken.local_addr().expect("an address").port();
-    // A child that another test is forking can briefly hold the lock on the first vote file.
-    let folders = [Folder::new(), Folder::new()];
-    let config = |own: &str, attempt: usize| {
+    let folder = Folder::new();
+    let config = |own: &str| {
         let peers = [format!("a={own}:{port}"), "b=127.0.0.1:1".to_owned()];
-        ReplicaConfig::new("orders", peers, &*folders[attempt]).id("a")
+        ReplicaConfig::new("orders", peers, &*folder).id("a")
     };
-    let everywhere = Member::new(config("10.0.0.1", 0)).expect_err("the port is taken");
+    let everywhere = Member::new(config("10.0.0.1")).expect_err("the port is taken");
     assert!(everywhere.to_string().contains("in use"), "{everywhere}");
-    drop(Member::new(config("127.0.0.2", 1)).expect("another address"));
+    drop(Member::new(config("127.0.0.2")).expect("another address"));
 }
 
 #[tokio::test]

@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 pub use example_support::folder::Folder;
 use streamraft::raft::DiskLogError;
 
-/// Opens a folder that may be locked for a moment. A dropped store may still be at work. Or another test is starting a process, which holds all
-/// locks of this process until it runs its own program.
+/// Opens a folder that may be locked for a moment. A dropped store may still be at work.
 pub fn when_free<T>(open: impl Fn() -> Result<T, DiskLogError>) -> Result<T, DiskLogError> {
     let start = Instant::now();
     loop {

@@ -29,8 +29,7 @@ fn open_at_once(path: &Path) -> Opened {
     FileStore::open(path, 1, "orders")
 }
 
-/// Opens a file that no other store has open. Retries while it is locked: a process that another test just started
-/// inherits our open files and their locks until its `exec`.
+/// Opens a file that no other store has open. Retries while a dropped store is finishing its last write.
 fn open(path: &Path) -> Opened {
     let end = Instant::now() + Duration::from_secs(10);
     loop {
@@ -301,6 +300,22 @@ fn a_second_store_on_one_file_is_an_error_until_the_first_is_gone() {
     }
     drop(first);
     assert_eq!(saved_in(&folder), Some(vote(7, Some(2))));
+}
+
+/// A child process shares its parent's open files, and their locks, until it calls `exec`.
+#[cfg(unix)]
+#[test]
+fn a_dropped_store_can_be_reopened_while_other_threads_start_processes() {
+    let folder = folder_for("forking");
+    let starter = thread::spawn(|| {
+        for _ in 0..50 {
+            assert!(Command::new("true").status().unwrap().success());
+        }
+    });
+    while !starter.is_finished() {
+        drop(open_at_once(&file(&folder)).unwrap());
+    }
+    starter.join().unwrap();
 }
 
 #[test]

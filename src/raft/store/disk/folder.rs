@@ -8,6 +8,7 @@ use super::error::DiskLogError;
 use super::flush_count::FlushCount;
 use super::reserve::Reserve;
 use crate::raft::Snapshot;
+use crate::store::lock::FileLock;
 
 /// The first bytes of every redb file.
 const MAGIC: [u8; 9] = *b"redb\x1a\x0a\xa9\x0d\x0a";
@@ -32,7 +33,7 @@ pub(super) struct LogFolder {
     pub(super) part: PathBuf,
     pub(super) reserve: Reserve,
     /// A flush can outlive its store. The lock is held until then, so that no other store can open the directory.
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl LogFolder {
@@ -47,7 +48,7 @@ impl LogFolder {
             .write(true)
             .open(&path)
             .map_err(|error| DiskLogError::io(&path, "opening the lock file", error))?;
-        lock.try_lock().map_err(|error| match error {
+        let lock = FileLock::try_new(lock).map_err(|error| match error {
             TryLockError::WouldBlock => DiskLogError::Locked {
                 path: folder.clone(),
             },

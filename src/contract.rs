@@ -53,6 +53,8 @@ pub trait Node:
 }
 
 /// A message type in which [`Over`](crate::Over) can recognize a leadership handover.
+#[expect(clippy::allow_attributes, reason = "only some compilers warn")]
+#[allow(unreachable_pub, reason = "a bound of `Node` must be `pub`")]
 pub trait NodeMessage: Payload {
     /// Returns `true` if this message hands leadership over.
     fn is_timeout_now(&self) -> bool;

@@ -235,8 +235,8 @@ def main():
     parser.add_argument("--trials", type=int, default=30, help="how often a leader is lost in each way")
     parser.add_argument("--rest", type=float, default=20, help="for how many seconds it is watched at rest")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--node", help="the example node, built already")
-    parser.add_argument("--etcd", help="an etcd server, 3.4 or newer")
+    parser.add_argument("--node", type=os.path.abspath, help="the example node, built already")
+    parser.add_argument("--etcd", type=os.path.abspath, help="an etcd server, 3.4 or newer")
     options = parser.parse_args()
     if platform.system() != "Linux":
         give_up("needs Linux: /proc and network namespaces")

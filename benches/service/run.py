@@ -295,7 +295,7 @@ def run(options, folder):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=3, help="how often each thing is done")
-    parser.add_argument("--service", help="the example service, built already")
+    parser.add_argument("--service", type=os.path.abspath, help="the example service, built already")
     options = parser.parse_args()
     if os.geteuid() != 0 or not shutil.which("ip"):
         sys.exit("this needs root and `ip`, for network namespaces")

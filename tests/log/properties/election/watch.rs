@@ -44,6 +44,8 @@ pub(crate) struct Watch {
     pub(crate) me: u8,
     config: Config<u8>,
     bootstraps: bool,
+    /// When the node was created. If the clock goes back further, the node uses this instant instead.
+    origin: Instant,
     election_timeout: Duration,
     pub(crate) leadership_timeout: Duration,
     /// How long a lease lasts after its heartbeat was sent.
@@ -91,6 +93,7 @@ impl Watch {
             me: setup.me(),
             config: config.clone(),
             bootstraps: setup.bootstrap,
+            origin: now,
             election_timeout: config.get_election_timeout(),
             leadership_timeout: config.get_leadership_timeout(),
             lease_span: lasting.min(config.get_leadership_timeout()),
@@ -131,6 +134,7 @@ impl Watch {
     }
 
     fn began(&mut self, election: &Election<u8>, now: Instant) {
+        self.origin = now;
         let state = election.state();
         let is_alone = state.voters() == [self.me] && state.learners().is_empty();
         let may_have_led = state.term() > 0 || !(self.bootstraps || is_alone);
@@ -197,7 +201,7 @@ impl Watch {
         self.note_votes(&deed);
         self.note_answers(&deed);
 
-        rules::idle_calls(now, before, call, outcome, after);
+        rules::idle_calls(now.max(self.origin), before, call, outcome, after);
         rules::timers(now, call, after);
         rules::shape(self.me, after.state());
         rules::order(&deed);

@@ -150,6 +150,20 @@ fn asks_for(round: u64, lease_ms: u32) -> MessageKind<u64> {
     }
 }
 
+/// On an overloaded host, a save can take seconds.
+#[test]
+fn a_voter_saves_the_longest_lease_once_its_leader_asks_for_four_times_the_usual() {
+    let mut one = One::new(config(1, 3));
+    one.receive(2, 1, asks_for(0, 500));
+    let mut needs_a_save = Vec::new();
+    for (round, lease_ms) in (1..).zip([1_000, 1_999, 2_000, 4_000, 8_000]) {
+        let before = one.state().hard_state().clone();
+        one.receive(2, 1, asks_for(round, lease_ms));
+        needs_a_save.push(*one.state().hard_state() != before);
+    }
+    assert_eq!(needs_a_save, [true, true, true, false, false]);
+}
+
 #[test]
 fn an_old_pause_of_a_follower_does_not_slow_its_next_election() {
     let mut one = One::new(config(1, 3));

@@ -380,10 +380,12 @@ impl World {
         for number in lost.into_iter().filter(|it| !owners.contains_key(it)) {
             self.gaps.entry(number).or_insert(self.now);
         }
+        // A gap counts even if it has not ended yet.
+        let oldest = self.gaps.values().min().map(|since| self.now - *since);
+        self.longest_gap = self.longest_gap.max(oldest.unwrap_or_default());
         for (number, owner) in owners {
             let before = self.owners.insert(number, owner);
-            let gap = self.gaps.remove(&number).map(|since| self.now - since);
-            self.longest_gap = self.longest_gap.max(gap.unwrap_or_default());
+            self.gaps.remove(&number);
             if let Some(before) = before.filter(|before| *before != owner) {
                 assert!(before.1 < owner.1, "tokens grow");
                 self.starts.entry(number).or_default().push(owner.0);

@@ -152,15 +152,20 @@ pub(crate) fn elected(watch: &Watch, deed: &Deed<'_>) {
     let stands = after.term() > before.term() && after.hard_state().voted_for() == Some(&watch.me);
     if stands {
         let message = deed.call.message().map(|(_, message)| message);
-        let trigger = message.filter(|it| after.term() == it.term.max(before.term()) + 1);
-        let is_ordered = trigger.is_some_and(|it| it.kind == MessageKind::TimeoutNow);
+        let follows = |term: u64| after.term() - 1 == term.max(before.term());
+        let is_ordered =
+            message.is_some_and(|it| it.kind == MessageKind::TimeoutNow && follows(it.term));
         let is_next = after.term() == before.term() + 1;
         let has_lease = before.lease().is_some_and(|end| deed.now < end);
         let renews = is_next && before.node_type() == NodeType::Leader && !has_lease;
         let is_alone = are_quorum(&BTreeSet::new());
         let has_pre_votes = is_alone || watch.pre_votes.values().any(are_quorum);
         // The only voter can learn of a later term and win the next one in a single call.
-        let catches_up = is_alone && trigger.is_some();
+        let catches_up = is_alone
+            && message.is_some_and(|it| {
+                let membership = it.membership.as_ref();
+                follows(it.term) || membership.is_some_and(|it| follows(it.version.term))
+            });
         assert!(
             is_ordered || renews || catches_up || is_next && has_pre_votes,
             "it stands without being asked to: {deed:?}"

@@ -145,6 +145,7 @@ fn only_the_disk_stores_use_blocking_io() {
     let mut sources = files("src", ".rs");
     let mut on_disk = module("src/raft/store/disk");
     on_disk.extend(module("src/register"));
+    on_disk.push(root().join("src/store/lock.rs"));
     // The file with the secret is read before the node runs.
     on_disk.push(root().join("src/replica/config/secret.rs"));
     // The command reads a script's first line before it starts the replica.

@@ -226,6 +226,7 @@ impl<I: Id> Config<I> {
     /// `election_timeout`; must be at least 1.5 heartbeat intervals and at most 1 day.
     ///
     /// A lease is never longer than this timeout, but a timeout above `lease_duration` does not extend the lease.
+    /// While the leader saves a new membership, it sends no heartbeats, so this timeout is suspended. The lease is not.
     pub fn leadership_timeout(mut self, value: Duration) -> Self {
         self.leadership_timeout = Some(value);
         self

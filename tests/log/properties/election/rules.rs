@@ -180,7 +180,8 @@ pub(crate) fn elected(watch: &Watch, deed: &Deed<'_>) {
     }
 }
 
-/// Neither a lease nor leadership lasts longer than a quorum has confirmed.
+/// Neither a lease nor leadership lasts longer than a quorum has confirmed. The time that it takes to save a new
+/// membership does not count against leadership, but it does count against the lease.
 pub(crate) fn trusted(watch: &Watch, deed: &Deed<'_>) {
     if !watch.is_clock_sane {
         return;
@@ -198,7 +199,8 @@ pub(crate) fn trusted(watch: &Watch, deed: &Deed<'_>) {
         && looks_at_the_clock
         && deed.after.voters().len() > 1
     {
-        let trusted = watch.confirmed.map_or(since, |sent| sent.max(since));
+        let trusted = watch.confirmed.max(watch.excused);
+        let trusted = trusted.map_or(since, |at| at.max(since));
         assert!(
             deed.now < trusted + watch.leadership_timeout,
             "it leads on and nobody answers"

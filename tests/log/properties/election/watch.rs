@@ -68,6 +68,10 @@ pub(crate) struct Watch {
     pub(crate) answered: BTreeMap<u8, Instant>,
     /// When the newest heartbeat was sent that a quorum can have answered.
     pub(crate) confirmed: Option<Instant>,
+    /// When the leader got its membership, if no lease has shown yet that a quorum has it too.
+    installed: Option<Instant>,
+    /// The last time that the leader could not expect answers, because it had a new membership to save.
+    pub(crate) excused: Option<Instant>,
     /// The node must withhold its vote until then.
     pub(crate) withheld_until: Option<Instant>,
     /// Whether the clock has never gone back.
@@ -107,6 +111,8 @@ impl Watch {
             leads_since: None,
             answered: BTreeMap::new(),
             confirmed: None,
+            installed: None,
+            excused: None,
             withheld_until: None,
             is_clock_sane: true,
             named: BTreeSet::new(),
@@ -200,6 +206,7 @@ impl Watch {
         self.name(after.state());
         self.note_votes(&deed);
         self.note_answers(&deed);
+        self.note_save(&deed, before.clone().poll_output().is_some());
 
         rules::idle_calls(now.max(self.origin), before, call, outcome, after);
         rules::timers(now, call, after);
@@ -264,6 +271,21 @@ impl Watch {
                 .confirmed
                 .max(self.newest_of_a_quorum(voters, deed.now));
         }
+    }
+
+    /// Records whether a new membership holds back the leader's heartbeats. The owner takes no outputs while it saves.
+    fn note_save(&mut self, deed: &Deed<'_>, outputs_wait: bool) {
+        let version = |state: &NodeState<u8>| state.hard_state().membership().version;
+        let installs =
+            self.leads_since == Some(deed.now) || version(deed.before) != version(deed.after);
+        if installs {
+            self.installed = Some(deed.now);
+        }
+        if installs || outputs_wait && self.installed.is_some() {
+            self.excused = Some(deed.now);
+        }
+        self.installed
+            .take_if(|at| deed.after.lease() >= Some(*at + self.lease_span));
     }
 
     /// When the newest heartbeat was sent that a quorum of these voters has answered. The node itself counts too.

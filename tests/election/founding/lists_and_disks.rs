@@ -1,6 +1,11 @@
 //! Operators edit lists, lose disks and clone machines.
 
-use streamraft::HardState;
+use std::time::Instant;
+
+use streamraft::{
+    Config, Election, HardState, Inbound, Membership, MembershipVersion, Message, MessageKind,
+    MsgRouter, NodeType,
+};
 use tracing::Level;
 
 use crate::founding::world::{Act, Host, MS, SECOND, World};
@@ -154,6 +159,46 @@ fn a_voter_rejoins_without_its_volume_and_again_with_it() {
         world.hosts[leader].membership().expect("it leads").disks[1]
     };
     assert_ne!(disk(&before), disk(&after), "its vote went with its disk");
+}
+
+/// After a restart, a node knows the disks of its peers only from its saved membership. Disk 0 means that the peer has no store.
+#[test]
+fn a_restarted_node_counts_votes_only_from_the_listed_disk() {
+    for (disk, counts) in [(11, true), (13, false), (0, false)] {
+        let mut membership = Membership::initial([1_u64, 2]);
+        let version = MembershipVersion::new(5, 2);
+        membership.version = version;
+        (membership.cluster_id, membership.disks) = (7, [11, 12].into());
+        let saved = HardState::new(5, None, membership).with_disk(12);
+        let config = Config::with_id(2, [1, 2]).unwrap().restore(saved);
+        let mut node = Election::new(config, Instant::now()).unwrap();
+        let mut has_led = false;
+        for _ in 0..20 {
+            let now = node.poll_timeout().expect("a voter has a deadline");
+            node.handle_timeout(now);
+            while let Some(output) = node.poll_output() {
+                let MsgRouter::ToNode(1, request) = output else {
+                    continue;
+                };
+                let (granted, leader) = (true, None);
+                let yes = match request.kind {
+                    MessageKind::PreVoteRequest { round, .. } => MessageKind::PreVoteResponse {
+                        round,
+                        granted,
+                        leader,
+                    },
+                    MessageKind::VoteRequest { .. } => {
+                        MessageKind::VoteResponse { granted, leader }
+                    }
+                    _ => continue,
+                };
+                let yes = Message::new(request.term, version, yes).with_origin(7, disk);
+                node.handle(now, Inbound::FromNode(1, yes)).unwrap();
+            }
+            has_led |= node.state().node_type() == NodeType::Leader;
+        }
+        assert_eq!(has_led, counts, "votes from disk {disk}");
+    }
 }
 
 /// moby/swarmkit#1148: a follower's machine was cloned, and both run. The leader reaches one of them, then the other.

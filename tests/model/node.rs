@@ -385,8 +385,22 @@ pub(crate) fn judge_message(
     message: &Message<u8>,
 ) -> Option<Fault> {
     let saved = disk.membership();
+    // A member whose disk holds no vote looks for the voters as a new node does: without naming a cluster.
+    let has_vote = saved
+        .voters
+        .iter()
+        .position(|id| *id == me)
+        .is_some_and(|at| {
+            let listed = saved.disks.get(at).copied().unwrap_or(0);
+            listed == 0 || listed == disk.disk()
+        });
+    let poses_as_new = !has_vote
+        && message.cluster_id == 0
+        && message.membership.is_none()
+        && matches!(message.kind, MessageKind::PreVoteRequest { .. });
     let known = (message.term, message.membership_version) == (disk.term(), saved.version)
-        && (message.cluster_id, message.disk) == (saved.cluster_id, disk.disk());
+        && (message.cluster_id == saved.cluster_id || poses_as_new)
+        && message.disk == disk.disk();
     // A node reports requested voters as a membership that differs only in its target.
     let same = message.membership.as_ref().is_none_or(|said| {
         said.version == saved.version

@@ -39,11 +39,13 @@ fn silent() -> Bounds {
     }
 }
 
-/// Heartbeats arrive late or never, until the follower takes over.
+/// Heartbeats arrive late or never, until the follower takes over. That takes three ticks of each clock: the leader needs one to
+/// extend its lease and two to outlive it.
 fn overtaken() -> Bounds {
     Bounds {
         name: "groups-overtaken",
         polled: vec![1, 2],
+        ticks: 6,
         sights: vec![
             Sight::ProlongedByBeat,
             Sight::EndedByBeat,

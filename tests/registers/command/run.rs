@@ -252,14 +252,12 @@ fn each_time_runs_once_through_a_killed_leader_and_a_rolling_restart() {
     // A run that is killed, or whose success is not recorded yet, would rightly be repeated.
     let killed = leader();
     await_more("ended");
-    let last = shell
-        .read("ended")
-        .lines()
-        .last()
-        .unwrap()
-        .parse::<jiff::Timestamp>();
-    let last = last.unwrap().to_string();
-    shell.await_status("leading", |it| it["schedules"][0]["watermark"] == last);
+    // On a slow host, further runs begin while this waits. Only the latest one matters.
+    shell.await_status("leading", |it| {
+        let began = shell.read("began");
+        let last = began.lines().last().unwrap().parse::<jiff::Timestamp>();
+        it["schedules"][0]["watermark"] == last.unwrap().to_string()
+    });
     replicas[killed].kill().unwrap();
     replicas[killed] = shell.start(&killed.to_string(), arguments);
 

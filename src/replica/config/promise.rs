@@ -35,8 +35,9 @@ impl ReplicaConfig {
     ///
     /// # Limits of the automatic extension
     ///
-    /// - **With a register**, the promise grows to at most 16 times this setting, and never beyond 15 s, or 1 s with a
-    ///   `file:` register. It is halved after each period of 60 times this setting without delays.
+    /// - **With a register**, the promise grows to at most 16 times this setting, and never beyond 8 s, or 1 s with a
+    ///   `file:` register. A setting above that limit stays as it is. An extended promise is halved after each period
+    ///   without delays. That period is 60 times this setting, but at most 30 s.
     /// - **With a static peer list**, it grows to at most 8 s, or stays at this setting if that is higher.
     /// - **With [shares](crate::Shares)**, it is normally capped at 1 s, because work on all shares stops if there is no
     ///   leader for more than a second. The limit for a register applies instead once the leader has stalled for more

@@ -5,7 +5,7 @@ use crate::mesh::net::*;
 #[tokio::test]
 async fn close_sends_queued_messages_and_ends_the_stream() {
     let mut net = Net::of([builder(1), builder(2)]);
-    net.until("a connection", Net::all_connected).await;
+    net.until("a connection", Net::is_settled).await;
     let mut closing = net.0.remove(0);
     // This message stays unread. Its arrival must not destroy the last messages that the closing mesh sent.
     net.0[0].send(1, 8);

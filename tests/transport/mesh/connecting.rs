@@ -30,7 +30,7 @@ async fn listener_takes_a_bound_socket_and_the_last_setting_wins() {
         builder(2).listener(second),
     ]);
     assert_eq!([net.0[0].addr(), net.0[1].addr()], at);
-    net.until("a connection", Net::all_connected).await;
+    net.until("a connection", Net::is_settled).await;
     net.pass(0, 1, 1).await;
     net.pass(1, 0, 2).await;
 
@@ -45,7 +45,7 @@ async fn a_mesh_reconnects_to_a_killed_peer_after_its_restart() {
     let port = ReservedPort::new().unwrap();
     let mut net = Net::of([builder(1), builder(2).listen(port.address())]);
     for round in 0..3 {
-        net.until("a connection", Net::all_connected).await;
+        net.until("a connection", Net::is_settled).await;
         net.pass(0, 1, round).await;
         net.pass(1, 0, round).await;
         drop(net.0.pop());
@@ -81,15 +81,7 @@ async fn both_sides_keep_the_same_connection_when_dials_cross() {
             net.0.iter().all(|site| site.mesh.stats().dialled > 0)
         })
         .await;
-        // The node with the smaller id never gives up a dial, so its counters cover every connection.
-        let settled = |site: &Site| {
-            let stats = site.mesh.stats();
-            stats.dialled + stats.accepted == stats.connected + stats.refused()
-        };
-        net.until("one connection", |net| {
-            net.all_connected() && settled(&net.0[0])
-        })
-        .await;
+        net.until("one connection", Net::is_settled).await;
         for message in 0..5 {
             net.pass(0, 1, message).await;
             net.pass(1, 0, message).await;

@@ -102,7 +102,7 @@ async fn a_strangers_disconnect_is_reported() {
 async fn each_restart_of_a_peer_reports_one_disconnect() {
     let mut net = Net::of([1, 2].map(builder));
     for round in 0..3 {
-        net.until("a connection", Net::all_connected).await;
+        net.until("a connection", Net::is_settled).await;
         net.0[1].send(1, round);
         net.until("a message", |net| net.0[0].heard_round(2, round))
             .await;

@@ -203,7 +203,7 @@ async fn tls_connections_detect_that_a_process_exited() {
     let mut net = Net::of([1, 2].map(secure));
     let proxies = Proxy::between(&mut net).await;
     for exits in [true, false] {
-        net.until("a connection", Net::all_connected).await;
+        net.until("a connection", Net::is_settled).await;
         net.0[1].send(1, 1);
         net.until("a message", |net| net.0[0].heard_round(2, 1))
             .await;
@@ -254,7 +254,7 @@ async fn a_living_process_announces_every_connection_that_it_closes() {
     ];
     for part in part {
         let mut net = Net::of([1, 2].map(|id| builder(id).no_proxies()));
-        net.until("a connection", Net::all_connected).await;
+        net.until("a connection", Net::is_settled).await;
         net.0[1].send(1, 1);
         net.until("a message", |net| net.0[0].heard_round(2, 1))
             .await;

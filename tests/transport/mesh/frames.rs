@@ -38,7 +38,7 @@ async fn an_invalid_frame_is_reported_and_ends_its_connection() {
 #[tokio::test]
 async fn an_oversized_message_is_reported_and_the_connection_stays() {
     let mut net = Net::of([builder(1).max_frame_len(30), builder(2)]);
-    net.until("a connection", Net::all_connected).await;
+    net.until("a connection", Net::is_settled).await;
     let long = Message::new(
         u64::MAX,
         MembershipVersion::new(1, u64::MAX),
@@ -87,7 +87,7 @@ async fn idle_peers_stay_connected_and_unresponsive_peers_do_not() {
 #[tokio::test]
 async fn a_mesh_that_was_not_polled_reports_no_silent_peer() {
     let mut net = Net::of([1, 2].map(|id| builder(id).idle_timeout(SHORT)));
-    net.until("a connection", Net::all_connected).await;
+    net.until("a connection", Net::is_settled).await;
     std::thread::sleep(SHORT * 2);
     net.pass(0, 1, 1).await;
     net.pass(1, 0, 1).await;

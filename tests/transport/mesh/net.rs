@@ -181,6 +181,15 @@ impl Net {
             .all(|site| site.mesh.connected().count() == most)
     }
 
+    /// Whether two sites are connected, and no handshake can replace their connection. If their dials cross, each may use another
+    /// connection for a moment, and what is sent then can be lost.
+    pub(crate) fn is_settled(&self) -> bool {
+        // The node with the smaller id gives up a dial only in `insert_peer`. Otherwise, its counters cover every connection.
+        let stats = self.0[0].mesh.stats();
+        let finished = stats.connected + stats.unreachable + stats.refused();
+        self.all_connected() && stats.dialled + stats.accepted == finished
+    }
+
     /// Polls all sites until `other` is done.
     pub(crate) async fn during<T>(&mut self, what: &str, other: impl Future<Output = T>) -> T {
         let mut other = pin!(other);

@@ -60,7 +60,7 @@ async fn numeric_ids_work_with_tls() {
         let issued = ca.issue([SanType::URI(uri.try_into().unwrap())], |_| {});
         builder(id).tls(issued.tls(&ca.pem()))
     }));
-    net.until("a connection", Net::all_connected).await;
+    net.until("a connection", Net::is_settled).await;
     net.pass(0, 1, 1).await;
     net.pass(1, 0, 2).await;
 }

@@ -121,7 +121,7 @@ async fn a_peer_with_another_frame_limit_is_logged_once() {
     let (log, _guard) = listen(Level::WARN);
     let mut net = Net::of([eager("orders", 1), eager("orders", 2).max_frame_len(20)]);
     for lost in 1..=9 {
-        net.until("a connection", Net::all_connected).await;
+        net.until("a connection", Net::is_settled).await;
         let version = MembershipVersion::new(1, u64::MAX);
         let long = Message::new(u64::MAX, version, MessageKind::TimeoutNow);
         let sent = net.0[0].mesh.send((2, long)).now_or_never();

@@ -177,6 +177,10 @@ impl Writer {
                 let campaign = view::write(value, self.now, self.timeout, true, out);
                 self.campaigns.push(campaign);
             }
+            Value::Fields("Timers", _) => {
+                self.write_deadlines(value.field("deadlines").items(), out);
+                self.write(value.field("last_turn"), out);
+            }
             Value::Fields(name, fields) => {
                 out.push('{');
                 for (field, value) in fields {
@@ -203,6 +207,17 @@ impl Writer {
         }
     }
 
+    /// The timers are ordered by exact instants, but the view has only whole ticks. If the view kept that order, two machines with one
+    /// view could get different views as soon as both set a new timer between two such instants.
+    fn write_deadlines(&mut self, deadlines: &[Value<'_>], out: &mut String) {
+        let mut texts = vec![String::new(); deadlines.len()];
+        for (deadline, text) in deadlines.iter().zip(&mut texts) {
+            self.write(deadline, text);
+        }
+        texts.sort_unstable();
+        out.extend(texts);
+    }
+
     fn write_field(&mut self, parent: &str, field: &str, value: &Value<'_>, out: &mut String) {
         let most = match (parent, field) {
             // The past only matters for as long as it takes to detect silence.
@@ -216,4 +231,27 @@ impl Writer {
         };
         let _ = write!(out, "{}", ticks(instant.nanos() - self.now).max(-most));
     }
+}
+
+#[test]
+fn a_machine_view_shows_the_tick_of_each_timer_but_not_their_order_within_a_tick() {
+    let view = |timers: [(&str, u32); 2]| {
+        let timers = timers.map(|(timer, millis)| {
+            let (seconds, nanos) = (millis / 1_000, millis % 1_000 * 1_000_000);
+            format!("(Instant {{ tv_sec: {seconds}, tv_nsec: {nanos} }}, {timer}(0))")
+        });
+        let timers = timers.join(", ");
+        let text = format!("Timers {{ deadlines: {{{timers}}}, last_turn: None }}");
+        let mut writer = Writer {
+            now: 0,
+            timeout: 3,
+            campaigns: Vec::new(),
+        };
+        let mut out = String::new();
+        writer.write(&Value::of(&text), &mut out);
+        out
+    };
+    let first = view([("Group", 500), ("Heartbeat", 900)]);
+    assert_eq!(first, view([("Heartbeat", 500), ("Group", 900)]));
+    assert_ne!(first, view([("Group", 500), ("Heartbeat", 1_100)]));
 }

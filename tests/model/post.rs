@@ -35,7 +35,8 @@ impl<M> Post<M> {
     }
 
     pub(crate) fn contains(&self, letter: &'static Letter<M>) -> bool {
-        self.0.contains(&letter)
+        let found = self.0.binary_search_by_key(&letter.number, |it| it.number);
+        found.is_ok()
     }
 
     /// Puts in flight the letters that are new and can have an effect, and returns them.
@@ -49,7 +50,8 @@ impl<M> Post<M> {
         if !new.is_empty() {
             new.dedup();
             let mut all = [&*self.0, &new].concat();
-            all.sort_unstable_by_key(|letter| letter.number);
+            // Most letters are in order already, which this sort makes use of.
+            all.sort_by_key(|letter| letter.number);
             self.0 = all.into();
         }
         new

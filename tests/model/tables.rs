@@ -183,10 +183,11 @@ impl<C: Core> Tables<C> {
     ) -> Option<&'static Outcome<C>> {
         let step = node.body.step(bounds, input);
         self.calls.fetch_add(1, Ordering::Relaxed);
+        let view = step.body.view(bounds);
         let twins = node.twins.lock().unwrap().clone();
         for twin in twins {
             let other = twin.step(bounds, input);
-            let same = other.body.view(bounds).0 == step.body.view(bounds).0
+            let same = other.body.view(bounds).0 == view.0
                 && other.sent == step.sent
                 && other.fault == step.fault;
             assert!(
@@ -196,7 +197,7 @@ impl<C: Core> Tables<C> {
             self.compared.fetch_add(1, Ordering::Relaxed);
         }
         let checked = C::check(node, &step, input);
-        let (next, fault) = (self.node(bounds, step.body), step.fault.or(checked));
+        let (next, fault) = (self.intern(bounds, step.body, view), step.fault.or(checked));
         self.saw(step.sights);
         self.saw(C::see(node, next, input));
         if next == node && step.sent.is_empty() && fault.is_none() {
@@ -212,7 +213,16 @@ impl<C: Core> Tables<C> {
     }
 
     pub(crate) fn node(&self, bounds: &C::Bounds, body: C) -> &'static Node<C> {
-        let (view, parsed) = body.view(bounds);
+        let view = body.view(bounds);
+        self.intern(bounds, body, view)
+    }
+
+    fn intern(
+        &self,
+        bounds: &C::Bounds,
+        body: C,
+        (view, parsed): (String, C::Parsed),
+    ) -> &'static Node<C> {
         let key = (body.id(), view);
         let mut nodes = self.nodes.lock().unwrap();
         if let Some(node) = nodes.get(&key).copied() {

@@ -302,7 +302,12 @@ struct Parser<'a> {
 impl<'a> Parser<'a> {
     fn value(&mut self) -> Value<'a> {
         // Most of a search's time is spent here, so this looks at bytes.
-        let is_end = |byte: &u8| b" ,:{([})]".contains(byte);
+        let is_end = |byte: &u8| {
+            matches!(
+                byte,
+                b' ' | b',' | b':' | b'{' | b'(' | b'[' | b'}' | b')' | b']'
+            )
+        };
         let end = self.rest.as_bytes().iter().position(is_end);
         let name = self.take(end.unwrap_or(self.rest.len()));
         if self.eat(" {") {
@@ -327,8 +332,8 @@ impl<'a> Parser<'a> {
         let mut fields = Vec::new();
         self.eat(" ");
         while !(self.eat(" }") || self.eat("}")) {
-            let end = self.rest.find(':').expect("a field has a name");
-            let field = self.take(end);
+            let end = self.rest.bytes().position(|byte| byte == b':');
+            let field = self.take(end.expect("a field has a name"));
             self.eat(": ");
             fields.push((field, self.value()));
             self.eat(", ");

@@ -31,6 +31,32 @@ impl Replica {
     ///
     /// This method is not cancel safe: dropping the future stops the replica immediately.
     ///
+    /// # Isolate the election from a busy runtime
+    ///
+    /// Any task that saturates or blocks the runtime can delay heartbeats and cost the lease. To prevent that, give the
+    /// replica its own thread and runtime, and keep the job on your main runtime:
+    ///
+    /// ```no_run
+    /// # use std::{future::pending, thread, time::Duration};
+    /// # use streamraft::Replica;
+    /// #[tokio::main]
+    /// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    ///     let replica = Replica::from_env("ORDERS")?;
+    ///     let job = replica.leadership().try_each(async |mut term| {
+    ///         while term.tick(Duration::from_secs(1)).await { /* your work */ }
+    ///         Ok(())
+    ///     });
+    ///     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    ///     let election = thread::spawn(move || {
+    ///         runtime.block_on(replica.run(pending::<()>(), Replica::stop_signal()))
+    ///     });
+    ///     job.await; // returns once the replica has stopped
+    ///     Ok(election.join().expect("the election does not panic")?)
+    /// }
+    /// ```
+    ///
+    /// The replica then remains the leader even while your main runtime is stuck, so alert on your job's progress.
+    ///
     /// # Errors
     /// Fails if the vote cannot be saved. Exit the process and let the platform restart it.
     ///

@@ -1,13 +1,17 @@
-//! Runs the code of the guide's recipes on the paused clock.
+//! Runs the code of the guide's recipes, on the paused clock where possible.
 
 use std::cell::RefCell;
-use std::io;
+use std::future::pending;
 use std::pin::pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{io, thread};
 
 use futures::{SinkExt, StreamExt};
-use streamraft::{Config, Term, TinyRaft};
+use streamraft::{Config, Replica, ReplicaConfig, Term, TinyRaft};
+use support::folder::Folder;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex};
+use tokio::runtime::Builder;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -76,6 +80,30 @@ async fn the_hourly_job_follows_the_clock_of_its_test() {
     let both = futures::future::join(job, node.count());
     let _ = timeout(Duration::from_secs(63 * 60), both).await;
     assert_eq!(rounds.take(), [(14, 58), (15, 0), (16, 0)]);
+}
+
+/// The recipe of `Replica::run` for a busy runtime. It needs the real clock, because two runtimes take part.
+#[tokio::test]
+async fn a_replica_on_its_own_thread_extends_its_lease_while_the_runtime_of_its_job_is_blocked() {
+    let folder = Folder::new();
+    let register = format!("file:{}", folder.join("orders").display());
+    let replica = Replica::new(ReplicaConfig::with_register("orders", register)).unwrap();
+    let leadership = replica.leadership();
+    let (stop, mut stopped) = watch::channel(false);
+    let job = leadership.try_each(async |_term| {
+        let (first, start) = (leadership.lease(), std::time::Instant::now());
+        while leadership.lease() <= first {
+            assert!(start.elapsed().as_secs() < 120, "the election is stuck");
+            thread::sleep(Duration::from_millis(10));
+        }
+        stop.send_replace(true);
+        Ok(())
+    });
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let election =
+        thread::spawn(move || runtime.block_on(replica.run(pending::<()>(), stopped.changed())));
+    timeout(Duration::from_secs(120), job).await.unwrap();
+    election.join().unwrap().unwrap();
 }
 
 /// A replica that talks to a partner. The partner notes when each connection began and ended.

@@ -47,6 +47,18 @@ fn a_long_lifetime_slows_down_no_retry_and_no_read() {
 }
 
 #[test]
+fn a_leader_that_loses_all_peers_but_not_the_register_keeps_its_job() {
+    for phase in [0, 30, 60, 90] {
+        let mut world = World::new(5, 0);
+        world.run(phase);
+        let before = (world.leader(), world.leases.clone());
+        world.lost = (Duration::MAX, |_| true);
+        world.run(120_000);
+        assert_eq!((world.leader(), world.leases.clone()), before);
+    }
+}
+
+#[test]
 fn with_a_short_lifetime_replicas_that_cannot_connect_take_over_within_seconds() {
     let mut world = World::with_lifetime(1, 0, ms(5_000));
     world.lost = (Duration::MAX, |_| true);

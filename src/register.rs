@@ -71,7 +71,7 @@
 //! - **Exclude the table from migration tools** that drop unknown tables. If the table is dropped anyway, a starting
 //!   replica detects the running ones by their connections and waits for one lifetime. It cannot detect them while they
 //!   are disconnected, or after a transaction pooler has closed the server connections that they used. It then becomes
-//!   the leader immediately, alongside the old one. To reset a service, delete its row.
+//!   the leader immediately, alongside the old one. To reset a service, stop its replicas and delete its row.
 //! - **Only the leader and its standbys (at most three) keep a connection open**, plus a few more while operations
 //!   hang. Other replicas close theirs one second after each use. A successor that is not a standby connects while the
 //!   leader is stopping, so a login that takes more than 250 ms delays a planned handover. An open connection sends a

@@ -55,7 +55,8 @@ impl Replica {
     /// }
     /// ```
     ///
-    /// The replica then remains the leader even while your main runtime is stuck, so alert on your job's progress.
+    /// The trade-off is that the replica remains the leader even if your main runtime is stuck, so alert on your job's
+    /// progress. A stuck runtime also cannot cancel the job or return from `main` after the replica has stopped.
     ///
     /// # Errors
     /// Fails if the vote cannot be saved. Exit the process and let the platform restart it.

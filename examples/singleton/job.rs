@@ -59,7 +59,7 @@ impl Job {
         let mut ticks = leadership.while_leader(IntervalStream::new(ticks));
         while ticks.next().await.is_some() {
             if ticks.token() != Some(token) {
-                break; // lost and won again in the meantime: begin anew
+                break; // leadership was lost and regained, so restart with the new token
             }
             // The process can be paused right here, after all its own checks. So the write carries the token, and the file checks
             // it.

@@ -195,7 +195,7 @@ async fn refusal(stranger: Endpoint, at: SocketAddr, peer: &NodeId) -> Result<St
     let why = match stranger.connect(at, &name(peer, CLUSTER))?.await {
         Ok(quic) => timeout(GREETING_LIMIT, quic.closed())
             .await
-            .map_err(|_| "the stranger was accepted")?,
+            .map_err(|_| "the unauthorized client was accepted")?,
         Err(error) => error,
     };
     Ok(format!("refused: {why}"))

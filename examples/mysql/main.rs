@@ -1,4 +1,4 @@
-//! A job that runs on exactly one replica, elected through a row in `MySQL` or `MariaDB`. `register.rs` is the part to copy.
+//! A job that runs on one replica at a time, elected through a row in `MySQL` or `MariaDB`. `register.rs` is the part to copy.
 //!
 //! Create the table that `register.rs` shows, and start this program in three terminals. The first leader is elected
 //! after 30 s:

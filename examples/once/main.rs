@@ -1,4 +1,4 @@
-//! Runs any program on exactly one of many machines. Start this in three terminals, and then stop, kill or pause the one that works:
+//! Runs any program on one machine at a time. Start this in three terminals, and then stop, kill or pause the one that works:
 //!
 //! ```text
 //! ORDERS_REGISTER=file:/tmp/orders cargo run --example once -- --keep sh -c 'while echo $STREAMRAFT_TOKEN; do sleep 1; done'

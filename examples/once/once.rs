@@ -13,7 +13,7 @@ use crate::job::{self, Job};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Runs a program on exactly one of many machines. When it has exited, all replicas exit with its status.
+/// Runs a program on one machine at a time. When it has exited, all replicas exit with its status.
 #[derive(Parser)]
 #[command(
     name = "once",

@@ -76,12 +76,12 @@ pub(crate) async fn init(settings: &Settings) -> Result<u8, Failure> {
     let name = settings.name()?;
     let name = name.ok_or_else(|| invalid("name", "it is not set: name the new service"))?;
     let inspector = Inspector::new(&settings.config(&name)?)?;
-    if !settings.arguments.get_flag("no-replica-runs") {
+    if !settings.arguments.get_flag("confirm-stopped") {
         let problem = format!(
             "it is missing: an empty value lets a replica lead at once, even beside a leader whose value was deleted, so confirm \
              with this option that no replica of {name:?} is running"
         );
-        let name = "--no-replica-runs".to_owned();
+        let name = "--confirm-stopped".to_owned();
         return Err(ReplicaError::Setting { name, problem }.into());
     }
     // Read first, because a store that ignores the condition of a write would overwrite the value.

@@ -175,7 +175,7 @@ Exit codes:
 
 const INIT: &str = "\
 Example:
-  streamraft init --name backup --register s3://jobs --no-replica-runs
+  streamraft init --name backup --register s3://jobs --confirm-stopped
 
 A replica that finds no value waits for one lifetime, because the value may have been deleted while a leader still runs. This command
 cannot tell the difference either. If a replica does run, two can lead at once. An existing value is never overwritten.
@@ -209,8 +209,7 @@ pub(crate) fn command() -> Command {
     let program = Arg::new("program").value_name("PROGRAM").required(true);
     let program = program.num_args(1..).trailing_var_arg(true);
     let program = program.help("The program and its arguments");
-    let about =
-        "Run a program on exactly one of many machines: to completion, forever, or on a schedule";
+    let about = "Run a program on one machine at a time: to completion, forever, or on a schedule";
     let run = subcommand("run", about, RUN)
         .arg(program.value_parser(value_parser!(OsString)))
         .args(arguments("Program", PROGRAM))
@@ -224,14 +223,14 @@ pub(crate) fn command() -> Command {
         .args(arguments("Options", WAIT));
     let about = "Test the register's address, credentials and conditional writes";
     let check = subcommand("check", about, CHECK).args(arguments("Schedule", CALENDAR));
-    let confirmation = Arg::new("no-replica-runs").long("no-replica-runs");
+    let confirmation = Arg::new("confirm-stopped").long("confirm-stopped");
     let confirmation = confirmation.help(
         "Confirm that no replica of this service is running. This has no environment variable",
     );
     let about = "Create the empty value of a new service, so that its first start does not wait";
     let init = subcommand("init", about, INIT).arg(confirmation.action(ArgAction::SetTrue));
 
-    let about = "Runs a program on exactly one of many machines, which elect a leader through Postgres, S3 or Kubernetes";
+    let about = "Runs a program on one machine at a time. The machines elect a leader through Postgres, S3 or Kubernetes";
     subcommand("streamraft", about, OVERVIEW)
         .bin_name("streamraft")
         .version(__cli::VERSION)

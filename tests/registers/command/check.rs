@@ -8,7 +8,7 @@ use super::{Shell, address, sql};
 use crate::servers::{self, Kind};
 
 const CHECK: &str = "$S check --name job";
-const INIT: &str = "$S init --name job --no-replica-runs";
+const INIT: &str = "$S init --name job --confirm-stopped";
 
 /// Takes a service from no value to a record. `stored` returns all that the store holds.
 fn only_init_and_run_write(shell: &Shell, stored: impl Fn() -> String) {
@@ -16,7 +16,7 @@ fn only_init_and_run_write(shell: &Shell, stored: impl Fn() -> String) {
         let before = stored();
         shell.expect(CHECK, 0, "conditional writes: tested");
         shell.expect("$S status --name job", 1, state);
-        shell.expect("$S init --name job", 2, "--no-replica-runs");
+        shell.expect("$S init --name job", 2, "--confirm-stopped");
         assert_eq!(stored(), before);
     };
     look("no_value");
@@ -43,7 +43,7 @@ fn a_name_cannot_lead_out_of_the_directory() {
     let shell = Shell::with_file();
     shell.run("mkdir inner");
     for name in ["../esc", "$PWD/esc", "a/../../esc", ".."] {
-        for command in ["init --no-replica-runs", "check", "status", "run true"] {
+        for command in ["init --confirm-stopped", "check", "status", "run true"] {
             let line = format!("STREAMRAFT_NAME={name} $S --register file:$PWD/inner {command}");
             shell.expect(&line, 2, "choose a plain name");
         }

@@ -140,7 +140,7 @@ fn a_leader_that_cannot_write_or_replace_its_standby_is_explained() {
 fn another_holder_of_a_lease_is_named() {
     let server = servers::Server::start(Kind::Kubernetes);
     let shell = Shell::new(&server.address("job"));
-    shell.expect("$S init --name job --no-replica-runs", 0, "now has");
+    shell.expect("$S init --name job --confirm-stopped", 0, "now has");
     server.kubectl(r#"patch lease job --type merge -p {"spec":{"holderIdentity":"go-1"}}"#);
     shell.expect("$S status --name job", 1, "\"go-1\" holds the Lease");
 }

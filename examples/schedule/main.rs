@@ -23,24 +23,24 @@ const TABLES: &str = "
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Calls `round` at once, and then whenever `now` shows another hour. A test passes a clock of its own.
+/// Calls `process` at once, and then whenever `now` shows another hour. A test passes a clock of its own.
 async fn every_hour<F: Future<Output = Result<(), Failure>>>(
     mut term: Term,
     period: NonZeroU64,
     now: impl Fn() -> SystemTime,
-    round: impl Fn(i64) -> F,
+    process: impl Fn(i64) -> F,
 ) -> Result<(), Failure> {
     let mut last = None;
     while term.tick(Duration::from_secs(1)).await {
         let hour = now().duration_since(UNIX_EPOCH)?.as_secs() / period;
         if last.replace(hour) != Some(hour) {
-            round(hour.try_into()?).await?;
+            process(hour.try_into()?).await?;
         }
     }
     Ok(())
 }
 
-async fn run_round(address: &str, hour: i64, token: Token) -> Result<(), Failure> {
+async fn process_hour(address: &str, hour: i64, token: Token) -> Result<(), Failure> {
     let (mut database, connection) = tokio_postgres::connect(address, NoTls).await?;
     tokio::spawn(connection);
     database.batch_execute(TABLES).await?;
@@ -71,8 +71,8 @@ async fn main() -> Result<(), Failure> {
     let replica = Replica::from_env("ORDERS")?;
     let job = replica.leadership().try_each(async |term| {
         let token = term.token();
-        let round = |hour| run_round(&address, hour, token);
-        every_hour(term, period, SystemTime::now, round).await
+        let process = |hour| process_hour(&address, hour, token);
+        every_hour(term, period, SystemTime::now, process).await
     });
     Ok(replica.run(job, Replica::stop_signal()).await?)
 }

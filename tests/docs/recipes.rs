@@ -23,13 +23,13 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 async fn every_hour<F: Future<Output = Result<(), Failure>>>(
     mut term: Term,
     now: impl Fn() -> SystemTime,
-    round: impl Fn(i64) -> F,
+    process: impl Fn(i64) -> F,
 ) -> Result<(), Failure> {
     let mut last = None;
     while term.tick(Duration::from_secs(1)).await {
         let hour = now().duration_since(UNIX_EPOCH)?.as_secs() / 3600;
         if last.replace(hour) != Some(hour) {
-            round(hour.try_into()?).await?;
+            process(hour.try_into()?).await?;
         }
     }
     Ok(())
@@ -60,7 +60,7 @@ fn the_recipes_show_the_code_that_is_tested() {
         assert!(here.contains(code), "{name}");
     }
     let example = read("examples/schedule/main.rs");
-    for line in block("fn run_round").lines().skip(1) {
+    for line in block("fn process_hour").lines().skip(1) {
         assert!(example.contains(line), "{line}");
     }
 }
@@ -71,11 +71,11 @@ async fn the_hourly_job_follows_the_clock_of_its_test() {
     let start = Instant::now();
     let time = || Duration::from_secs((14 * 60 + 58) * 60) + start.elapsed();
     let rounds = RefCell::new(Vec::new());
-    let round = |hour| {
+    let process = |hour| {
         rounds.borrow_mut().push((hour, time().as_secs() / 60 % 60));
         async { Ok(()) }
     };
-    let job = async |term| every_hour(term, || UNIX_EPOCH + time(), round).await;
+    let job = async |term| every_hour(term, || UNIX_EPOCH + time(), process).await;
     let job = node.leadership().try_each(job);
     let both = futures::future::join(job, node.count());
     let _ = timeout(Duration::from_secs(63 * 60), both).await;

@@ -26,7 +26,7 @@ async fn the_fence_and_the_hourly_job_free_the_row_of_a_silent_leader() {
     let blocks = snippets("src/guide/fencing.md", "");
     let once = blocks
         .iter()
-        .find(|it| it.contains("fn run_round"))
+        .find(|it| it.contains("fn process_hour"))
         .unwrap();
     let once: Vec<&str> = once.split('"').skip(1).step_by(2).collect();
     for (tables, round) in [fence, (&runs, &once.join(";"))] {

@@ -25,7 +25,7 @@ impl ReplicaConfig {
     ///
     /// | configuration | allowed range |
     /// |---|---|
-    /// | a register | 100 ms to 15 s, which is half the lifetime of the record |
+    /// | a register | 100 ms to 15 s, or to half the lifetime if that is less |
     /// | a `file:` register, or shares | 100 ms to 1 s |
     /// | a static peer list | 100 ms to 60 s |
     ///

@@ -234,6 +234,8 @@ fn a_reelected_leader_attaches_its_groups_again() {
         check(Bounds {
             name: "groups-led-again-two",
             leaders: vec![1, 1],
+            // Ended attachments multiply the states of two groups. The search above covers them for one group.
+            endings: 0,
             ..led_again()
         });
     }

@@ -44,8 +44,7 @@ fn large() -> Bounds {
         timeouts: [3; MOST_NODES],
         leases: [3; MOST_NODES],
         drift: Drift::Bounded(3),
-        ticks: 8,
-        max_term: 3,
+        ticks: 6,
         ..restarted()
     }
 }
@@ -70,6 +69,15 @@ fn uneven() -> Bounds {
 #[ignore = "takes long: `tests/evidence` runs it"]
 fn leases_never_overlap_within_the_drift_limit() {
     check(if is_large() { large() } else { small() });
+    if is_large() {
+        check(Bounds {
+            name: "lease-more-ticks",
+            ticks: 7,
+            restarts: 0,
+            sights: small().sights,
+            ..large()
+        });
+    }
 }
 
 #[test]

@@ -281,13 +281,24 @@ fn a_crash_loses_no_committed_entry() {
 #[test]
 #[ignore = "takes long: `tests/evidence` runs it"]
 fn an_older_terms_entry_is_never_committed_by_counting_replicas() {
-    check(sized(older(), |older| Bounds {
-        campaigns: Vec::new(),
-        crashes: 0,
-        slow: Vec::new(),
-        sights: vec![Sight::OlderCommit, Sight::TwoTerms],
-        ..older
-    }));
+    check(older());
+    if is_large() {
+        // With any order of campaigns, a search can cover a proposal or a fourth term, but not both.
+        for (name, proposals, max_term) in
+            [("log-older-proposal", 1, 3), ("log-older-four-terms", 0, 4)]
+        {
+            check(Bounds {
+                name,
+                proposals,
+                max_term,
+                campaigns: Vec::new(),
+                crashes: 0,
+                slow: Vec::new(),
+                sights: vec![Sight::OlderCommit, Sight::TwoTerms],
+                ..older()
+            });
+        }
+    }
 }
 
 #[test]

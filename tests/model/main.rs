@@ -2,9 +2,9 @@
 //! every order of events within bounds.
 //!
 //! ```text
-//! cargo test --test model                                                   # quick tests, small bounds
-//! cargo test --test model -- --include-ignored                              # all tests, small bounds: for every change
-//! STREAMRAFT_MODEL=large cargo test --release --test model -- --include-ignored --nocapture   # large bounds: for releases
+//! cargo test --test model                        # quick tests, small bounds
+//! cargo test --test model -- --include-ignored   # all tests, small bounds: for every change
+//! tests/model/large                              # large bounds: for releases
 //! ```
 //!
 //! A state consists of the nodes, the messages in flight, and counters of what has happened (`cluster.rs`). A step

@@ -10,6 +10,9 @@ use support::seeds::Repeat;
 
 const THREADS: usize = 2;
 
+/// A search fails after this many steps, instead of running for days. One more tick or restart can multiply the steps by ten.
+const MAX_STEPS: usize = 2_000_000_000;
+
 /// The bounds of a run in one of the worlds.
 pub(crate) trait Search: Sized {
     type Model: Model<State = Self::State, Action: Clone + Debug + PartialEq>
@@ -47,7 +50,7 @@ pub(crate) fn is_large() -> bool {
 /// event was never seen.
 pub(crate) fn check(bounds: impl Search) {
     let _repeat = Repeat::new(None);
-    if let Some((fault, steps)) = search(bounds) {
+    if let Some((fault, steps)) = search(bounds, MAX_STEPS) {
         panic!("a rule is broken: {fault:?}\n{steps}");
     }
 }
@@ -55,12 +58,12 @@ pub(crate) fn check(bounds: impl Search) {
 /// Fails unless the search finds the expected fault. This tests the model itself.
 pub(crate) fn detect<S: Search>(bounds: S, is_expected: fn(&S::Fault) -> bool) {
     let _repeat = Repeat::new(None);
-    let (fault, steps) = search(bounds).expect("a rule is broken");
+    let (fault, steps) = search(bounds, MAX_STEPS).expect("a rule is broken");
     assert!(is_expected(&fault), "unexpected: {fault:?}\n{steps}");
 }
 
 /// Stops at the first broken rule, and returns it with the steps that led there.
-fn search<S: Search>(bounds: S) -> Option<(S::Fault, String)> {
+fn search<S: Search>(bounds: S, max_steps: usize) -> Option<(S::Fault, String)> {
     // Two searches at a time would need the memory of both.
     static RUNNING: Mutex<()> = Mutex::new(());
     let _one_at_a_time = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -68,13 +71,17 @@ fn search<S: Search>(bounds: S) -> Option<(S::Fault, String)> {
     let (name, model) = bounds.model();
     let checker = model.checker().threads(THREADS);
     let checker = checker.finish_when(HasDiscoveries::AnyFailures);
-    let checker = checker.spawn_dfs().join();
+    let checker = checker.target_state_count(max_steps).spawn_dfs().join();
     if let Some(path) = checker.discoveries().into_values().next() {
         let last = path.last_state();
         let fault = S::judge(checker.model(), last).expect("the same steps break the rule again");
         return Some((fault, format!("{path}Last state: {last:?}")));
     }
-    assert!(checker.is_done(), "the search is incomplete");
+    assert!(
+        checker.is_done() && checker.state_count() < max_steps,
+        "{name} is incomplete after {} steps: divide it into searches with smaller bounds",
+        checker.state_count()
+    );
     let counts = S::audit(checker.model());
     println!(
         "evidence | model check | config={name} unique_states={} states={} depth={} seconds={:.1} {counts}",
@@ -84,4 +91,17 @@ fn search<S: Search>(bounds: S) -> Option<(S::Fault, String)> {
         start.elapsed().as_secs_f64(),
     );
     None
+}
+
+#[test]
+#[should_panic(expected = "too-large is incomplete")]
+fn a_search_that_reaches_the_step_limit_fails() {
+    use crate::bounds::Bounds;
+
+    let bounds = Bounds {
+        ticks: 2,
+        restarts: 1,
+        ..Bounds::three("too-large")
+    };
+    search(bounds, 100);
 }

@@ -34,9 +34,20 @@ fn small() -> Bounds {
 }
 
 /// Enough time for a transfer to expire, and for the leader to be elected again after it.
+fn expiring() -> Bounds {
+    Bounds {
+        name: "transfer-expiring",
+        ticks: 5,
+        restarts: 0,
+        max_term: 2,
+        ..small()
+    }
+}
+
+/// Fewer ticks than in [`expiring`], but with a restart and a third term.
 fn large() -> Bounds {
     Bounds {
-        ticks: 5,
+        ticks: 3,
         sights: vec![
             Sight::Leader,
             Sight::LaterLeader,
@@ -78,6 +89,9 @@ fn a_transfer_that_lapses_is_safe() {
 #[ignore = "takes long: `tests/evidence` runs it"]
 fn handing_over_is_safe() {
     check(if is_large() { large() } else { small() });
+    if is_large() {
+        check(expiring());
+    }
 }
 
 #[test]

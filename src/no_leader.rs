@@ -124,7 +124,9 @@ impl fmt::Display for NoLeader {
                 f,
                 "no answer from {silent}, and other voters are currently refusing to vote for this node"
             ),
-            Self::AllAnswer => f.write_str("all voters answer, but this node may not lead yet"),
+            Self::AllAnswer => {
+                f.write_str("all voters answer, but this node is not yet allowed to lead")
+            }
             Self::NotConnected(missing) => write!(f, "no connection with {missing}"),
             Self::Restarted(span) => write!(
                 f,

@@ -1,4 +1,5 @@
-//! A register built on kube's client. Copy this file, and enable streamraft's `tls` feature instead of `kubernetes`.
+//! A register built on the client from kube 5. Copy this file, and enable streamraft's `tls` feature instead of
+//! `kubernetes`, which saves 13 dependencies.
 //!
 //! Give it a Lease that nothing else uses, not even `ORDERS_REGISTER=kubernetes:`. This register sets no holder, so
 //! other users of the Lease would become the leader immediately. To switch, stop all replicas and choose a different

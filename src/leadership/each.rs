@@ -128,8 +128,12 @@ impl<I: Id> Leadership<I> {
     /// Like [`try_each`](Self::try_each), but takes a closure that returns a future. The result is always `Send`, even if the work borrows,
     /// and a trait can name its type.
     ///
-    /// Use it if the compiler says "implementation of `Send` is not general enough". The future cannot borrow from the closure, so
-    /// keep the state of the work outside.
+    /// If a job's closure captures a reference, and you pass the job to `tokio::spawn` or return it from a trait method, the compiler
+    /// may report "implementation of `Send` is not general enough" or "lifetime may not live long enough". There are three fixes:
+    ///
+    /// - Pass the job to `Replica::run` instead of spawning it.
+    /// - Write `each(async move |term| ..)` and capture an `Arc` instead of a reference.
+    /// - Use this method, as shown below. The future cannot borrow from the closure, so keep the job's state outside the closure.
     ///
     /// ```
     /// # use streamraft::{Leadership, Term};

@@ -37,7 +37,8 @@ impl Shell {
     fn command(&self, line: &str) -> Command {
         let built = env!("CARGO_BIN_EXE_streamraft-command").into();
         let mut command = Command::new("sh");
-        command.args(["-c", line]).env_clear().stdin(Stdio::null());
+        let line = line.replace("$S ", r#""$S" "#); // the path may contain spaces
+        command.args(["-c", &line]).env_clear().stdin(Stdio::null());
         command.env("PATH", std::env::var_os("PATH").unwrap());
         command.env("S", std::env::var_os("STREAMRAFT_BINARY").unwrap_or(built));
         command.env("STREAMRAFT_REGISTER", &self.register);

@@ -68,7 +68,7 @@ struct Nat {
     forgotten: AtomicUsize,
     /// Connections below this number are closed at their next request.
     reset: AtomicUsize,
-    /// Connections below this number are closed at their next answer.
+    /// Connections below this number lose their answers, and are closed once the server has committed.
     cut: AtomicUsize,
 }
 
@@ -99,6 +99,7 @@ impl Nat {
         let is = |fault: &AtomicUsize| number < fault.load(SeqCst);
         let (mut up, mut down) = (vec![0; 1 << 16], vec![0; 1 << 16]);
         let mut is_answered = true;
+        let mut lost = Vec::new();
         loop {
             tokio::select! {
                 size = client.read(&mut up) => match size? {
@@ -111,7 +112,14 @@ impl Nat {
                     }
                 },
                 size = server.read(&mut down) => match size? {
-                    size if size == 0 || is(&self.cut) => return Ok(()),
+                    0 => return Ok(()),
+                    size if is(&self.cut) => {
+                        // Closing earlier could abort the transaction, and the retry would then succeed.
+                        lost.extend_from_slice(&down[..size]);
+                        if String::from_utf8_lossy(&lost).contains("COMMIT\0") {
+                            return Ok(());
+                        }
+                    }
                     size => {
                         is_answered = true;
                         client.write_all(&down[..size]).await?;

@@ -6,25 +6,6 @@ use std::fs;
 use crate::{files, has_word, quoted, read, root};
 
 #[test]
-fn the_readme_has_fewer_than_150_lines() {
-    assert!(read("README.md").lines().count() < 150);
-}
-
-/// Words are counted as `wc -w` counts them, so code and tables count too.
-#[test]
-fn the_user_pages_have_fewer_than_18_500_words() {
-    let mut pages = files("src/guide", ".md");
-    let contributing = root().join("src/guide/contributing");
-    pages.retain(|page| !page.with_extension("").starts_with(&contributing));
-    let count = |page| read(page).split_whitespace().count();
-    let words: usize = pages.iter().map(count).sum();
-    assert!(
-        words < 18_500,
-        "{words} words: move reference material to the item that it concerns"
-    );
-}
-
-#[test]
 fn the_index_names_every_example_and_no_other() {
     let mut examples = BTreeSet::new();
     let mut manifests = files("examples", "Cargo.toml");

@@ -1,11 +1,13 @@
 //! [`Node`]: the interface that all kinds of nodes share, so that one driver serves them all.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_sink::Sink;
 
 use crate::error::Error;
+use crate::flag::Flag;
 use crate::id::Id;
 use crate::message::{Inbound, Message, MessageKind, MsgRouter, Payload};
 
@@ -49,6 +51,56 @@ pub trait Node:
     /// Returns how many pending messages a driver passes to the node for each output that it takes. Defaults to 1.
     fn inputs_per_output(&self) -> usize {
         1
+    }
+
+    /// Starts a graceful stop while input keeps arriving, unless the node is already stopping. Defaults to closing the sink.
+    fn begin_stop(self: Pin<&mut Self>, cx: &mut Context<'_>) {
+        let _ = self.poll_close(cx);
+    }
+
+    /// Returns `true` if the node has logged this failure and keeps running, as a `Raft` does when its disk is full. Defaults to
+    /// `false`.
+    fn is_recoverable(&self, _failure: &Self::Failure) -> bool {
+        false
+    }
+}
+
+/// What an [`Adapter`](crate::transport::Adapter) mirrors: a [`Node`], or a [`StopOn`](crate::StopOn) around one.
+///
+/// A `StopOn` cannot be a `Node`, because the sink of a `Node` fails with [`Error`], and `try_join!` needs the store's error on both sides.
+#[expect(clippy::allow_attributes, reason = "only some compilers warn")]
+#[allow(unreachable_pub, reason = "a bound of `Adapter` must be `pub`")]
+pub trait AsNode {
+    type Id: Id;
+    type Message: NodeMessage;
+    type State;
+    type Command;
+    /// The error of the stream.
+    type Failure;
+    /// The error of the sink.
+    type SinkError;
+
+    /// See [`Node::inputs_per_output`].
+    fn read_ahead(&self) -> usize;
+
+    /// Raised when the node has failed, if its sink cannot report that.
+    fn failure_flag(&self) -> Option<Arc<Flag>>;
+}
+
+impl<N: Node> AsNode for N {
+    type Id = N::Id;
+    type Message = N::Message;
+    type State = N::State;
+    type Command = N::Command;
+    type Failure = N::Failure;
+    type SinkError = Error;
+
+    fn read_ahead(&self) -> usize {
+        self.inputs_per_output()
+    }
+
+    fn failure_flag(&self) -> Option<Arc<Flag>> {
+        None
     }
 }
 

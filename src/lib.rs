@@ -38,20 +38,20 @@
 //! node from a `select!` loop, or inside your own `Stream`.
 //!
 //! ```
-//! # #[cfg(feature = "tcp")] mod example {
+//! # #[cfg(all(feature = "tcp", feature = "file"))] mod example {
 //! use futures::prelude::*;
 //! use std::{error::Error, net::SocketAddr};
-//! use streamraft::{Config, TinyRaft, transport::Adapter, transport::Mesh};
+//! use streamraft::{Config, Replica, TinyRaft, transport::Adapter, transport::Mesh};
 //!
 //! async fn run(me: SocketAddr, nodes: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
 //!     let node = TinyRaft::new(Config::with_id(me, nodes.to_vec())?)?;
+//!     let node = node.stop_on(Replica::stop_signal()); // SIGTERM or Ctrl-C
 //!     let peers = nodes.iter().map(|&id| (id, id)); // (id, address) pairs
 //!     let mesh = Mesh::builder("orders", me).listen(me).peers(peers);
 //!     let (to_peers, from_peers) = Adapter::new(&node, mesh.build()?).split();
 //!     let (to_node, from_node) = node.split(); // the node's Sink and Stream
-//!     let from_node = from_node.inspect(|item| println!("{item:?}"));
-//!     let outgoing = from_node.map(Ok).forward(to_peers);
-//!     let _ = tokio::try_join!(outgoing, from_peers.forward(to_node).map(Ok))?;
+//!     let from_node = from_node.inspect_ok(|item| println!("{item:?}"));
+//!     tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
 //!     Ok(())
 //! }
 //! # }
@@ -111,7 +111,7 @@
 //! | run a service | [`Replica`], with its settings in [`ReplicaConfig`] |
 //! | run a node | [`TinyRaft`] for Raft, with [`Config`] and [`NodeState`], or [`RegisterNode`] for a register |
 //! | connect nodes | [`transport`]: `Mesh` over TCP, TLS and Unix sockets, or your own connections |
-//! | poll a node with its transport | [`Adapter`](transport::Adapter) for `forward` and `select!`, or [`Over`] for a stream of states |
+//! | poll a node with its transport | [`StopOn`] and [`Adapter`](transport::Adapter) for `forward`, or [`Over`] for a stream of states |
 //! | keep votes on disk | [`store`]: `FileStore`, or a custom [`VoteStore`](store::VoteStore) |
 //! | do work on the leader only | [`Leadership`] |
 //! | run work at given times, or a child process | `Schedule`, and `Program` (feature `process`) |
@@ -156,6 +156,7 @@ mod contract;
 mod crypto;
 mod election;
 mod error;
+mod flag;
 #[cfg(feature = "groups")]
 pub mod groups;
 pub mod guide;
@@ -177,9 +178,11 @@ pub mod register_election;
 mod replica;
 #[cfg(feature = "sim")]
 pub mod sim;
+mod sink_state;
 mod state;
 #[cfg(any(all(feature = "tcp", feature = "file"), feature = "raft"))]
 mod status_log;
+mod stop_on;
 pub mod store;
 pub mod transport;
 #[cfg(all(feature = "codec", feature = "file"))]
@@ -218,5 +221,6 @@ pub use replica::{
 #[doc(hidden)]
 pub use replica::for_cli as __cli;
 pub use state::{HardState, NodeState, NodeType, Stats};
+pub use stop_on::{NodeHandle, StopOn};
 #[cfg(all(feature = "codec", feature = "file"))]
 pub use witness::Witnessed;

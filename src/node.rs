@@ -17,14 +17,16 @@ use crate::id::{Id, NodeId};
 use crate::leadership::{Leadership, LeadershipTracker};
 use crate::message::{Command, Inbound, Message, MsgRouter};
 use crate::over::{Node, Over};
+use crate::sink_state::{SinkState, log_rejected, warn_if_no_drain};
 use crate::state::{NodeState, Stats};
+use crate::stop_on::StopOn;
 use crate::store::{Durable, VoteStore};
 
 /// One node of a cluster that elects a leader: a [`Stream`] of its outputs and a [`Sink`] for its inputs.
 ///
 /// A node spawns no tasks, takes no locks and owns no sockets. Its owner polls the stream, sends every
 /// [`ToNode`](MsgRouter::ToNode) over a transport, and feeds what the transport receives into the sink.
-/// [`over`](Self::over) does all three for you.
+/// [`stop_on`](Self::stop_on) and two calls to `forward` do all three, and so does [`over`](Self::over).
 ///
 /// ```
 /// use futures::StreamExt;
@@ -49,8 +51,9 @@ use crate::store::{Durable, VoteStore};
 ///   expired, even if the node is not polled, unless the node is the only voter.
 /// - **Invalid messages** from other nodes never stop a node. They are discarded and counted in [`stats`](Self::stats).
 /// - **Wakeups.** Every input, through the sink or a method, wakes the task that last polled the stream.
-/// - **Closing.** [`stop`](Self::stop), [`Command::Stop`] and closing the sink are equivalent. A leader first yields a
-///   follower state, then hands over to its best successor, and then the stream ends. Dropping a node is safe: the
+/// - **Closing.** [`stop`](Self::stop), [`Command::Stop`] and closing the sink all stop the node. A leader lets its job
+///   [drain](Config::drain_timeout), yields a follower state, hands over to its best successor, and then the stream ends. A
+///   second stop or a second close skips the drain, but the first close after a stop does not. Dropping a node is safe: the
 ///   other nodes elect a leader after their timeouts.
 /// - **Cancel safety.** The futures of `next()` and `send()` can be dropped at any await point without losing an item.
 ///
@@ -63,6 +66,7 @@ pub struct TinyRaft<I = NodeId> {
     election: Election<I>,
     alarm: Alarm,
     tracker: LeadershipTracker<I>,
+    sink: SinkState,
     /// The stream has returned `None`.
     has_ended: bool,
 }
@@ -78,6 +82,7 @@ impl<I: Id> TinyRaft<I> {
             alarm: Alarm::default(),
             tracker: LeadershipTracker::new(election.lease_span(), None),
             election,
+            sink: SinkState::default(),
             has_ended: false,
         })
     }
@@ -112,6 +117,11 @@ impl<I: Id> TinyRaft<I> {
     pub fn durable<S: VoteStore<I>>(mut self, store: S) -> Durable<Self, S> {
         self.election.attach_store(now());
         Durable::new(self, store)
+    }
+
+    /// Stops the node gracefully when `signal` resolves, and prepares it for two plain `forward`s. See [`StopOn`].
+    pub fn stop_on<F: Future>(self, signal: F) -> StopOn<Self, F> {
+        StopOn::new(self, signal)
     }
 
     /// Connects the node to a transport, and returns a driver that polls both. See [`Over`].
@@ -249,6 +259,11 @@ impl<I: Id> TinyRaft<I> {
     }
 
     fn put(&mut self, input: Inbound<I>) -> Result<(), Error> {
+        match input {
+            Inbound::FromNode(..) => self.sink.on_message(),
+            Inbound::FromSelf(Command::Stop) => self.sink.on_stop(),
+            Inbound::FromSelf(_) => {}
+        }
         let now = now();
         let result = self.election.handle(now, input);
         self.end_drain_if_idle(now);
@@ -261,6 +276,17 @@ impl<I: Id> TinyRaft<I> {
     fn end_drain_if_idle(&mut self, now: Instant) {
         if self.election.is_draining() && !self.tracker.has_work() {
             self.election.end_drain(now);
+        }
+    }
+
+    fn is_working(&self) -> bool {
+        self.tracker.working_until(self.state()).is_some()
+    }
+
+    fn watch_drain(&mut self) {
+        if self.sink.is_closed() {
+            let state = self.election.state();
+            self.sink.watch_drain(self.tracker.working_until(state));
         }
     }
 
@@ -299,6 +325,7 @@ impl<I: Id> Stream for TinyRaft<I> {
                     deadline = this.election.poll_timeout();
                 }
             }
+            this.watch_drain();
             if let Some(output) = this.election.poll_output() {
                 if let MsgRouter::ToSelf(state) = &output {
                     this.tracker.emit(state);
@@ -348,9 +375,11 @@ impl<I: Id> Sink<Inbound<I>> for TinyRaft<I> {
     /// Handles the input immediately, and wakes the task that polls the stream.
     ///
     /// # Errors
-    /// Fails without changing the node's state if a command cannot be carried out or the node has stopped.
+    /// Fails without changing the node's state if a command cannot be carried out or the node has stopped. A rejected
+    /// command is also logged.
     fn start_send(mut self: Pin<&mut Self>, input: Inbound<I>) -> Result<(), Error> {
-        self.put(input)
+        let result = self.put(input);
+        result.inspect_err(|error| log_rejected(self.node_id(), error))
     }
 
     /// Always ready, because inputs are not buffered.
@@ -358,9 +387,14 @@ impl<I: Id> Sink<Inbound<I>> for TinyRaft<I> {
         Poll::Ready(Ok(()))
     }
 
-    /// [Stops](Self::stop) the node. Completes immediately; the stream then yields the final messages.
+    /// [Stops](Self::stop) the node, unless this is the first close after a stop. Completes immediately; the stream then yields the
+    /// final messages.
     fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        self.stop();
+        let is_working = self.is_working();
+        if self.sink.on_close(is_working) {
+            self.stop();
+        }
+        self.watch_drain();
         Poll::Ready(Ok(()))
     }
 }
@@ -381,6 +415,31 @@ impl<I: Id> Node for TinyRaft<I> {
 
     fn state(&self) -> Option<&NodeState<I>> {
         Some(self.state())
+    }
+
+    fn begin_stop(mut self: Pin<&mut Self>, _: &mut Context<'_>) {
+        if self.sink.is_open() {
+            warn_if_no_drain(self.is_working(), self.election.drain_timeout());
+            self.stop();
+        }
+    }
+}
+
+impl<I: Id, S> Durable<TinyRaft<I>, S> {
+    /// Returns `true` if this node [is the leader](TinyRaft::is_leader), its election has been saved, and its store has not failed.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.get_ref().is_leader() && self.has_saved_term()
+    }
+
+    /// Returns a view of this node's leadership. See [`TinyRaft::leadership`].
+    pub fn leadership(&self) -> Leadership<I> {
+        self.get_ref().leadership()
+    }
+
+    /// Lets the job drain, hands over, and ends the stream. See [`TinyRaft::stop`].
+    pub fn stop(&mut self) {
+        self.get_mut().stop();
     }
 }
 

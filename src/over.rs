@@ -68,7 +68,8 @@ pin_project! {
     /// - **Errors** are items of the stream:
     ///   - [`OverError::Receive`] and [`OverError::Send`]: the transport failed, and the stream continues. `Send`
     ///     discards the queued messages, or only the one that the transport rejected. A `Mesh` reconnects by itself and
-    ///     does not report lost connections, so they do not end a loop that uses `?`.
+    ///     does not report lost connections, so they do not end a loop that uses `?`. The transport's sink must stay
+    ///     usable after an error, which a `sink::unfold` does not; see [`transport`](crate::transport).
     ///   - [`OverError::Node`]: the node's store failed. The node's documentation says whether it can continue.
     ///   - [`OverError::Ended`]: the transport's stream has ended, so the node stops.
     /// - **Stopping.** Stop the node or close this sink, and keep polling. The stream yields the final state, sends the
@@ -177,7 +178,7 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
             return;
         }
         let cx = &mut Context::from_waker(Waker::noop());
-        // The second time, a leader does not wait for its owner's work.
+        // After the second close, a leader does not wait for its owner's work.
         for _ in 0..2 {
             let _ = this.node.as_mut().poll_close(cx);
         }
@@ -226,7 +227,7 @@ where
                 if !is_stopped && shutdown.as_mut().poll(cx).is_ready() {
                     is_stopped = true;
                     failure = None; // the node has recovered from it
-                    let _ = this.as_mut().get_pin_mut().poll_close(cx); // always ready
+                    this.as_mut().get_pin_mut().begin_stop(cx);
                 }
                 this.as_mut().poll_next(cx)
             });
@@ -416,7 +417,8 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Sink<N::Command> for Over<N, T> {
         self.get_pin_mut().poll_flush(cx)
     }
 
-    /// Stops the node. Completes immediately; the final messages are sent as the stream is polled.
+    /// Stops the node, unless this is the first close after a `Stop`. Completes immediately; the job drains and the final messages
+    /// are sent as the stream is polled.
     fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         self.get_pin_mut().poll_close(cx)
     }

@@ -302,9 +302,9 @@ impl Sink<Command> for Replica {
     }
 
     /// Starts a graceful shutdown: a leader lets its job finish and hands over to another replica. This method
-    /// completes immediately, so keep polling the stream until it ends.
-    fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        self.0.backend.stop();
-        Poll::Ready(Ok(()))
+    /// completes immediately, so keep polling the stream until it ends. A second close skips the wait for the job, but
+    /// the first close after a `Stop` does not.
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        self.0.backend.poll_close(cx)
     }
 }

@@ -36,7 +36,7 @@ pub(crate) use mesh::Guard;
 #[cfg(feature = "tls")]
 pub use mesh::MeshTls;
 #[cfg(feature = "tcp")]
-pub use mesh::{Mesh, MeshBuildError, MeshBuilder, MeshError, MeshStats, PeerAddr};
+pub use mesh::{Mesh, MeshBuildError, MeshBuilder, MeshError, MeshHandle, MeshStats, PeerAddr};
 pub use router::Router;
 #[cfg(feature = "codec")]
 pub use router::{ConnectionError, Connections};

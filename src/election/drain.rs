@@ -1,8 +1,6 @@
 //! Before a planned handover, a leader lets its owner finish its work. The lease continues meanwhile.
 
-#[cfg(all(feature = "tcp", feature = "file"))]
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::peer::Peer;
 use super::timer::Timer;
@@ -60,7 +58,6 @@ impl<I: Id> Election<I> {
     }
 
     /// How long this node waits for its owner before it hands over.
-    #[cfg(all(feature = "tcp", feature = "file"))]
     pub(crate) fn drain_timeout(&self) -> Duration {
         Duration::from_nanos(self.settings.drain_timeout)
     }

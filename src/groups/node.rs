@@ -19,7 +19,9 @@ use crate::id::{Id, NodeId};
 use crate::leadership::{Leadership, LeadershipTracker};
 use crate::message::{Command, Inbound, Message, MsgRouter};
 use crate::over::{Node, Over};
+use crate::sink_state::log_rejected;
 use crate::state::{HardState, NodeState, Stats};
+use crate::stop_on::StopOn;
 
 /// A node that takes part in many elections, called groups.
 ///
@@ -185,6 +187,11 @@ impl<K: Id, I: Id> Groups<K, I> {
     /// Returns a reference to the underlying [`Elections`].
     pub fn get_ref(&self) -> &Elections<K, I> {
         &self.elections
+    }
+
+    /// Stops all groups when `signal` resolves, and prepares them for two plain `forward`s. See [`StopOn`].
+    pub fn stop_on<F: Future>(self, signal: F) -> StopOn<Self, F> {
+        StopOn::new(self, signal)
     }
 
     /// Drives the groups and a transport together; see [`Over`].
@@ -407,13 +414,17 @@ impl<K: Id, I: Id> Sink<Input<K, I>> for Groups<K, I> {
     ///
     /// # Errors
     /// Returns an error if a command cannot be carried out or names an unknown group, and for any input after the node
-    /// was stopped. The input then has no effect.
+    /// was stopped. The input then has no effect. A rejected command is also logged.
     fn start_send(mut self: Pin<&mut Self>, input: Input<K, I>) -> Result<(), Error> {
         match input {
             Inbound::FromNode(from, (key, message)) => {
                 self.put(&key, Inbound::FromNode(from, message))
             }
-            Inbound::FromSelf((key, command)) => self.put(&key, Inbound::FromSelf(command)),
+            Inbound::FromSelf((key, command)) => {
+                let result = self.put(&key, Inbound::FromSelf(command));
+                let _span = tracing::error_span!("group", ?key).entered();
+                result.inspect_err(|error| log_rejected(self.node_id(), error))
+            }
         }
     }
 

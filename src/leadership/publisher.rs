@@ -232,6 +232,11 @@ impl<I: Id> Publisher<I> {
         Leadership::new(Arc::clone(&self.lease), self.states.subscribe())
     }
 
+    /// The end of this state's lease, if work is running under it.
+    pub(crate) fn working_until(&self, state: &NodeState<I>) -> Option<Instant> {
+        state.lease.filter(|_| self.has_term_or_guard())
+    }
+
     /// Whether a `Term` or a guard exists: work that may finish before this leader hands over.
     pub(crate) fn has_work(&self) -> bool {
         #[cfg(all(feature = "tcp", feature = "file"))]
@@ -246,6 +251,10 @@ impl<I: Id> Publisher<I> {
                 return true;
             }
         }
+        self.has_term_or_guard()
+    }
+
+    fn has_term_or_guard(&self) -> bool {
         self.lease.jobs.load(Ordering::Acquire) > 0 || !self.lease.guards.is_zero()
     }
 

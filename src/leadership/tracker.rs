@@ -5,7 +5,7 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Leadership;
 #[cfg(feature = "groups")]
@@ -53,6 +53,11 @@ impl<I: Id> LeadershipTracker<I> {
     /// Whether a `Term` exists: work that may finish before this leader hands over.
     pub(crate) fn has_work(&self) -> bool {
         self.publisher.get().is_some_and(Publisher::has_work)
+    }
+
+    /// The end of this state's lease, if work is running under it.
+    pub(crate) fn working_until(&self, state: &NodeState<I>) -> Option<Instant> {
+        self.publisher.get()?.working_until(state)
     }
 
     /// Why the node must end the lease of this state, as its views know. `None`: it need not.

@@ -31,8 +31,10 @@ use crate::leadership::Leadership;
 use crate::leadership::Publisher;
 use crate::message::{Command, Inbound, MsgRouter};
 use crate::over::{Node, Over};
+use crate::sink_state::{SinkState, log_rejected, warn_if_no_drain};
 use crate::state::NodeState;
 use crate::status_log::StatusLog;
+use crate::stop_on::StopOn;
 use crate::store::last_write::LastWrite;
 #[cfg(feature = "tcp")]
 use crate::transport::{Mesh, MeshBuildError, MeshBuilder};
@@ -100,6 +102,7 @@ pub struct Raft<S, I = NodeId> {
     /// Resolves if the future of [`state_machine`](Self::state_machine) ends before the node.
     state_machine: Option<oneshot::Receiver<String>>,
     publisher: Publisher<I>,
+    sink: SinkState,
     waiting: StatusLog<I>,
     watchdog: Watchdog,
     last_write: LastWrite,
@@ -142,6 +145,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             surveyor: None,
             unproven: None,
             state_machine: None,
+            sink: SinkState::default(),
             waiting: StatusLog::default(),
             watchdog: Watchdog::new(now()),
             last_write: LastWrite::default(),
@@ -241,6 +245,14 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.store
     }
 
+    /// Stops the node gracefully when `signal` resolves, and prepares it for two plain `forward`s. See [`StopOn`].
+    pub fn stop_on<F: Future>(self, signal: F) -> StopOn<Self, F>
+    where
+        S: Unpin,
+    {
+        StopOn::new(self, signal)
+    }
+
     /// Drives the node and a transport together; see [`Over`].
     pub fn over<T, R>(self, transport: T) -> Over<Self, T>
     where
@@ -250,9 +262,25 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         Over::new(self, transport)
     }
 
-    /// Builds a mesh that carries log messages, and drives the node over it.
+    /// Builds a mesh that carries this node's messages.
     ///
     /// The mesh's `max_frame_len` is raised to what the node's [limits](LogLimits::frame_len) require, if necessary.
+    ///
+    /// # Errors
+    /// Returns an error if a setting of the mesh is invalid, or if the mesh cannot listen on its address.
+    #[cfg(feature = "tcp")]
+    pub fn build_mesh(
+        &self,
+        mesh: MeshBuilder<I>,
+    ) -> Result<Mesh<I, RaftMessage<I>>, MeshBuildError>
+    where
+        I: serde::Serialize + serde::de::DeserializeOwned,
+    {
+        let frame_len = self.core.limits().frame_len();
+        mesh.carrying().min_frame_len(frame_len).build()
+    }
+
+    /// [Builds a mesh](Self::build_mesh), and drives the node over it.
     ///
     /// # Errors
     /// Returns an error if a setting of the mesh is invalid, or if the mesh cannot listen on its address.
@@ -262,9 +290,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         S: Unpin,
         I: serde::Serialize + serde::de::DeserializeOwned,
     {
-        let frame_len = self.core.limits().frame_len();
-        let mesh = mesh.carrying::<RaftMessage<I>>().min_frame_len(frame_len);
-        Ok(self.over(mesh.build()?))
+        let mesh = self.build_mesh(mesh)?;
+        Ok(self.over(mesh))
     }
 
     /// Handles a message from another node, like sending [`Inbound::FromNode`] to the sink.
@@ -275,6 +302,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         reason = "the signature of `TinyRaft::on_receive`"
     )]
     pub fn on_receive(&mut self, from: I, message: RaftMessage<I>) {
+        self.sink.on_message();
         if let Some(surveyor) = &mut self.surveyor
             && surveyor.survey.receive(&self.core, &from, &message)
         {
@@ -336,6 +364,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     }
 
     fn command(&mut self, command: Command<I>) -> Result<(), Error> {
+        if command == Command::Stop {
+            self.sink.on_stop();
+        }
         let now = now();
         let result = self.core.command(now, self.watchdog.filter(command));
         self.end_drain_if_idle(now);
@@ -347,6 +378,17 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     fn end_drain_if_idle(&mut self, now: Instant) {
         if self.core.election().is_draining() && !self.publisher.has_work() {
             self.core.end_drain(now);
+        }
+    }
+
+    fn is_working(&self) -> bool {
+        self.publisher.working_until(self.core.state()).is_some()
+    }
+
+    fn watch_drain(&mut self) {
+        if self.sink.is_closed() {
+            let state = self.core.state();
+            self.sink.watch_drain(self.publisher.working_until(state));
         }
     }
 
@@ -516,6 +558,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             cx.waker().wake_by_ref();
         }
         self.publisher.update(self.core.state());
+        self.watch_drain();
         if let Err(error) = result {
             self.failures = self.failures.saturating_add(1);
             // A full disk fails again and again, so only some failures are logged. The log file may be on the same disk.
@@ -631,6 +674,17 @@ impl<S: LogStore<I> + Unpin, I: Id> Node for Raft<S, I> {
     fn state(&self) -> Option<&NodeState<I>> {
         Some(self.state())
     }
+
+    fn begin_stop(mut self: Pin<&mut Self>, _: &mut Context<'_>) {
+        if self.sink.is_open() {
+            warn_if_no_drain(self.is_working(), self.core.election().drain_timeout());
+            self.stop();
+        }
+    }
+
+    fn is_recoverable(&self, failure: &LogStoreError) -> bool {
+        matches!(failure, LogStoreError::Full(_))
+    }
 }
 
 impl<S: LogStore<I> + Unpin, I: Id> FusedStream for Raft<S, I> {
@@ -659,7 +713,7 @@ impl<S: LogStore<I> + Unpin, I: Id> Sink<RaftInbound<I>> for Raft<S, I> {
     ///
     /// # Errors
     /// Returns an error for an invalid command, and for any input after the node was stopped. The input then has no
-    /// effect.
+    /// effect. A rejected command is also logged.
     fn start_send(mut self: Pin<&mut Self>, input: RaftInbound<I>) -> Result<(), Error> {
         if self.core.election().is_stopped() {
             return Err(Error::Stopped);
@@ -669,7 +723,10 @@ impl<S: LogStore<I> + Unpin, I: Id> Sink<RaftInbound<I>> for Raft<S, I> {
                 self.on_receive(from, message);
                 Ok(())
             }
-            Inbound::FromSelf(command) => self.command(command),
+            Inbound::FromSelf(command) => {
+                let result = self.command(command);
+                result.inspect_err(|error| log_rejected(self.node_id(), error))
+            }
         }
     }
 
@@ -678,9 +735,14 @@ impl<S: LogStore<I> + Unpin, I: Id> Sink<RaftInbound<I>> for Raft<S, I> {
         Poll::Ready(Ok(()))
     }
 
-    /// [Stops](Self::stop) the node and returns `Ready` immediately. Keep polling the stream to send the last messages.
+    /// [Stops](Self::stop) the node, unless this is the first close after a stop. Returns `Ready` immediately, so keep polling the
+    /// stream to send the last messages.
     fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        self.stop();
+        let is_working = self.is_working();
+        if self.sink.on_close(is_working) {
+            self.stop();
+        }
+        self.watch_drain();
         Poll::Ready(Ok(()))
     }
 }

@@ -128,6 +128,10 @@ impl Backend for PeersBackend {
         Pin::new(&mut self.node).start_send(command)
     }
 
+    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        Pin::new(&mut self.node).poll_close(cx)
+    }
+
     fn poll_state(
         &mut self,
         cx: &mut Context<'_>,

@@ -25,6 +25,7 @@ use crate::message::Command;
 use crate::over::Over;
 use crate::register::Register;
 use crate::register_election::ReplicaId;
+use crate::sink_state::log_rejected;
 use crate::state::NodeState;
 use crate::transport::Mesh;
 use open::Plan;
@@ -130,9 +131,16 @@ impl Backend for RegisterBackend {
             Command::SetFit(is_fit) => Command::SetFit(is_fit),
             Command::SetPriority(priority) => Command::SetPriority(priority),
             _ if self.node.get_ref().is_terminated() => return Err(Error::Stopped),
-            _ => return Err(Error::NoList),
+            _ => {
+                log_rejected(self.node.get_ref().node_id(), &Error::NoList);
+                return Err(Error::NoList);
+            }
         };
         Pin::new(&mut self.node).start_send(command)
+    }
+
+    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        Pin::new(&mut self.node).poll_close(cx)
     }
 
     fn poll_state(

@@ -56,6 +56,9 @@ pub(super) trait Backend: Send {
 
     fn start_send(&mut self, command: Command) -> Result<(), Error>;
 
+    /// Closes the node's sink.
+    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>>;
+
     fn poll_state(&mut self, cx: &mut Context<'_>)
     -> Poll<Option<Result<NodeState, ReplicaError>>>;
 

@@ -207,6 +207,14 @@ impl ShareViews {
         true
     }
 
+    /// The end of the lease of any share whose work is running.
+    pub(super) fn working_until(&self) -> Option<Instant> {
+        self.publishers.iter().find_map(|(publisher, owned)| {
+            let lease_end = owned.as_ref()?.lease_end;
+            publisher.has_work().then_some(lease_end)
+        })
+    }
+
     fn has_news_of_work(&self) -> bool {
         let has_finished = |number: &u32| {
             let publisher = self.publishers.get(*number as usize);

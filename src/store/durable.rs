@@ -17,6 +17,7 @@ use crate::id::Id;
 use crate::message::{Inbound, MsgRouter};
 use crate::over::{Node, Over};
 use crate::state::{HardState, NodeState};
+use crate::stop_on::StopOn;
 
 pin_project! {
     /// A node whose votes survive a restart.
@@ -111,6 +112,11 @@ where
         }
     }
 
+    /// Stops the node gracefully when `signal` resolves, and prepares it for two plain `forward`s. See [`StopOn`].
+    pub fn stop_on<F: Future>(self, signal: F) -> StopOn<Self, F> {
+        StopOn::new(self, signal)
+    }
+
     /// Drives the node and a transport together; see [`Over`].
     pub fn over<T, R>(self, transport: T) -> Over<Self, T>
     where
@@ -159,6 +165,11 @@ impl<N: Node + AsRef<NodeState<N::Id>>, S> Durable<N, S> {
         let present = self.node.as_ref();
         let is_saved = present.hard_state() == self.shown.hard_state() && !self.has_failed();
         if is_saved { present } else { &self.shown }
+    }
+
+    /// Whether the store holds the inner node's current term, and has not failed.
+    pub(crate) fn has_saved_term(&self) -> bool {
+        self.node.as_ref().term() == self.shown.term() && !self.has_failed()
     }
 }
 
@@ -287,5 +298,9 @@ where
 
     fn state(&self) -> Option<&NodeState<I>> {
         Some(self.state())
+    }
+
+    fn begin_stop(self: Pin<&mut Self>, cx: &mut Context<'_>) {
+        self.project().node.begin_stop(cx);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use futures_core::{FusedStream, Stream};
@@ -9,40 +10,32 @@ use futures_sink::Sink;
 use pin_project_lite::pin_project;
 
 use super::outgoing::{Outgoing, ROUNDS};
-use crate::contract::Node;
-use crate::error::Error;
+use crate::contract::AsNode;
+use crate::flag::Flag;
 use crate::message::{Inbound, MsgRouter};
 
 pin_project! {
     /// Wraps a transport as the mirror image of a node: a `Stream` of [`Inbound`] and a `Sink` of [`MsgRouter`].
     ///
-    /// The error types match those of the node, so two calls to `forward` connect the node to its transport. This works
-    /// with any node and any [transport](crate::transport).
+    /// `N` is a [`Node`](crate::Node), or a [`StopOn`](crate::StopOn) around one. The adapter has the same error types, so two calls
+    /// to `forward` connect any node to any [transport](crate::transport):
     ///
     /// ```
     /// use futures::prelude::*;
     /// use streamraft::transport::{Adapter, Mesh};
-    /// use streamraft::{Command, Config, TinyRaft};
+    /// use streamraft::{Config, TinyRaft};
     ///
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let node = TinyRaft::new(Config::with_id(1, [1])?)?;
     /// let mesh = Mesh::builder("", 1).build()?;
     /// let leadership = node.leadership();
-    /// let stop = leadership.elected().map(|_| Ok(Command::Stop.into())); // or a signal
+    /// let node = node.stop_on(leadership.elected()); // or `Replica::stop_signal()`
     ///
     /// let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
     /// let (to_node, from_node) = node.split();
-    /// let outgoing = from_node.map(Ok).forward(to_peers); // a node with a store needs no `map(Ok)`
-    /// let incoming = stream::select(from_peers, stop.into_stream()).forward(to_node);
-    /// let _ = tokio::try_join!(outgoing, incoming.map(Ok))?;
+    /// tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
     /// # Ok(()) }
     /// ```
-    ///
-    /// The result of `outgoing` is the result of the node: `Ok` once its final messages have been sent, or the error
-    /// from its store. `incoming` fails with [`Error::Stopped`] if a message arrives after the node has stopped.
-    /// `map(Ok)` ignores that error, because returning early would drop a leader's handover. `incoming` also ends if
-    /// the node rejects a command, after which the node receives nothing more, so send commands that can fail, such as
-    /// `Transfer`, from a `select!` loop.
     ///
     /// - **Order.** Each [`ToNode`](MsgRouter::ToNode) goes to the transport, and each peer's messages keep the order
     ///   that [`Payload`](crate::transport::Payload) defines. [`ToSelf`](MsgRouter::ToSelf) is dropped, so observe it
@@ -50,7 +43,8 @@ pin_project! {
     /// - **Backpressure** from the transport does not stop the node's timers, because `poll_ready` and `poll_flush`
     ///   never wait for the transport. Messages that it cannot accept wait in a bounded queue per peer.
     /// - **Errors.** Neither half ever fails. A transport error is logged at `WARN`, and the node retransmits what
-    ///   still matters. To act on such errors, call `inspect_err` on the transport before you wrap it.
+    ///   still matters. To act on such errors, call `inspect_err` on the transport before you wrap it. The transport's sink
+    ///   must stay usable after an error, which a `sink::unfold` does not; see [`transport`](crate::transport).
     /// - **Wakeups.** Polling either half sends the queued messages. When a full transport has room again, it wakes the
     ///   task that polled last.
     /// - **Fairness.** After 64 consecutive items, a half wakes its task and returns `Pending` once, so a flood in one
@@ -58,16 +52,9 @@ pin_project! {
     /// - **Closing.** `forward` closes the sink when the node has stopped, which sends the final messages, closes the
     ///   transport, and then ends the stream. A custom transport that accepts nothing can delay the close, so use a
     ///   timeout. The stream also ends if the transport's stream does, and `forward` then stops the node.
-    ///   `stream::select` hides that end for as long as its other stream continues. This matters only for a transport
-    ///   that can end by itself, which a `Mesh` never does.
     /// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point.
-    ///
-    /// [`Over`](crate::Over) has two advantages over this adapter. It hands leadership over when it is dropped, whereas
-    /// dropping the `forward` futures leaves the other nodes waiting for the lease to expire. It also keeps running
-    /// after a failure that the node can recover from, such as a log's disk filling up, whereas `forward` ends at the
-    /// first error.
     #[must_use = "streams and sinks do nothing unless polled"]
-    pub struct Adapter<N: Node, T> {
+    pub struct Adapter<N: AsNode, T> {
         #[pin]
         transport: T,
         outgoing: Outgoing<N::Id, N::Message>,
@@ -83,6 +70,8 @@ pin_project! {
         has_ended: bool,
         // The task that polled the stream last. The end of a close wakes it.
         receiver: Option<Waker>,
+        // A `forward` that fails does not close its sink. Without this flag, the other `forward` would feed the failed node forever.
+        has_node_failed: Option<Arc<Flag>>,
     }
 }
 
@@ -123,8 +112,8 @@ fn log_send_error(error: &dyn fmt::Display) {
     tracing::warn!("the transport failed to send: {error}");
 }
 
-impl<N: Node, T> Adapter<N, T> {
-    /// Wraps a transport for the given node. The node is used only for type inference and does not stay borrowed.
+impl<N: AsNode, T> Adapter<N, T> {
+    /// Wraps a transport for the given node. The node does not stay borrowed.
     pub fn new<R>(node: &N, transport: T) -> Self
     where
         T: Stream<Item = Result<(N::Id, N::Message), R>> + Sink<(N::Id, N::Message)>,
@@ -133,12 +122,13 @@ impl<N: Node, T> Adapter<N, T> {
             transport,
             outgoing: Outgoing::new(),
             is_ready: false,
-            receive_budget: Budget::new(ROUNDS.saturating_mul(node.inputs_per_output().max(1))),
+            receive_budget: Budget::new(ROUNDS.saturating_mul(node.read_ahead().max(1))),
             send_budget: Budget::new(ROUNDS),
             progress: Progress::Open,
             is_deaf: false,
             has_ended: false,
             receiver: None,
+            has_node_failed: node.failure_flag(),
         }
     }
 
@@ -167,7 +157,7 @@ impl<N: Node, T> Adapter<N, T> {
     }
 }
 
-impl<N: Node, T> Adapter<N, T>
+impl<N: AsNode, T> Adapter<N, T>
 where
     T: Sink<(N::Id, N::Message), Error: fmt::Display>,
 {
@@ -189,12 +179,12 @@ where
     }
 }
 
-impl<N: Node, T, R: fmt::Display> Stream for Adapter<N, T>
+impl<N: AsNode, T, R: fmt::Display> Stream for Adapter<N, T>
 where
     T: Stream<Item = Result<(N::Id, N::Message), R>>
         + Sink<(N::Id, N::Message), Error: fmt::Display>,
 {
-    type Item = Result<Inbound<N::Id, N::Message, N::Command>, Error>;
+    type Item = Result<Inbound<N::Id, N::Message, N::Command>, N::SinkError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.progress == Progress::Open {
@@ -202,6 +192,9 @@ where
             let _ = self.as_mut().poll_send_and_flush(cx);
         }
         let mut this = self.project();
+        if this.has_node_failed.as_ref().is_some_and(|it| it.take(cx)) {
+            (*this.is_deaf, *this.has_ended) = (true, true);
+        }
         while !*this.is_deaf && *this.progress != Progress::Closed {
             ready!(this.receive_budget.poll_proceed(cx));
             let Poll::Ready(item) = this.transport.as_mut().poll_next(cx) else {
@@ -243,7 +236,7 @@ where
     }
 }
 
-impl<N: Node, T, R: fmt::Display> FusedStream for Adapter<N, T>
+impl<N: AsNode, T, R: fmt::Display> FusedStream for Adapter<N, T>
 where
     T: Stream<Item = Result<(N::Id, N::Message), R>>
         + Sink<(N::Id, N::Message), Error: fmt::Display>,
@@ -254,7 +247,7 @@ where
     }
 }
 
-impl<N: Node, T> Sink<MsgRouter<N::Id, N::Message, N::State>> for Adapter<N, T>
+impl<N: AsNode, T> Sink<MsgRouter<N::Id, N::Message, N::State>> for Adapter<N, T>
 where
     T: Sink<(N::Id, N::Message), Error: fmt::Display>,
 {
@@ -337,7 +330,7 @@ where
     }
 }
 
-impl<N: Node, T: fmt::Debug> fmt::Debug for Adapter<N, T> {
+impl<N: AsNode, T: fmt::Debug> fmt::Debug for Adapter<N, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Adapter")
             .field("transport", &self.transport)

@@ -20,6 +20,7 @@ mod context;
 mod error;
 #[cfg(feature = "file")]
 mod guard;
+mod handle;
 mod handshake;
 #[cfg(feature = "__rustls")]
 mod key;
@@ -62,6 +63,7 @@ pub use builder::MeshBuilder;
 pub use error::{MeshBuildError, MeshError};
 #[cfg(feature = "file")]
 pub(crate) use guard::Guard;
+pub use handle::MeshHandle;
 pub use stats::MeshStats;
 #[cfg(feature = "tls")]
 pub use tls::MeshTls;
@@ -73,6 +75,7 @@ use crate::message::{Message, Payload};
 use accept::Acceptor;
 use builder::MeshSettings;
 use context::MeshContext;
+use handle::Inbox;
 use notices::Notices;
 use peers::{MeshItem, MeshPeers};
 use sockets::Sockets;
@@ -187,6 +190,7 @@ pub struct Mesh<I = NodeId, M: Payload = Message<I>> {
     former_contacts: Vec<I>,
     /// The cluster of this node, as far as its messages have named it.
     cluster_id: Option<u32>,
+    inbox: Arc<Inbox<I>>,
     stats: MeshStats,
     notices: Notices<I>,
     rng: Xoshiro256PlusPlus,
@@ -228,6 +232,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
             peers: MeshPeers::new(),
             former_contacts: Vec::new(),
             cluster_id: None,
+            inbox: Inbox::new(),
             stats: MeshStats::default(),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             alarm: Alarm::default(),
@@ -436,6 +441,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Stream for Mesh<I, M> {
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         this.keep_waker(cx);
+        this.poll_handles(cx);
         for _ in 0..ROUNDS {
             if this.state != MeshState::Open {
                 return Poll::Ready(None);

@@ -167,6 +167,8 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     sources.retain(|source| !module("src/program").contains(source));
     // A peer and its current dial share the addresses of that peer.
     sources.retain(|source| !source.ends_with("src/transport/mesh/route.rs"));
+    // A mesh and its handles share the changes that it has not applied yet.
+    sources.retain(|source| !source.ends_with("src/transport/mesh/handle.rs"));
     // An idle database connection is kept there for the next operation.
     sources.retain(|source| !source.ends_with("src/register/postgres.rs"));
     // The connections of a mesh share the list of certificates that were already logged.

@@ -31,7 +31,9 @@ use crate::replica::config::{invalid_setting, tidy};
 use crate::replica::shares::ShareViews;
 use crate::replica::watermark::{WatermarkHandle, Watermarks};
 use crate::replica::{ReplicaConfig, ReplicaError, Schedule, Shares, service};
+use crate::sink_state::{SinkState, log_rejected};
 use crate::state::NodeState;
+use crate::stop_on::StopOn;
 use log::NodeLog;
 
 /// The lifetime of the record in a `file:` register. Nobody prepares such a register, so the first start waits for one lifetime, and
@@ -84,8 +86,9 @@ type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
 /// - **Wakeups.** Input, the timer and the register wake the task that last polled the stream. Polling requires a tokio
 ///   runtime with the time driver enabled, plus whatever the register requires.
 /// - **The sink** is always ready. It accepts the commands `Stop`, `Resign`, `SetFit` and `SetPriority`, and rejects
-///   all others with [`Error::NoList`]. After the stream has ended, it returns [`Error::Stopped`].
-/// - **Closing** the sink [stops](Self::stop) the node. Keep polling the stream until it ends.
+///   all others with [`Error::NoList`] and a warning. After the stream has ended, it returns [`Error::Stopped`].
+/// - **Closing** the sink [stops](Self::stop) the node, unless this is the first close after a stop. Keep polling the stream
+///   until it ends.
 /// - **Errors** from the register are logged, and the node retries. The node also logs why it has no leader.
 /// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point.
 ///
@@ -116,6 +119,7 @@ pub struct RegisterNode {
     /// `Some` while the election is provisional: the inputs that its replacement needs, too.
     early_inputs: Option<Vec<Input<ReplicaId>>>,
     log: NodeLog,
+    sink: SinkState,
     alarm: Alarm,
     has_started: bool,
     has_ended: bool,
@@ -195,6 +199,7 @@ impl RegisterNode {
             finish_until: None,
             early_inputs: None,
             log,
+            sink: SinkState::default(),
             alarm: Alarm::default(),
             has_started: false,
             has_ended: false,
@@ -312,9 +317,15 @@ impl RegisterNode {
     /// Starts a graceful shutdown: the node waits up to [`drain_timeout`](ReplicaConfig::drain_timeout) for the work to
     /// finish, hands over, and ends the stream. A second call skips the wait.
     pub fn stop(&mut self) {
+        self.sink.on_stop();
         if !self.has_ended {
             self.handle(Input::Stop);
         }
+    }
+
+    /// Stops the node gracefully when `signal` resolves, and prepares it for two plain `forward`s. See [`StopOn`].
+    pub fn stop_on<F: Future>(self, signal: F) -> StopOn<Self, F> {
+        StopOn::new(self, signal)
     }
 
     /// Connects the node to a transport, and returns a stream of the node's states.
@@ -359,6 +370,12 @@ impl Node for RegisterNode {
     fn state(&self) -> Option<&NodeState> {
         Some(&self.state)
     }
+
+    fn begin_stop(mut self: Pin<&mut Self>, _: &mut Context<'_>) {
+        if self.sink.is_open() {
+            self.stop();
+        }
+    }
 }
 
 impl Sink<Inbound<ReplicaId, RegisterMessage>> for RegisterNode {
@@ -381,7 +398,10 @@ impl Sink<Inbound<ReplicaId, RegisterMessage>> for RegisterNode {
             Inbound::FromSelf(Command::Resign) => self.handle(Input::Resign),
             Inbound::FromSelf(Command::SetFit(is_fit)) => self.set_fit(is_fit),
             Inbound::FromSelf(Command::SetPriority(it)) => self.handle(Input::SetPriority(it)),
-            Inbound::FromSelf(_) => return Err(Error::NoList),
+            Inbound::FromSelf(_) => {
+                log_rejected(&self.me, &Error::NoList);
+                return Err(Error::NoList);
+            }
         }
         Ok(())
     }
@@ -391,7 +411,11 @@ impl Sink<Inbound<ReplicaId, RegisterMessage>> for RegisterNode {
     }
 
     fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        self.stop();
+        let is_working = self.working_until().is_some();
+        if self.sink.on_close(is_working) {
+            self.stop();
+        }
+        self.watch_drain();
         Poll::Ready(Ok(()))
     }
 }

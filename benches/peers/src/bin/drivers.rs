@@ -24,6 +24,7 @@ use futures::future::{self, LocalBoxFuture};
 use futures::{FutureExt, Sink, Stream, StreamExt, TryStreamExt};
 use streamraft::transport::{Adapter, Mesh, PeerAddr};
 use streamraft::{Config, Message, NodeId, TinyRaft};
+use tokio::sync::Notify;
 use tokio::task::{unconstrained, yield_now};
 
 use peers::callgrind::{TIMES, measured};
@@ -157,10 +158,12 @@ impl Cluster {
             let received = Rc::clone(&received);
             let transport = transport.inspect_ok(move |_| received.set(received.get() + 1));
             let future = if is_forward {
+                // Like a signal of the operating system, a `Notify` takes a lock whenever it is polled.
+                let node = node.stop_on(async { Notify::new().notified().await });
                 let (to_peers, from_peers) = Adapter::new(&node, transport).split();
                 let (to_node, from_node) = node.split();
-                let outgoing = from_node.map(Ok).forward(to_peers);
-                let both = future::try_join(outgoing, from_peers.forward(to_node).map(Ok));
+                let both =
+                    future::try_join(from_node.forward(to_peers), from_peers.forward(to_node));
                 both.map(drop).boxed_local()
             } else {
                 node.over(transport).count().map(drop).boxed_local()

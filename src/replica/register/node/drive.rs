@@ -31,6 +31,7 @@ impl RegisterNode {
                 self.election.handle_timeout(time);
                 self.publish_state();
             }
+            self.watch_drain();
             if std::mem::take(&mut self.has_new_state) {
                 self.tracker.emit(&self.state);
                 return Poll::Ready(Some(MsgRouter::ToSelf(self.state.clone())));
@@ -69,6 +70,7 @@ impl RegisterNode {
     pub(super) fn receive(&mut self, from: ReplicaId, message: RegisterMessage) {
         match message {
             RegisterMessage::Election(message) => {
+                self.sink.on_message();
                 // This message may bring a successor, which must not cut off a scheduled run that has begun since the last poll.
                 if !self.is_job_fit {
                     self.update_job_fitness();
@@ -99,6 +101,18 @@ impl RegisterNode {
         }
         self.publish_state();
         self.alarm.wake();
+    }
+
+    /// The end of a lease under which work is running, for the leadership or for a share.
+    pub(super) fn working_until(&self) -> Option<Instant> {
+        let of_share = || self.shares.as_ref()?.working_until();
+        self.tracker.working_until(&self.state).or_else(of_share)
+    }
+
+    pub(super) fn watch_drain(&mut self) {
+        if self.sink.is_closed() {
+            self.sink.watch_drain(self.working_until());
+        }
     }
 
     fn election_deadline(&self) -> Option<Instant> {

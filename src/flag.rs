@@ -1,0 +1,46 @@
+//! [`Flag`]: tells a task that something has happened, at the cost of a few instructions per poll.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Wake};
+
+use atomic_waker::AtomicWaker;
+
+/// A flag that wakes one task when it is raised. As a waker, it records that the futures behind it must be polled again.
+#[derive(Debug, Default)]
+#[expect(clippy::allow_attributes, reason = "only some compilers warn")]
+#[allow(unreachable_pub, reason = "a method of `AsNode` returns it")]
+pub struct Flag {
+    is_raised: AtomicBool,
+    task: AtomicWaker,
+}
+
+impl Flag {
+    pub(crate) fn raise(&self) {
+        self.is_raised.store(true, Ordering::Release);
+        self.task.wake();
+    }
+
+    /// Lowers the flag, and returns whether it was raised. The next [`raise`](Self::raise) wakes the task of `cx`.
+    #[inline]
+    pub(crate) fn take(&self, cx: &Context<'_>) -> bool {
+        // Register first, or a flag that is raised between the two steps would wake nobody.
+        self.task.register(cx.waker());
+        self.is_raised.load(Ordering::Acquire) && self.is_raised.swap(false, Ordering::AcqRel)
+    }
+
+    /// Releases the waker, which would otherwise keep its task's memory alive for as long as somebody shares this flag.
+    pub(crate) fn unregister(&self) {
+        self.task.take();
+    }
+}
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.raise();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.raise();
+    }
+}

@@ -1,0 +1,257 @@
+//! [`StopOn`]: a node with a stop signal, for which two plain `forward`s are a complete program.
+
+mod handle;
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+
+use futures_core::{FusedStream, Stream};
+use futures_sink::Sink;
+use pin_project_lite::pin_project;
+use tokio::sync::mpsc;
+
+use crate::contract::{AsNode, Node};
+use crate::flag::Flag;
+use crate::message::{Inbound, MsgRouter};
+pub use handle::NodeHandle;
+use handle::Request;
+
+pin_project! {
+    /// A node that stops gracefully when a signal resolves. Created by the node's `stop_on` method, such as
+    /// [`TinyRaft::stop_on`](crate::TinyRaft::stop_on).
+    ///
+    /// Like the node, it is a `Stream` of [`MsgRouter`] and a `Sink` of [`Inbound`]. Both have the error type of the node's store, or
+    /// `Infallible` if there is none, so two calls to `forward` connect it to an [`Adapter`](crate::transport::Adapter):
+    ///
+    /// ```
+    /// use futures::prelude::*;
+    /// use streamraft::transport::{Adapter, Mesh};
+    /// use streamraft::{Command, Config, Error, TinyRaft};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let (stop, stopped) = tokio::sync::oneshot::channel::<()>(); // or `Replica::stop_signal()`
+    /// let node = TinyRaft::new(Config::with_id(1, [1])?)?.stop_on(stopped);
+    /// let (mesh, handle) = (Mesh::builder("orders", 1).build()?, node.handle());
+    /// let running = tokio::spawn(async move {
+    ///     let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
+    ///     let (to_node, from_node) = node.split();
+    ///     tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))
+    /// });
+    ///
+    /// assert_eq!(handle.send(Command::SetNodes(vec![])).await, Err(Error::NoNodes)); // the node keeps running
+    /// drop(stop);
+    /// running.await??;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// - **Stopping.** When the signal resolves, with any output, the node keeps exchanging messages while its job drains for up to
+    ///   [`drain_timeout`](crate::Config::drain_timeout). A leader then hands over, and both `forward`s complete.
+    ///   [`Command::Stop`](crate::Command::Stop) does the same, and skips the drain if the node is already stopping.
+    /// - **Commands.** Send them through a [`handle`](Self::handle), which returns the node's answer. Do not merge a channel into the
+    ///   incoming stream, because that `forward` would then not complete while the channel is open.
+    /// - **Errors.** The only error is a final failure of the store. It is the stream's last item, and it also ends the adapter's
+    ///   stream, so that both `forward`s complete. A failure from which the node recovers, such as a log's full disk, is only logged.
+    ///   The sink never fails: a rejected command is logged, and input for a stopped node is discarded.
+    /// - **Order and wakeups** are those of the node. The signal and the handles also wake the task that last polled the stream.
+    /// - **Closing** the sink stops the node. The lease is renewed only while messages arrive, so a node whose input has ended cannot
+    ///   drain for long.
+    /// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point. Dropping the node itself
+    ///   is safe, but the other nodes then wait for its lease to expire.
+    #[must_use = "a node does nothing unless it is polled"]
+    pub struct StopOn<N: Node, F> {
+        #[pin]
+        node: N,
+        // `None` once it has resolved. Boxed, so that a `select!` loop needs no `pin!`.
+        signal: Option<Pin<Box<F>>>,
+        handle: NodeHandle<N::Command>,
+        requests: mpsc::Receiver<Request<N::Command>>,
+        // Raised when the signal or the requests must be polled. Polling them for every output would add a third to a heartbeat round.
+        has_news: Arc<Flag>,
+        // Raises `has_news`.
+        waker: Waker,
+        // Raised when the store has failed for good.
+        has_failed: Arc<Flag>,
+        // The node has refused the input that the sink is about to get.
+        is_refusing: bool,
+        has_ended: bool,
+    }
+
+    impl<N: Node, F> PinnedDrop for StopOn<N, F> {
+        fn drop(this: Pin<&mut Self>) {
+            this.has_news.unregister();
+        }
+    }
+}
+
+type Input<N> = Inbound<<N as Node>::Id, <N as Node>::Message, <N as Node>::Command>;
+
+impl<N: Node, F: Future> StopOn<N, F> {
+    /// Adds a stop signal to any kind of node, including a custom one.
+    pub fn new(node: N, signal: F) -> Self {
+        let (handle, requests) = NodeHandle::channel();
+        let has_news = Arc::new(Flag::default());
+        has_news.raise();
+        Self {
+            node,
+            signal: Some(Box::pin(signal)),
+            handle,
+            requests,
+            waker: Waker::from(Arc::clone(&has_news)),
+            has_news,
+            has_failed: Arc::default(),
+            is_refusing: false,
+            has_ended: false,
+        }
+    }
+
+    /// Acts on the signal, and on one command. The node gets its turn before the next command, so a flood cannot starve it.
+    #[cold]
+    fn take_news(self: Pin<&mut Self>) {
+        let mut this = self.project();
+        let cx = &mut Context::from_waker(this.waker);
+        let has_resolved = |signal: &mut Pin<Box<F>>| signal.as_mut().poll(cx).is_ready();
+        if this.signal.take_if(has_resolved).is_some() {
+            this.node.as_mut().begin_stop(cx);
+        }
+        if let Poll::Ready(ready) = this.node.as_mut().poll_ready(cx)
+            && let Poll::Ready(Some((command, reply))) = this.requests.poll_recv(cx)
+        {
+            let answer = ready.and_then(|()| this.node.start_send(Inbound::FromSelf(command)));
+            // If the caller has gone, the node's own log line reports a rejection.
+            let _ = reply.send(answer);
+            this.has_news.raise();
+        }
+    }
+
+    /// Answers all present and future commands with `Stopped`. The owner may keep this value for long.
+    #[cold]
+    fn end(self: Pin<&mut Self>) {
+        let this = self.project();
+        *this.has_ended = true;
+        *this.signal = None;
+        *this.requests = NodeHandle::channel().1;
+    }
+}
+
+impl<N: Node, F> StopOn<N, F> {
+    /// Returns a handle for commands, which keeps working after `split`.
+    #[must_use]
+    pub fn handle(&self) -> NodeHandle<N::Command> {
+        self.handle.clone()
+    }
+
+    /// Returns a reference to the node.
+    pub const fn get_ref(&self) -> &N {
+        &self.node
+    }
+
+    /// Returns a mutable reference to the node, for calling its methods.
+    pub const fn get_mut(&mut self) -> &mut N {
+        &mut self.node
+    }
+
+    /// Returns a pinned mutable reference to the node.
+    pub fn get_pin_mut(self: Pin<&mut Self>) -> Pin<&mut N> {
+        self.project().node
+    }
+}
+
+impl<N: Node, F: Future> Stream for StopOn<N, F> {
+    type Item = Result<MsgRouter<N::Id, N::Message, N::State>, N::Failure>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        if self.has_news.take(cx) {
+            self.as_mut().take_news();
+        }
+        let output = ready!(self.as_mut().project().node.poll_output(cx));
+        match &output {
+            Some(Ok(_)) => {}
+            Some(Err(failure)) if self.node.is_recoverable(failure) => {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            Some(Err(_)) => {
+                self.has_failed.raise();
+                self.end();
+            }
+            None => self.end(),
+        }
+        Poll::Ready(output)
+    }
+}
+
+impl<N: Node, F: Future> FusedStream for StopOn<N, F> {
+    /// Returns `true` after the stream has returned `None` or its error.
+    fn is_terminated(&self) -> bool {
+        self.has_ended
+    }
+}
+
+impl<N: Node, F> Sink<Input<N>> for StopOn<N, F> {
+    /// The error of the stream, so that `try_join!` accepts both `forward`s. This sink never returns one.
+    type Error = N::Failure;
+
+    /// Ready whenever the node is, and after the node has stopped.
+    fn poll_ready(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
+        let this = self.project();
+        *this.is_refusing = *this.has_ended || ready!(this.node.poll_ready(cx)).is_err();
+        Poll::Ready(Ok(()))
+    }
+
+    /// Passes the input to the node, or discards it if the node has stopped.
+    fn start_send(self: Pin<&mut Self>, input: Input<N>) -> Result<(), N::Failure> {
+        let this = self.project();
+        if !*this.is_refusing {
+            // The node logs a rejected command.
+            let _ = this.node.start_send(input);
+        } else if matches!(input, Inbound::FromSelf(_)) {
+            tracing::info!("the node has stopped, so it ignores a command");
+        }
+        Ok(())
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
+        self.project().node.poll_flush(cx).map(|_| Ok(()))
+    }
+
+    /// Closes the node's sink, which stops the node.
+    fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
+        let this = self.project();
+        // A node whose store has failed cannot drain, and the close is not the reason.
+        if *this.has_ended {
+            return Poll::Ready(Ok(()));
+        }
+        this.node.poll_close(cx).map(|_| Ok(()))
+    }
+}
+
+impl<N: Node, F> AsNode for StopOn<N, F> {
+    type Id = N::Id;
+    type Message = N::Message;
+    type State = N::State;
+    type Command = N::Command;
+    type Failure = N::Failure;
+    type SinkError = N::Failure;
+
+    fn read_ahead(&self) -> usize {
+        self.node.inputs_per_output()
+    }
+
+    fn failure_flag(&self) -> Option<Arc<Flag>> {
+        Some(Arc::clone(&self.has_failed))
+    }
+}
+
+impl<N: Node + fmt::Debug, F> fmt::Debug for StopOn<N, F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StopOn")
+            .field("node", &self.node)
+            .field("has_ended", &self.has_ended)
+            .finish_non_exhaustive()
+    }
+}

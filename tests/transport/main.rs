@@ -11,3 +11,4 @@ mod over;
 mod payloads;
 mod register_node;
 mod router;
+mod stop_on;

@@ -152,6 +152,34 @@ async fn a_node_stops_although_its_disk_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn two_forwards_outlast_a_full_disk_and_end_with_any_other_error() {
+    use streamraft::transport::{Adapter, Both};
+
+    let (traced, _guard) = support::traces::listen(tracing::Level::ERROR);
+    let node = Raft::new(config(1, 1), LogLimits::default(), Troubled::default()).unwrap();
+    let (client, trouble) = (node.client(), Rc::clone(&node.store().trouble));
+    let node = node.stop_on(std::future::pending::<()>());
+    let nothing = futures::stream::pending::<Result<_, String>>();
+    let transport = Both::new(nothing, futures::sink::drain());
+    let (to_peers, from_peers) = Adapter::new(&node, transport).split();
+    let (to_node, from_node) = node.split();
+    let story = async {
+        let fails: [Option<fn(Cause) -> LogStoreError>; 3] =
+            [Some(LogStoreError::Full), None, Some(LogStoreError::Broken)];
+        sleep(ms(1_000)).await;
+        for fails in fails {
+            trouble.borrow_mut().fails = fails;
+            sleep(ms(1_000)).await;
+            assert_eq!(client.propose("x").await.is_ok(), fails.is_none());
+            assert!(traced.count("the log store has failed") > 0);
+        }
+    };
+    let (outgoing, incoming) = (from_node.forward(to_peers), from_peers.forward(to_node));
+    let ended = tokio::join!(outgoing, incoming, story);
+    assert!(matches!(ended, (Err(LogStoreError::Broken(_)), Ok(()), ())));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_with_a_full_disk_steps_down_and_later_catches_up() {
     let (traced, _guard) = support::traces::listen(tracing::Level::INFO);
     let mut group = Group::new(3, LogLimits::default());

@@ -5,10 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use futures::channel::oneshot;
 use futures::stream::FusedStream;
-use futures::{FutureExt, SinkExt, StreamExt};
-use streamraft::{Error, Inbound, MsgRouter, Node};
+use futures::{FutureExt, SinkExt, Stream, StreamExt, future};
+use streamraft::{Error, Inbound, MsgRouter, Node, StopOn};
+use support::traces::listen;
 use tokio::time::{advance, timeout};
+use tracing::Level;
 
 use super::kinds::{Id, Kind, Message};
 
@@ -26,7 +29,7 @@ impl Wake for Task {
 
 impl Task {
     /// A task that has polled the node until it was pending.
-    fn waiting_for<K: Kind>(node: &mut K::Node) -> Arc<Self> {
+    fn waiting_for(node: &mut (impl Stream + Unpin)) -> Arc<Self> {
         let task = Arc::new(Self::default());
         let waker = Waker::from(Arc::clone(&task));
         while let Poll::Ready(Some(_)) = node.poll_next_unpin(&mut Context::from_waker(&waker)) {}
@@ -62,16 +65,16 @@ async fn node_and_input<K: Kind>() -> (K::Node, Input<K>) {
 
 pub(super) async fn input_and_the_timer_wake_only_the_task_that_polled_last<K: Kind>() {
     let (mut node, input) = node_and_input::<K>().await;
-    let [old, new] = [(); 2].map(|()| Task::waiting_for::<K>(&mut node));
+    let [old, new] = [(); 2].map(|()| Task::waiting_for(&mut node));
     assert_eq!(Arc::strong_count(&old), 1, "the old waker is released");
     node.send(input).await.unwrap();
     assert!(new.was_woken() && !old.was_woken(), "input");
 
-    let [old, new] = [(); 2].map(|()| Task::waiting_for::<K>(&mut node));
+    let [old, new] = [(); 2].map(|()| Task::waiting_for(&mut node));
     advance(HOUR).await;
     assert!(new.was_woken() && !old.was_woken(), "timer");
 
-    let task = Task::waiting_for::<K>(&mut node);
+    let task = Task::waiting_for(&mut node);
     node.close().await.unwrap();
     assert!(task.was_woken(), "close");
 }
@@ -99,8 +102,59 @@ pub(super) async fn the_stream_is_fused_and_the_sink_refuses_input_after_the_end
 
 pub(super) async fn no_waker_is_kept_after_a_drop<K: Kind>() {
     let (mut node, _) = node_and_input::<K>().await;
-    let task = Task::waiting_for::<K>(&mut node);
+    let task = Task::waiting_for(&mut node);
     assert!(Arc::strong_count(&task) > 1);
     drop(node);
     assert_eq!(Arc::strong_count(&task), 1);
+}
+
+pub(super) async fn the_sink_logs_a_rejected_command<K: Kind>() {
+    let (mut node, _) = node_and_input::<K>().await;
+    let (log, _guard) = listen(Level::WARN);
+    let [rejected, accepted] = K::commands().map(Inbound::FromSelf);
+    node.send(accepted).await.unwrap();
+    let error = node.send(rejected).await.unwrap_err();
+    assert_eq!(log.lines().len(), 1);
+    assert_eq!(log.count(&format!("rejected a command: {error}")), 1);
+}
+
+pub(super) async fn the_signal_and_a_handle_wake_only_the_task_that_polled_last<K: Kind>() {
+    let (stop, stopped) = oneshot::channel::<()>();
+    let mut node = StopOn::new(node_and_input::<K>().await.0, stopped);
+    let (handle, [_, accepted]) = (node.handle(), K::commands());
+    let [old, new] = [(); 2].map(|()| Task::waiting_for(&mut node));
+    assert_eq!(Arc::strong_count(&old), 1, "the old waker is released");
+    let mut answer = handle.send(accepted).boxed();
+    assert!(futures::poll!(&mut answer).is_pending());
+    assert!(new.was_woken() && !old.was_woken(), "handle");
+
+    Task::waiting_for(&mut node);
+    assert_eq!(answer.now_or_never(), Some(Ok(())));
+    let task = Task::waiting_for(&mut node);
+    drop(stop);
+    assert!(task.was_woken(), "signal");
+
+    let task = Task::waiting_for(&mut node);
+    drop(node);
+    assert_eq!(Arc::strong_count(&task), 1, "a handle keeps no waker");
+}
+
+pub(super) async fn after_the_end_handles_fail_and_the_sink_of_stop_on_does_not<K: Kind>() {
+    let (node, input) = node_and_input::<K>().await;
+    let mut node = StopOn::new(node, future::ready(()));
+    let handle = node.handle();
+    let send = || {
+        let [_, accepted] = K::commands();
+        handle.send(accepted)
+    };
+    // More commands than the channel holds are waiting when the node ends.
+    let waiting = future::join_all((0..100).map(|_| send()));
+    let ended = future::join(waiting, node.by_ref().count());
+    let (answers, _) = timeout(HOUR, ended).await.unwrap();
+    let is_valid = |answer: &_| matches!(answer, Ok(()) | Err(Error::Stopped));
+    assert!(answers.iter().all(is_valid) && node.is_terminated());
+    assert!(matches!(node.next().now_or_never(), Some(None)));
+    assert_eq!(send().now_or_never(), Some(Err(Error::Stopped)));
+    assert!(matches!(node.send(input).now_or_never(), Some(Ok(()))));
+    assert!(matches!(node.close().now_or_never(), Some(Ok(()))));
 }

@@ -114,7 +114,7 @@ pub(super) async fn dropped_futures_lose_no_message<K: Kind>(driver: Driver) {
 pub(super) async fn a_stopping_leader_hands_over_and_closes_its_transport<K: Kind>(driver: Driver) {
     let (mut cluster, ports) = Cluster::start::<K>(driver, NEVER).await;
     let (leader, token) = cluster.leader().unwrap();
-    // These messages reach a stopped node, which ends the incoming `forward` with an error.
+    // These messages reach a stopped node, which ends a `forward` into the bare node with an error.
     ports[leader].line(|line| line.flood = 3);
     cluster.stop(leader);
     cluster.leader_after(token, K::NOTICE + HANDOVER).await;

@@ -7,7 +7,7 @@ use futures::channel::oneshot;
 use futures::prelude::*;
 use futures::stream::FusedStream;
 use streamraft::transport::Adapter;
-use streamraft::{Inbound, MsgRouter, Over, OverError};
+use streamraft::{Inbound, MsgRouter, Over, OverError, StopOn};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -16,10 +16,12 @@ use super::kinds::{Id, Kind, Message, State};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Driver {
-    /// Two `forward`s in one task.
+    /// `stop_on` and two `forward`s in one task.
     Forward,
     /// The halves of `split` in two tasks, so that a wake of the wrong half is noticed.
     ForwardInTwoTasks,
+    /// Two `forward`s around the bare node, with a `Stop` merged into its input.
+    BareForward,
     Select,
     Over,
 }
@@ -57,12 +59,29 @@ impl Owner {
     fn see<K: Kind>(&self, state: &State<K>) {
         self.token.send_replace(K::token(state));
     }
+
+    fn see_output<K: Kind>(&self, item: &MsgRouter<Id<K>, Message<K>, State<K>>) {
+        if let MsgRouter::ToSelf(state) = item {
+            self.see::<K>(state);
+        }
+    }
+
+    async fn interrupt<F: Future>(&self, future: F) -> F::Output {
+        let mut future = pin!(future);
+        loop {
+            tokio::select! {
+                output = &mut future => return output,
+                () = sleep(self.interruption) => {}
+            }
+        }
+    }
 }
 
 impl Driver {
-    pub(super) const ALL: [Self; 4] = [
+    pub(super) const ALL: [Self; 5] = [
         Self::Forward,
         Self::ForwardInTwoTasks,
+        Self::BareForward,
         Self::Select,
         Self::Over,
     ];
@@ -82,6 +101,7 @@ impl Driver {
             Self::Forward | Self::ForwardInTwoTasks => {
                 tokio::spawn(forward::<K>(self, node, transport, owner, stopped))
             }
+            Self::BareForward => tokio::spawn(bare_forward::<K>(node, transport, owner, stopped)),
             Self::Select => tokio::spawn(select::<K>(node, transport, owner, stopped)),
             Self::Over => tokio::spawn(over::<K>(node, transport, owner, stopped)),
         };
@@ -98,6 +118,25 @@ async fn forward<K: Kind>(
     node: K::Node,
     transport: AnyTransport<K>,
     owner: Owner,
+    stop: oneshot::Receiver<()>,
+) {
+    let node = StopOn::new(node, stop);
+    let _handle = node.handle();
+    let (to_peers, from_peers) = Adapter::new(&node, transport).split();
+    let (to_node, from_node) = node.split();
+    let mut incoming = from_peers.forward(to_node).boxed();
+    if driver == Driver::ForwardInTwoTasks {
+        incoming = tokio::spawn(incoming).map(Result::unwrap).boxed();
+    }
+    let outputs = from_node.inspect_ok(|item| owner.see_output::<K>(item));
+    let both = future::try_join(outputs.forward(to_peers), incoming);
+    owner.interrupt(both).await.unwrap();
+}
+
+async fn bare_forward<K: Kind>(
+    node: K::Node,
+    transport: AnyTransport<K>,
+    owner: Owner,
     mut stop: oneshot::Receiver<()>,
 ) {
     let (to_peers, mut from_peers) = Adapter::new(&node, transport).split();
@@ -111,25 +150,10 @@ async fn forward<K: Kind>(
         }
         from_peers.poll_next_unpin(cx)
     });
-    let mut incoming = inputs.forward(to_node).map(drop).boxed();
-    if driver == Driver::ForwardInTwoTasks {
-        incoming = tokio::spawn(incoming).map(Result::unwrap).boxed();
-    }
-    let outputs = from_node.map(K::output).inspect_ok(|item| {
-        if let MsgRouter::ToSelf(state) = item {
-            owner.see::<K>(state);
-        }
-    });
-    let mut both = pin!(future::try_join(
-        outputs.forward(to_peers),
-        incoming.map(Ok)
-    ));
-    loop {
-        tokio::select! {
-            ended = &mut both => break ended.map(drop).unwrap(),
-            () = sleep(owner.interruption) => {}
-        }
-    }
+    let outputs = from_node.map(K::output);
+    let outputs = outputs.inspect_ok(|item| owner.see_output::<K>(item));
+    let both = future::try_join(outputs.forward(to_peers), inputs.forward(to_node).map(Ok));
+    let _ = owner.interrupt(both).await.unwrap();
 }
 
 async fn select<K: Kind>(
@@ -145,9 +169,7 @@ async fn select<K: Kind>(
             item = node.next() => {
                 let Some(item) = item else { break };
                 let item = K::output(item).unwrap();
-                if let MsgRouter::ToSelf(state) = &item {
-                    owner.see::<K>(state);
-                }
+                owner.see_output::<K>(&item);
                 peers.send(item).await.unwrap();
             }
             input = peers.next(), if !peers.is_terminated() => match input {

@@ -12,8 +12,8 @@ use streamraft::raft::{LogLimits, MemoryLog, Raft};
 use streamraft::register_election::ReplicaId;
 use streamraft::store::{Durable, MemoryStore};
 use streamraft::{
-    Command, Config, MsgRouter, Node, NodeState, Register, RegisterNode, ReplicaConfig, TinyRaft,
-    Versioned,
+    Command, Config, Leadership, MsgRouter, Node, NodeId, NodeState, Register, RegisterNode,
+    ReplicaConfig, TinyRaft, Versioned,
 };
 use support::row::Row;
 
@@ -22,6 +22,8 @@ pub(super) type Message<K> = <<K as Kind>::Node as Node>::Message;
 pub(super) type State<K> = <<K as Kind>::Node as Node>::State;
 pub(super) type Output<K> =
     Result<MsgRouter<Id<K>, Message<K>, State<K>>, <<K as Kind>::Node as Node>::Failure>;
+
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) trait Kind: Sized + 'static {
     type Node: Node<
@@ -32,6 +34,12 @@ pub(super) trait Kind: Sized + 'static {
         > + FusedStream<Item: Send>
         + Send
         + Unpin;
+
+    /// The type of the ids in a view of the leadership.
+    type Name: streamraft::Id;
+
+    /// How long a stopping leader waits for its job.
+    const DRAIN_TIMEOUT: Duration = DRAIN_TIMEOUT;
 
     /// How long a stopping leader keeps working before it hands over.
     const NOTICE: Duration = Duration::ZERO;
@@ -51,12 +59,22 @@ pub(super) trait Kind: Sized + 'static {
     /// The command that ends the node. `None`: only closing its sink does.
     fn stop() -> Option<<Self::Node as Node>::Command>;
 
+    /// A command that every node rejects, and one that every running node accepts.
+    fn commands() -> [<Self::Node as Node>::Command; 2];
+
+    fn leadership(node: &mut Self::Node) -> Leadership<Self::Name>;
+
     /// The fencing token, if this state has a lease.
     fn token(state: &State<Self>) -> Option<u64>;
 }
 
 fn three<N>(node: impl Fn(Config<u64>) -> N) -> [(u64, N); 3] {
-    [1, 2, 3].map(|id| (id, node(Config::with_id(id, [1, 2, 3]).unwrap().seed(id))))
+    let config = |id| Config::with_id(id, [1, 2, 3]).unwrap().seed(id);
+    [1, 2, 3].map(|id| (id, node(config(id).drain_timeout(DRAIN_TIMEOUT))))
+}
+
+fn commands<I>() -> [Command<I>; 2] {
+    [Command::SetNodes(Vec::new()), Command::SetFit(true)]
 }
 
 fn token<I: streamraft::Id>(state: &NodeState<I>) -> Option<u64> {
@@ -67,6 +85,7 @@ pub(super) struct Plain;
 
 impl Kind for Plain {
     type Node = TinyRaft<u64>;
+    type Name = u64;
 
     fn cluster() -> [(u64, Self::Node); 3] {
         three(|config| TinyRaft::new(config).unwrap())
@@ -80,6 +99,14 @@ impl Kind for Plain {
         Some(Command::Stop)
     }
 
+    fn commands() -> [Command<u64>; 2] {
+        commands()
+    }
+
+    fn leadership(node: &mut Self::Node) -> Leadership<u64> {
+        node.leadership()
+    }
+
     fn token(state: &NodeState<u64>) -> Option<u64> {
         token(state)
     }
@@ -89,6 +116,7 @@ pub(super) struct WithStore;
 
 impl Kind for WithStore {
     type Node = Durable<TinyRaft<u64>, MemoryStore<u64>>;
+    type Name = u64;
 
     fn cluster() -> [(u64, Self::Node); 3] {
         three(|config| {
@@ -103,6 +131,14 @@ impl Kind for WithStore {
 
     fn stop() -> Option<Command<u64>> {
         Some(Command::Stop)
+    }
+
+    fn commands() -> [Command<u64>; 2] {
+        commands()
+    }
+
+    fn leadership(node: &mut Self::Node) -> Leadership<u64> {
+        node.leadership()
     }
 
     fn token(state: &NodeState<u64>) -> Option<u64> {
@@ -141,6 +177,7 @@ pub(super) struct WithRegister;
 
 impl Kind for WithRegister {
     type Node = RegisterNode;
+    type Name = NodeId;
 
     const NOTICE: Duration = Duration::from_millis(250);
     const LEADS_ALONE: bool = true;
@@ -150,6 +187,7 @@ impl Kind for WithRegister {
         let register = LastValue(Row::new(Vec::new()));
         ["a", "b", "c"].map(|name| {
             let config = ReplicaConfig::named("orders").id(name).address(name);
+            let config = config.drain_timeout(DRAIN_TIMEOUT);
             let node = RegisterNode::new(&config, register.clone()).unwrap();
             (node.node_id().clone(), node)
         })
@@ -163,6 +201,14 @@ impl Kind for WithRegister {
         Some(Command::Stop)
     }
 
+    fn commands() -> [Command<ReplicaId>; 2] {
+        commands()
+    }
+
+    fn leadership(node: &mut Self::Node) -> Leadership<NodeId> {
+        node.leadership()
+    }
+
     fn token(state: &NodeState) -> Option<u64> {
         token(state)
     }
@@ -172,9 +218,13 @@ pub(super) struct Grouped;
 
 impl Kind for Grouped {
     type Node = Groups<u8, u64>;
+    type Name = u64;
+
+    const DRAIN_TIMEOUT: Duration = Duration::ZERO;
 
     fn cluster() -> [(u64, Self::Node); 3] {
         three(|config| {
+            let config = config.drain_timeout(Self::DRAIN_TIMEOUT);
             let mut groups = Groups::new(&config).unwrap();
             groups.insert(7, config).unwrap();
             groups
@@ -189,6 +239,14 @@ impl Kind for Grouped {
         None
     }
 
+    fn commands() -> [(u8, Command<u64>); 2] {
+        commands().map(|command| (7, command))
+    }
+
+    fn leadership(node: &mut Self::Node) -> Leadership<u64> {
+        node.leadership(&7).unwrap()
+    }
+
     fn token((_, state): &(u8, NodeState<u64>)) -> Option<u64> {
         token(state)
     }
@@ -198,6 +256,7 @@ pub(super) struct WithLog;
 
 impl Kind for WithLog {
     type Node = Raft<MemoryLog<u64>, u64>;
+    type Name = u64;
 
     fn cluster() -> [(u64, Self::Node); 3] {
         three(|config| Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap())
@@ -209,6 +268,14 @@ impl Kind for WithLog {
 
     fn stop() -> Option<Command<u64>> {
         Some(Command::Stop)
+    }
+
+    fn commands() -> [Command<u64>; 2] {
+        commands()
+    }
+
+    fn leadership(node: &mut Self::Node) -> Leadership<u64> {
+        node.leadership()
     }
 
     fn token(state: &NodeState<u64>) -> Option<u64> {

@@ -1,12 +1,13 @@
 //! One `Stream` and `Sink` checklist for every kind of node. Each check in `driven` runs with every [`drivers::Driver`].
 //!
-//! A new kind of node needs an implementation of [`kinds::Kind`], and a line at the end of this file.
+//! A new kind of node needs an implementation of [`kinds::Kind`], and an entry in the lists at the end of this file.
 
 mod alone;
 mod driven;
 mod drivers;
 mod kinds;
 mod network;
+mod stopping;
 
 /// Runs a check on virtual time.
 fn run<T>(check: impl Future<Output = T>) -> T {
@@ -24,7 +25,10 @@ macro_rules! checklist {
                 input_and_the_timer_wake_only_the_task_that_polled_last,
                 send_and_close_complete_at_their_first_poll,
                 the_stream_is_fused_and_the_sink_refuses_input_after_the_end,
-                no_waker_is_kept_after_a_drop
+                no_waker_is_kept_after_a_drop,
+                the_sink_logs_a_rejected_command,
+                the_signal_and_a_handle_wake_only_the_task_that_polled_last,
+                after_the_end_handles_fail_and_the_sink_of_stop_on_does_not
             ],
             driven: [
                 a_leader_stays_without_a_hidden_task_or_a_busy_loop,
@@ -66,6 +70,29 @@ macro_rules! checklist {
             }
         }
     };
+}
+
+macro_rules! stopping {
+    ($($check:ident: $($kind:ident),*;)*) => {
+        $(#[test]
+        fn $check() {
+            $(
+                println!(stringify!($kind));
+                run(stopping::$check::<kinds::$kind>());
+            )*
+        })*
+    };
+}
+
+// Groups have no drain.
+stopping! {
+    rejected_commands_leave_every_node_in_the_election: Plain, WithStore, WithRegister, Grouped, WithLog;
+    the_signal_drains_the_job_and_completes_both_forwards: Plain, WithStore, WithRegister, Grouped, WithLog;
+    a_hanging_job_delays_the_stop_by_the_drain_timeout: Plain, WithStore, WithRegister, WithLog;
+    only_a_second_stop_or_a_second_close_cuts_the_drain_short: Plain, WithStore, WithRegister, WithLog;
+    the_signal_does_not_cut_short_the_drain_of_an_earlier_stop: Plain, WithStore, WithRegister, WithLog;
+    dropping_over_during_a_drain_hands_over_at_once: Plain, WithStore, WithRegister, WithLog;
+    a_drain_that_ends_with_the_input_logs_a_warning: Plain, WithStore, WithRegister, WithLog;
 }
 
 checklist!(plain, Plain);

@@ -45,6 +45,36 @@ async fn peers_come_and_go_at_run_time() {
 }
 
 #[tokio::test]
+async fn handles_wake_the_mesh_and_their_latest_change_for_each_peer_counts() {
+    let mut mesh = Mesh::builder(CLUSTER, 1_u64).build().unwrap();
+    let (handle, (waker, wakes)) = (mesh.handle(), new_count_waker());
+    let listener = TcpListener::bind(any_port()).await.unwrap();
+    let addr = listener.local_addr().unwrap();
+    let peers = |mesh: &mut Mesh<u64>| -> Vec<u64> {
+        let polled = mesh.poll_next_unpin(&mut Context::from_waker(&waker));
+        assert!(polled.is_pending());
+        mesh.peers().map(|(id, _)| *id).collect()
+    };
+    assert_eq!(peers(&mut mesh), support::NONE);
+    handle.insert_peer(2, addr);
+    assert_eq!(wakes.get(), 1);
+    handle.clone().insert_peer(3, addr);
+    handle.remove_peer(&3);
+    mesh.insert_peer(4, addr);
+    assert_eq!(peers(&mut mesh), [2, 4]);
+
+    handle.insert_peer(5, addr);
+    handle.set_peers([1, 4, 6, 7].map(|id| (id, addr)));
+    handle.remove_peer(&7);
+    handle.insert_peer(8, addr);
+    assert_eq!(peers(&mut mesh), [4, 6, 8]);
+    handle.remove_peer(&4);
+    assert_eq!(peers(&mut mesh), [6, 8]);
+    drop(mesh);
+    handle.insert_peer(2, addr);
+}
+
+#[tokio::test]
 async fn insert_peer_wakes_the_task_of_a_mesh() {
     let listener = TcpListener::bind(any_port()).await.unwrap();
     let mut mesh = Mesh::builder(CLUSTER, 1_u64).build().unwrap();

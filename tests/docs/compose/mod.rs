@@ -1,6 +1,8 @@
 //! The programs of the guide's page on composing, word for word, and tests that run them.
 
 mod embed;
+mod grow;
+mod health;
 #[cfg_attr(not(unix), allow(dead_code, reason = "its test needs signals"))]
 mod mesh;
 #[cfg(unix)]
@@ -12,6 +14,8 @@ mod register_mesh;
 #[cfg(unix)]
 mod register_sockets;
 mod select;
+#[cfg(unix)]
+mod service;
 #[cfg_attr(not(unix), allow(dead_code, reason = "its test needs signals"))]
 mod sockets;
 
@@ -55,6 +59,9 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     for name in [
         "mesh",
         "sockets",
+        "service",
+        "grow",
+        "health",
         "select",
         "embed",
         "register_mesh",

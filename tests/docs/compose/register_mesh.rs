@@ -1,6 +1,6 @@
 use futures::prelude::*;
 use std::{env, error::Error, time::Duration};
-use streamraft::{Command, RegisterNode, Replica, ReplicaConfig, register, transport::Adapter};
+use streamraft::{RegisterNode, Replica, ReplicaConfig, register, transport::Adapter};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -11,15 +11,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
             println!("your job, with fencing token {}", term.token());
         }
     });
+    let node = node.stop_on(Replica::stop_signal());
     let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
-    let (to_node, from_node) = node.split(); // the node's Sink and Stream
-    let stop = Replica::stop_signal().map(|()| Ok(Command::Stop.into()));
-    let incoming = stream::select(from_peers, stop.into_stream()).forward(to_node);
-    tokio::select! {
-        done = from_node.map(Ok).forward(to_peers) => Ok(done?), // completes after the handover
-        // This branch polls both futures, but never ends the `select!`.
-        never = future::join(incoming, job).then(|_| future::pending()) => never,
-    }
+    let (to_node, from_node) = node.split();
+    let (outgoing, incoming) = (from_node.forward(to_peers), from_peers.forward(to_node));
+    tokio::try_join!(outgoing, incoming, job.map(Ok))?;
+    Ok(())
 }
 // end of the snippet
 

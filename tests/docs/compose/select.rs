@@ -1,16 +1,18 @@
 use futures::prelude::*;
 use std::{error::Error, pin::pin, time::Duration};
 use streamraft::transport::{Adapter, Mesh};
-use streamraft::{MsgRouter, TinyRaft};
+use streamraft::{MsgRouter, TinyRaft, store::Durable, store::FileStore};
 
-async fn serve(mut node: TinyRaft, mesh: Mesh, stop: impl Future) -> Result<(), Box<dyn Error>> {
+type Node = Durable<TinyRaft, FileStore>;
+
+async fn serve(mut node: Node, mesh: Mesh, stop: impl Future) -> Result<(), Box<dyn Error>> {
     let mut peers = Adapter::new(&node, mesh);
     let mut stop = pin!(stop.into_stream());
     let mut tick = tokio::time::interval(Duration::from_millis(100));
     loop {
         tokio::select! {
-            item = node.next() => {
-                let Some(item) = item else { return Ok(peers.close().await?) };
+            item = node.try_next() => {
+                let Some(item) = item? else { return Ok(peers.close().await?) };
                 if let MsgRouter::ToSelf(state) = &item { println!("{state:?}") }
                 peers.send(item).await?; // a slow peer cannot block this
             }
@@ -26,7 +28,12 @@ async fn serve(mut node: TinyRaft, mesh: Mesh, stop: impl Future) -> Result<(), 
 
 #[tokio::test]
 async fn a_select_loop_leads_until_it_is_stopped_and_then_another_node_leads() {
-    let [(a, mesh_a), (b, mesh_b), (c, mesh_c)] = super::three_nodes();
+    let folder = support::folder::Folder::new();
+    let [(a, mesh_a), (b, mesh_b), (c, mesh_c)] = super::three_nodes().map(|(node, mesh)| {
+        let id = node.node_id().clone();
+        let opened = FileStore::open(folder.join(id.as_str()), id, "");
+        (node.durable(opened.expect("an empty directory").0), mesh)
+    });
     let (first, second) = (a.leadership(), [b.leadership(), c.leadership()]);
     let others = future::try_join(
         serve(b, mesh_b, future::pending::<()>()),

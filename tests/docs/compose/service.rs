@@ -1,0 +1,166 @@
+use futures::{executor::block_on, prelude::*};
+use std::{env, error::Error, io, net::SocketAddr, thread, time::Duration};
+use streamraft::transport::{Adapter, Mesh};
+use streamraft::{Command, Config, Replica, TinyRaft, store::FileStore};
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    tracing_subscriber::fmt().init();
+    let (me, nodes): (SocketAddr, _) = (env::var("ME")?.parse()?, env::var("NODES")?);
+    let nodes: Vec<_> = nodes.split(',').map(str::parse).collect::<Result<_, _>>()?;
+    let (store, saved) = FileStore::open(format!("{}.vote", me.port()), me, "orders")?;
+    let config = Config::with_id(me, nodes.clone())?.cluster("orders");
+    let config = config.restore(saved).drain_timeout(Duration::from_secs(20));
+    let node = TinyRaft::new(config)?.durable(store);
+    let job = node.leadership().each(async |mut term| {
+        while term.tick(Duration::from_secs(1)).await {
+            println!("began with token {}", term.token());
+            tokio::time::sleep(Duration::from_secs(2)).await; // your work
+            println!("finished with token {}", term.token());
+        }
+    });
+    let node = node.stop_on(Replica::stop_signal());
+    let handle = node.handle(); // for example, for an HTTP endpoint
+    thread::spawn(move || {
+        for line in io::stdin().lines().map_while(Result::ok) {
+            match line.trim().parse().map(Command::Transfer) {
+                Ok(command) => println!("answer: {:?}", block_on(handle.send(command))),
+                Err(error) => println!("{error}"),
+            }
+        }
+    });
+    let peers = nodes.iter().map(|&id| (id, id));
+    let mesh = Mesh::builder("orders", me).listen(me).peers(peers);
+    let (to_peers, from_peers) = Adapter::new(&node, mesh.build()?).split();
+    let (to_node, from_node) = node.split();
+    let (outgoing, incoming) = (from_node.forward(to_peers), from_peers.forward(to_node));
+    tokio::try_join!(outgoing, incoming, job.map(Ok))?;
+    Ok(())
+}
+// end of the snippet
+
+use std::process::Stdio;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Instant;
+
+use support::PATIENCE;
+use support::folder::Folder;
+use support::process::{Output, Process};
+use support::program::own_test;
+use support::reserved_port::ReservedPort;
+
+const TEST: &str = "three_processes_survive_rejected_commands_and_faults_and_drain_on_sigterm";
+
+/// The index of a process, what it has done, and the token of its job.
+type Event = (usize, &'static str, u64);
+
+struct Cluster {
+    ports: [ReservedPort; 3],
+    folder: Folder,
+    sender: Sender<Event>,
+    events: Receiver<Event>,
+    /// Per process, the token of the round that has begun and not finished.
+    rounds: [Option<u64>; 3],
+    deadline: Instant,
+}
+
+impl Cluster {
+    fn address(&self, node: usize) -> String {
+        self.ports[node].address().to_string()
+    }
+
+    fn start(&self, node: usize) -> Process {
+        let mut command = own_test(module_path!(), TEST);
+        let nodes = [0, 1, 2].map(|node| self.address(node)).join(",");
+        command.envs([("ME", self.address(node)), ("NODES", nodes)]);
+        command.env("STREAMRAFT_TEST_NODE", "yes");
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = Process::start(command.current_dir(&*self.folder));
+        let sender = self.sender.clone();
+        process.watch(move |output| {
+            let event = match output {
+                Output::Out(line) if line.contains("answer: Err") => Some(("rejected", 0)),
+                Output::Out(line) => ["began", "finished"].into_iter().find_map(|word| {
+                    let (_, token) = line.split_once(&format!("{word} with token "))?;
+                    Some((word, token.parse().expect("a token")))
+                }),
+                Output::Err(_) => None,
+                Output::Closed => Some(("exited", 0)),
+            };
+            if let Some((word, token)) = event {
+                let _ = sender.send((node, word, token));
+            }
+        });
+        process
+    }
+
+    /// Waits for this word, and returns its process and its number.
+    fn next(&mut self, wanted: &str, is_right: impl Fn(usize, u64) -> bool) -> (usize, u64) {
+        loop {
+            let time = self.deadline.saturating_duration_since(Instant::now());
+            let (node, word, number) = self.events.recv_timeout(time).expect(wanted);
+            match word {
+                "began" => self.rounds[node] = Some(number),
+                "finished" => self.rounds[node] = None,
+                _ => {}
+            }
+            if word == wanted && is_right(node, number) {
+                return (node, number);
+            }
+        }
+    }
+
+    fn successor(&mut self, (leader, token): (usize, u64)) -> (usize, u64) {
+        self.next("began", |node, new| node != leader && new > token)
+    }
+}
+
+#[test]
+fn three_processes_survive_rejected_commands_and_faults_and_drain_on_sigterm() {
+    if env::var("STREAMRAFT_TEST_NODE").is_ok() {
+        return main().expect("the node runs");
+    }
+    let (sender, events) = channel();
+    let mut cluster = Cluster {
+        ports: [(); 3].map(|()| ReservedPort::new().expect("a free port")),
+        folder: Folder::new(),
+        sender,
+        events,
+        rounds: [None; 3],
+        deadline: Instant::now() + 3 * PATIENCE,
+    };
+    let mut processes = [0, 1, 2].map(|node| cluster.start(node));
+    let mut leader = cluster.next("began", |_, _| true);
+
+    // Every node rejects a transfer to itself, whether it leads or not.
+    for (node, process) in processes.iter_mut().enumerate() {
+        process.tell(&cluster.address(node));
+        cluster.next("rejected", |it, _| it == node);
+    }
+
+    // Each successor needs the vote of a node that has rejected a command.
+    processes[leader.0].signal("STOP");
+    let frozen = leader.0;
+    leader = cluster.successor(leader);
+    processes[frozen].signal("CONT");
+    processes[leader.0].signal("KILL");
+    let killed = leader.0;
+    processes[killed].wait().expect("it was killed");
+    cluster.next("exited", |node, _| node == killed);
+    cluster.rounds[killed] = None;
+    leader = cluster.successor(leader);
+    processes[killed] = cluster.start(killed);
+
+    // A round takes longer than a lease and than the pause between rounds, so the signal always finds one that needs a drain.
+    // On an overloaded host, the leader can lose its lease during the drain. The next leader then gets the signal.
+    let mut has_drained = false;
+    while !has_drained {
+        let stopped = leader.0;
+        processes[stopped].signal("TERM");
+        cluster.next("exited", |node, _| node == stopped);
+        assert!(processes[stopped].wait().expect("it exits").success());
+        has_drained = cluster.rounds[stopped].take().is_none();
+        processes[stopped] = cluster.start(stopped);
+        leader = cluster.next("began", |_, token| token > leader.1);
+    }
+}

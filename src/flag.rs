@@ -1,5 +1,11 @@
 //! [`Flag`]: tells a task that something has happened, at the cost of a few instructions per poll.
 
+#![allow(
+    unreachable_pub,
+    reason = "a method of `AsNode` returns it, and only some compilers warn"
+)]
+
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake};
@@ -8,8 +14,6 @@ use atomic_waker::AtomicWaker;
 
 /// A flag that wakes one task when it is raised. As a waker, it records that the futures behind it must be polled again.
 #[derive(Debug, Default)]
-#[expect(clippy::allow_attributes, reason = "only some compilers warn")]
-#[allow(unreachable_pub, reason = "a method of `AsNode` returns it")]
 pub struct Flag {
     is_raised: AtomicBool,
     task: AtomicWaker,
@@ -34,6 +38,9 @@ impl Flag {
         self.task.take();
     }
 }
+
+/// A panic cannot leave a flag half written. The public types that hold one were unwind safe without it, and must stay so.
+impl RefUnwindSafe for Flag {}
 
 impl Wake for Flag {
     fn wake(self: Arc<Self>) {

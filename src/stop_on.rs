@@ -67,7 +67,7 @@ pin_project! {
         signal: Option<Pin<Box<F>>>,
         handle: NodeHandle<N::Command>,
         requests: mpsc::Receiver<Request<N::Command>>,
-        // Raised when the signal or the requests must be polled. Polling them for every output would add a third to a heartbeat round.
+        // Raised when the signal or the requests must be polled. Polling them for every output adds a quarter to a heartbeat round.
         has_news: Arc<Flag>,
         // Raises `has_news`.
         waker: Waker,

@@ -164,10 +164,9 @@ async fn two_forwards_outlast_a_full_disk_and_end_with_any_other_error() {
     let (to_peers, from_peers) = Adapter::new(&node, transport).split();
     let (to_node, from_node) = node.split();
     let story = async {
-        let fails: [Option<fn(Cause) -> LogStoreError>; 3] =
-            [Some(LogStoreError::Full), None, Some(LogStoreError::Broken)];
+        let full: fn(Cause) -> LogStoreError = LogStoreError::Full;
         sleep(ms(1_000)).await;
-        for fails in fails {
+        for fails in [Some(full), None, Some(LogStoreError::Broken)] {
             trouble.borrow_mut().fails = fails;
             sleep(ms(1_000)).await;
             assert_eq!(client.propose("x").await.is_ok(), fails.is_none());

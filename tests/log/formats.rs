@@ -239,8 +239,13 @@ async fn stored_logs_open_whole() {
 /// The switch to rules 1 is an entry of its own, and the snapshot has the newer form of sessions.
 #[tokio::test]
 async fn a_stored_log_under_rules_1_opens_whole() {
-    let folder = unpacked("aa73668");
-    let at = |index| LogPosition::new(920_703_177_437, index);
+    log_under_rules_1_opens_whole("aa73668", 920_703_177_437, 0x2994_40f8).await;
+    log_under_rules_1_opens_whole("0d6ee5b", 920_774_108_452, 0xc01f_8c9a).await;
+}
+
+async fn log_under_rules_1_opens_whole(commit: &str, term: u64, checksum: u32) {
+    let folder = unpacked(commit);
+    let at = |index| LogPosition::new(term, index);
     for node in [1, 2, 3] {
         let (recovered, entries, snapshot) = read_log(&folder, node).await;
         assert_eq!(recovered.hard_state.unwrap().membership().voters, [1, 2, 3]);
@@ -248,10 +253,9 @@ async fn a_stored_log_under_rules_1_opens_whole() {
             (recovered.purged, recovered.last, entries),
             (at(42), 63, 21)
         );
-        let (len, checksum) = (2_918, 0x2994_40f8);
         assert_eq!(
             recovered.snapshot,
-            Some(Snapshot::new(at(42), len, checksum))
+            Some(Snapshot::new(at(42), 2_918, checksum))
         );
         assert_eq!(crc32fast::hash(&snapshot), checksum);
     }
@@ -260,7 +264,7 @@ async fn a_stored_log_under_rules_1_opens_whole() {
 /// The example would also answer if only two of its three logs were whole.
 #[tokio::test]
 async fn each_stored_log_of_the_example_settings_opens_whole() {
-    let folders = ["591148c", "aa73668"].map(unpacked);
+    let folders = ["591148c", "aa73668", "0d6ee5b"].map(unpacked);
     let logs = |folder| ["a", "b", "c"].map(|name| (folder, name));
     for (folder, name) in folders.iter().flat_map(logs) {
         let path = folder.join(format!("settings/{name}.node"));

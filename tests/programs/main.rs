@@ -17,6 +17,8 @@ mod member;
 mod once;
 mod processes;
 mod registers;
+#[path = "../released/0d6ee5b.rs"]
+mod released_0d6ee5b;
 #[path = "../released/3335a9c.rs"]
 mod released_3335a9c;
 #[path = "../released/591148c.rs"]

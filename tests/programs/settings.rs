@@ -146,6 +146,7 @@ fn each_change_is_made_once_while_leaders_are_killed_stopped_and_paused() {
 fn the_settings_of_an_earlier_release_are_all_there() {
     settings_are_all_there("591148c");
     settings_are_all_there("aa73668");
+    settings_are_all_there("0d6ee5b");
 }
 
 fn settings_are_all_there(commit: &str) {

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::TryStreamExt;
 use streamraft::register_election::{Record, ReplicaId};
 use streamraft::store::FileStore;
-use streamraft::{Member, NodeId, Register, Replica, ReplicaConfig, register};
+use streamraft::{Member, NodeId, Register, Replica, ReplicaConfig, Schedule, register};
 use support::PATIENCE;
 use support::folder::Folder;
 use support::reserved_port::ReservedPort;
-use support::sample::unpack;
+use support::sample::{sample, unpack};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+
+const MINUTE: Duration = Duration::from_secs(60);
 
 fn id(name: &str) -> NodeId {
     name.parse().unwrap()
@@ -32,16 +34,18 @@ async fn lead(mut replica: Replica) -> u64 {
 
 #[test]
 fn stored_votes_open_whole() {
-    votes_open_whole("591148c", 920_576_150_777, 920_576_153_372);
-    votes_open_whole("aa73668", 920_703_177_636, 920_703_180_200);
+    votes_open_whole("591148c", 920_576_150_777, (1, "b"), 920_576_153_372);
+    votes_open_whole("aa73668", 920_703_177_636, (1, "b"), 920_703_180_200);
+    votes_open_whole("0d6ee5b", 920_774_108_700, (0, "a"), 920_774_111_265);
 }
 
-fn votes_open_whole(commit: &str, of_nodes: u64, with_witness: u64) {
+/// `of_b` is how many terms node b is ahead of the other nodes, and its vote.
+fn votes_open_whole(commit: &str, of_nodes: u64, of_b: (u64, &str), with_witness: u64) {
     let folder = Folder::new();
     unpack(commit, &folder);
     for (place, cluster, third, name, term, voted_for) in [
         ("node", "", "c", "a", of_nodes, "a"),
-        ("node", "", "c", "b", of_nodes + 1, "b"),
+        ("node", "", "c", "b", of_nodes + of_b.0, of_b.1),
         ("node", "", "c", "c", of_nodes, "a"),
         ("witness", "demo", "witness", "a", with_witness, "a"),
         ("witness", "demo", "witness", "b", with_witness, "a"),
@@ -61,7 +65,7 @@ fn votes_open_whole(commit: &str, of_nodes: u64, with_witness: u64) {
 /// The other replica is away, and a witness that has lost its value cannot vote.
 #[tokio::test]
 async fn a_replica_leads_with_the_vote_of_a_stored_witness() {
-    for commit in ["3335a9c", "591148c", "aa73668"] {
+    for commit in ["3335a9c", "591148c", "aa73668", "0d6ee5b"] {
         let folder = Folder::new();
         let [a, b] = [(); 2].map(|()| ReservedPort::new().unwrap());
         unpack(commit, &folder);
@@ -159,34 +163,117 @@ async fn the_records_of_aa73668_open_whole_and_the_next_token_is_greater() {
     assert!(next.contains("d87d6f6004b130edfd533a5e8ebdd1b3"), "{next}");
 }
 
-/// If the last run were lost, the schedule would begin at the present time and skip the missed runs.
 #[tokio::test]
-async fn a_schedule_continues_after_its_stored_last_run() {
-    const MINUTE: Duration = Duration::from_secs(60);
-    let last_run = UNIX_EPOCH + Duration::from_secs(1_798_248_480);
-    let folder = Folder::new();
-    unpack("aa73668", &folder);
-    let mut replica = replica(&folder.join("jobs/schedule"), "orders");
-    let each_minute = |after: SystemTime| {
-        let minutes = after.duration_since(UNIX_EPOCH).ok()?.as_secs() / 60;
-        Some(UNIX_EPOCH + Duration::from_secs(60 * (minutes + 1)))
+async fn the_records_of_0d6ee5b_open_whole_and_the_next_token_is_greater() {
+    let admitting = |mut record: Record<ReplicaId>| {
+        let token = record.token.to_string();
+        record.more.insert("admits".into(), token);
+        record
     };
-    let schedule = replica.schedule("report", each_minute).unwrap();
-    let schedule = schedule.clock(move || last_run + 10 * MINUTE);
+    let stopped = free_record(14, 920_774_116_396, &[("salt", "0d7d6f308cc30bd0")]);
+    let more = [
+        ("place", "f277688da4663e73 d0485761e062ac5d"),
+        ("salt", "10c56d16097983a2"),
+    ];
+    let killed = Record {
+        leader: Some(seat("vm.VFDexXPZpJ4AfYGX", "127.0.0.1:42287")),
+        is_free: false,
+        members: vec![
+            seat("vm.AYQdIp6R4zOHe1JZ", "127.0.0.1:36525"),
+            seat("vm.GTEwd8featbsCYlM", "127.0.0.1:46681"),
+        ],
+        ..free_record(12, 920_774_121_081, &more)
+    };
+    let next = records_open_whole("0d6ee5b", admitting(stopped), admitting(killed)).await;
+    assert!(next.contains("4a7fb606308056fe74c3c1eec3afcdfc"), "{next}");
+}
+
+fn time(millis: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(millis)
+}
+
+/// A calendar with all multiples of this number of seconds.
+fn every(seconds: u64) -> impl Fn(SystemTime) -> Option<SystemTime> {
+    move |after| {
+        let periods = after.duration_since(UNIX_EPOCH).ok()?.as_secs() / seconds;
+        Some(UNIX_EPOCH + Duration::from_secs(seconds * (periods + 1)))
+    }
+}
+
+/// Runs a schedule on a clock that starts at `start`. Returns the scheduled time of its first run, and when that run began.
+async fn first_run(
+    replica: Replica,
+    schedule: Schedule,
+    start: SystemTime,
+) -> (SystemTime, SystemTime) {
+    let began = Instant::now();
+    let now = move || start + began.elapsed();
     let (tell, mut told) = mpsc::unbounded_channel();
-    let job = schedule.run_each_missed(60 * MINUTE);
-    let job = job.run(async |time, _| Ok(tell.send(time)?));
+    let job = schedule.clock(now).run_each_missed(60 * MINUTE);
+    let job = job.run(async |time, _| Ok(tell.send((time, now()))?));
     let mut first = None;
     let run = replica.run(job, async { first = told.recv().await });
     timeout(PATIENCE, run).await.expect("a run").unwrap();
-    assert_eq!(first, Some(last_run + MINUTE));
+    first.unwrap()
+}
+
+/// If the last run were lost, the schedule would begin at the present time and skip the missed runs.
+#[tokio::test]
+async fn a_schedule_continues_after_its_stored_last_run() {
+    for (commit, last_run) in [
+        ("aa73668", time(1_798_248_480_000)),
+        ("0d6ee5b", time(1_798_387_020_000)),
+    ] {
+        let folder = Folder::new();
+        unpack(commit, &folder);
+        let mut replica = replica(&folder.join("jobs/schedule"), "orders");
+        let schedule = replica.schedule("report", every(60)).unwrap();
+        let (first, _) = first_run(replica, schedule, last_run + 10 * MINUTE).await;
+        assert_eq!(first, last_run + MINUTE, "{commit}");
+    }
+}
+
+/// The new calendar lacks the overdue time, so only the register can tell that this run is still owed.
+#[tokio::test]
+async fn a_stored_due_time_runs_although_the_calendar_has_changed() {
+    let last_run = time(1_798_387_020_000);
+    let folder = Folder::new();
+    unpack("0d6ee5b", &folder);
+    let mut replica = replica(&folder.join("jobs/schedule"), "orders");
+    let schedule = replica.schedule("report", every(3_600)).unwrap();
+    let (first, _) = first_run(replica, schedule, last_run + 10 * MINUTE).await;
+    assert_eq!(first, last_run + MINUTE);
+}
+
+/// If the attempts were lost, an upgrade would repeat a failing run too often, and without its backoff.
+#[tokio::test]
+async fn stored_attempts_keep_their_count_and_their_backoff() {
+    let (due, retry_at) = (time(1_798_404_330_000), time(1_798_404_333_329));
+    let run = async |max_attempts, start| {
+        let folder = Folder::new();
+        let path = folder.join("orders");
+        std::fs::write(&path, sample("store/attempts.file")).unwrap();
+        let mut replica = replica(&path, "orders");
+        let schedule = replica.schedule("cron", every(10)).unwrap();
+        first_run(replica, schedule.max_attempts(max_attempts), start).await
+    };
+    let (first, began) = run(3, due).await;
+    assert!(first == due && began >= retry_at, "{first:?} at {began:?}");
+    // Two attempts are stored, so this limit has been reached.
+    let (first, _) = run(2, due + MINUTE).await;
+    assert_eq!(first, due + Duration::from_secs(10));
 }
 
 /// A replica that starts after a job was completed runs the job again, and must not report the stored status as its own.
 #[tokio::test]
 async fn a_stored_completion_is_replaced_by_the_next_one() {
+    completion_is_replaced("aa73668", 920_703_223_883).await;
+    completion_is_replaced("0d6ee5b", 920_774_156_235).await;
+}
+
+async fn completion_is_replaced(commit: &str, stored_at: u64) {
     let folder = Folder::new();
-    unpack("aa73668", &folder);
+    unpack(commit, &folder);
     let path = folder.join("jobs/once");
     // The time of the completion as a token, and the status in the lowest byte.
     let completion = async || {
@@ -195,8 +282,7 @@ async fn a_stored_completion_is_replaced_by_the_next_one() {
         let value: u64 = field.strip_prefix("(completed)=").unwrap().parse().unwrap();
         (value >> 8, value & 0xff)
     };
-    let (stored_at, status) = completion().await;
-    assert_eq!((stored_at, status), (920_703_223_883, 7));
+    assert_eq!(completion().await, (stored_at, 7));
     let run =
         replica(&path, "backup").run_once(async |_| Ok(Some(3)), std::future::pending::<()>());
     assert_eq!(

@@ -1,9 +1,11 @@
 //! The `streamraft` command. The tests of `once` cover the code that the two share.
 
 mod check;
+mod released_0d6ee5b;
 mod run;
 mod status;
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
 use std::thread::sleep;
@@ -14,6 +16,12 @@ use support::PATIENCE;
 use support::folder::Folder;
 use support::postgres::Server;
 use support::process::Process;
+
+/// The command under test. `STREAMRAFT_BINARY` replaces it by an installed one.
+fn binary() -> OsString {
+    let built = env!("CARGO_BIN_EXE_streamraft-command").into();
+    std::env::var_os("STREAMRAFT_BINARY").unwrap_or(built)
+}
 
 /// An operator's shell, with a directory and a register.
 struct Shell {
@@ -33,14 +41,13 @@ impl Shell {
         shell
     }
 
-    /// A command line, in which `$S` is the command. `STREAMRAFT_BINARY` replaces it by an installed one.
+    /// A command line, in which `$S` is the command.
     fn command(&self, line: &str) -> Command {
-        let built = env!("CARGO_BIN_EXE_streamraft-command").into();
         let mut command = Command::new("sh");
         let line = line.replace("$S ", r#""$S" "#); // the path may contain spaces
         command.args(["-c", &line]).env_clear().stdin(Stdio::null());
         command.env("PATH", std::env::var_os("PATH").unwrap());
-        command.env("S", std::env::var_os("STREAMRAFT_BINARY").unwrap_or(built));
+        command.env("S", binary());
         command.env("STREAMRAFT_REGISTER", &self.register);
         command.current_dir(&*self.folder);
         command

@@ -52,6 +52,7 @@ fn a_store_of_an_earlier_release_has_all_its_keys() {
         ("3335a9c", "bin", 0),
         ("591148c", "591148c", 0),
         ("aa73668", "aa73668", 1),
+        ("0d6ee5b", "0d6ee5b", 1),
     ] {
         let folder = Folder::new();
         sample::unpack(commit, &folder);

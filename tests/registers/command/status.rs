@@ -60,6 +60,19 @@ fn a_failed_a_hung_and_a_removed_schedule_are_shown() {
     await_text("The leader does not have this schedule");
 }
 
+/// `tests/data/README.md` describes the archive.
+#[test]
+fn the_stored_schedule_of_an_earlier_release_is_shown() {
+    let shell = Shell::with_file();
+    support::sample::unpack("0d6ee5b", &shell.folder);
+    let line = "$S status --register ./jobs/schedule --json";
+    let status: serde_json::Value = serde_json::from_str(&shell.run(line).1).unwrap();
+    let schedule = &status["schedules"][0];
+    assert_eq!(schedule["last_success"], "2026-12-27T15:57:00Z");
+    assert_eq!(schedule["next_due"], "2026-12-27T15:58:00Z");
+    assert_eq!(schedule["unfinished_attempts"], 0);
+}
+
 #[test]
 fn a_service_without_a_leader_is_explained() {
     let shell = Shell::with_file();

@@ -1,12 +1,14 @@
 //! Transports, which carry messages between nodes and queue them while a peer is slow.
 //!
-//! A transport is a `Stream` of `Result<(sender, message), _>` and a `Sink` of `(receiver, message)`.
+//! A transport is a `Stream` of `Result<(sender, message), _>` and a `Sink` of `(receiver, message)`. Both must stay
+//! usable after an error, because the node keeps running.
 //!
 //! | you have | transport |
 //! |---|---|
 //! | the addresses of the peers | `Mesh` (feature `tcp`) listens, dials, and replaces connections that break |
-//! | your own listener, dialler and codec | `Router::from_connections` (feature `codec`) takes a stream of connections |
+//! | your own handshake or codec | `Acceptor` and `Dialer` (feature `tcp`) are streams of connections, which `Router::from_connections` (feature `codec`) takes |
 //! | a stream and a sink, such as a subscriber and a publisher | [`Both`] joins them |
+//! | a stream and an `async fn publish` | [`sink_fn`] turns the function into a sink for `Both` |
 //!
 //! [`Over`](crate::Over) polls a node together with its transport. To poll the node yourself with `forward` or
 //! `select!`, wrap the transport in an [`Adapter`]. If you also read the sockets yourself, use a [`Router`] to send to
@@ -25,6 +27,7 @@ mod mesh;
 pub(crate) mod outgoing;
 pub(crate) mod queue;
 mod router;
+mod sink_fn;
 mod turns;
 
 pub use crate::message::{Contacts, Payload, Queueing};
@@ -36,10 +39,13 @@ pub(crate) use mesh::Guard;
 #[cfg(feature = "tls")]
 pub use mesh::MeshTls;
 #[cfg(feature = "tcp")]
+pub use mesh::{Acceptor, Dialer, DialerHandle, PeerSocket};
+#[cfg(feature = "tcp")]
 pub use mesh::{Mesh, MeshBuildError, MeshBuilder, MeshError, MeshHandle, MeshStats, PeerAddr};
 pub use router::Router;
 #[cfg(feature = "codec")]
 pub use router::{ConnectionError, Connections};
+pub use sink_fn::{SinkFn, sink_fn};
 
 /// The version of rustls whose settings [`MeshTls::from_configs`] takes.
 #[cfg(feature = "tls")]

@@ -33,11 +33,10 @@ use std::time::{Duration, Instant};
 
 use ::bytes::Bytes;
 use async_nats::connection::State;
-use async_nats::message::OutboundMessage;
 use async_nats::{Client, ConnectOptions, Event, StatusCode, Subject};
 use clap::Parser;
-use futures::{SinkExt, Stream, StreamExt, stream};
-use streamraft::transport::Both;
+use futures::{Stream, StreamExt, stream};
+use streamraft::transport::{Both, sink_fn};
 use streamraft::{Message, NodeId};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -137,13 +136,8 @@ async fn transport(url: &str, me: &NodeId) -> Result<impl Transport + use<>, Fai
     let from_peers = stream::select(from_peers, ask_peers(client.clone(), me.clone()));
 
     let me = me.clone();
-    let to_server = client.clone().sink_err_into::<Failure>();
-    let to_peers = to_server.with_flat_map(move |(to, message): (NodeId, Message)| {
-        // Drop messages while the server is away. They would be outdated when it is back.
-        let connected = client.connection_state() == State::Connected;
-        stream::iter(connected.then(|| say(&to, &me, message)))
-    });
-    Ok(Both::new(from_peers.boxed(), Box::pin(to_peers)))
+    let to_peers = sink_fn(move |(to, message)| say(client.clone(), me.clone(), to, message));
+    Ok(Both::new(from_peers.boxed(), to_peers))
 }
 
 /// Asks each peer again and again whether it listens. Only the server answers, and [`hear`] gets the answers.
@@ -172,13 +166,13 @@ async fn ask(client: &Client, me: &NodeId, peer: &NodeId) -> Result<(), Failure>
     Ok(client.publish_with_reply(to, reply, Bytes::new()).await?)
 }
 
-fn say(to: &NodeId, me: &NodeId, message: Message) -> Result<OutboundMessage, Failure> {
-    Ok(OutboundMessage {
-        subject: subject(to.as_str(), me)?,
-        reply: None,
-        payload: bytes::encode(message)?,
-        headers: None,
-    })
+/// Publishes a message. Drops it while the server is unreachable, because it would be outdated when the server is back.
+async fn say(client: Client, me: NodeId, to: NodeId, message: Message) -> Result<(), Failure> {
+    if client.connection_state() == State::Connected {
+        let (subject, payload) = (subject(to.as_str(), &me)?, bytes::encode(message)?);
+        client.publish(subject, payload).await?;
+    }
+    Ok(())
 }
 
 /// Decodes a message and its sender. Returns `None` for an empty message, and an error for an invalid one. The connection stays

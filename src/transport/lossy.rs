@@ -53,7 +53,8 @@ pin_project! {
     ///   limit.
     /// - **Errors.** An error from the inner sink is returned by the next `poll_ready`, `poll_flush` or `poll_close`,
     ///   so `forward` ends when the socket breaks. `start_send` never fails. An error discards all queued messages, and
-    ///   the next message goes to the inner sink again.
+    ///   the next message goes to the inner sink again. If the inner sink is unusable after an error, as that of
+    ///   `sink::unfold` is, drop this sink at the first error.
     /// - **Wakeups.** `poll_ready` and `poll_flush` send as much as the inner sink accepts, and never return `Pending`.
     ///   When the inner sink has room again, it wakes the task that polled last, so with `forward` each message is sent
     ///   as early as possible.

@@ -35,6 +35,7 @@ mod route;
 mod secret;
 mod sockets;
 mod stats;
+mod streams;
 mod system;
 mod tie_break;
 #[cfg(feature = "tls")]
@@ -65,6 +66,7 @@ pub use error::{MeshBuildError, MeshError};
 pub(crate) use guard::Guard;
 pub use handle::MeshHandle;
 pub use stats::MeshStats;
+pub use streams::{Acceptor, Dialer, DialerHandle, PeerSocket};
 #[cfg(feature = "tls")]
 pub use tls::MeshTls;
 
@@ -72,7 +74,7 @@ use crate::clock::{Alarm, now};
 use crate::codec::{Hello, Wire};
 use crate::id::{Id, NodeId};
 use crate::message::{Message, Payload};
-use accept::Acceptor;
+use accept::MeshAcceptor;
 use builder::MeshSettings;
 use context::MeshContext;
 use handle::Inbox;
@@ -184,7 +186,7 @@ const ROUNDS: usize = 4;
 pub struct Mesh<I = NodeId, M: Payload = Message<I>> {
     settings: Arc<MeshSettings<I>>,
     sockets: Sockets,
-    acceptor: Acceptor<I, M>,
+    acceptor: MeshAcceptor<I, M>,
     peers: MeshPeers<I, M>,
     /// Peers that the node no longer lists in its contacts. Each is removed when its connection ends.
     former_contacts: Vec<I>,
@@ -225,7 +227,7 @@ impl<I> Mesh<I> {
 impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
     fn new(settings: MeshSettings<I>, sockets: Sockets, seed: u64) -> Self {
         Self {
-            acceptor: Acceptor::new(&settings),
+            acceptor: MeshAcceptor::new(&settings),
             notices: Notices::new(settings.max_backoff),
             settings: Arc::new(settings),
             sockets,
@@ -516,7 +518,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
             MeshState::Open => {
                 let until = now() + this.settings.handshake_timeout;
                 this.state = MeshState::Closing(until);
-                this.acceptor = Acceptor::new(&this.settings);
+                this.acceptor = MeshAcceptor::new(&this.settings);
                 this.sockets = Sockets::nowhere();
                 this.wake();
                 until

@@ -7,6 +7,8 @@ mod connections;
 #[cfg(feature = "codec")]
 mod error;
 #[cfg(feature = "codec")]
+mod incoming;
+#[cfg(feature = "codec")]
 mod peer;
 
 use std::borrow::Borrow;
@@ -99,8 +101,8 @@ use crate::message::{Message, MsgRouter, Payload};
 ///   other messages, [`Payload`] sets the limit. Sending does not allocate once the queues have grown.
 /// - **Fairness.** Peers are served round-robin, both when sending and in [`failed`](Self::failed).
 /// - **Errors.** The router itself never fails. If a peer's sink fails, the router drops the sink and its queued
-///   messages, and keeps the error for [`failed`](Self::failed). It notices a broken sink only when it sends to that
-///   sink.
+///   messages, and keeps the error for [`failed`](Self::failed), so a sink need not be usable after an error. The
+///   router notices a broken sink only when it sends to that sink.
 /// - **Wakeups.** `poll_ready`, `poll_flush` and `poll_failed` send as much as each sink accepts. The first two never
 ///   return `Pending`. When a full sink has room again, it wakes the task that last polled the router, so poll a router
 ///   from only one task.

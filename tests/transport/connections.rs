@@ -1,5 +1,6 @@
 //! A stream of connections as a transport: replacement, keep-alives, reports of lost peers, slow peers, limits and closing.
 
+use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -8,10 +9,10 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::stream::FusedStream;
-use futures::{FutureExt, SinkExt, StreamExt, stream};
+use futures::{FutureExt, Sink, SinkExt, StreamExt, future, stream};
 use futures_test::task::new_count_waker;
 use streamraft::codec::{CodecError, Frame, FrameCodec, Hello, MessageCodec};
-use streamraft::transport::{ConnectionError, Connections, Mesh, Router};
+use streamraft::transport::{Both, ConnectionError, Connections, Mesh, Router};
 use streamraft::{Config, MembershipVersion, MessageKind, TinyRaft};
 use support::PATIENCE;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
@@ -212,6 +213,99 @@ async fn a_flood_of_connections_is_refused_at_the_limit_and_silences_nobody() {
     ));
     assert!(error.to_string().contains("raise max_peers"), "{error}");
     assert_eq!(transport.next().await.unwrap().unwrap(), (2, heartbeat(1)));
+}
+
+/// The paused clock advances only while the task is idle, so this test also shows that the task does not spin.
+#[tokio::test(start_paused = true)]
+async fn a_stream_of_connections_that_uses_up_the_budget_starves_nothing_in_its_task() {
+    // Each poll of the task takes no time, or longer than the stream's pause.
+    for lag in [Duration::ZERO, Duration::from_millis(50)] {
+        let ((first, mut at_2), (second, mut at_3)) = (sockets(), sockets());
+        let failures = Cell::new(0);
+        let failing_accepts = stream::iter(0..2_000).then(|_| coop::consume_budget());
+        let connections = stream::iter([(2, first)])
+            .chain(failing_accepts.filter_map(async |()| {
+                failures.set(failures.get() + 1);
+                None
+            }))
+            .chain(stream::iter([(3, second)]));
+        let mut transport = Router::from_connections(connections);
+        let (mut to_peers, mut from_peers) = (&mut transport).split();
+        for (peer, socket) in [(2, &mut at_2), (3, &mut at_3)] {
+            socket.send(Frame::Message(heartbeat(peer))).await.unwrap();
+        }
+        let since = Instant::now();
+        // `join` always polls the transport first, so the other half gets only the budget that is left.
+        let receive = async {
+            assert_eq!(from_peers.next().await.unwrap().unwrap(), (2, heartbeat(2)));
+            assert!(failures.get() < 1_000, "reading has waited for the stream");
+            assert_eq!(from_peers.next().await.unwrap().unwrap(), (3, heartbeat(3)));
+        };
+        let send = async {
+            to_peers.send((2, heartbeat(1))).await.unwrap();
+            assert_eq!(
+                at_2.next().await.unwrap().unwrap(),
+                Frame::Message(heartbeat(1))
+            );
+            assert!(failures.get() < 1_000, "the task has waited for the stream");
+        };
+        let mut task = std::pin::pin!(future::join(receive, send));
+        future::poll_fn(|cx| {
+            let polled = task.as_mut().poll(cx);
+            if !lag.is_zero() {
+                let _ = advance(lag).now_or_never();
+            }
+            polled
+        })
+        .await;
+        assert!(since.elapsed() > Duration::from_millis(100), "it has spun");
+    }
+}
+
+/// Fails to flush, and panics if it is used after that.
+#[derive(Default)]
+struct FailsOnce {
+    has_failed: bool,
+}
+
+impl Sink<Frame<Message>> for FailsOnce {
+    type Error = ();
+
+    fn poll_ready(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), ()>> {
+        assert!(!self.has_failed);
+        Poll::Ready(Ok(()))
+    }
+
+    fn start_send(self: Pin<&mut Self>, _: Frame<Message>) -> Result<(), ()> {
+        assert!(!self.has_failed);
+        Ok(())
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), ()>> {
+        assert!(!std::mem::replace(&mut self.has_failed, true));
+        Poll::Ready(Err(()))
+    }
+
+    fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), ()>> {
+        self.poll_flush(cx)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sink_that_has_failed_is_not_used_again_even_to_close_it() {
+    for is_read in [false, true] {
+        let connection = (2, Both::new(stream::pending(), FailsOnce::default()));
+        let mut transport = Router::from_connections(stream::iter([connection]));
+        assert!(transport.next().now_or_never().is_none());
+        for round in 0..3 {
+            transport.send((2, heartbeat(round))).await.unwrap();
+        }
+        if is_read {
+            let error = transport.next().await.unwrap().unwrap_err();
+            assert!(matches!(error, ConnectionError::Broken { peer: 2, .. }));
+        }
+        transport.close().await.unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]

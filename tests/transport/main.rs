@@ -11,4 +11,6 @@ mod over;
 mod payloads;
 mod register_node;
 mod router;
+mod sink_fn;
 mod stop_on;
+mod streams;

@@ -4,41 +4,35 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::backoff::Backoff;
+use super::backoff::{AcceptError, Backoff, ListenerBackoff};
 use super::builder::MeshSettings;
 use super::context::MeshContext;
-use super::handshake::FramedSocket;
+use super::handshake::{FramedSocket, Handshake, Side, handshake};
 use super::pending::PendingHandshake;
 use crate::codec::Wire;
 use crate::id::Id;
 
 /// How many connections one poll accepts before it lets other tasks run.
-const MOST_ACCEPTS: usize = 8;
+pub(super) const MAX_ACCEPTS: usize = 8;
 
-pub(super) struct Acceptor<I, M> {
+pub(super) struct MeshAcceptor<I, M> {
     /// Handshakes under way, the oldest first.
-    pending: VecDeque<PendingHandshake<I, M>>,
-    backoff: Backoff,
-    /// The listener has failed, and is not asked again before this instant.
-    paused_until: Option<Instant>,
-    /// The failure of the listener was reported, and nothing has been accepted since.
-    is_failing: bool,
+    pending: VecDeque<PendingHandshake<Handshake<I, M>>>,
+    backoff: ListenerBackoff,
 }
 
-impl<I: Id + Serialize + DeserializeOwned, M: Wire> Acceptor<I, M> {
+impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshAcceptor<I, M> {
     pub(super) fn new(settings: &MeshSettings<I>) -> Self {
         Self {
             pending: VecDeque::new(),
-            backoff: Backoff::new(settings.min_backoff, settings.max_backoff),
-            paused_until: None,
-            is_failing: false,
+            backoff: ListenerBackoff::new(Backoff::new(settings.min_backoff, settings.max_backoff)),
         }
     }
 
@@ -57,7 +51,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Acceptor<I, M> {
                 welcome(id, connection, mesh);
             }
         }
-        for _ in 0..MOST_ACCEPTS {
+        for _ in 0..MAX_ACCEPTS {
             match ready!(self.poll_accept(mesh, cx)) {
                 // A peer speaks first when it dials. Most handshakes are therefore over at the first poll and never
                 // wait.
@@ -79,32 +73,32 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Acceptor<I, M> {
         &mut self,
         mesh: &mut MeshContext<'_, I>,
         cx: &mut Context<'_>,
-    ) -> Poll<io::Result<Option<PendingHandshake<I, M>>>> {
-        if self.paused_until.is_some_and(|until| mesh.now < until) {
+    ) -> Poll<io::Result<Option<PendingHandshake<Handshake<I, M>>>>> {
+        if self.backoff.must_wait(mesh.now) {
             return Poll::Pending;
         }
-        self.paused_until = None;
         match ready!(mesh.sockets.poll_accept(cx)) {
             Ok(opening) => {
                 mesh.stats.accepted += 1;
-                self.is_failing = false;
                 self.backoff.reset();
                 if self.pending.len() >= mesh.settings.max_pending {
                     self.drop_one();
                     mesh.stats.too_many += 1;
                 }
-                Poll::Ready(Ok(Some(PendingHandshake::new(opening, mesh))))
+                let begin = |progress| handshake(opening, Side::Accepting(progress), mesh.settings);
+                Poll::Ready(Ok(Some(PendingHandshake::new(begin))))
             }
-            Err(error) if concerns_one_connection(&error) => Poll::Ready(Ok(None)),
-            Err(error) => {
-                mesh.stats.accept_failed += 1;
-                self.paused_until = Some(mesh.now + self.backoff.pause(mesh.rng));
-                if std::mem::replace(&mut self.is_failing, true) {
-                    return Poll::Pending;
+            Err(error) => match self.backoff.on_error(&error, mesh.now, mesh.rng) {
+                AcceptError::OfConnection => Poll::Ready(Ok(None)),
+                AcceptError::First => {
+                    mesh.stats.accept_failed += 1;
+                    Poll::Ready(Err(error))
                 }
-                tracing::warn!(%error, "cannot accept connections");
-                Poll::Ready(Err(error))
-            }
+                AcceptError::Repeated => {
+                    mesh.stats.accept_failed += 1;
+                    Poll::Pending
+                }
+            },
         }
     }
 
@@ -120,7 +114,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Acceptor<I, M> {
     /// Continues a handshake, and keeps it if it is not over.
     fn poll_handshake(
         &mut self,
-        mut pending: PendingHandshake<I, M>,
+        mut pending: PendingHandshake<Handshake<I, M>>,
         mesh: &mut MeshContext<'_, I>,
         cx: &mut Context<'_>,
     ) -> Option<(I, FramedSocket<M>)> {
@@ -141,27 +135,16 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Acceptor<I, M> {
     }
 }
 
-impl<I, M> Acceptor<I, M> {
+impl<I, M> MeshAcceptor<I, M> {
     /// When the acceptor must be polled again even if nobody connects.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.paused_until
+        self.backoff.deadline()
     }
 }
 
-/// Whether an error of the listener is about one connection that has ended, and not about the listener.
-fn concerns_one_connection(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::ConnectionAborted
-            | ErrorKind::ConnectionReset
-            | ErrorKind::ConnectionRefused
-            | ErrorKind::Interrupted
-    )
-}
-
-impl<I, M> fmt::Debug for Acceptor<I, M> {
+impl<I, M> fmt::Debug for MeshAcceptor<I, M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Acceptor")
+        f.debug_struct("MeshAcceptor")
             .field("pending", &self.pending.len())
             .finish_non_exhaustive()
     }

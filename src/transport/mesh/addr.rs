@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 #[cfg(unix)]
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// The prefix of a Unix socket's address.
 #[cfg(unix)]
@@ -97,6 +98,12 @@ impl From<String> for PeerAddr {
 impl From<&str> for PeerAddr {
     fn from(name: &str) -> Self {
         name.to_owned().into()
+    }
+}
+
+impl From<Arc<str>> for PeerAddr {
+    fn from(name: Arc<str>) -> Self {
+        Self::from(&*name)
     }
 }
 

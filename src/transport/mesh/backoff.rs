@@ -1,6 +1,7 @@
 //! How long to wait before the next attempt: longer each time, and different on each node.
 
-use std::time::Duration;
+use std::io::{self, ErrorKind};
+use std::time::{Duration, Instant};
 
 use rand::RngExt;
 
@@ -40,6 +41,78 @@ impl Backoff {
     /// The next pause is the minimum again.
     pub(super) fn reset(&mut self) {
         self.next = self.min;
+    }
+}
+
+/// Pauses a listener that fails. A process without free file descriptors fails every `accept` at once, so retrying without a
+/// pause would spin.
+#[derive(Debug)]
+pub(super) struct ListenerBackoff {
+    backoff: Backoff,
+    /// The listener has failed, and is not asked again before this instant.
+    paused_until: Option<Instant>,
+    /// The failure of the listener was logged, and nothing has been accepted since.
+    is_failing: bool,
+}
+
+/// What an error of `accept` means.
+pub(super) enum AcceptError {
+    /// One connection ended while it waited to be accepted. The listener is not paused.
+    OfConnection,
+    /// The listener has started to fail.
+    First,
+    /// The listener still fails.
+    Repeated,
+}
+
+impl ListenerBackoff {
+    pub(super) fn new(backoff: Backoff) -> Self {
+        Self {
+            backoff,
+            paused_until: None,
+            is_failing: false,
+        }
+    }
+
+    /// Ends the pause if it is over. Returns whether the listener is still paused.
+    pub(super) fn must_wait(&mut self, now: Instant) -> bool {
+        self.paused_until.take_if(|until| *until <= now);
+        self.paused_until.is_some()
+    }
+
+    /// When the pause ends.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.paused_until
+    }
+
+    /// The listener has accepted a connection.
+    pub(super) fn reset(&mut self) {
+        self.is_failing = false;
+        self.backoff.reset();
+    }
+
+    /// Starts a pause if the listener itself has failed, and logs the first failure in a row.
+    pub(super) fn on_error(
+        &mut self,
+        error: &io::Error,
+        now: Instant,
+        rng: &mut impl RngExt,
+    ) -> AcceptError {
+        if matches!(
+            error.kind(),
+            ErrorKind::ConnectionAborted
+                | ErrorKind::ConnectionReset
+                | ErrorKind::ConnectionRefused
+                | ErrorKind::Interrupted
+        ) {
+            return AcceptError::OfConnection;
+        }
+        self.paused_until = Some(now + self.backoff.pause(rng));
+        if std::mem::replace(&mut self.is_failing, true) {
+            return AcceptError::Repeated;
+        }
+        tracing::warn!(%error, "cannot accept connections");
+        AcceptError::First
     }
 }
 

@@ -30,10 +30,15 @@ use crate::id::{Id, NodeId};
 use crate::message::Message;
 
 /// The resolution of tokio's timer.
-const MIN_TIMEOUT: Duration = Duration::from_millis(1);
+pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The longest timeout. Adding a few of them to an instant cannot overflow.
-const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
+pub(super) const DEFAULT_MAX_PENDING: usize = 128;
+pub(super) const DEFAULT_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const DEFAULT_MIN_BACKOFF: Duration = Duration::from_millis(20);
+pub(super) const DEFAULT_MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A builder for a [`Mesh`], created by [`Mesh::builder`].
 ///
@@ -88,14 +93,14 @@ impl<I> MeshSettings<I> {
             guard: None,
             secrets: Ok(None),
             peers: Vec::new(),
-            max_pending: 128,
+            max_pending: DEFAULT_MAX_PENDING,
             max_strangers: 8,
             max_frame_len: DEFAULT_MAX_FRAME_LEN,
-            handshake_timeout: Duration::from_secs(2),
+            handshake_timeout: DEFAULT_HANDSHAKE_TIMEOUT,
             is_far: false,
             idle_timeout: Duration::from_secs(5),
-            min_backoff: Duration::from_millis(20),
-            max_backoff: Duration::from_secs(1),
+            min_backoff: DEFAULT_MIN_BACKOFF,
+            max_backoff: DEFAULT_MAX_BACKOFF,
             report_transient: false,
             seed: None,
         }

@@ -22,7 +22,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Mesh;
-use super::accept::Acceptor;
+use super::accept::MeshAcceptor;
 use super::builder::{MeshBuilder, MeshSettings};
 use super::handshake::{FramedSocket, HandshakeError, Side, framed};
 use super::sockets::Io;
@@ -211,7 +211,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
         };
         if !guard.secrets.iter().any(|secret| secrets.contains(secret)) {
             self.peers.clear();
-            self.acceptor = Acceptor::new(&self.settings);
+            self.acceptor = MeshAcceptor::new(&self.settings);
         }
         if let Some(guard) = &mut Arc::make_mut(&mut self.settings).guard {
             secrets.clone_into(&mut guard.secrets);

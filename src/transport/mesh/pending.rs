@@ -2,22 +2,15 @@
 //!
 //! Absent here: how many there may be.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 use atomic_waker::AtomicWaker;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use super::context::MeshContext;
-use super::handshake::{FramedSocket, Handshake, HandshakeError, Side, handshake};
-use super::sockets::Opening;
-use crate::codec::Wire;
-use crate::id::Id;
-
-pub(super) struct PendingHandshake<I, M> {
-    handshake: Handshake<I, M>,
+pub(super) struct PendingHandshake<F> {
+    handshake: F,
     progress: Arc<Progress>,
 }
 
@@ -27,13 +20,12 @@ pub(super) struct PendingHandshake<I, M> {
 pub(super) struct Progress {
     has_spoken: AtomicBool,
     is_woken: AtomicBool,
-    /// The task that polls the mesh.
+    /// The task that accepts the connections.
     task: AtomicWaker,
 }
 
 impl Progress {
-    /// The other node has sent its complete `ClientHello`, and waits for an answer.
-    #[cfg(feature = "__rustls")]
+    /// The other node has sent something of use. For a mesh, that is a complete `ClientHello`.
     pub(super) fn set_spoken(&self) {
         self.has_spoken.store(true, Ordering::Relaxed);
     }
@@ -50,37 +42,29 @@ impl Wake for Progress {
     }
 }
 
-impl<I: Id + Serialize + DeserializeOwned, M: Wire> PendingHandshake<I, M> {
-    pub(super) fn new(opening: Opening, mesh: &MeshContext<'_, I>) -> Self {
+impl<F: Future + Unpin> PendingHandshake<F> {
+    pub(super) fn new(begin: impl FnOnce(Arc<Progress>) -> F) -> Self {
         let progress = Arc::new(Progress {
             has_spoken: AtomicBool::new(false),
             is_woken: AtomicBool::new(true),
             task: AtomicWaker::new(),
         });
-        let side = Side::Accepting(Arc::clone(&progress));
         Self {
-            handshake: handshake(opening, side, mesh.settings),
+            handshake: begin(Arc::clone(&progress)),
             progress,
         }
     }
 
-    pub(super) fn poll(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<(I, FramedSocket<M>), HandshakeError>> {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<F::Output> {
         // In this order, because a wake may come at any moment: either it is seen here, or it wakes this task.
         self.progress.task.register(cx.waker());
         if !self.progress.is_woken.swap(false, Ordering::AcqRel) {
             return Poll::Pending;
         }
         let waker = Waker::from(Arc::clone(&self.progress));
-        self.handshake
-            .as_mut()
-            .poll(&mut Context::from_waker(&waker))
+        Pin::new(&mut self.handshake).poll(&mut Context::from_waker(&waker))
     }
-}
 
-impl<I, M> PendingHandshake<I, M> {
     /// Whether the other node has sent nothing of use yet.
     pub(super) fn is_silent(&self) -> bool {
         !self.progress.has_spoken.load(Ordering::Relaxed)

@@ -79,7 +79,7 @@ const MAX_UNSENT: u32 = 128 << 10;
 /// Makes a socket send heartbeats at once: turns off Nagle's algorithm, and limits the bytes that wait in the socket.
 ///
 /// Without the limit, the system buffers megabytes. On a slow link, a heartbeat after them would come too late.
-fn without_delay(socket: TcpStream) -> io::Result<TcpStream> {
+pub(super) fn without_delay(socket: TcpStream) -> io::Result<TcpStream> {
     socket.set_nodelay(true)?;
     #[cfg(any(target_os = "linux", target_os = "android"))]
     socket2::SockRef::from(&socket).set_tcp_notsent_lowat(MAX_UNSENT)?;

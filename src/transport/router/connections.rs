@@ -13,6 +13,7 @@ use futures_sink::Sink;
 
 use super::Router;
 use super::error::ConnectionError;
+use super::incoming::Incoming;
 use super::peer::{End, Peer, TICKS};
 use crate::clock::{Alarm, now};
 use crate::codec::{Frame, Wire};
@@ -30,8 +31,9 @@ const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The transport that [`Router::from_connections`] returns: a `Stream` of `(sender, message)`, and a `Sink` of `(receiver, message)`.
 ///
-/// You listen, dial and choose the codec. Pass this value to [`over`](crate::TinyRaft::over), or to an
-/// [`Adapter`](crate::transport::Adapter). The [guide](crate::guide::transports#your-own-sockets) has a whole program with TCP.
+/// You supply the connections, usually from an `Acceptor` and a `Dialer` (feature `tcp`), and choose the codec. Pass this
+/// value to [`over`](crate::TinyRaft::over), or to an [`Adapter`](crate::transport::Adapter). The
+/// [guide](crate::guide::transports#your-own-sockets) has a whole program with TCP.
 ///
 /// ```
 /// use futures::prelude::*;
@@ -58,12 +60,14 @@ const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 ///   until it ends, so two nodes may dial each other at the same time. A third connection replaces the oldest one.
 /// - **Dead connections.** Each connection sends a [`Frame::KeepAlive`] three times per
 ///   [`idle_timeout`](Self::idle_timeout). A connection is dropped if it fails, ends, or stays silent for that timeout.
+///   Its sink need not be usable after an error.
 /// - **Lost peers.** When the last connection to a peer is dropped, the stream yields a [report](Wire::disconnected)
-///   for the node, then one [`ConnectionError`] for you, and then continues. Redial when you see the error, for example
-///   in `inspect_err`.
+///   for the node, then one [`ConnectionError`] for you, and then continues. A `Dialer` redials by itself. If you
+///   dial without one, redial when you see the error, for example in `inspect_err`.
 /// - **A slow peer** does not delay other peers, because sending never waits. Each peer has a bounded queue; see
 ///   [`Payload`](crate::transport::Payload). Messages to a peer without a connection are dropped.
-/// - **Fairness.** Peers are served round-robin.
+/// - **Fairness.** Peers are served round-robin, and the stream of connections cannot starve them. If that stream uses
+///   up the task's [budget](tokio::task::coop), for example by retrying a failed `accept`, it is paused for 10 ms.
 /// - **Wakeups.** Sockets, new connections and the timer wake the task that last polled the stream. Keep polling the
 ///   stream, because it also sends the keep-alives and whatever a full socket did not accept. It requires a tokio
 ///   runtime with the time driver enabled.
@@ -77,9 +81,8 @@ pub struct Connections<C, I, S, M: Wire = Message<I>>
 where
     S: Sink<Frame<M>> + Stream<Item = Result<Frame<M>, <S as Sink<Frame<M>>>::Error>> + Unpin,
 {
-    /// `None`: the stream has ended, or a close has begun. Boxed, so that a `select!` loop needs no `pin!` for a stream of
-    /// `async` blocks.
-    incoming: Option<Pin<Box<C>>>,
+    /// `None`: the stream has ended, or a close has begun.
+    incoming: Option<Incoming<C>>,
     router: Router<I, Peer<S, M>, M>,
     /// The next turn of reading begins after this peer.
     last_read: Option<I>,
@@ -111,7 +114,7 @@ where
         C: Stream<Item = (I, S)>,
     {
         Connections {
-            incoming: Some(Box::pin(connections)),
+            incoming: Some(Incoming::new(connections)),
             router: Router::new(),
             last_read: None,
             lost: None,
@@ -190,7 +193,7 @@ where
             let Some(incoming) = &mut self.incoming else {
                 return Ok(());
             };
-            let Poll::Ready(next) = incoming.as_mut().poll_next(cx) else {
+            let Poll::Ready(next) = incoming.poll_next(cx) else {
                 return Ok(());
             };
             let Some((peer, socket)) = next else {

@@ -110,12 +110,13 @@ impl<S, E> Connection<S, E> {
         Poll::Ready(())
     }
 
-    /// Flushes and closes the sink. `false`: that has failed.
+    /// Flushes and closes the sink. `false`: the sink has failed, now or earlier.
     fn poll_close_sink<M>(&mut self, cx: &mut Context<'_>) -> Poll<bool>
     where
         S: Sink<Frame<M>, Error = E> + Unpin,
     {
-        if !self.is_closed {
+        // A sink that has failed may panic if it is used again.
+        if !self.is_closed && self.send_error.is_none() {
             self.is_closed = ready!(Pin::new(&mut self.socket).poll_close(cx)).is_ok();
             self.keep_alive = KeepAlive::Sent;
         }

@@ -19,6 +19,9 @@ mod service;
 #[cfg_attr(not(unix), allow(dead_code, reason = "its test needs signals"))]
 mod sockets;
 
+#[cfg(unix)]
+use std::error::Error;
+
 use streamraft::transport::Mesh;
 use streamraft::{Config, NodeId, TinyRaft};
 
@@ -39,6 +42,15 @@ fn three_nodes() -> [(TinyRaft, Mesh); 3] {
         mesh.set_peers(ids.iter().cloned().zip(addresses.into_iter().flatten()));
     }
     parts
+}
+
+/// Runs a program under `tokio::spawn`, which requires it to be `Send`.
+#[cfg(unix)]
+fn run_in_a_task(
+    program: impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send + 'static,
+) -> Result<(), Box<dyn Error>> {
+    let result = tokio::runtime::Runtime::new()?.block_on(async { tokio::spawn(program).await })?;
+    result.map_err(|error| error as _)
 }
 
 /// The part of a file that the guide shows. `cargo fmt --check` covers it.
@@ -75,7 +87,7 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
 
 #[test]
 fn the_programs_with_forward_are_short_and_convert_no_errors() {
-    for (name, limit) in [("mesh", 15), ("sockets", 45)] {
+    for (name, limit) in [("mesh", 15), ("sockets", 26), ("register_sockets", 34)] {
         let program = program(name);
         assert!(program.lines().count() <= limit, "{name}");
         assert!(!program.contains("map_err") && !program.contains("err_into"));

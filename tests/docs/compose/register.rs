@@ -114,9 +114,13 @@ fn over_a_mesh_a_killed_a_frozen_and_a_stopped_leader_are_replaced() {
 }
 
 #[test]
-fn over_own_sockets_a_killed_and_a_frozen_leader_are_replaced() {
-    let test = "over_own_sockets_a_killed_and_a_frozen_leader_are_replaced";
-    fail_over(test, [register_sockets::run; 2], &["KILL", "STOP"]);
+fn over_own_sockets_a_killed_a_frozen_and_a_stopped_leader_are_replaced() {
+    let test = "over_own_sockets_a_killed_a_frozen_and_a_stopped_leader_are_replaced";
+    fail_over(
+        test,
+        [register_sockets::run_in_a_task; 2],
+        &["KILL", "STOP", "TERM"],
+    );
 }
 
 #[test]

@@ -1,61 +1,40 @@
-use futures::{future::ready, prelude::*};
-use std::{cell::RefCell, collections::BTreeSet, env, error::Error, time::Duration};
+use futures::prelude::*;
+use std::error::Error;
 use streamraft::codec::{FrameCodec, Hello};
-use streamraft::transport::{Adapter, Router};
-use streamraft::{MsgRouter, RegisterMessage, RegisterNode, ReplicaConfig, register};
-use tokio::{net::TcpListener, net::TcpStream, time::interval, time::timeout};
+use streamraft::transport::{Acceptor, Adapter, Dialer, Router};
+use streamraft::{MsgRouter, RegisterMessage, RegisterNode, Replica, ReplicaConfig, register};
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
+async fn run(register_url: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let config = ReplicaConfig::named("orders").address(listener.local_addr()?.to_string());
-    let register = register::open(&env::var("ORDERS_REGISTER")?, "orders")?;
-    let node = RegisterNode::new(&config, register)?;
+    let node = RegisterNode::new(&config, register::open(register_url, "orders")?)?;
     let job = node.leadership().each(async |mut term| {
         println!("your job, with fencing token {}", term.token());
         term.ending().await;
     });
     let hello = Hello::new("orders", node.node_id().clone());
-    let limit = Duration::from_secs(1);
-    let greet = async |socket: TcpStream| {
-        socket.set_nodelay(true).ok()?;
-        let handshake = timeout(limit, hello.handshake_carrying(socket));
-        let (peer, framed) = handshake.await.ok()?.ok()?; // authenticate the peer here
-        Some((peer, framed.map_codec(FrameCodec::new)))
+    let greet = async |socket| {
+        let greeted = hello.handshake_carrying(socket).await; // authenticate the peer here
+        greeted.map(|(peer, framed)| (peer, framed.map_codec(FrameCodec::new)))
     };
-    // The node's latest contacts, and the peers that we are dialing or connected to.
-    let (contacts, dialed) = (RefCell::new(Vec::new()), RefCell::new(BTreeSet::new()));
-    let dial = async |(peer, address): (_, std::sync::Arc<str>)| {
-        if let Ok(Ok(socket)) = timeout(limit, TcpStream::connect(&*address)).await
-            && let Some(connection) = greet(socket).await.filter(|(id, _)| *id == peer)
-        {
-            return Some(connection);
-        }
-        dialed.borrow_mut().remove(&peer);
-        None
-    };
-    let mut tick = interval(Duration::from_millis(50));
-    let dials = stream::poll_fn(|cx| tick.poll_tick(cx).map(Some))
-        .flat_map(|_| stream::iter(contacts.borrow().clone()))
-        .filter(|(peer, _)| ready(dialed.borrow_mut().insert(Clone::clone(peer))))
-        .map(dial);
-    let accepts = stream::poll_fn(|cx| listener.poll_accept(cx).map(Some));
-    let accepts = accepts.map(async |it| greet(it.ok()?.0).await);
-    let connections = stream::select(accepts.buffer_unordered(16), dials.buffer_unordered(16));
-    let transport = Router::from_connections(connections.filter_map(ready));
-    let transport = transport.inspect_err(|lost| _ = dialed.borrow_mut().remove(lost.peer()));
-    let (to_peers, from_peers) = Adapter::new(&node, transport).split();
+    let dialed = Dialer::new(|_, socket| greet(socket));
+    let dialer = dialed.handle();
+    let connections = stream::select(Acceptor::new(listener, greet), dialed);
+    let node = node.stop_on(Replica::stop_signal());
+    let (to_peers, from_peers) = Adapter::new(&node, Router::from_connections(connections)).split();
     let (to_node, from_node) = node.split();
-    let from_node = from_node.inspect(|item| {
-        if let MsgRouter::ToNode(_, RegisterMessage::Contacts(new)) = item {
-            contacts.replace(new.peers.clone());
+    let from_node = from_node.inspect_ok(|item| {
+        if let MsgRouter::ToNode(_, RegisterMessage::Contacts(contacts)) = item {
+            dialer.set_peers(contacts.peers.clone());
         }
     });
-    let outgoing = from_node.map(Ok).forward(to_peers);
-    Ok(tokio::join!(outgoing, from_peers.forward(to_node), job).0?)
+    let (outgoing, incoming) = (from_node.forward(to_peers), from_peers.forward(to_node));
+    tokio::try_join!(outgoing, incoming, job.map(Ok))?;
+    Ok(())
 }
 // end of the snippet
 
-pub(super) fn run() -> Result<(), Box<dyn Error>> {
-    main()
+pub(super) fn run_in_a_task() -> Result<(), Box<dyn Error>> {
+    let url = std::env::var("ORDERS_REGISTER")?;
+    super::run_in_a_task(async move { run(&url).await })
 }

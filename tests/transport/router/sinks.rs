@@ -259,3 +259,14 @@ fn a_closing_sink_gets_no_more_messages() {
     assert_eq!(poll_close(&mut router), OK);
     assert_eq!(wire.taken(), []);
 }
+
+#[test]
+fn a_sink_that_is_unusable_after_an_error_is_not_used_again() {
+    let fails_once = || Box::pin(futures::sink::unfold((), async |(), _: Note| Err("broken")));
+    let items = || stream::iter((0..3).map(|number| to(1, Request, number)));
+    let mut router = Router::from_iter([(1, fails_once())]);
+    let Ok(()) = futures::executor::block_on(items().map(Ok).forward(&mut router));
+    assert!(matches!(router.take_failed(), Some((1, "broken"))));
+    let forward = items().map(Ok).forward(Lossy::new(fails_once()));
+    assert!(futures::executor::block_on(forward).is_err());
+}

@@ -22,9 +22,11 @@ use crate::id::Id;
 /// How many connections one poll accepts before it lets other tasks run.
 pub(super) const MAX_ACCEPTS: usize = 8;
 
+type Pending<I, M> = PendingHandshake<Handshake<I, M>>;
+
 pub(super) struct MeshAcceptor<I, M> {
     /// Handshakes under way, the oldest first.
-    pending: VecDeque<PendingHandshake<Handshake<I, M>>>,
+    pending: VecDeque<Pending<I, M>>,
     backoff: ListenerBackoff,
 }
 
@@ -73,7 +75,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshAcceptor<I, M> {
         &mut self,
         mesh: &mut MeshContext<'_, I>,
         cx: &mut Context<'_>,
-    ) -> Poll<io::Result<Option<PendingHandshake<Handshake<I, M>>>>> {
+    ) -> Poll<io::Result<Option<Pending<I, M>>>> {
         if self.backoff.must_wait(mesh.now) {
             return Poll::Pending;
         }
@@ -114,7 +116,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshAcceptor<I, M> {
     /// Continues a handshake, and keeps it if it is not over.
     fn poll_handshake(
         &mut self,
-        mut pending: PendingHandshake<Handshake<I, M>>,
+        mut pending: Pending<I, M>,
         mesh: &mut MeshContext<'_, I>,
         cx: &mut Context<'_>,
     ) -> Option<(I, FramedSocket<M>)> {

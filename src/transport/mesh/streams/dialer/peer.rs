@@ -19,10 +19,12 @@ use crate::transport::mesh::route::Route;
 use crate::transport::mesh::sockets::{Opening, Sockets};
 use crate::transport::mesh::streams::{Handshake, PeerSocket};
 
+type BeginHandshake<'a, I, C> = Box<dyn FnMut(I, PeerSocket) -> Handshake<'a, (I, C)> + Send + 'a>;
+
 /// What all peers of a dialer share.
 pub(super) struct DialContext<'a, I, C> {
     pub(super) sockets: Sockets,
-    pub(super) handshake: Box<dyn FnMut(I, PeerSocket) -> Handshake<'a, (I, C)> + Send + 'a>,
+    pub(super) handshake: BeginHandshake<'a, I, C>,
     pub(super) handshake_timeout: Duration,
     pub(super) min_backoff: Duration,
     pub(super) max_backoff: Duration,

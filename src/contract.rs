@@ -53,7 +53,15 @@ pub trait Node:
         1
     }
 
-    /// Starts a graceful stop while input keeps arriving, unless the node is already stopping. Defaults to closing the sink.
+    /// Returns `true` once the node was asked to stop, even if its job is still draining. Defaults to `false`.
+    #[doc(hidden)]
+    fn is_stopping(&self) -> bool {
+        false
+    }
+
+    /// Starts a graceful stop while input keeps arriving, unless the node is already stopping.
+    ///
+    /// Defaults to one call of `poll_close`, so override it if closing your node's sink can return `Pending`.
     fn begin_stop(self: Pin<&mut Self>, cx: &mut Context<'_>) {
         let _ = self.poll_close(cx);
     }

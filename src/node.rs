@@ -417,6 +417,10 @@ impl<I: Id> Node for TinyRaft<I> {
         Some(self.state())
     }
 
+    fn is_stopping(&self) -> bool {
+        !self.sink.is_open()
+    }
+
     fn begin_stop(mut self: Pin<&mut Self>, _: &mut Context<'_>) {
         if self.sink.is_open() {
             warn_if_no_drain(self.is_working(), self.election.drain_timeout());

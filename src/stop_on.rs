@@ -3,7 +3,8 @@
 mod handle;
 
 use std::fmt;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
@@ -11,6 +12,7 @@ use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 use pin_project_lite::pin_project;
 use tokio::sync::mpsc;
+use tokio::task::coop::unconstrained;
 
 use crate::contract::{AsNode, Node};
 use crate::flag::Flag;
@@ -48,7 +50,8 @@ pin_project! {
     ///
     /// - **Stopping.** When the signal resolves, with any output, the node keeps exchanging messages while its job drains for up to
     ///   [`drain_timeout`](crate::Config::drain_timeout). A leader then hands over, and both `forward`s complete.
-    ///   [`Command::Stop`](crate::Command::Stop) does the same, and skips the drain if the node is already stopping.
+    ///   [`Command::Stop`](crate::Command::Stop) does the same, and skips the drain if the node is already stopping. With
+    ///   `Groups`, that command stops only one group.
     /// - **Commands.** Send them through a [`handle`](Self::handle), which returns the node's answer. Do not merge a channel into the
     ///   incoming stream, because that `forward` would then not complete while the channel is open.
     /// - **Errors.** The only error is a final failure of the store. It is the stream's last item, and it also ends the adapter's
@@ -108,13 +111,28 @@ impl<N: Node, F: Future> StopOn<N, F> {
 
     /// Acts on the signal, and on one command. The node gets its turn before the next command, so a flood cannot starve it.
     #[cold]
-    fn take_news(self: Pin<&mut Self>) {
-        let mut this = self.project();
-        let cx = &mut Context::from_waker(this.waker);
+    fn take_news(mut self: Pin<&mut Self>) {
+        let waker = self.waker.clone();
+        let cx = &mut Context::from_waker(&waker);
         let has_resolved = |signal: &mut Pin<Box<F>>| signal.as_mut().poll(cx).is_ready();
-        if this.signal.take_if(has_resolved).is_some() {
-            this.node.as_mut().begin_stop(cx);
+        if self
+            .as_mut()
+            .project()
+            .signal
+            .take_if(has_resolved)
+            .is_some()
+        {
+            // A queued `Stop` came first. After the signal, it would count as a second stop and skip the drain.
+            for _ in 0..self.requests.len() {
+                self.as_mut().take_command(cx);
+            }
+            self.as_mut().project().node.begin_stop(cx);
         }
+        self.take_command(cx);
+    }
+
+    fn take_command(self: Pin<&mut Self>, cx: &mut Context<'_>) {
+        let mut this = self.project();
         if let Poll::Ready(ready) = this.node.as_mut().poll_ready(cx)
             && let Poll::Ready(Some((command, reply))) = this.requests.poll_recv(cx)
         {
@@ -166,7 +184,12 @@ impl<N: Node, F: Future> Stream for StopOn<N, F> {
             return Poll::Ready(None);
         }
         if self.has_news.take(cx) {
-            self.as_mut().take_news();
+            // A flood of messages can use up tokio's budget before each poll, and the signal would then never be ready.
+            let news = poll_fn(|_| {
+                self.as_mut().take_news();
+                Poll::Ready(())
+            });
+            let _ = pin!(unconstrained(news)).poll(cx);
         }
         let output = ready!(self.as_mut().project().node.poll_output(cx));
         match &output {

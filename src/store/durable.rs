@@ -200,10 +200,11 @@ where
                     if this.saved.as_ref() != Some(hard_state) {
                         let Poll::Ready(saved) = this.store.as_mut().poll_save(cx, hard_state)
                         else {
-                            let Err(Error::Stopped) = ready!(this.node.as_mut().poll_ready(cx))
-                            else {
+                            // A draining node would never stop by itself, because it is not polled during a save.
+                            let ready = ready!(this.node.as_mut().poll_ready(cx));
+                            if ready != Err(Error::Stopped) && !this.node.is_stopping() {
                                 return Poll::Pending;
-                            };
+                            }
                             ready!(this.last_write.poll_overdue(cx));
                             *this.save = Save::Ended;
                             return Poll::Ready(None);
@@ -217,6 +218,10 @@ where
                             return Poll::Ready(Some(Err(error)));
                         }
                         *this.saved = Some(hard_state.clone());
+                        if this.node.as_mut().poll_ready(cx) == Poll::Ready(Ok(())) {
+                            // A save during the drain must not use up the time for the last one.
+                            *this.last_write = LastWrite::default();
+                        }
                     }
                     this.shown.clone_from(state);
                     *this.save = Save::Idle;
@@ -298,6 +303,10 @@ where
 
     fn state(&self) -> Option<&NodeState<I>> {
         Some(self.state())
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.node.is_stopping()
     }
 
     fn begin_stop(self: Pin<&mut Self>, cx: &mut Context<'_>) {

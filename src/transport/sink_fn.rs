@@ -41,8 +41,9 @@ use futures_sink::Sink;
 ///
 /// - **Order.** One call runs at a time, so a slow call delays the messages to all peers. Do not wait for the recipient in
 ///   the function, and give it a timeout if the client has none.
-/// - **Errors.** A failed call loses only its own item. The next `poll_flush` or `poll_close` returns the error, so
-///   `send` returns the result of its call. If several calls fail before a flush, only the first error is kept.
+/// - **Errors.** A failed call loses only its own item. The next `poll_flush`, `poll_close` or `start_send` returns the
+///   error, so `send` returns the result of its call. `start_send` accepts its item even then.
+/// - **Convert errors inside the function.** `sink_map_err` and `sink_err_into` panic at the second error.
 /// - **Wakeups.** A call makes progress only in `poll_ready`, `poll_flush` and `poll_close`, and wakes the task that
 ///   polled last.
 /// - **Closing** waits for the current call, like flushing.
@@ -68,7 +69,7 @@ pub struct SinkFn<T, F, Fut, E> {
     f: F,
     /// Boxed, so that a transport needs no `pin!`. All calls reuse the allocation.
     call: Pin<Box<Option<Fut>>>,
-    /// Waits for the next flush. An error from `poll_ready` would mean that the whole sink is broken, and the caller would
+    /// Waits for the next flush or item. An error from `poll_ready` would mean that the whole sink is broken, and the caller would
     /// discard its queued messages. A peer for which every call fails would then silence the peers that are queued after it.
     error: Option<E>,
     // These two pointers replace bounds on the `Sink` implementation. With the bounds, rustc cannot prove that an `async` block
@@ -96,14 +97,15 @@ impl<T, F, Fut, E> Sink<T> for SinkFn<T, F, Fut, E> {
         Poll::Ready(Ok(()))
     }
 
-    /// Calls the function. Never fails.
+    /// Calls the function, and returns the previous call's error. If calls fail slowly, the caller's queue is never empty, so no
+    /// flush would report them.
     fn start_send(mut self: Pin<&mut Self>, item: T) -> Result<(), E> {
         let call = (self.start)(&mut self.f, item);
         self.call.set(Some(call));
-        Ok(())
+        self.error.take().map_or(Ok(()), Err)
     }
 
-    /// Waits for the current call, and returns the first error since the last flush.
+    /// Waits for the current call, and returns its error.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), E>> {
         ready!(self.as_mut().poll_ready(cx))?;
         Poll::Ready(self.error.take().map_or(Ok(()), Err))

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 const MS: Duration = Duration::from_millis(1);
 
 #[tokio::test(start_paused = true)]
-async fn calls_run_in_order_and_a_flush_returns_the_first_error_once() {
+async fn calls_run_in_order_and_each_error_is_returned_once_even_without_a_flush() {
     let done = RefCell::new(Vec::new());
     let mut sink = sink_fn(async |item: u32| {
         sleep(MS * (10 - item)).await;
@@ -24,10 +24,9 @@ async fn calls_run_in_order_and_a_flush_returns_the_first_error_once() {
     });
     assert_eq!(sink.send(1).await, Err(1));
     assert_eq!(sink.send(2).await, Ok(()));
-    for item in 3..=6 {
-        assert_eq!(sink.feed(item).await, Ok(()));
+    for (item, result) in [(3, Ok(())), (4, Err(3)), (5, Ok(())), (6, Err(5))] {
+        assert_eq!(sink.feed(item).await, result);
     }
-    assert_eq!(sink.flush().await, Err(3));
     assert_eq!(sink.flush().await, Ok(()));
     assert_eq!(sink.feed(7).await, Ok(()));
     assert_eq!(sink.close().await, Err(7));

@@ -67,6 +67,47 @@ async fn a_failed_store_ends_both_forwards_and_the_job_with_its_own_error() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stalled_disk_does_not_keep_a_draining_leader_from_stopping() {
+    let (disk, has_drained) = (MemoryStore::new(), Cell::new(false));
+    let node = TinyRaft::new(alone().restore(None).drain_timeout(20 * SECOND)).unwrap();
+    let node = node.durable(disk.clone());
+    let job = job(node.leadership(), SECOND, &has_drained);
+    let node = node.stop_on(sleep(MINUTE + SECOND));
+    let handle = node.handle();
+    let stall = async {
+        sleep(MINUTE).await;
+        disk.stall();
+        handle.send(Command::SetNodes(vec![1, 2])).await.unwrap();
+    };
+    let all = future::join3(node.count(), job, stall);
+    assert!(timeout(2 * MINUTE, all).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_command_just_before_the_signal_does_not_skip_the_drain() {
+    let node = TinyRaft::new(alone().drain_timeout(20 * SECOND)).unwrap();
+    let has_drained = Cell::new(false);
+    let job = job(node.leadership(), SECOND, &has_drained);
+    let (signal, signalled) = tokio::sync::oneshot::channel::<()>();
+    let node = node.stop_on(signalled);
+    let handle = node.handle();
+    let stop = async {
+        sleep(MINUTE).await;
+        future::join(handle.send(Command::Stop), async { drop(signal) }).await
+    };
+    let all = future::join3(node.count(), job, stop);
+    assert!(timeout(2 * MINUTE, all).await.is_ok() && has_drained.get());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_signal_is_seen_by_a_task_without_budget() {
+    let signal = tokio::sync::oneshot::channel::<()>().1;
+    let mut node = TinyRaft::new(alone()).unwrap().stop_on(signal);
+    while tokio::task::coop::consume_budget().now_or_never().is_some() {}
+    assert!(node.by_ref().count().now_or_never().is_some());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_flood_of_commands_starves_neither_the_node_nor_its_signal() {
     let node = TinyRaft::new(alone()).unwrap();
     let leadership = node.leadership();

@@ -2,7 +2,7 @@ use futures::{future::ready, prelude::*};
 use std::{error::Error, net::SocketAddr};
 use streamraft::transport::{Acceptor, Adapter, Dialer, Router};
 use streamraft::{Config, TinyRaft, codec::FrameCodec, codec::Hello, store::FileStore};
-use tokio::{net::TcpListener, signal::ctrl_c};
+use tokio::net::TcpListener;
 
 async fn run(me: SocketAddr, nodes: &[SocketAddr]) -> Result<(), Box<dyn Error + Send + Sync>> {
     let (store, saved) = FileStore::open(format!("{}.vote", me.port()), me, "orders")?;
@@ -17,7 +17,7 @@ async fn run(me: SocketAddr, nodes: &[SocketAddr]) -> Result<(), Box<dyn Error +
     let peers = nodes.iter().filter(|&&id| id != me).map(|&id| (id, id)); // (id, address) pairs
     let dialed = Dialer::new(|_, socket| greet(socket)).peers(peers);
     let transport = Router::from_connections(stream::select(accepted, dialed));
-    let node = node.stop_on(ctrl_c());
+    let node = node.stop_on(streamraft::Replica::stop_signal());
     let (to_peers, from_peers) = Adapter::new(&node, transport).split();
     let (to_node, from_node) = node.split();
     let from_node = from_node.inspect_ok(|item| println!("{item:?}"));

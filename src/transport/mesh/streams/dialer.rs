@@ -41,7 +41,7 @@ use peer::{DialContext, DialedPeer};
 ///   [backoff](Self::backoff). [`Connections`](crate::transport::Connections) drops a socket that fails, ends or stays silent.
 /// - **Unexpected ids.** If another node answers at a peer's address, its connection is closed and the attempt has failed.
 /// - **Logs.** A failed handshake and an unexpected id are logged at `WARN`, once when they start and once when they have
-///   cleared. An unreachable peer is logged once at `INFO`. So is a peer whose connections keep closing right after the
+///   cleared. A peer that is unreachable or does not answer in time is logged once at `INFO`. So is a peer whose connections keep closing right after the
 ///   handshake, with reminders at growing intervals.
 /// - **Wakeups.** Sockets, timers, dropped connections and [`DialerHandle`] wake the task that last polled the stream.
 ///   Polling requires a tokio runtime with the time driver enabled.
@@ -67,7 +67,8 @@ pub struct DialerHandle<I> {
 impl<I: Id> DialerHandle<I> {
     /// Replaces the peers to dial. Never waits, and has no effect once the dialer is dropped.
     ///
-    /// A peer that is new or has a new address is dialed immediately, unless the dialer's connection to it is still open.
+    /// A peer that is new or has a new address is dialed immediately, unless the dialer still counts it as connected. In that
+    /// case, the new address is dialed after the connection is dropped and the backoff has elapsed.
     /// A removed peer is not dialed again, but keeps its connection, as [`Contacts`](crate::transport::Contacts) requires.
     /// If an id occurs twice, its last address is used.
     pub fn set_peers<A: Into<PeerAddr>>(&self, peers: impl IntoIterator<Item = (I, A)>) {

@@ -407,6 +407,7 @@ async fn generic_code_drives_every_kind_of_node() {
     groups.insert(7_u32, config.clone()).unwrap();
     drive_until(groups, sleep(SECOND / 10)).await;
 
+    std::fs::create_dir(folder.0.join("log")).unwrap();
     let log = DiskLog::open(folder.0.join("log"), &1, "").unwrap();
     let raft = Raft::new(config, LogLimits::default(), log).unwrap();
     drive_until(raft, sleep(SECOND / 10)).await;
@@ -481,8 +482,7 @@ async fn connections_send_keep_alives_and_report_a_silent_peer() {
     let transport: Link = Router::from_connections(stream::iter([(2, here)]).boxed());
     let mut transport = transport.idle_timeout(MINUTE).max_peers(1);
     let start = Instant::now();
-    assert_eq!(soon(transport.try_next()).await.unwrap().unwrap().0, 2);
-    let lost: ConnectionError<u64, CodecError> = transport.try_next().await.unwrap_err();
+    let lost: ConnectionError<u64, CodecError> = soon(transport.try_next()).await.unwrap_err();
     assert!(*lost.peer() == 2 && start.elapsed() >= MINUTE);
     assert!(transport.connected().len() == 0 && !transport.disconnect(&2));
     assert!(soon(transport.next()).await.is_none());
@@ -527,12 +527,12 @@ async fn a_register_node_drains_its_job_and_hands_over_to_a_replica() {
     let mut replica = Replica::with_register(&config, slot).unwrap();
     let handle: ReplicaHandle = replica.handle();
     let leads = async {
-        while !handle.leadership().is_leader() {
+        while replica.state().lease().is_none() {
             replica.try_next().await.unwrap().unwrap();
         }
     };
     timeout(PATIENCE / 2, leads).await.expect("a handover");
-    assert!(replica.state().term() > token);
+    assert!(handle.is_alive() && replica.state().term() > token);
 }
 
 /// The program from the documentation of `RegisterNode`, which dials the contacts that the node finds in the register.
@@ -752,15 +752,16 @@ async fn replicas_with_a_peer_list_need_no_member() {
     let config =
         |folder: &Folder, peers: &str| ReplicaConfig::new("orders", [peers], &folder.0).id("a");
     let tune = |election: Config| election.lease_duration(SECOND);
-    let alone: Result<Replica, ReplicaError> =
-        Replica::tuned(config(&folders[0], "a=127.0.0.1:0"), tune);
+    let own = [(); 2].map(|()| reserve_port());
+    let peers = format!("a={}", own[0].0);
+    let alone: Result<Replica, ReplicaError> = Replica::tuned(config(&folders[0], &peers), tune);
     let replica = alone.unwrap();
     let leadership = replica.leadership();
     soon(replica.run(future::pending::<()>(), leadership.elected()))
         .await
         .unwrap();
 
-    let peers = format!("a=127.0.0.1:0,b={}", other.0);
+    let peers = format!("a={},b={}", own[1].0, other.0);
     let witness = register::open(
         &format!("file:{}/witness", folders[1].0.display()),
         "orders",

@@ -28,6 +28,7 @@ use futures_sink::Sink;
 /// let publisher = sink_fn(|(to, message)| client.publish(to, message));
 /// let transport = Both::new(client.subscribe(), publisher);
 /// # check(&transport);
+/// # drop(transport);
 ///
 /// // Or it can own the client, and clone it for each message:
 /// let subscriber = client.subscribe();

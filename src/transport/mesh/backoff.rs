@@ -55,7 +55,7 @@ pub(super) struct ListenerBackoff {
     is_failing: bool,
 }
 
-/// What an error of `accept` means.
+/// Classifies an error of `accept`.
 pub(super) enum AcceptError {
     /// One connection ended while it waited to be accepted. The listener is not paused.
     OfConnection,

@@ -21,7 +21,7 @@ use crate::transport::mesh::streams::{Handshake, PeerSocket};
 
 type BeginHandshake<'a, I, C> = Box<dyn FnMut(I, PeerSocket) -> Handshake<'a, (I, C)> + Send + 'a>;
 
-/// What all peers of a dialer share.
+/// The settings and resources that all peers of a dialer share.
 pub(super) struct DialContext<'a, I, C> {
     pub(super) sockets: Sockets,
     pub(super) handshake: BeginHandshake<'a, I, C>,

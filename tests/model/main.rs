@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! cargo test --test model                        # quick tests, small bounds
-//! cargo test --test model -- --include-ignored   # all tests, small bounds: for every change
+//! cargo test --test model -- --include-ignored   # all tests, small bounds: after a change to a core
 //! tests/model/large                              # large bounds: for releases
 //! ```
 //!
@@ -44,6 +44,8 @@
 //! - States are identified by 64-bit hashes. Among 10^8 states, the chance that any two collide is 1 in 3,700.
 
 #![cfg(unix)] // `view.rs` reads instants as they are shown there
+
+use simulator as _;
 
 mod bounds;
 mod clocks;

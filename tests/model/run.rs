@@ -41,15 +41,30 @@ pub(crate) trait Search: Sized {
     }
 }
 
-/// Whether to run the large searches: `STREAMRAFT_MODEL=large`.
+/// Whether to use the large bounds: `STREAMRAFT_MODEL=large` or `start`.
 pub(crate) fn is_large() -> bool {
-    std::env::var("STREAMRAFT_MODEL").is_ok_and(|size| size == "large")
+    is_size("large") || is_size("start")
+}
+
+fn is_size(size: &str) -> bool {
+    std::env::var("STREAMRAFT_MODEL").is_ok_and(|value| value == size)
+}
+
+/// Takes only the first steps, for `STREAMRAFT_MODEL=start`. This shows within a moment that the core can still reach the
+/// state in which a large search begins.
+fn start<S: Search>(bounds: S) {
+    let (name, model) = bounds.model();
+    let checker = model.checker().target_max_depth(3).spawn_bfs().join();
+    assert!(checker.unique_state_count() > 1, "{name} cannot take a step");
 }
 
 /// Searches and prints the counts. Fails if a rule is broken, and shows the steps that led there. Also fails if a promised
 /// event was never seen.
 pub(crate) fn check(bounds: impl Search) {
     let _repeat = Repeat::new(None);
+    if is_size("start") {
+        return start(bounds);
+    }
     if let Some((fault, steps)) = search(bounds, MAX_STEPS) {
         panic!("a rule is broken: {fault:?}\n{steps}");
     }
@@ -58,6 +73,9 @@ pub(crate) fn check(bounds: impl Search) {
 /// Fails unless the search finds the expected fault. This tests the model itself.
 pub(crate) fn detect<S: Search>(bounds: S, is_expected: fn(&S::Fault) -> bool) {
     let _repeat = Repeat::new(None);
+    if is_size("start") {
+        return start(bounds);
+    }
     let (fault, steps) = search(bounds, MAX_STEPS).expect("a rule is broken");
     assert!(is_expected(&fault), "unexpected: {fault:?}\n{steps}");
 }

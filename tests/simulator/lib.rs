@@ -4,7 +4,10 @@
 //! Generic code is compiled where it is first used with concrete types. A test program with `use simulator as _;` links
 //! to the code compiled here. Optimizing all test programs would take longer than their tests.
 
+use std::time::Instant;
+
 use streamraft::Election;
+use streamraft::register_election::{self, Input, Settings};
 use streamraft::sim::{Builder, Cluster, Failure, LogNode, Protocol, Summary};
 
 /// Nodes that elect leaders.
@@ -15,6 +18,22 @@ pub fn elections() -> Result<Summary, Failure> {
 /// Nodes with a replicated log.
 pub fn logs() -> Result<Summary, Failure> {
     run::<LogNode<u64>>(&Cluster::logs([1]))
+}
+
+/// Replicas with a register.
+pub fn replicas() -> Result<Summary, Failure> {
+    run(&Cluster::register_elections([1_u64], 9, |_| {
+        Settings::default()
+    }))
+}
+
+/// One replica, which a test or a model drives step by step.
+pub fn replica(replica: &register_election::Election<u8>, now: Instant, input: Input<u8>) -> String {
+    let mut replica = replica.clone();
+    replica.handle(now, input);
+    replica.handle_timeout(now);
+    let next = (replica.poll_output(), replica.poll_timeout());
+    format!("{replica:?} {next:?} {:?}", replica.lease())
 }
 
 fn run<P: Protocol>(nodes: &Builder<P>) -> Result<Summary, Failure> {

@@ -1,0 +1,196 @@
+# shellcheck shell=bash
+# The parts of `tests/evidence`, which sets `$level` to quick, medium or full before it calls one of them.
+#
+#   part NAME KIND SUMMARY [PATH ..]   declares a part, whose function is part_NAME
+#
+# With `--changed`, a "shared" part always runs, because it reuses the build of `cargo test`. Its bounds are medium if one of its paths
+# has changed, and otherwise quick. An "own" part needs minutes for its own build, so it runs only if one of its paths has changed.
+
+names=()
+declare -A kinds summaries paths
+# shellcheck disable=SC2034 # tests/evidence reads them.
+part() { names+=("$1") && kinds[$1]=$2 && summaries[$1]=$3 && paths[$1]=${*:4}; }
+
+target=${CARGO_TARGET_DIR:-target}
+releases=(3335a9c 591148c aa73668 0d6ee5b)
+core=('src/register_election*' 'src/config*' 'src/election*' 'src/groups*' 'src/membership*' 'src/message*' 'src/sim*' 'src/state*' 'src/witness*')
+
+is() { [ "${level:?}" = "$1" ]; }
+
+# Only long runs are worth an optimized build.
+run() { if is full; then tests/run --release "$@"; else tests/run "$@"; fi; }
+
+with_seeds() { # MEDIUM FULL COMMAND ..
+  case $level in
+    quick) STREAMRAFT_SEED=${STREAMRAFT_SEED:-0} STREAMRAFT_SEEDS=1 "${@:3}" ;;
+    medium) STREAMRAFT_SEEDS=$1 "${@:3}" ;;
+    full) STREAMRAFT_SEEDS=$2 "${@:3}" ;;
+  esac
+}
+
+# For tests that have no smaller bounds than those of `cargo test`. Below the full level, this only checks that the filter matches.
+if_full() { # CARGO'S OPTION .. -- FILTER [OPTION ..]
+  if is full; then tests/run "$@" --nocapture; else cargo test --quiet "$@" --list | grep -c ': test$'; fi
+}
+
+selected_releases() { if is full; then echo "${STREAMRAFT_RELEASE:-${releases[*]}}"; else echo "${releases[-1]}"; fi; }
+
+part elections shared 'elections under random faults' "${core[@]}"
+part_elections() {
+  with_seeds 500 1000000 run --test election -- invariants::random --nocapture
+  with_seeds 500 100000 run --test election -- founding::random --nocapture
+  with_seeds 2000 100000 run --test election -- judge:: --nocapture
+}
+
+part replicas shared 'elections through a register under random faults' "${core[@]}"
+part_replicas() { with_seeds 100 5000 run --test election -- register::random --nocapture; }
+
+part groups shared 'many elections with shared heartbeats'
+part_groups() {
+  with_seeds 1 5000 run --test election -- groups::random::no_random leases_vary --nocapture
+  with_seeds 1 1000 run --test election -- groups::chaos
+  if_full --test election -- a_thousand_groups --ignored
+}
+
+part services shared 'whole services under random faults' 'src/leadership*' 'src/register_election*' 'src/replica*'
+part_services() { with_seeds 40 10000 run --test services -- random_services --nocapture; }
+
+# A compiler bug has once kept replicas from leading, but only with optimization. The cores are generic, so the test program compiles them.
+part optimized own 'whole services, compiled as for production' 'src/register_election*' src/election/timestamp.rs
+part_optimized() { tests/run --config profile.dev.package.streamraft-tests.opt-level=3 --test services; }
+
+part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/raft*' 'src/replicated*'
+part_logs() {
+  with_seeds 500 100000 run --test log -- random:: --nocapture
+  with_seeds 100 10000 run --test log -- linear::simulated --nocapture
+  with_seeds 40 10000 run --test log -- linear::typed::writes --nocapture
+  if is quick; then if_full --test log -- linear::simulated --ignored; else run --test log -- linear::simulated --ignored; fi
+}
+
+part models shared 'the model checks; full: two CPU-hours' "${core[@]}" 'src/raft/replication*' tests/model
+part_models() {
+  if is full; then tests/model/large; else STREAMRAFT_MODEL=start tests/run --test model -- --include-ignored; fi
+  # `cargo test` runs the others.
+  if is medium; then tests/run --test model -- --ignored --nocapture; fi
+}
+
+part seeds shared 'all other randomized tests, with more seeds'
+part_seeds() {
+  STREAMRAFT_SEEDS=6 if_full --lib -- store::disk::tests
+  if is full; then
+    STREAMRAFT_SEEDS=200 run --test election
+    STREAMRAFT_SEEDS=40 run --test log
+  fi
+  with_seeds 1 10000 run --test log -- properties::
+}
+
+part processes shared 'real processes under pauses, kills, and faults of networks, disks and clocks'
+part_processes() {
+  STREAMRAFT_ROUNDS=1000 if_full --test programs -- job::
+  STREAMRAFT_ROUNDS=300 if_full --test programs -- once::
+  STREAMRAFT_FAULTS=500 if_full --test programs -- faults::
+}
+
+part mutants shared 'injected bugs that the tests must catch; full: three hours'
+part_mutants() {
+  tests/mutants/run --check
+  if is full; then
+    tests/mutants/run
+    tests/mutants/run --cores
+  fi
+}
+
+part day own 'routine operations on `kv` while clients write' 'src/raft*' examples/kv tests/programs/kv/day
+part_day() {
+  cargo build --quiet --example kv
+  tests/programs/kv/day "$target/debug/examples/kv"
+}
+
+part dashboard own 'the dashboard in a browser' src/sim examples/dashboard tests/dashboard
+part_dashboard() {
+  cargo build --quiet --example dashboard
+  tests/dashboard/run "$target/debug/examples/dashboard"
+}
+
+part upgrades own 'nodes of `kv` are upgraded from earlier releases, and rolled back' tests/programs/kv/day tests/released/mixed/kv
+part_upgrades() {
+  local release sources
+  cargo build --quiet --example kv
+  for release in $(selected_releases); do
+    git cat-file -e "$release" || { echo "skipped | history | commit $release is not in this clone: fetch the whole history" && continue; }
+    sources=$target/released/sources
+    rm -rf "$sources" && mkdir -p "$sources"
+    # The files get today's date. With their own, cargo would keep the program of the release that it has built before.
+    git archive "$release" | tar -xm -C "$sources"
+    cargo build --quiet --locked --manifest-path "$sources/Cargo.toml" --target-dir "$target/released" --example kv
+    tests/programs/kv/day "$target/debug/examples/kv" "$target/released/debug/examples/kv" | sed "s|updates=|release=$release &|"
+    [ "$release" = "${releases[0]}" ] || tests/released/mixed/kv "$release"
+  done
+}
+
+part mixed own 'replicas of earlier releases and of the current code in one cluster' tests/released/mixed ':!tests/released/mixed/kv'
+part_mixed() {
+  local release options=()
+  is full || options=(--quick)
+  for release in $(selected_releases); do
+    # The first release had no registers.
+    [ "$release" = "${releases[0]}" ] || tests/released/mixed/run "${options[@]}" "$release"
+  done
+}
+
+part registers own 'the registers on real servers, beside client-go and through a long outage'
+part_registers() {
+  tests/registers/install
+  tests/run --package streamraft-registers
+  if_full --package streamraft-registers --test registers -- client_go --ignored
+  if_full --package streamraft-registers --test registers -- outage:: --ignored
+}
+
+part clients own 'each client of a database or cloud builds alone'
+part_clients() {
+  for feature in postgres object-store kubernetes; do
+    cargo clippy --quiet --package streamraft --lib --no-default-features --features "$feature" -- -D warnings
+  done
+  # No other package adds features to this build, as in `cargo install`.
+  cargo clippy --quiet --package streamraft --bins --no-default-features --features cli -- -D warnings
+}
+
+part platforms own 'the library, the command and the tests compile for Windows and macOS' tests/platforms
+part_platforms() { tests/platforms; }
+
+part fuzz own 'no input causes a panic; needs a nightly toolchain'
+part_fuzz() { if is full; then tests/fuzz/run 600; else tests/fuzz/run 1; fi; }
+
+part kubernetes own 'the service and the operator in a real Kubernetes; needs a machine of its own'
+part_kubernetes() {
+  if is full; then
+    tests/cluster/run
+    tests/cluster/run service:random:3600
+  else
+    tests/cluster/run service:kill:1
+  fi
+}
+
+part counts own 'instruction counts stay within their limits; needs valgrind' 'benches/peers/counts*'
+part_counts() { benches/peers/counts; }
+
+part failover own 'the failover benchmark runs' benches/failover
+part_failover() { if is full; then cargo test --bench failover -- --trials 50; else cargo test --bench failover -- --trials 1; fi; }
+
+# Cargo does not build the following packages with the workspace.
+check_package() { # FOLDER [OPTION ..]
+  cargo fmt --check --manifest-path "$1/Cargo.toml"
+  cargo clippy --quiet --locked --manifest-path "$1/Cargo.toml" --target-dir "$target/outside" --all-targets "${@:2}" -- -D warnings
+}
+
+part check-operator own 'the operator example compiles' examples/operator
+part_check_operator() { check_package examples/operator/package --features cluster-tests; }
+
+part check-fuzz own 'the fuzz targets compile' tests/fuzz tests/log/properties
+part_check_fuzz() { check_package tests/fuzz; }
+
+part check-peers own 'the comparison with other Raft libraries compiles' benches/peers ':!benches/peers/counts*'
+part_check_peers() { check_package benches/peers; }
+
+part check-etcd own 'the load generator for etcd compiles' benches/etcd/grpc examples/kv/bench
+part_check_etcd() { check_package benches/etcd/grpc; }

@@ -40,8 +40,8 @@ fn main() -> ExitCode {
     let done = match words.as_slice() {
         [work, name, nodes] => return repeat(work, name, nodes),
         _ if !callgrind::is_installed() => {
-            println!("SKIPPED, nothing was counted: valgrind is not installed");
-            return ExitCode::SUCCESS;
+            println!("skipped | valgrind | it is not installed, so nothing was counted");
+            return ExitCode::from(3);
         }
         [limits] => check(limits),
         [limits, "--write"] => write(limits).map(|()| true),

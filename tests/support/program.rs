@@ -22,6 +22,29 @@ pub fn own_test(module: &str, test: &str) -> Command {
     command
 }
 
+/// Runs the calling test again, in its own process that may open at most `files` files. Returns `true` in that process.
+///
+/// All tests of a program share one limit, which is 256 on macOS. So a test with many sockets needs its own process.
+#[must_use]
+pub fn in_own_process(files: u32) -> bool {
+    const INSIDE: &str = "STREAMRAFT_TEST_OWN_PROCESS";
+    if cfg!(not(unix)) || std::env::var_os(INSIDE).is_some() {
+        return true;
+    }
+    let thread = std::thread::current();
+    let test = thread.name().expect("a test's thread has the test's name");
+    let output = Command::new("sh")
+        .args(["-c", &format!("ulimit -n {files} && exec \"$0\" \"$@\"")])
+        .arg(std::env::current_exe().expect("a test has a path"))
+        .args(["--include-ignored", "--exact", test])
+        .env(INSIDE, "1")
+        .output()
+        .expect("sh starts");
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert!(stdout.contains("ok. 1 passed"), "{stdout}{stderr}");
+    false
+}
+
 /// The path of an example's program, which is built again if its sources are newer.
 pub fn of_example(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test has a path");

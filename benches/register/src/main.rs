@@ -7,15 +7,19 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{env, io, thread};
 
 use metrics_exporter_prometheus::PrometheusBuilder;
-use streamraft::{ReplicaConfig, Replica};
+use streamraft::{Replica, ReplicaConfig};
 
 /// Runs one replica. Prints `leads` when its job begins, and `ends` when the job must finish because another replica
 /// takes over. Answers each line of input with `calm`, as soon as the next leader would wait for only half a second.
 async fn replica(service: &str, address: &str) {
-    let metrics = PrometheusBuilder::new().install_recorder().expect("the first recorder");
+    let metrics = PrometheusBuilder::new()
+        .install_recorder()
+        .expect("the first recorder");
     thread::spawn(move || {
         for _ in io::stdin().lines() {
-            let is_calm = |line: &str| line.starts_with("streamraft_promise_seconds") && line.ends_with(" 0.5");
+            let is_calm = |line: &str| {
+                line.starts_with("streamraft_promise_seconds") && line.ends_with(" 0.5")
+            };
             while !metrics.render().lines().any(is_calm) {
                 thread::sleep(Duration::from_millis(200));
             }
@@ -39,22 +43,39 @@ async fn job() {
     let replica = Replica::from_env("ORDERS").expect("a replica");
     let job = replica.leadership().each(async |mut term| {
         while term.tick(Duration::from_millis(20)).await {
-            println!("round {} {}", UNIX_EPOCH.elapsed().expect("a date").as_millis(), term.token());
+            println!(
+                "round {} {}",
+                UNIX_EPOCH.elapsed().expect("a date").as_millis(),
+                term.token()
+            );
         }
     });
-    replica.run(job, Replica::stop_signal()).await.expect("a clean end");
+    replica
+        .run(job, Replica::stop_signal())
+        .await
+        .expect("a clean end");
 }
 
 /// Runs the job on six shares. Each printed line also names its share.
 async fn shares() {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
     let mut replica = Replica::from_env("ORDERS").expect("a replica");
-    let job = replica.shares(6).expect("a register").each(async |share, mut term| {
-        while term.tick(Duration::from_millis(100)).await {
-            println!("share{share} {} {}", UNIX_EPOCH.elapsed().expect("a date").as_millis(), term.token());
-        }
-    });
-    replica.run(job, Replica::stop_signal()).await.expect("a clean end");
+    let job = replica
+        .shares(6)
+        .expect("a register")
+        .each(async |share, mut term| {
+            while term.tick(Duration::from_millis(100)).await {
+                println!(
+                    "share{share} {} {}",
+                    UNIX_EPOCH.elapsed().expect("a date").as_millis(),
+                    term.token()
+                );
+            }
+        });
+    replica
+        .run(job, Replica::stop_signal())
+        .await
+        .expect("a clean end");
 }
 
 #[tokio::main(flavor = "current_thread")]

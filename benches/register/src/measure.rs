@@ -22,7 +22,14 @@ struct Crew<'a> {
 impl<'a> Crew<'a> {
     fn new(kind: &'static str, service: String, address: &'a str, size: usize) -> Self {
         let (tell, leaders) = channel();
-        let mut crew = Self { kind, service, address, running: Vec::new(), tell, leaders };
+        let mut crew = Self {
+            kind,
+            service,
+            address,
+            running: Vec::new(),
+            tell,
+            leaders,
+        };
         (0..size).for_each(|_| crew.start());
         crew
     }
@@ -50,7 +57,9 @@ impl<'a> Crew<'a> {
     }
 
     fn signal(&self, id: u32, signal: &str) {
-        let sent = Command::new("kill").args([signal, &id.to_string()]).status();
+        let sent = Command::new("kill")
+            .args([signal, &id.to_string()])
+            .status();
         assert!(sent.expect("`kill` exists").success());
     }
 
@@ -60,7 +69,11 @@ impl<'a> Crew<'a> {
         thread::sleep(Duration::from_millis(2_500));
         if self.kind == "replica" {
             // After a busy moment, the promise is longer for a while.
-            let (_, child) = self.running.iter().find(|(id, _)| id == leader).expect("it runs");
+            let (_, child) = self
+                .running
+                .iter()
+                .find(|(id, _)| id == leader)
+                .expect("it runs");
             writeln!(child.stdin.as_ref().expect("a pipe")).expect("it reads");
             self.leader();
         }
@@ -118,7 +131,12 @@ impl Drop for Crew<'_> {
 fn summary(mut times: Vec<Duration>) -> String {
     times.sort();
     let at = |index: usize| times[index].as_secs_f64();
-    format!("{:.3} ({:.3} to {:.3})", at(times.len() / 2), at(0), at(times.len() - 1))
+    format!(
+        "{:.3} ({:.3} to {:.3})",
+        at(times.len() / 2),
+        at(0),
+        at(times.len() - 1)
+    )
 }
 
 /// Runs several crews at the same time, because most of the time they wait for leases.
@@ -136,10 +154,18 @@ fn losses(kind: &'static str, address: &str, crews: usize, rounds: usize) {
         times
     };
     let all = thread::scope(|scope| {
-        let crews: Vec<_> = (0..crews).map(|crew| scope.spawn(move || run(crew))).collect();
-        crews.into_iter().map(|crew| crew.join().expect("a crew")).collect::<Vec<_>>()
+        let crews: Vec<_> = (0..crews)
+            .map(|crew| scope.spawn(move || run(crew)))
+            .collect();
+        crews
+            .into_iter()
+            .map(|crew| crew.join().expect("a crew"))
+            .collect::<Vec<_>>()
     });
-    for (index, name) in ["kill -9", "SIGTERM", "frozen", "all lost"].into_iter().enumerate() {
+    for (index, name) in ["kill -9", "SIGTERM", "frozen", "all lost"]
+        .into_iter()
+        .enumerate()
+    {
         let times = all.iter().flat_map(|times| times[index].clone()).collect();
         println!("| {kind} | {name} | {} |", summary(times));
     }
@@ -164,7 +190,10 @@ fn load(kind: &'static str, address: &str, size: usize, count: &[String]) {
     // Reading the counter is an operation too.
     let done = operations(count) - before.0 - 1;
     let hourly = done as f64 * 3600.0 / before.1.elapsed().as_secs_f64();
-    println!("| {kind}, {size} replicas | {hourly:.0} operations an hour | {:.2} |", first.as_secs_f64());
+    println!(
+        "| {kind}, {size} replicas | {hourly:.0} operations an hour | {:.2} |",
+        first.as_secs_f64()
+    );
 }
 
 /// `count` is a command that prints the number of operations that the register has done.

@@ -57,31 +57,13 @@ fn a_listener_that_is_not_a_tcp_socket_is_rejected() {
 }
 
 /// Set in the child process of the next test, which may open only a few file descriptors.
-#[cfg(unix)]
-const FEW: &str = "STREAMRAFT_TEST_FEW_DESCRIPTORS";
-
 #[test]
 #[cfg(unix)]
 fn a_mesh_out_of_descriptors_reports_once_and_recovers() {
     use std::io::Read;
-    let Ok(_) = std::env::var(FEW) else {
-        let itself = std::env::current_exe().unwrap();
-        let status = std::process::Command::new("sh")
-            .args(["-c", "ulimit -n 40 && exec \"$0\" \"$@\""])
-            .arg(itself)
-            .args([
-                "--exact",
-                &support::program::name_of_test(
-                    module_path!(),
-                    "a_mesh_out_of_descriptors_reports_once_and_recovers",
-                ),
-            ])
-            .env(FEW, "1")
-            .status()
-            .unwrap();
-        assert!(status.success());
+    if !support::program::in_own_process(40) {
         return;
-    };
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

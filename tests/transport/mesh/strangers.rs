@@ -156,6 +156,9 @@ async fn strangers_are_accepted_up_to_the_limit() {
 #[test]
 fn ten_thousand_connections_leave_leader_and_memory_as_they_were() {
     const BATCH: usize = 100;
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -204,6 +207,9 @@ fn ten_thousand_connections_leave_leader_and_memory_as_they_were() {
 
 #[tokio::test]
 async fn a_returning_peer_connects_despite_many_silent_strangers() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let mut net = Net::cluster([1, 2, 3], CALM, |builder| {
         builder.max_pending(8).handshake_timeout(PATIENCE)
     });

@@ -56,12 +56,16 @@ async fn a_stalled_tls_handshake_times_out() {
 }
 
 /// A restarted peer has sent its first part of the handshake, and its answer is on its way. Meanwhile strangers
-/// connect: as many as arrive in a quarter of a second at 400 per second, and any number that send nothing useful.
+/// connect: almost as many as may be pending that begin a valid handshake, and any number that send nothing useful.
 #[tokio::test]
 async fn a_peer_finishes_its_tls_handshake_despite_many_strangers() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let ca = Ca::new();
     let mut net = Net(Vec::new());
-    let secure = secure(1, ca.tls(1)).peer(2, "127.0.0.1:1");
+    // Half the default, because both ends of each connection are files of this process.
+    let secure = secure(1, ca.tls(1)).max_pending(64).peer(2, "127.0.0.1:1");
     add(
         &mut net,
         secure.handshake_timeout(PATIENCE).build().unwrap(),
@@ -72,10 +76,10 @@ async fn a_peer_finishes_its_tls_handshake_despite_many_strangers() {
     let server = || ServerName::try_from(name(&1)).unwrap();
     let hello = client_hello(&ca);
     for (says, count) in [
-        (&b""[..], 200),
-        (b"GET /", 200),
-        (&hello[..hello.len() / 2], 200),
-        (&hello, 100),
+        (&b""[..], 100),
+        (b"GET /", 100),
+        (&hello[..hello.len() / 2], 100),
+        (&hello, 45),
     ] {
         let ((answer, answered), (go_on, goes_on)) = (oneshot::channel(), oneshot::channel());
         let (near, mut far) = tokio::io::duplex(1 << 16);
@@ -143,6 +147,9 @@ fn client_hello(ca: &Ca) -> Vec<u8> {
 #[test]
 fn stalled_tls_handshakes_depose_no_leader_and_take_bounded_memory() {
     const BATCH: usize = 50;
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

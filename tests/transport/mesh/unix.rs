@@ -72,8 +72,16 @@ fn a_socket_left_by_a_dead_process_is_replaced() {
 fn a_unix_socket_in_use_is_left_alone() {
     let folder = Folder::new();
     let path = socket(&folder, 1);
-    let live = UnixListener::bind(&path).unwrap();
-    live.set_nonblocking(true).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    // The queue is short, so that filling it takes few files.
+    let live = runtime.block_on(async {
+        let socket = tokio::net::UnixSocket::new_stream().unwrap();
+        socket.bind(&path).unwrap();
+        socket.listen(2).unwrap().into_std().unwrap()
+    });
     let refused = refusal(&path);
     assert!(
         refused.contains("another process is listening"),
@@ -82,11 +90,7 @@ fn a_unix_socket_in_use_is_left_alone() {
     assert!(live.accept().is_err(), "nobody has come");
     // A listener with a full queue must not block the check.
     let mut waiting = Vec::new();
-    let flood = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    flood.block_on(async {
+    runtime.block_on(async {
         while let Ok(Ok(socket)) = timeout(SHORT, tokio::net::UnixStream::connect(&path)).await {
             waiting.push(socket);
         }

@@ -47,12 +47,11 @@ mod without_descriptors {
     use std::cell::Cell;
     use std::fs::File;
     use std::pin::pin;
-    use std::process::Command;
 
     use streamraft::codec::{CodecError, FrameCodec};
     use streamraft::transport::Router;
     use streamraft::{Config, Message, TinyRaft};
-    use support::program::own_test;
+    use support::program::in_own_process;
     use support::traces::listen;
     use tokio::io::{AsyncRead, AsyncWrite};
     use tokio::time::{Instant, sleep};
@@ -61,24 +60,6 @@ mod without_descriptors {
 
     use super::*;
     use crate::streams::MS;
-
-    /// Runs the calling test again in a process with few file descriptors. Returns `true` in that process.
-    fn is_limited(test: &str) -> bool {
-        if std::env::var_os("STREAMRAFT_TEST_LIMITED").is_some() {
-            return true;
-        }
-        let test = own_test(module_path!(), test);
-        let mut shell = Command::new("sh");
-        shell.args(["-c", "ulimit -n 64 && exec \"$0\" \"$@\""]);
-        shell.arg(test.get_program()).args(test.get_args());
-        let output = shell
-            .env("STREAMRAFT_TEST_LIMITED", "yes")
-            .output()
-            .unwrap();
-        let has_passed = String::from_utf8_lossy(&output.stdout).contains("1 passed");
-        assert!(has_passed, "{output:?}");
-        false
-    }
 
     /// Runs two nodes in one task, while the listener of the first one fails.
     async fn keeps_a_leader<S, T: AsyncRead + AsyncWrite + Unpin>(
@@ -141,7 +122,7 @@ mod without_descriptors {
 
     #[tokio::test]
     async fn an_acceptor_neither_spins_nor_costs_leadership() {
-        if is_limited("an_acceptor_neither_spins_nor_costs_leadership") {
+        if in_own_process(64) {
             let (log, _guard) = listen(Level::WARN);
             keeps_a_leader(|listener| Acceptor::new(listener, |socket| greet(1, socket))).await;
             assert_eq!(log.count("cannot accept connections"), 1);
@@ -150,7 +131,7 @@ mod without_descriptors {
 
     #[tokio::test]
     async fn a_stream_that_skips_errors_neither_spins_nor_costs_leadership() {
-        if is_limited("a_stream_that_skips_errors_neither_spins_nor_costs_leadership") {
+        if in_own_process(64) {
             keeps_a_leader(|listener| {
                 let accepts = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
                 accepts.filter_map(async |it| greet(1, it.ok()?.0).await.ok())

@@ -5,6 +5,8 @@
 //! ticks relative to the node's present. `tables.rs` checks on every run that states with the same view behave the same.
 
 use std::fmt::Write;
+use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use streamraft::{Election, HardState};
@@ -34,6 +36,39 @@ const NEVER: [(&str, &str); 14] = [
     ("Campaign", "attempts"),
     // Ranks only use classes of 64 heartbeats.
     ("Progress", "steadiness"),
+];
+
+/// Whether a field is idle in the state that is being written.
+type IsIdle = fn(&Writer<'_>) -> bool;
+
+/// Fields that, in some states, no rule reads before they are set again.
+const IDLE: [(&str, &str, IsIdle); 8] = [
+    // Only candidates read votes. Every campaign resets them.
+    ("Peer", "vote", |it| it.campaign.is_none()),
+    ("Peer", "answered_pre_vote", |it| {
+        it.campaign != Some("Vote") || it.by_order
+    }),
+    // Tells whether a message needs the membership, which every message has here (`letters.rs`), and what a leader
+    // may rely on during a membership change. A follower passes on its request for other voters only once its
+    // leader is known to have the membership. Every election and every change resets it.
+    ("Peer", "membership", |it| {
+        !(it.has_request || it.leads && it.knows)
+    }),
+    // Only leaders read these fields. Every election resets them.
+    ("Peer", "progress", |it| !it.leads),
+    ("Extra", "position", |it| !it.leads),
+    ("Extra", "priority", |it| !it.leads),
+    ("Extra", "preferred_since", |it| !it.leads),
+    ("Extra", "lag", |it| !it.leads),
+];
+
+/// Fields of which several values are equivalent.
+const SIMPLIFIED: [(&str, &str, Show); 5] = [
+    ("Election", "withhold_until", Show::Window),
+    ("Election", "restored_until", Show::Deadline),
+    ("NodeState", "lease", Show::Deadline),
+    ("Progress", "last_heard", Show::Since),
+    ("Peer", "extra", Show::Extra),
 ];
 
 /// The `Debug` text of a default `Extra`. A peer without an `Extra` is equivalent.
@@ -126,6 +161,7 @@ pub(crate) fn ticks(nanos: i128) -> i64 {
 }
 
 /// How a field is shown.
+#[derive(Clone, Copy)]
 enum Show {
     As,
     Not,
@@ -133,8 +169,8 @@ enum Show {
     Deadline,
     /// A deadline that, once it has passed, is equivalent to none.
     Window,
-    /// An instant in the past. Only this many ticks matter.
-    Since(i64),
+    /// An instant in the past. Only the last election timeout matters.
+    Since,
     /// `None` is equivalent to a default `Extra`.
     Extra,
 }
@@ -155,37 +191,12 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// How the view shows a field.
     fn show(&self, parent: &str, field: &str) -> Show {
-        if self.is_idle(parent, field) {
+        let is_idle = |it: &(_, _, IsIdle)| it.1 == field && it.0 == parent && it.2(self);
+        if NEVER.contains(&(parent, field)) || IDLE.iter().any(is_idle) {
             return Show::Not;
         }
-        match (parent, field) {
-            ("Election", "withhold_until") => Show::Window,
-            ("NodeState", "lease") | ("Election", "restored_until") => Show::Deadline,
-            // Only read while the node asks for pre-votes, for a part of a tick.
-            ("Campaign", "since") => Show::Since(1),
-            ("Progress", "last_heard") => Show::Since(self.timeout),
-            ("Peer", "extra") => Show::Extra,
-            _ => Show::As,
-        }
-    }
-
-    /// Whether no rule reads the field in this state before it is set again.
-    fn is_idle(&self, parent: &str, field: &str) -> bool {
-        match (parent, field) {
-            _ if NEVER.contains(&(parent, field)) => true,
-            ("Campaign", "since") => self.campaign != Some("PreVote"),
-            // Only candidates read votes. Every campaign resets them.
-            ("Peer", "vote") => self.campaign.is_none(),
-            ("Peer", "answered_pre_vote") => self.campaign != Some("Vote") || self.by_order,
-            // Tells whether a message needs the membership, which every message has here (`letters.rs`), and what a leader
-            // may rely on during a membership change. A follower passes on its request for other voters only once its
-            // leader is known to have the membership. Every election and every change resets it.
-            ("Peer", "membership") => !(self.has_request || self.leads && self.knows),
-            // Only leaders read these fields. Every election resets them.
-            ("Peer", "progress")
-            | ("Extra", "position" | "priority" | "preferred_since" | "lag") => !self.leads,
-            _ => false,
-        }
+        let found = SIMPLIFIED.iter().find(|it| it.1 == field && it.0 == parent);
+        found.map_or(Show::As, |it| it.2)
     }
 
     fn write(&self, value: &Value<'_>, out: &mut String) {
@@ -197,14 +208,14 @@ impl Writer<'_> {
             Value::Fields(name, fields) => {
                 out.push('{');
                 for (field, value) in fields {
-                    self.write_field(&self.show(name, field), value, out);
+                    self.write_field(self.show(name, field), value, out);
                     out.push(' ');
                 }
                 out.push('}');
             }
             Value::Items("Timers", _, timers) => {
                 for timer in timers[0].items() {
-                    self.write_field(&Show::Deadline, timer, out);
+                    self.write_field(Show::Deadline, timer, out);
                     out.push(' ');
                 }
             }
@@ -220,7 +231,7 @@ impl Writer<'_> {
         }
     }
 
-    fn write_field(&self, show: &Show, value: &Value<'_>, out: &mut String) {
+    fn write_field(&self, show: Show, value: &Value<'_>, out: &mut String) {
         let ticks = || match value {
             Value::Items("Some", _, items) => items.first().map(|at| self.ticks(at)),
             Value::Fields("Instant", _) | Value::Items("Timestamp", ..) => Some(self.ticks(value)),
@@ -240,7 +251,7 @@ impl Writer<'_> {
             }
             Show::Deadline => ticks().map(|ticks| ticks.max(0)),
             Show::Window => ticks().filter(|ticks| *ticks > 0),
-            Show::Since(most) => ticks().map(|ticks| ticks.max(-most)),
+            Show::Since => ticks().map(|ticks| ticks.max(-self.timeout)),
         };
         let _ = write!(out, "{ticks:?}");
     }
@@ -356,6 +367,62 @@ impl<'a> Parser<'a> {
         self.rest = rest.unwrap_or(self.rest);
         rest.is_some()
     }
+}
+
+/// Fails unless the structs of these modules declare all of these fields.
+///
+/// A view matches fields by name, so a renamed field would silently become part of it, and enlarge the search. This reads the
+/// sources, because no single `Debug` text contains every struct.
+pub(crate) fn assert_declared(modules: &[&str], fields: &[(&str, &str)]) {
+    let path = |module| support::root().join("src").join(module);
+    let source: String = modules.iter().map(|it| source_of(&path(it))).collect();
+    let missing = fields.iter().filter(|it| !declares(&source, it.0, it.1));
+    let missing: Vec<_> = missing.collect();
+    assert!(
+        missing.is_empty(),
+        "the view names {missing:?}, but the modules {modules:?} have no such field: rename or remove each entry"
+    );
+}
+
+/// The text of a module: its own file, and all files in its directory.
+fn source_of(module: &Path) -> String {
+    let mut source = fs::read_to_string(module.with_extension("rs")).unwrap_or_default();
+    for entry in fs::read_dir(module).into_iter().flatten() {
+        source += &source_of(&entry.expect("a readable directory").path());
+    }
+    source
+}
+
+/// Whether a struct in this source, as rustfmt writes it, has this field.
+fn declares(source: &str, parent: &str, field: &str) -> bool {
+    let heads = [format!("struct {parent} {{"), format!("struct {parent}<")];
+    let is_head = |line: &str| !line.starts_with('/') && heads.iter().any(|it| line.contains(it));
+    let lines = source.lines().map(str::trim).skip_while(|it| !is_head(it));
+    let body = lines
+        .take_while(|it| *it != "}")
+        .filter(|it| !it.starts_with('/'));
+    body.filter_map(|line| line.split_once(": "))
+        .any(|(name, _)| name.rsplit(' ').next() == Some(field))
+}
+
+#[test]
+fn only_a_field_of_the_named_struct_counts_as_declared() {
+    let source = "struct PeerList {\n list: u8,\n}\n\
+        pub struct Peer<I> {\n /// old: gone\n pub(super) has_vote: I,\n id: I,\n}\n\
+        struct Other {\n next: u8,\n}";
+    assert!(declares(source, "Peer", "has_vote") && declares(source, "Peer", "id"));
+    for field in ["list", "old", "vote", "next"] {
+        assert!(!declares(source, "Peer", field), "{field}");
+    }
+    assert!(!declares(source, "Renamed", "id"));
+}
+
+#[test]
+fn every_field_that_the_election_view_names_exists() {
+    let mut fields = NEVER.to_vec();
+    fields.extend(IDLE.map(|it| (it.0, it.1)));
+    fields.extend(SIMPLIFIED.map(|it| (it.0, it.1)));
+    assert_declared(&["election", "state"], &fields);
 }
 
 #[test]

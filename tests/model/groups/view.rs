@@ -28,6 +28,9 @@ const NEVER: [(&str, &str); 11] = [
     ("Link", "key"),
 ];
 
+/// Instants whose past only matters for as long as it takes to detect silence.
+const LAST_HEARD: [(&str, &str); 2] = [("Speaker", "heard_at"), ("Listener", "heard_at")];
+
 /// A machine, read from its `Debug` text.
 #[derive(Debug)]
 pub(crate) struct View {
@@ -219,18 +222,22 @@ impl Writer {
     }
 
     fn write_field(&mut self, parent: &str, field: &str, value: &Value<'_>, out: &mut String) {
-        let most = match (parent, field) {
-            // The past only matters for as long as it takes to detect silence.
-            ("Speaker" | "Listener", "heard_at") => self.timeout,
-            _ => return self.write(value, out),
-        };
+        if !LAST_HEARD.contains(&(parent, field)) {
+            return self.write(value, out);
+        }
         let instant = match value {
             Value::Items("Some", ..) => value.first(),
             Value::Fields("Instant", _) => value,
             _ => return self.write(value, out),
         };
-        let _ = write!(out, "{}", ticks(instant.nanos() - self.now).max(-most));
+        let since = ticks(instant.nanos() - self.now).max(-self.timeout);
+        let _ = write!(out, "{since}");
     }
+}
+
+#[test]
+fn every_field_that_the_machine_view_names_exists() {
+    view::assert_declared(&["groups"], &[&NEVER[..], &LAST_HEARD].concat());
 }
 
 #[test]

@@ -10,17 +10,16 @@ use std::time::Instant;
 use streamraft::raft::Replication;
 
 use crate::log::bounds::TIMEOUT;
-use crate::view::{Value, nanos, ticks, write};
+use crate::view::{Value, assert_declared, nanos, ticks, write};
 
 /// Fields that no rule reads within the bounds of a run.
-const NEVER: [(&str, &str); 14] = [
+const NEVER: [(&str, &str); 13] = [
     // Constant for a node's whole life.
     ("Replication", "limits"),
     ("Replication", "cluster"),
     ("Replication", "leadership_timeout"),
     ("Replication", "stats"),
     // Counts of all bytes that ever went through, far below every limit.
-    ("Replication", "settled"),
     ("Tail", "end"),
     ("TailBatch", "end"),
     ("FollowerProgress", "sent"),
@@ -97,4 +96,9 @@ impl Writer {
             }
         }
     }
+}
+
+#[test]
+fn every_field_that_the_log_view_names_exists() {
+    assert_declared(&["raft/replication", "raft/tail"], &NEVER);
 }

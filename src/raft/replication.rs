@@ -375,7 +375,7 @@ impl<I: Id> Replication<I> {
     /// Returns the index up to which the log is durable on this node.
     #[must_use]
     pub fn durable(&self) -> u64 {
-        self.store.durable
+        self.store.durable()
     }
 
     /// The size of the entries in memory.
@@ -385,7 +385,7 @@ impl<I: Id> Replication<I> {
     }
 
     fn durable_position(&self) -> LogPosition {
-        let index = self.store.durable;
+        let index = self.store.durable();
         let term = self.terms.term_at(index);
         term.map_or_else(|| self.terms.purged(), |term| LogPosition::new(term, index))
     }

@@ -189,7 +189,7 @@ impl<I: Id> Replication<I> {
             return Ok(());
         };
         let max = self.limits.uncommitted.max(1);
-        if self.tail.bytes() >= max && self.tail.bytes_after(self.store.durable) >= max {
+        if self.tail.bytes() >= max && self.tail.bytes_after(self.store.durable()) >= max {
             // The disk is slower than the leader, which will send the entries again.
             return Err(Discarded::Busy);
         }
@@ -215,7 +215,7 @@ impl<I: Id> Replication<I> {
         let LogRole::Follower(follower) = &mut self.role else {
             return None;
         };
-        let matched = follower.matched.min(self.store.durable);
+        let matched = follower.matched.min(self.store.durable());
         let has_response = follower.must_respond && matched == follower.matched
             || matched > follower.acknowledged
             || follower.round > follower.confirmed_round

@@ -133,7 +133,7 @@ impl<I: Id> Replication<I> {
         if self.tail.bytes() + open + more <= max {
             return false;
         }
-        let done = self.store.durable.min(self.commit);
+        let done = self.store.durable().min(self.commit);
         let uncommitted = self.tail.bytes_after(done) + open;
         uncommitted > 0 && uncommitted + more > max
     }
@@ -216,7 +216,7 @@ impl<I: Id> Replication<I> {
     /// Entries of older terms are never committed by counting: another leader could still replace them (paper 5.4.2,
     /// figure 8).
     pub(super) fn commit_by_quorum(&mut self) {
-        let durable = self.store.durable;
+        let durable = self.store.durable();
         let LogRole::Leader(leader) = &mut self.role else {
             return;
         };
@@ -305,7 +305,7 @@ impl<I: Id> Replication<I> {
         if may_promote && must_wait {
             return false;
         }
-        let durable = self.store.durable;
+        let durable = self.store.durable();
         leader.by_quorum(me, durable, |follower| follower.matched) >= self.commit
     }
 

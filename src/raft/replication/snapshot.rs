@@ -69,7 +69,7 @@ impl<I: Id> Replication<I> {
         if is_malformed {
             return Err(Discarded::Malformed);
         }
-        if self.store.install.is_some() {
+        if self.store.has_queued_install() {
             return Err(Discarded::Busy);
         }
         if self.store.part_bytes() >= self.limits.uncommitted.max(1) {
@@ -116,7 +116,7 @@ impl<I: Id> Replication<I> {
     /// Replaces the log with the leader's snapshot.
     fn install(&mut self, snapshot: Snapshot) {
         let position = snapshot.position;
-        self.store.install = Some(snapshot);
+        self.store.install(snapshot);
         self.snapshot = Some(snapshot);
         self.store.reset(position, self.commit);
         self.terms.reset(position);
@@ -155,12 +155,10 @@ impl<I: Id> Replication<I> {
             return Err(CompactError::Order);
         }
         let is_first = part.offset == 0 && !part.data.is_empty() || part.snapshot.len == 0;
-        let load = &mut self.store.load;
         if is_first {
-            let fits = load.room_left.is_none_or(|room| part.snapshot.len <= room);
-            load.too_large = Some(part.snapshot).filter(|_| !fits);
+            self.store.check_room_for(part.snapshot);
         }
-        if load.too_large == Some(part.snapshot) {
+        if self.store.is_too_large(part.snapshot) {
             return Err(CompactError::Full);
         }
         if is_first {
@@ -179,7 +177,7 @@ impl<I: Id> Replication<I> {
             PartCheck::Last => {
                 self.own_snapshot = None;
                 self.store.write_part(part);
-                self.store.install = Some(part.snapshot);
+                self.store.install(part.snapshot);
                 self.snapshot = Some(part.snapshot);
                 self.purge_old_entries();
             }
@@ -192,7 +190,7 @@ impl<I: Id> Replication<I> {
     /// It accepts one part per flush, because a flush that synced many parts would delay the entries in that flush.
     #[must_use]
     pub fn can_compact(&self) -> bool {
-        self.store.has_durable_parts() && self.store.install.is_none()
+        self.store.has_durable_parts() && !self.store.has_queued_install()
     }
 
     /// Gives back the room of a snapshot that is not complete. One that is arriving from the leader stays: the node cannot go on without it.
@@ -205,7 +203,7 @@ impl<I: Id> Replication<I> {
 
     /// Takes the value of [`LogStore::room_left`](crate::raft::LogStore::room_left), and returns the previous one.
     pub(in crate::raft) fn set_room_left(&mut self, room: Option<u64>) -> Option<u64> {
-        let before = std::mem::replace(&mut self.store.load.room_left, room);
+        let before = self.store.set_room_left(room);
         if room.is_some() {
             self.purge_old_entries();
         }
@@ -256,7 +254,7 @@ impl<I: Id> Replication<I> {
         let keeps_some = self.limits.trailing > 0;
         let is_reading =
             |it: &FollowerProgress<I>| keeps_some && !it.needs_snapshot() && it.matched < trailing;
-        let index = if self.store.load.room_left.is_some() && self.limits.trailing < u64::MAX {
+        let index = if self.store.is_nearly_full() && self.limits.trailing < u64::MAX {
             end
         } else if self.live_followers().any(is_reading) {
             self.sizes.start_of(end, self.catch_up_bytes())
@@ -264,11 +262,11 @@ impl<I: Id> Replication<I> {
             trailing
         };
         // The store cannot purge entries that were never written to it.
-        let index = index.min(self.store.written);
+        let index = index.min(self.store.written());
         if index > self.terms.purged().index {
             self.terms.purge(index);
             self.sizes.purge(index);
-            self.store.purge = Some(self.terms.purged());
+            self.store.purge(self.terms.purged());
         }
     }
 }

@@ -35,7 +35,7 @@ impl<I: Id> Replication<I> {
         while let Some(batch) = self.next_entries() {
             store.append(batch);
         }
-        if let Some(write) = self.write_after_entries() {
+        if let Some(write) = self.store.next_purge() {
             write.apply_to(store);
         }
     }
@@ -49,7 +49,7 @@ impl<I: Id> Replication<I> {
         if let Some(batch) = self.next_entries() {
             return Some(Write::Append(batch.clone()));
         }
-        self.write_after_entries()
+        self.store.next_purge()
     }
 
     fn write_before_entries(&mut self) -> Option<Write<I>> {
@@ -60,29 +60,25 @@ impl<I: Id> Replication<I> {
     /// The next batch to write. It counts as written.
     fn next_entries(&mut self) -> Option<&Batch> {
         self.close_batch();
-        let first = self.store.written + 1;
+        let first = self.store.written() + 1;
         if first > self.terms.last().index || self.is_flush_full() {
             return None;
         }
         let batch = self.tail.batch_starting_at(first)?;
-        self.store.written = batch.last();
-        self.store.load.total += batch.size() as u64;
-        self.store.load.entries += batch.size() as u64;
-        self.store.is_dirty = true;
+        self.store.append(batch);
         Some(batch)
     }
 
     /// Whether more entries must wait in memory for a later flush. One batch always fits.
     fn is_flush_full(&self) -> bool {
-        let entries = self.store.load.entries;
+        let entries = self.store.waiting_bytes();
         let parts = || u64::from(self.own_snapshot.is_some()) * PER_NEW_BYTE * entries;
         entries > 0 && entries + parts() >= self.max_flush()
     }
 
     /// How many bytes one flush should hold.
     pub(in crate::raft) fn max_flush(&self) -> u64 {
-        let pace = self.store.load.pace.as_ref();
-        pace.map_or(u64::MAX, Pace::bytes)
+        self.store.max_flush()
     }
 
     pub(in crate::raft) fn first_flush(&self) -> u64 {
@@ -91,20 +87,14 @@ impl<I: Id> Replication<I> {
 
     /// How many bytes of entries the store has taken so far.
     pub(in crate::raft) fn written_bytes(&self) -> u64 {
-        self.store.load.total
+        self.store.written_bytes()
     }
 
     /// The last entry that is committed and durable here, and the bytes after it. `None` if this node does not lead.
     pub(in crate::raft) fn backlog(&self) -> Option<(u64, u64)> {
-        let done = self.store.durable.min(self.commit);
+        let done = self.store.durable().min(self.commit);
         let bytes = self.tail.bytes_after(done) + self.open_batch.size() as u64;
         matches!(self.role, LogRole::Leader(_)).then_some((done, bytes))
-    }
-
-    fn write_after_entries(&mut self) -> Option<Write<I>> {
-        let position = self.store.purge.take()?;
-        self.store.is_dirty = true;
-        Some(Write::Purge(position))
     }
 
     /// Returns `true` if there are writes to flush, and no flush is running.
@@ -123,13 +113,8 @@ impl<I: Id> Replication<I> {
     /// The node uses the timing to estimate the speed of the disk, and keeps later flushes small enough that a loaded
     /// disk is not mistaken for a stalled one.
     pub fn flushed_at(&mut self, now: Instant) {
-        if let Some(began) = self.store.flush_began() {
-            let first = || Pace::new(self.leadership_timeout / SHARE, self.first_flush());
-            let mut pace = self.store.load.pace.unwrap_or_else(first);
-            let time = now.saturating_duration_since(began);
-            pace.learn(self.store.load.flushing, time);
-            self.store.load.pace = Some(pace);
-        }
+        let initial = Pace::new(self.leadership_timeout / SHARE, self.first_flush());
+        self.store.measure_flush(now, initial);
         self.flushed();
     }
 
@@ -137,7 +122,7 @@ impl<I: Id> Replication<I> {
     /// size of flushes without their timing.
     pub fn flushed(&mut self) {
         if self.store.end_flush() {
-            let durable = self.store.durable;
+            let durable = self.store.durable();
             self.tail.join(durable);
             self.tail.shrink(durable, self.limits.cache);
             self.commit_by_quorum();
@@ -151,7 +136,7 @@ impl<I: Id> Replication<I> {
     pub fn flush_failed(&mut self, now: Instant) {
         self.store.fail_flush();
         if let Some(own) = &self.own_snapshot {
-            self.store.load.too_large = Some(own.snapshot);
+            self.store.mark_too_large(own.snapshot);
         }
         self.discard_unfinished_snapshot();
         self.step_down(now);
@@ -164,7 +149,7 @@ impl<I: Id> Replication<I> {
         let leads = matches!(self.role, LogRole::Leader(_));
         let began = self.store.flush_began().filter(|_| leads)?;
         // A single entry can be many times as large as a flush should be.
-        let excess = (self.store.load.flushing / self.max_flush()).saturating_sub(1);
+        let excess = (self.store.flushing_bytes() / self.max_flush()).saturating_sub(1);
         let more = match excess {
             0 => Duration::ZERO,
             _ => (self.leadership_timeout / 3).saturating_mul(u32::try_from(excess).ok()?),

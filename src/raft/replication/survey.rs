@@ -282,10 +282,10 @@ impl<I: Id> Replication<I> {
     /// that it is too old to read the snapshot. If it replayed the log, it would reach the entry that activates the
     /// rules and report that another program wrote it.
     fn start_from_snapshot(&mut self) {
-        if self.terms.purged().index == 0 && self.snapshot.is_some() && self.store.written > 0 {
+        if self.terms.purged().index == 0 && self.snapshot.is_some() && self.store.written() > 0 {
             self.terms.purge(1);
             self.sizes.purge(1);
-            self.store.purge = Some(self.terms.purged());
+            self.store.purge(self.terms.purged());
         }
     }
 }

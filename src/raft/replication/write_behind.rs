@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::id::Id;
 use crate::message::LogPosition;
+use crate::raft::entry::Batch;
 use crate::raft::pace::Pace;
 use crate::raft::store::{Snapshot, SnapshotPart, Write};
 use crate::state::HardState;
@@ -23,42 +24,42 @@ pub(super) struct WriteBehind<I> {
     /// The durability of the snapshot that was installed last.
     installed_state: Durability,
     /// The index of the last written entry.
-    pub(super) written: u64,
+    written: u64,
     /// The index of the last durable entry. All entries before it are durable too.
-    pub(super) durable: u64,
+    durable: u64,
     /// The store still has entries after this index that the log has removed.
-    pub(super) truncate: Option<u64>,
+    truncate: Option<u64>,
     /// Consecutive parts are joined while they wait.
     part: Option<SnapshotPart>,
     /// The size of all parts that are not durable.
     part_bytes: u64,
-    pub(super) install: Option<Snapshot>,
-    pub(super) reset: Option<LogPosition>,
-    pub(super) purge: Option<LogPosition>,
+    install: Option<Snapshot>,
+    reset: Option<LogPosition>,
+    purge: Option<LogPosition>,
     /// Something was written since the last flush began.
-    pub(super) is_dirty: bool,
+    is_dirty: bool,
     flush: Option<RunningFlush>,
     /// The snapshot of which the store has parts, until it is complete.
     unfinished: Option<Snapshot>,
-    pub(super) load: Load,
+    load: Load,
 }
 
 /// How many bytes the store gets, and how many it can take.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Load {
+struct Load {
     /// Of all entries so far.
-    pub(super) total: u64,
+    total: u64,
     /// Of the entries, and of the parts of snapshots, that wait for the next flush.
-    pub(super) entries: u64,
+    entries: u64,
     parts: u64,
     /// Of the running flush.
-    pub(super) flushing: u64,
+    flushing: u64,
     /// `None` until a flush was measured.
-    pub(super) pace: Option<Pace>,
+    pace: Option<Pace>,
     /// See [`LogStore::room_left`](crate::raft::LogStore::room_left).
-    pub(super) room_left: Option<u64>,
+    room_left: Option<u64>,
     /// The last snapshot for which the store had no room.
-    pub(super) too_large: Option<Snapshot>,
+    too_large: Option<Snapshot>,
 }
 
 /// How far a write has got.
@@ -132,6 +133,33 @@ impl<I: Id> WriteBehind<I> {
         Some(write)
     }
 
+    /// Records that the store is getting this batch, which follows the last written entry.
+    #[inline]
+    pub(super) fn append(&mut self, batch: &Batch) {
+        self.written = batch.last();
+        self.load.total += batch.size() as u64;
+        self.load.entries += batch.size() as u64;
+        self.is_dirty = true;
+    }
+
+    /// The next write that must come after new entries.
+    #[inline]
+    pub(super) fn next_purge(&mut self) -> Option<Write<I>> {
+        let position = self.purge.take()?;
+        self.is_dirty = true;
+        Some(Write::Purge(position))
+    }
+
+    /// The index of the last written entry.
+    pub(super) fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// The index up to which all entries are durable.
+    pub(super) fn durable(&self) -> u64 {
+        self.durable
+    }
+
     /// Whether this hard state is durable.
     pub(super) fn has_saved(&self, hard_state: &HardState<I>) -> bool {
         self.saved_state == Durability::Durable && self.is_last_saved(hard_state)
@@ -176,9 +204,48 @@ impl<I: Id> WriteBehind<I> {
         self.part.is_none() && self.parts_state == Durability::Durable
     }
 
+    /// Queues the installation of a snapshot whose last part has been queued.
+    pub(super) fn install(&mut self, snapshot: Snapshot) {
+        self.install = Some(snapshot);
+    }
+
+    /// Whether a complete snapshot still waits to be passed to the store.
+    pub(super) fn has_queued_install(&self) -> bool {
+        self.install.is_some()
+    }
+
     /// Whether the newest snapshot is installed and durable.
     pub(super) fn has_installed_snapshot(&self) -> bool {
         self.install.is_none() && self.installed_state == Durability::Durable
+    }
+
+    /// Records how much room a nearly full store has left, and returns the previous value.
+    pub(super) fn set_room_left(&mut self, room: Option<u64>) -> Option<u64> {
+        std::mem::replace(&mut self.load.room_left, room)
+    }
+
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.load.room_left.is_some()
+    }
+
+    /// Decides whether the store has room for a snapshot that this node begins to write. The decision holds for all its parts.
+    pub(super) fn check_room_for(&mut self, snapshot: Snapshot) {
+        let fits = self.load.room_left.is_none_or(|room| snapshot.len <= room);
+        self.load.too_large = Some(snapshot).filter(|_| !fits);
+    }
+
+    /// Records that a flush failed while this snapshot was being written, so that its remaining parts are refused.
+    pub(super) fn mark_too_large(&mut self, snapshot: Snapshot) {
+        self.load.too_large = Some(snapshot);
+    }
+
+    pub(super) fn is_too_large(&self, snapshot: Snapshot) -> bool {
+        self.load.too_large == Some(snapshot)
+    }
+
+    /// The log has removed the entries up to `position`, because a snapshot covers them.
+    pub(super) fn purge(&mut self, position: LogPosition) {
+        self.purge = Some(position);
     }
 
     /// The log has removed the entries after the index `last`.
@@ -222,6 +289,15 @@ impl<I: Id> WriteBehind<I> {
         });
     }
 
+    /// Learns the speed of the disk from the running flush, which has succeeded at `now`. Call it before
+    /// [`end_flush`](Self::end_flush). `initial` is the estimate to start from if no flush has been measured yet.
+    pub(super) fn measure_flush(&mut self, now: Instant, initial: Pace) {
+        if let Some(began) = self.flush_began() {
+            let pace = self.load.pace.get_or_insert(initial);
+            pace.learn(self.load.flushing, now.saturating_duration_since(began));
+        }
+    }
+
     /// The flush has ended. Returns whether one was running.
     pub(super) fn end_flush(&mut self) -> bool {
         let Some(flush) = self.flush.take() else {
@@ -259,6 +335,26 @@ impl<I: Id> WriteBehind<I> {
     /// When the running flush began.
     pub(super) fn flush_began(&self) -> Option<Instant> {
         self.flush.as_ref().map(|flush| flush.began)
+    }
+
+    /// How many bytes one flush should hold.
+    pub(super) fn max_flush(&self) -> u64 {
+        self.load.pace.as_ref().map_or(u64::MAX, Pace::bytes)
+    }
+
+    /// How many bytes of entries the store has taken so far.
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.load.total
+    }
+
+    /// How many bytes of written entries wait for the next flush.
+    pub(super) fn waiting_bytes(&self) -> u64 {
+        self.load.entries
+    }
+
+    /// How many bytes the running flush holds.
+    pub(super) fn flushing_bytes(&self) -> u64 {
+        self.load.flushing
     }
 
     /// Whether everything is written and durable.

@@ -1,6 +1,7 @@
 //! The node: a [`Replication`] with its store and its clients, driven by tokio's clock. It contains no rule of the
 //! protocol.
 
+mod flusher;
 mod relaying;
 
 use std::fmt;
@@ -37,9 +38,9 @@ use crate::sink_state::{SinkState, log_rejected, warn_if_no_drain};
 use crate::state::NodeState;
 use crate::status_log::StatusLog;
 use crate::stop_on::StopOn;
-use crate::store::last_write::LastWrite;
 #[cfg(feature = "tcp")]
 use crate::transport::{Mesh, MeshBuildError, MeshBuilder};
+use flusher::Flusher;
 use relaying::Relaying;
 
 type RaftInbound<I> = Inbound<I, RaftMessage<I>>;
@@ -109,23 +110,10 @@ pub struct Raft<S, I = NodeId> {
     sink: SinkState,
     waiting: StatusLog<I>,
     watchdog: Watchdog,
-    last_write: LastWrite,
+    flusher: Flusher,
     alarm: Alarm,
-    flush: FlushState,
-    /// How often the store has failed since its last flush.
-    failures: u32,
-    /// When the state machine may be asked for a snapshot again.
-    next_snapshot: Option<Instant>,
     error: Option<LogStoreError>,
     has_ended: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FlushState {
-    Idle,
-    Running,
-    /// The store was full. The node tries again at this instant.
-    RetryAt(Instant),
 }
 
 impl<S: LogStore<I>, I: Id> Raft<S, I> {
@@ -158,11 +146,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             sink: SinkState::default(),
             waiting: StatusLog::default(),
             watchdog: Watchdog::new(now()),
-            last_write: LastWrite::default(),
+            flusher: Flusher::default(),
             alarm: Alarm::default(),
-            flush: FlushState::Idle,
-            failures: 0,
-            next_snapshot: None,
             error: None,
             has_ended: false,
         })
@@ -506,20 +491,17 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     fn drive_store(&mut self, now: Instant, cx: &mut Context<'_>) -> Result<(), LogStoreError> {
         loop {
             self.core.write_to(&mut self.store);
-            match self.flush {
-                FlushState::Idle if !self.core.wants_flush() => break,
-                FlushState::RetryAt(at) if now < at => break,
-                FlushState::Idle | FlushState::RetryAt(_) => {
-                    self.core.begin_flush(now);
-                    self.flush = FlushState::Running;
-                }
-                FlushState::Running => {}
+            if self.flusher.is_due(now, self.core.wants_flush()) {
+                self.core.begin_flush(now);
+                self.flusher.begin();
+            }
+            if !self.flusher.is_running() {
+                break;
             }
             match self.store.poll_flush(cx) {
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) => {
-                    self.flush = FlushState::Idle;
-                    let failures = std::mem::take(&mut self.failures);
+                    let failures = self.flusher.succeed();
                     if failures > 0 {
                         // Logged as a warning, so that every log that shows the error also shows the recovery.
                         tracing::warn!(node = ?self.core.election().node_id(), failures, "the log store has recovered");
@@ -529,7 +511,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
                 }
                 Poll::Ready(Err(error)) => {
                     self.core.flush_failed(now);
-                    self.flush = FlushState::RetryAt(now + self.core.leadership_timeout());
+                    self.flusher.fail(now + self.core.leadership_timeout());
                     return Err(error);
                 }
             }
@@ -550,8 +532,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             }
             _ => {}
         }
-        if room.is_some() && self.next_snapshot.is_none_or(|at| at <= now) {
-            self.next_snapshot = now.checked_add(self.core.leadership_timeout());
+        let interval = self.core.leadership_timeout();
+        if room.is_some() && self.flusher.try_request_snapshot(now, interval) {
             self.client.wants_snapshot.store(true, Ordering::Relaxed);
         }
     }
@@ -603,11 +585,11 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.publisher.update(self.core.state());
         self.watch_drain();
         if let Err(error) = result {
-            self.failures = self.failures.saturating_add(1);
+            let failures = self.flusher.count_failure();
             // A full disk fails again and again, so only some failures are logged. The log file may be on the same disk.
-            if self.failures.is_power_of_two() {
+            if failures.is_power_of_two() {
                 tracing::error!(
-                    node = ?self.core.election().node_id(), %error, failures = self.failures,
+                    node = ?self.core.election().node_id(), %error, failures,
                     "the log store has failed"
                 );
             }
@@ -618,10 +600,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
 
     /// When the stream must be polled again without any input.
     fn deadline(&self) -> Option<Instant> {
-        let retry = match self.flush {
-            FlushState::RetryAt(at) => Some(at),
-            FlushState::Idle | FlushState::Running => None,
-        };
+        let retry = self.flusher.retry_at();
         let deadlines = [self.core.poll_timeout(), self.pending.deadline(), retry];
         deadlines.into_iter().flatten().min()
     }
@@ -679,12 +658,8 @@ impl<S: LogStore<I> + Unpin, I: Id> Stream for Raft<S, I> {
             if let Some(output) = this.next_output() {
                 return Poll::Ready(Some(output));
             }
-            // Do not wait for a full disk, which may never have space again.
-            let is_full = matches!(this.flush, FlushState::RetryAt(_));
             if this.core.election().is_stopped()
-                && (this.core.is_flushed()
-                    || is_full
-                    || this.last_write.poll_overdue(cx).is_ready())
+                && (this.core.is_flushed() || this.flusher.poll_give_up(cx))
             {
                 this.has_ended = true;
                 continue;

@@ -4,6 +4,7 @@
 //! replica have one lease, which is extended when the leader confirms an ack. Cases 16 to 19, 22 and 23 of
 //! [the proof](crate::guide::contributing::register_election) explain why no share has two owners.
 
+mod acks;
 mod assignor;
 mod leading;
 pub(crate) mod owners;
@@ -13,7 +14,6 @@ mod set;
 mod share;
 
 use std::collections::BTreeMap;
-use std::mem;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use super::record::MAX_DURATION;
 use super::settings::Settings;
 use crate::election::timestamp::{MICROSECOND, Timestamp, nanos};
 use crate::id::Id;
+use acks::Acks;
 use assignor::Assignor;
 pub(super) use leading::Lead;
 pub(super) use set::ShareSet;
@@ -97,22 +98,14 @@ pub(super) struct ShareState<I> {
     lease: Timestamp,
     /// How far the leader's lease has extended `lease` (case 22).
     borrowed_until: Timestamp,
-    /// The times of three acks: the newest, the newest that the leader has confirmed, and the first that shows all released shares.
-    last_ack: u64,
-    confirmed: u64,
-    released: u64,
+    acks: Acks,
     /// The newest assignment, its sender, into how many shares that leader divides the work, and when it last sent an assignment.
     assignment: AssignmentId,
     leader: Option<I>,
     division: u32,
     assigned_at: Option<Timestamp>,
-    must_ack: bool,
-    has_released: bool,
-    was_able: bool,
     /// As of the last step: this replica owns shares, or other replicas would wait for the whole `hold` if it exited.
     is_needed: bool,
-    /// The shares whose work keeps failing here.
-    unfit: ShareSet,
     assignor: Option<Assignor<I>>,
     /// The table of a leader that has lost its lease, and may get another one under the same record (case 23).
     paused: Option<Assignor<I>>,
@@ -129,18 +122,12 @@ impl<I: Id> ShareState<I> {
             first_deadline: None,
             lease: now,
             borrowed_until: now,
-            last_ack: 0,
-            confirmed: 0,
-            released: 0,
+            acks: Acks::new(),
             assignment: (0, 0),
             leader: None,
             division: 0,
             assigned_at: None,
-            must_ack: false,
-            has_released: false,
-            was_able: true,
             is_needed: false,
-            unfit: ShareSet::default(),
             assignor: None,
             paused: None,
             gaps: Gaps::default(),
@@ -160,10 +147,12 @@ impl<I: Id> ShareState<I> {
     /// Drops the shares that may belong to another replica by now. This must come before the next message, which could extend the lease.
     pub(super) fn expire(&mut self, now: Timestamp) {
         if now >= self.lease {
-            self.has_released |= !self.owned.is_empty();
+            if !self.owned.is_empty() {
+                self.acks.on_release();
+            }
             self.owned.clear();
         } else if self.first_deadline.is_some_and(|end| end <= now) {
-            self.has_released = true;
+            self.acks.on_release();
             self.owned
                 .retain(|_, owned| owned.deadline.is_none_or(|deadline| now < deadline));
             self.first_deadline = self.owned.values().filter_map(|owned| owned.deadline).min();
@@ -176,14 +165,13 @@ impl<I: Id> ShareState<I> {
             let owned = self.owned.get(number);
             if owned.is_some_and(|owned| owned.token() == *token) {
                 self.owned.remove(number);
-                self.has_released = true;
+                self.acks.on_release();
             }
         }
     }
 
     pub(super) fn set_unfit(&mut self, shares: &[u32]) {
-        self.unfit = shares.iter().copied().collect();
-        self.must_ack = true;
+        self.acks.set_unfit(shares.iter().copied().collect());
     }
 
     /// For the leader: whether no share is about to move.
@@ -218,8 +206,8 @@ impl<I: Id> ShareState<I> {
 
     /// Whether a stopping replica may exit.
     fn is_done(&self, now: Timestamp) -> bool {
-        let is_known = || self.confirmed >= self.released && self.is_settled();
-        self.owned.is_empty() && !self.has_released && (now >= self.lease || is_known())
+        let is_known = || self.acks.are_releases_confirmed() && self.is_settled();
+        self.owned.is_empty() && !self.acks.has_new_release() && (now >= self.lease || is_known())
     }
 
     /// When to call [`step`](Self::step) next.
@@ -287,13 +275,13 @@ impl<I: Id> ShareState<I> {
         }
         // A repeated assignment must not return shares that this replica has released since, because they may have moved (case 16).
         let is_new = assignment.token > self.assignment;
-        (self.assignment, self.leader, self.must_ack) =
-            (assignment.token, Some(from.clone()), true);
+        (self.assignment, self.leader) = (assignment.token, Some(from.clone()));
+        self.acks.on_assignment();
         (self.division, self.assigned_at) = (assignment.count, Some(now));
-        let Some(acked_at) = assignment.acked_at.filter(|at| *at <= self.last_ack) else {
+        let Some(acked_at) = assignment.acked_at.filter(|at| self.acks.has_issued(*at)) else {
             return;
         };
-        self.confirmed = self.confirmed.max(acked_at);
+        self.acks.confirm(acked_at);
         let hold = assignment
             .hold
             .saturating_mul(MICROSECOND)
@@ -337,13 +325,13 @@ impl<I: Id> ShareState<I> {
     }
 
     fn ack(&mut self, now: Timestamp, is_able: bool) -> AssignmentAck {
-        self.last_ack = (now.since(self.start) / MICROSECOND).max(self.last_ack + 1);
+        let at = self.acks.issue(now.since(self.start));
         AssignmentAck {
             assignment: self.assignment,
-            at: self.last_ack,
+            at,
             count: self.count,
             owned: self.owned.keys().copied().collect(),
-            unfit: self.unfit.clone(),
+            unfit: self.acks.unfit().clone(),
             is_able,
         }
     }
@@ -361,10 +349,7 @@ impl<I: Id> ShareState<I> {
         if !is_able {
             self.drain_if(now, settings, |_| true);
         }
-        self.must_ack |= is_able != mem::replace(&mut self.was_able, is_able);
-        if mem::take(&mut self.has_released) {
-            (self.released, self.must_ack) = (self.last_ack + 1, true);
-        }
+        self.acks.step(is_able);
         let messages = match lead {
             Some(lead) => self.lead(now, settings, me, is_able, lead),
             None => self.follow(now, me, is_able),
@@ -378,7 +363,7 @@ impl<I: Id> ShareState<I> {
         let table = self.assignor.take().or(self.paused.take());
         self.paused = table.filter(|_| leader.is_none());
         match leader {
-            Some(leader) if mem::take(&mut self.must_ack) => {
+            Some(leader) if self.acks.take_due() => {
                 let ack = self.ack(now, is_able);
                 vec![(leader, Message::Report(Box::new(ack)))]
             }

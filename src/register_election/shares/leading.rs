@@ -1,7 +1,5 @@
 //! The leader's side of [`ShareState`]: it runs the [`Assignor`], and lets its own shares last as long as the leadership.
 
-use std::mem;
-
 use super::ShareState;
 use super::assignor::Assignor;
 use crate::election::timestamp::{Timestamp, nanos};
@@ -84,13 +82,13 @@ impl<I: Id> ShareState<I> {
     ) -> Vec<(I, Message<I>)> {
         let mut assignor = self.take_assignor(now, settings, &lead);
         let is_round_due = now >= assignor.next_round;
-        if !is_round_due && !mem::take(&mut self.must_ack) && !assignor.has_changed {
+        if !is_round_due && !self.acks.take_due() && !assignor.has_changed {
             self.assignor = Some(assignor);
             return Vec::new();
         }
         let ack = self.ack(now, is_able);
         assignor.accept(now, me, &ack, &mut self.gaps);
-        self.confirmed = ack.at;
+        self.acks.confirm(ack.at);
         assignor.divide(now, settings, lead.is_overloaded.then_some(me));
         let mut assignments = Vec::new();
         for id in lead.followers {
@@ -105,7 +103,8 @@ impl<I: Id> ShareState<I> {
             let ack = self.ack(now, is_able);
             assignor.accept(now, me, &ack, &mut self.gaps);
         }
-        self.must_ack = false;
+        // The leader has passed its own acks to the assignor directly, so none is left to send.
+        self.acks.take_due();
         self.assignor = Some(assignor);
         assignments
     }

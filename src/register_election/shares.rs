@@ -6,6 +6,7 @@
 
 mod acks;
 mod assignor;
+mod assignor_slot;
 mod leading;
 pub(crate) mod owners;
 mod placement;
@@ -24,9 +25,9 @@ use crate::election::timestamp::{MICROSECOND, Timestamp, nanos};
 use crate::id::Id;
 use acks::Acks;
 use assignor::Assignor;
+use assignor_slot::AssignorSlot;
 pub(super) use leading::Lead;
 pub(super) use set::ShareSet;
-use share::Gaps;
 
 /// The greatest number of shares.
 pub(crate) const MAX_SHARES: u32 = 10_000;
@@ -106,11 +107,7 @@ pub(super) struct ShareState<I> {
     assigned_at: Option<Timestamp>,
     /// As of the last step: this replica owns shares, or other replicas would wait for the whole `hold` if it exited.
     is_needed: bool,
-    assignor: Option<Assignor<I>>,
-    /// The table of a leader that has lost its lease, and may get another one under the same record (case 23).
-    paused: Option<Assignor<I>>,
-    /// For the leader: how long shares had no owner, until the metrics take it.
-    gaps: Gaps,
+    assignor: AssignorSlot<I>,
 }
 
 impl<I: Id> ShareState<I> {
@@ -128,9 +125,7 @@ impl<I: Id> ShareState<I> {
             division: 0,
             assigned_at: None,
             is_needed: false,
-            assignor: None,
-            paused: None,
-            gaps: Gaps::default(),
+            assignor: AssignorSlot::new(),
         }
     }
 
@@ -176,12 +171,13 @@ impl<I: Id> ShareState<I> {
 
     /// For the leader: whether no share is about to move.
     pub(super) fn is_settled(&self) -> bool {
-        self.assignor.as_ref().is_none_or(Assignor::is_settled)
+        self.assignor.active().is_none_or(Assignor::is_settled)
     }
 
     /// For the leader: whether this successor can take over the shares that are still draining.
     pub(super) fn can_leave_to(&self, successor: &I) -> bool {
-        self.assignor.iter().all(|it| it.can_leave_to(successor))
+        let assignor = self.assignor.active();
+        assignor.is_none_or(|it| it.can_leave_to(successor))
     }
 
     /// Into how many shares this replica and this leader divide the work. `None`: the leader has sent no assignment.
@@ -192,12 +188,12 @@ impl<I: Id> ShareState<I> {
 
     /// For the leader: how many shares nobody owns.
     pub(super) fn free(&self) -> Option<usize> {
-        self.assignor.as_ref().map(Assignor::free)
+        self.assignor.active().map(Assignor::free)
     }
 
     /// For the leader: how long each reassigned share had no owner, and whether it has moved.
     pub(super) fn take_gaps(&mut self) -> Vec<(Duration, bool)> {
-        self.gaps.take()
+        self.assignor.take_gaps()
     }
 
     pub(super) fn is_needed(&self) -> bool {
@@ -213,7 +209,7 @@ impl<I: Id> ShareState<I> {
     /// When to call [`step`](Self::step) next.
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let lease = (!self.owned.is_empty()).then_some(self.lease);
-        let round = self.assignor.as_ref().map(|assignor| assignor.next_round);
+        let round = self.assignor.active().map(|assignor| assignor.next_round);
         [self.first_deadline, lease, round]
             .into_iter()
             .flatten()
@@ -221,22 +217,18 @@ impl<I: Id> ShareState<I> {
     }
 
     pub(super) fn on_ack(&mut self, now: Timestamp, from: &I, ack: &AssignmentAck) {
-        if let Some(assignor) = &mut self.assignor {
-            assignor.accept(now, from, ack, &mut self.gaps);
-        }
+        self.assignor.on_ack(now, from, ack);
     }
 
     /// Records an ack. Returns `true` if it only extends the sender's lease. Recording an ack twice changes nothing.
     pub(super) fn absorb_ack(&mut self, now: Timestamp, from: &I, ack: &AssignmentAck) -> bool {
         self.on_ack(now, from, ack);
-        self.assignor.as_ref().is_some_and(|it| !it.has_changed)
+        self.assignor.active().is_some_and(|it| !it.has_changed)
     }
 
     /// This process has certainly exited.
     pub(super) fn on_exited(&mut self, now: Timestamp, id: &I) {
-        if let Some(assignor) = &mut self.assignor {
-            assignor.on_exited(now, id);
-        }
+        self.assignor.on_exited(now, id);
     }
 
     /// Whether this assignment gives a share that this replica does not own yet.
@@ -360,8 +352,11 @@ impl<I: Id> ShareState<I> {
 
     fn follow(&mut self, now: Timestamp, me: &I, is_able: bool) -> Vec<(I, Message<I>)> {
         let leader = self.leader.clone().filter(|leader| leader != me);
-        let table = self.assignor.take().or(self.paused.take());
-        self.paused = table.filter(|_| leader.is_none());
+        if leader.is_some() {
+            self.assignor.discard();
+        } else {
+            self.assignor.pause();
+        }
         match leader {
             Some(leader) if self.acks.take_due() => {
                 let ack = self.ack(now, is_able);

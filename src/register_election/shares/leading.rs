@@ -28,7 +28,7 @@ impl<I: Id> ShareState<I> {
         settings: &Settings,
         lead: Option<&Lead<I>>,
     ) {
-        let token = self.assignor.as_ref().map(|it| it.token);
+        let token = self.assignor.active().map(|it| it.token);
         let same = lead.filter(|lead| Some(lead.token) == token);
         if same.is_none() && self.outlasts_hold(now, settings) {
             // The leadership has ended early. The next leader waits only for `hold` before it reassigns these shares.
@@ -63,7 +63,7 @@ impl<I: Id> ShareState<I> {
         settings: &Settings,
         lead: &Lead<I>,
     ) -> Assignor<I> {
-        match self.assignor.take().or(self.paused.take()) {
+        match self.assignor.take() {
             Some(assignor) if assignor.token == lead.token => assignor,
             Some(assignor) if assignor.token >= lead.record_token && !assignor.is_exhausted() => {
                 assignor.resume(now, lead.token)
@@ -83,11 +83,11 @@ impl<I: Id> ShareState<I> {
         let mut assignor = self.take_assignor(now, settings, &lead);
         let is_round_due = now >= assignor.next_round;
         if !is_round_due && !self.acks.take_due() && !assignor.has_changed {
-            self.assignor = Some(assignor);
+            self.assignor.activate(assignor);
             return Vec::new();
         }
         let ack = self.ack(now, is_able);
-        assignor.accept(now, me, &ack, &mut self.gaps);
+        assignor.accept(now, me, &ack, self.assignor.gaps_mut());
         self.acks.confirm(ack.at);
         assignor.divide(now, settings, lead.is_overloaded.then_some(me));
         let mut assignments = Vec::new();
@@ -101,16 +101,16 @@ impl<I: Id> ShareState<I> {
             let assignment = assignor.assignment(me);
             self.apply(now, settings, me, &assignment);
             let ack = self.ack(now, is_able);
-            assignor.accept(now, me, &ack, &mut self.gaps);
+            assignor.accept(now, me, &ack, self.assignor.gaps_mut());
         }
         // The leader has passed its own acks to the assignor directly, so none is left to send.
         self.acks.take_due();
-        self.assignor = Some(assignor);
+        self.assignor.activate(assignor);
         assignments
     }
 
     /// Whether the leader needs another token, because its assignments have used up their sequence numbers.
     pub(in crate::register_election) fn needs_token(&self) -> bool {
-        self.assignor.as_ref().is_some_and(Assignor::is_exhausted)
+        self.assignor.active().is_some_and(Assignor::is_exhausted)
     }
 }

@@ -170,7 +170,7 @@ impl<I: Id> Owners<I> {
         from: &I,
         ack: &OwnersAck,
     ) {
-        let Some(assignor) = shares.assignor.as_ref() else {
+        let Some(assignor) = shares.assignor.active() else {
             return;
         };
         // With another number of shares, the same key has another share.
@@ -232,9 +232,9 @@ impl<I: Id> Owners<I> {
         (me, leader): (&I, Option<&I>),
         is_peer: impl Fn(&I) -> bool,
     ) -> Vec<(I, Message<I>)> {
-        let token = shares.assignor.as_ref().map(|it| it.token);
+        let token = shares.assignor.active().map(|it| it.token);
         self.feed.take_if(|feed| Some(feed.token()) != token);
-        let Some(assignor) = &shares.assignor else {
+        let Some(assignor) = shares.assignor.active() else {
             // A leader that does not divide the work has sent no assignment.
             let leader = leader.filter(|it| *it != me && shares.leader.as_ref() == Some(*it));
             let ack = leader.and_then(|it| Some((it.clone(), self.follow(now, settings, shares)?)));

@@ -114,13 +114,11 @@ fn tokens_grow_even_if_a_leader_has_used_up_its_sequence_numbers() {
             (last, owners) = (*owned, owners + 1);
         }
         state.release(&owned);
-        if let Some(assignor) = state
-            .assignor
-            .as_mut()
-            .filter(|it| token == 1 && it.number > 1)
-        {
+        let mut assignor = state.assignor.take().expect("a leader has a table");
+        if token == 1 && assignor.number > 1 {
             assignor.number = assignor.number.max((1 << SEQUENCE_BITS) - 2);
         }
+        state.assignor.activate(assignor);
     }
     assert!(token > 1 && owners > 10, "{token}, {owners}");
 }

@@ -5,6 +5,8 @@ mod activation;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod directory;
 mod each;
+#[cfg(all(feature = "tcp", feature = "file"))]
+mod for_replica;
 mod guard_count;
 mod job_log;
 mod jobs;
@@ -30,8 +32,6 @@ use std::pin::{Pin, pin};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-#[cfg(all(feature = "tcp", feature = "file"))]
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -53,12 +53,10 @@ pub use route::{Route, RouteError, RouteGuard};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use runs::Outcome;
 #[cfg(all(feature = "tcp", feature = "file"))]
-pub(crate) use scheduled_runs::{BRIEF_RUN, InProgress, ScheduledRuns};
+pub(crate) use scheduled_runs::{BRIEF_RUN, InProgress};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub use stateful::{StateGuard, StateRoute, Stateful};
 pub use term::Term;
-#[cfg(all(feature = "tcp", feature = "file"))]
-pub(crate) use threads::Threads;
 pub(crate) use tracker::LeadershipTracker;
 pub use while_leader::WhileLeader;
 
@@ -281,68 +279,6 @@ impl<I: Id> Leadership<I> {
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.states.has_changed().is_ok()
-    }
-
-    /// Returns a view for one share's part of a job. All parts get the same flag.
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn for_part_of_job(&self, has_warned_of_term: &Arc<AtomicBool>) -> Self {
-        Self {
-            has_warned_of_term: Some(Arc::clone(has_warned_of_term)),
-            ..self.clone()
-        }
-    }
-
-    /// Makes the jobs of this view count for a replica. Call it before anyone else has the view.
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn belong_to(&self, jobs: &Arc<Jobs>, share: Option<u32>) {
-        let _ = self.lease.owner.set(Box::new(jobs::Owner {
-            jobs: Arc::clone(jobs),
-            share,
-            ..jobs::Owner::default()
-        }));
-    }
-
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn jobs(&self) -> &Arc<Jobs> {
-        &self.lease.owner().jobs
-    }
-
-    /// Whether the jobs of this node can do their work, as far as they know.
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn is_fit(&self) -> bool {
-        // A handover would cut off the scheduled runs in progress, so a failing job gets its move only after them.
-        self.lease.is_fit() || self.scheduled_runs().oldest().is_some()
-    }
-
-    /// Asks for another replica to lead, because a job keeps failing on this one.
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn report_unfit(&self) {
-        self.lease.set_unfit_for(runs::RECOVERY);
-    }
-
-    /// Withdraws the request for another replica to lead, on behalf of all jobs.
-    #[cfg(feature = "cli")]
-    pub(crate) fn report_fit(&self) {
-        self.lease.set_fit();
-    }
-
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn scheduled_runs(&self) -> &ScheduledRuns {
-        &self.lease.owner().scheduled_runs
-    }
-
-    /// Whether a job of this node works, on its thread or on others.
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn has_work(&self) -> bool {
-        self.lease.jobs.load(Ordering::Acquire) > 0
-            || !self.lease.guards.is_zero()
-            || !self.lease.threads.are_idle()
-    }
-
-    /// The threads on which the jobs of this node do blocking work.
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn threads(&self) -> &Threads {
-        &self.lease.threads
     }
 
     /// Waits until the node is the leader, and returns its token. Completes immediately if the node is already the

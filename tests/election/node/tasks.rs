@@ -15,14 +15,14 @@ type Letter = (u64, Message<u64>);
 type State = (u64, NodeState<u64>);
 
 /// One node and its channels.
-struct ReplicaId {
+struct Seat {
     node: Node,
     inbox: UnboundedReceiver<Letter>,
     others: BTreeMap<u64, UnboundedSender<Letter>>,
     shown: UnboundedSender<State>,
 }
 
-impl ReplicaId {
+impl Seat {
     fn pass_on(
         id: u64,
         others: &BTreeMap<u64, UnboundedSender<Letter>>,
@@ -59,7 +59,7 @@ impl ReplicaId {
 }
 
 /// Three nodes that never ran, so that they elect at once, and the channel on which they show their states.
-fn seats() -> (Vec<ReplicaId>, UnboundedReceiver<State>) {
+fn seats() -> (Vec<Seat>, UnboundedReceiver<State>) {
     let (shown, states) = unbounded_channel();
     let (senders, inboxes): (BTreeMap<_, _>, Vec<_>) = (1..=3)
         .map(|id| {
@@ -67,7 +67,7 @@ fn seats() -> (Vec<ReplicaId>, UnboundedReceiver<State>) {
             ((id, sender), (id, inbox))
         })
         .unzip();
-    let seats = inboxes.into_iter().map(|(id, inbox)| ReplicaId {
+    let seats = inboxes.into_iter().map(|(id, inbox)| Seat {
         node: start(config(id, 3).bootstrap()),
         inbox,
         others: senders.clone(),
@@ -108,7 +108,7 @@ async fn nodes_elect_a_leader_on_several_threads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn the_two_halves_of_a_node_work_on_two_threads() {
     let (seats, mut states) = seats();
-    for ReplicaId {
+    for Seat {
         node,
         inbox,
         others,
@@ -124,7 +124,7 @@ async fn the_two_halves_of_a_node_work_on_two_threads() {
                 .forward(sink),
         );
         tokio::spawn(stream.for_each(move |item| {
-            ReplicaId::pass_on(id, &others, &shown, item);
+            Seat::pass_on(id, &others, &shown, item);
             std::future::ready(())
         }));
     }

@@ -55,7 +55,10 @@ fn is_size(size: &str) -> bool {
 fn start<S: Search>(bounds: S) {
     let (name, model) = bounds.model();
     let checker = model.checker().target_max_depth(3).spawn_bfs().join();
-    assert!(checker.unique_state_count() > 1, "{name} cannot take a step");
+    assert!(
+        checker.unique_state_count() > 1,
+        "{name} cannot take a step"
+    );
 }
 
 /// Searches and prints the counts. Fails if a rule is broken, and shows the steps that led there. Also fails if a promised

@@ -31,6 +31,7 @@ mod schedule;
 mod settings;
 mod shares;
 mod singleton;
+mod skips;
 mod stored;
 mod transports;
 mod typed_settings;

@@ -29,7 +29,7 @@ fn verify(file: &str, program: &str) -> String {
         .arg(&path)
         .output();
     let Ok(checked) = checked else {
-        println!("NOT CHECKED: there is no `systemd-analyze` here");
+        support::skip("systemd-analyze", "`apt-get install systemd` installs it");
         return unit;
     };
     let said = String::from_utf8_lossy(&checked.stderr);

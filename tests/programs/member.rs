@@ -520,6 +520,8 @@ async fn a_replica_listens_on_ipv6_and_ipv4() {
     TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("over IPv4");
     if std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
         TcpStream::connect((Ipv6Addr::LOCALHOST, port)).expect("over IPv6");
+    } else {
+        support::skip("ipv6", "the loopback interface needs the address ::1");
     }
 }
 

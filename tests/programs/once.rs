@@ -135,7 +135,7 @@ impl Replicas {
 fn with_signals(option: &str) -> Option<String> {
     let output = Command::new("env").args([option, "true"]).output().unwrap();
     if !output.status.success() {
-        println!("NOT CHECKED: `env` lacks {option}");
+        support::skip("env", &format!("{option} needs GNU coreutils 8.31"));
     }
     output
         .status

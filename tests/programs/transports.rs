@@ -184,7 +184,7 @@ fn server() -> Option<PathBuf> {
         .map(|folder| folder.join("nats-server"))
         .find(|it| it.is_file());
     if found.is_none() {
-        println!("NOT CHECKED: there is no nats-server here; `examples/nats/run` installs it");
+        support::skip("nats-server", "`apt-get install nats-server` installs it");
     }
     found
 }

@@ -13,9 +13,7 @@ use crate::leaders::{Running, WORKS, prepare};
 
 /// Starts a replica that looks up names only in the file `hosts` in this folder. `None`: this machine allows no namespaces.
 pub(crate) fn start(folder: &Folder, address: &str) -> Option<Running> {
-    let allowed = Command::new("unshare").args(["-rm", "true"]).status();
-    if !allowed.is_ok_and(|it| it.success()) {
-        println!("NOT CHECKED: `unshare -rm` does not work here");
+    if !support::can_unshare("-rm true") {
         return None;
     }
     fs::write(folder.join("nsswitch.conf"), "hosts: files\n").unwrap();
@@ -32,7 +30,7 @@ pub(crate) fn start(folder: &Folder, address: &str) -> Option<Running> {
 /// Gives the `server` in this address a name with two IP addresses. The first one drops all packets.
 pub(crate) async fn a_silent_address_does_not_block_the_next(address: &str, server: SocketAddr) {
     if !cfg!(target_os = "linux") {
-        return;
+        return support::skip("linux", "only Linux has these loopback addresses");
     }
     let proxy = TcpListener::bind("127.0.0.3:0").await.unwrap();
     let port = proxy.local_addr().unwrap().port();

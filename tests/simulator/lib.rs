@@ -28,7 +28,11 @@ pub fn replicas() -> Result<Summary, Failure> {
 }
 
 /// One replica, which a test or a model drives step by step.
-pub fn replica(replica: &register_election::Election<u8>, now: Instant, input: Input<u8>) -> String {
+pub fn replica(
+    replica: &register_election::Election<u8>,
+    now: Instant,
+    input: Input<u8>,
+) -> String {
     let mut replica = replica.clone();
     replica.handle(now, input);
     replica.handle_timeout(now);

@@ -18,6 +18,7 @@ pub mod http;
 pub mod kubernetes;
 pub mod objects;
 pub mod postgres;
+pub mod prerequisites;
 pub mod program;
 pub mod row;
 pub mod sample;
@@ -26,6 +27,7 @@ pub mod store;
 pub mod traces;
 
 pub use example_support::{process, reserved_port};
+pub use prerequisites::{can_unshare, skip};
 
 /// The limit of every wait. Nothing takes that long, even on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);

@@ -25,10 +25,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server. If Postgres is not installed, prints that and returns `None`.
+    /// Starts a server. If Postgres is not installed, reports a skip and returns `None`.
     pub fn start() -> Option<Self> {
         if programs().is_none() {
-            println!("NOT CHECKED: {MISSING}");
+            crate::skip("postgres", MISSING);
             return None;
         }
         Some(Self::require(""))

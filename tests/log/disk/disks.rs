@@ -90,26 +90,20 @@ fn child_process_fills_its_disk() {
     eprintln!("done");
 }
 
-fn on_a_small_disk(test: &str) -> bool {
-    run_on_a_small_disk(&name_of_test(module_path!(), test))
+fn on_a_small_disk(test: &str) {
+    run_on_a_small_disk(&name_of_test(module_path!(), test));
 }
 
-/// Runs a test in a namespace with a disk of 16 MiB. Returns false if the system does not allow that.
-pub(super) fn run_on_a_small_disk(test: &str) -> bool {
+/// Runs a test in a namespace with a disk of 16 MiB. Reports a skip if the system does not allow that.
+pub(super) fn run_on_a_small_disk(test: &str) {
+    if !support::can_unshare("-rm true") {
+        return;
+    }
     let disk = NodeFolder::new();
     let inside =
         r#"mount -t tmpfs -o size=16m none "$0" && exec "$1" --exact "$2" --ignored --nocapture"#;
-    let namespace = ["--user", "--map-root-user", "--mount"];
-    let allowed = Command::new("unshare").args(namespace).arg("true").status();
-    if !allowed.is_ok_and(|status| status.success()) {
-        eprintln!(
-            "no namespaces here: left to `a_full_disk_is_reported_at_each_flush_and_loses_nothing`"
-        );
-        return false;
-    }
     let output = Command::new("unshare")
-        .args(namespace)
-        .args(["sh", "-c", inside])
+        .args(["-rm", "sh", "-c", inside])
         .arg(&*disk)
         .arg(std::env::current_exe().unwrap())
         .arg(test)
@@ -118,7 +112,6 @@ pub(super) fn run_on_a_small_disk(test: &str) -> bool {
         .unwrap();
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && text.contains("done"), "{text}");
-    true
 }
 
 #[test]

@@ -33,6 +33,7 @@ use crate::singleton::{audit, crew, report};
 use network::NODES;
 use plan::{Kind, Plan};
 use support::seeds::{number, one_seed};
+use support::skip;
 use trial::Trial;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -51,10 +52,14 @@ fn nothing_is_lost_and_no_token_has_two_writers_whatever_fails() {
     let options = match sandbox::permitted() {
         Ok(options) => options,
         Err(why) if env::var_os(FAULTS).is_none() => {
-            return sandbox::aloud(&format!("skipped | real faults | {why}"));
+            let needs = "it needs iproute2, iptables, and root or user namespaces";
+            return skip("netns", &format!("no test network ({why}): {needs}"));
         }
         Err(why) => panic!("{FAULTS} asks for faults, which cannot be made here: {why}"),
     };
+    if sandbox::faketime().is_none() {
+        skip("faketime", "wrong clocks need `apt-get install faketime`");
+    }
     support::program::of_example("singleton");
     let name = format!("faults-{}", std::process::id());
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
@@ -94,9 +99,6 @@ fn run(folder: &Path, seed: u64) -> Result<(), Failure> {
         seed,
         ..Figures::default()
     };
-    if sandbox::faketime().is_none() {
-        println!("skipped | real faults | wrong clocks: libfaketime is not installed");
-    }
     for number in 1..=faults {
         let leader = trial.notes.leader.map(|(leader, _)| leader);
         let fault = plan.fault(leader);

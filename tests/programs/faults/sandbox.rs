@@ -81,7 +81,7 @@ pub(crate) fn enter(options: &[&str], test: &str, folder: &Path) -> Result<(), F
     if let Some(stdout) = child.stdout.take() {
         for line in BufReader::new(stdout).lines() {
             let line = line?;
-            if line.starts_with("evidence") || line.starts_with("skipped") {
+            if line.starts_with("evidence") {
                 aloud(&line);
             } else {
                 println!("{line}");
@@ -97,7 +97,7 @@ pub(crate) fn enter(options: &[&str], test: &str, folder: &Path) -> Result<(), F
 }
 
 /// Prints a line that is shown even if the test passes.
-pub(crate) fn aloud(line: &str) {
+fn aloud(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 

@@ -1,21 +1,12 @@
 //! The state that `once` inherits from whoever starts it, and its settings.
 
 use std::fs;
-use std::process::Command;
 
 use support::postgres::is_root;
 use support::program::of_example;
+use support::{can_unshare, skip};
 
 use super::{Replicas, with_signals};
-
-fn can_unshare(options: &str) -> bool {
-    let command = ["-c", &format!("unshare {options} true")];
-    let is_allowed = Command::new("sh").args(command).status().unwrap().success();
-    if !is_allowed {
-        println!("NOT CHECKED: `unshare {options}` fails here");
-    }
-    is_allowed
-}
 
 #[test]
 fn an_ignored_sigchld_neither_hides_the_status_nor_repeats_the_program() {
@@ -57,7 +48,7 @@ fn a_start_through_the_loader_is_refused() {
 
 #[test]
 fn the_proc_of_an_outer_pid_namespace_is_refused() {
-    if can_unshare("-rpf") {
+    if can_unshare("-rpf true") {
         let (status, log) = Replicas::new().finish("exec unshare -rpf", &[], "true");
         assert!(status == Some(125) && log.contains("--mount-proc"), "{log}");
     }
@@ -65,8 +56,11 @@ fn the_proc_of_an_outer_pid_namespace_is_refused() {
 
 #[test]
 fn a_descendant_that_hidepid_hides_is_stopped() {
-    if !is_root() || !can_unshare("-pf --mount-proc") {
-        return println!("NOT CHECKED: mounting /proc with hidepid needs root");
+    if !is_root() {
+        return skip("root", "only root can mount /proc with hidepid");
+    }
+    if !can_unshare("-pf --mount-proc true") {
+        return;
     }
     let mut replicas = Replicas::new();
     // Another user may not be able to reach the build directory.

@@ -57,9 +57,9 @@ fn the_stop_signals_of_images_stop_the_program_gracefully() {
 #[test]
 fn the_first_process_of_a_container_reaps_orphans() {
     let shell = Shell::initialized();
-    let unshare = "unshare -rpf --mount-proc --kill-child";
-    if shell.run(&format!("{unshare} true")).0 != 0 {
-        return println!("NOT CHECKED: `{unshare}` fails here");
+    let options = "-rpf --mount-proc --kill-child";
+    if !support::can_unshare(&format!("{options} true")) {
+        return;
     }
     // As with `docker exec`, this process is no descendant of the guard. Its orphan goes to PID 1.
     let wait = "until [ -e began ]; do sleep 0.1; done";
@@ -67,5 +67,5 @@ fn the_first_process_of_a_container_reaps_orphans() {
     let program = ": > began; until [ -s orphan ] && [ ! -e /proc/$(cat orphan) ]; do sleep 0.1; done; exit 7";
     let script = format!("{other}\nexec \"$S\" run --name job --timeout 60s -- sh -c '{program}'");
     fs::write(shell.folder.join("entry"), script).unwrap();
-    shell.expect(&format!("{unshare} sh entry"), 7, "");
+    shell.expect(&format!("unshare {options} sh entry"), 7, "");
 }

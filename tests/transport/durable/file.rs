@@ -423,16 +423,8 @@ fn again(test: &str, before: &str, folder: &Path) -> Output {
 }
 
 /// Whether this system lets a test mount a disk.
-fn may_mount(test: &str) -> bool {
-    let script = "mount -t tmpfs tmpfs /tmp";
-    let tried = Command::new("unshare")
-        .args(["-rm", "sh", "-c", script])
-        .output();
-    let may = tried.is_ok_and(|output| output.status.success());
-    if !may {
-        eprintln!("skipped {test}: this system does not let a test mount a file system");
-    }
-    may
+fn may_mount() -> bool {
+    support::can_unshare("-rm mount -t tmpfs tmpfs /tmp")
 }
 
 fn assert_passed(output: &Output) {
@@ -463,7 +455,7 @@ fn a_full_disk_stops_the_node_and_keeps_the_old_vote() {
     let Some(folder) = env::var_os(CHILD) else {
         let folder = folder_for("full");
         let mount = format!("mount -t tmpfs -o size=64k tmpfs '{}' &&", folder.display());
-        if may_mount(test) {
+        if may_mount() {
             assert_passed(&again(test, &mount, &folder));
         }
         return;
@@ -502,7 +494,7 @@ fn a_read_only_folder_is_an_error() {
         let folder = with_vote("read-only", &vote(7, Some(2)));
         let path = folder.display();
         let mount = format!("mount --bind -o ro '{path}' '{path}' &&");
-        if may_mount(test) {
+        if may_mount() {
             assert_passed(&again(test, &mount, &folder));
         }
         return;

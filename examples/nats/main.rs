@@ -264,7 +264,8 @@ async fn ask_for_server(port: &ReservedPort) -> Result<String, Failure> {
     let at = port.address();
     print(&format!("Start a NATS server on port {}", at.port()));
     let answer = async {
-        while TcpStream::connect(at).await.is_err() {
+        // Until the server listens, macOS drops connections to a reserved port.
+        while !matches!(timeout(PING, TcpStream::connect(at)).await, Ok(Ok(_))) {
             sleep(LONGEST_PAUSE / 10).await;
         }
     };

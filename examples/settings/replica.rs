@@ -1,7 +1,7 @@
 //! One replica of a service's replicated settings. `examples/settings/run a` starts one on this machine and shows its
 //! environment variables. It uses the byte-level API, and its client port is unauthenticated. The `bank` example uses the typed API.
 
-use std::{collections::BTreeMap, env, error::Error, io, time::Duration};
+use std::{collections::BTreeMap, env, error::Error, io, net::SocketAddr, time::Duration};
 
 use futures::{FutureExt, SinkExt, StreamExt};
 use streamraft::raft::{Client, DiskLog, LogLimits, Raft};
@@ -49,8 +49,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (settings, applying) = raft.state_machine(Settings::new(), change);
     tokio::spawn(applying);
 
-    let address = env::var("SETTINGS_SERVICE").unwrap_or_else(|_| "[::]:8000".to_owned());
-    let clients = TcpListenerStream::new(TcpListener::bind(address).await?);
+    let any: [SocketAddr; 2] = ["[::]:8000".parse()?, "0.0.0.0:8000".parse()?];
+    let clients = TcpListenerStream::new(match env::var("SETTINGS_SERVICE") {
+        Ok(address) => TcpListener::bind(address).await?,
+        Err(_) => TcpListener::bind(&any[..]).await?, // falls back to IPv4 on a host without IPv6
+    });
     let log = raft.client();
     let serve = move |socket| {
         let answers = serve(socket, log.clone(), settings.clone());

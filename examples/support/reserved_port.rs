@@ -1,14 +1,16 @@
 //! Ports for nodes that are killed and started again on one machine.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::time::Duration;
 
 use tokio::net::TcpSocket;
 
 /// A free TCP port of this machine that stays free for one node.
 ///
 /// Nobody else gets the port while this exists: neither a listener that asks for any port, nor a connection that needs
-/// a port of its own. The node can listen on it whenever it starts. Until then connections are refused.
+/// a port of its own. The node can listen on it whenever it starts. Until then, connections fail: Linux refuses them, but
+/// macOS drops them, so connect with a timeout.
 ///
 /// The trick is a socket that is bound and never listens.
 #[derive(Debug)]
@@ -38,5 +40,13 @@ impl ReservedPort {
     /// The address on which the node can listen.
     pub const fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Connects to the node. Fails within a second if the node does not listen.
+    ///
+    /// # Errors
+    /// The connection was refused or has timed out.
+    pub fn connect(&self) -> io::Result<TcpStream> {
+        TcpStream::connect_timeout(&self.address, Duration::from_secs(1))
     }
 }

@@ -6,6 +6,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
+use support::closed_port::ClosedPort;
 use support::fleet::Fleet;
 use support::folder::Folder;
 use support::reserved_port::ReservedPort;
@@ -25,17 +26,28 @@ fn without<'a>(ids: &[&'a str], id: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn a_reserved_port_refuses_connections_unless_its_node_listens() {
+fn a_reserved_port_accepts_connections_only_while_its_node_listens() {
     let port = ReservedPort::new().unwrap();
     for _ in 0..3 {
-        let refused = TcpStream::connect(port.address()).unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+        // Linux refuses the connection, and macOS drops it.
+        let failed = port.connect().unwrap_err().kind();
+        assert!(
+            [ErrorKind::ConnectionRefused, ErrorKind::TimedOut].contains(&failed),
+            "{failed}"
+        );
         let listener = TcpListener::bind(port.address()).unwrap();
-        TcpStream::connect(port.address()).unwrap();
+        port.connect().unwrap();
         let taken = TcpListener::bind(port.address()).unwrap_err();
         assert_eq!(taken.kind(), ErrorKind::AddrInUse);
         drop(listener);
     }
+}
+
+#[test]
+fn a_closed_port_refuses_connections() {
+    let port = ClosedPort::take();
+    let refused = TcpStream::connect(port.address()).unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
 }
 
 #[test]

@@ -4,7 +4,6 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -64,7 +63,7 @@ impl Pod {
         let path = probe.as_str().expect("a path");
         let request = format!("GET {path} HTTP/1.1\r\nhost: pod\r\nconnection: close\r\n\r\n");
         let mut answer = String::new();
-        let asked = TcpStream::connect(self.web.address()).and_then(|mut stream| {
+        let asked = self.web.connect().and_then(|mut stream| {
             stream.set_read_timeout(Some(Duration::from_secs(1)))?;
             stream.write_all(request.as_bytes())?;
             stream.read_to_string(&mut answer)

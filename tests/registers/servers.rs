@@ -287,7 +287,7 @@ impl Server {
         for (name, value) in request.headers() {
             text += &format!("{name}: {}\r\n", value.to_str().unwrap());
         }
-        let mut stream = TcpStream::connect(socket)?;
+        let mut stream = TcpStream::connect_timeout(&socket, Duration::from_secs(1))?;
         stream.set_read_timeout(Some(PATIENCE))?;
         stream.write_all((text + "\r\n").as_bytes())?;
         let mut answer = String::new();

@@ -11,6 +11,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+pub mod closed_port;
 pub mod cores;
 pub mod fleet;
 pub mod folder;

@@ -66,7 +66,7 @@ fn a_service_reports_health_and_finishes_its_round_and_its_requests_on_sigterm()
             .ends_with("round 1 ends")
     );
     let began = std::time::Instant::now();
-    while TcpStream::connect(web.address()).is_ok() {
+    while web.connect().is_ok() {
         assert!(began.elapsed() < PATIENCE, "it takes new connections");
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -94,8 +94,8 @@ fn a_pod_with_an_ipv6_address_redirects_to_a_valid_url() {
     });
     let began = std::time::Instant::now();
     let head = loop {
-        let open = webs.iter().filter(|web| TcpStream::connect(web).is_ok());
-        let mut heads = open.map(|web| ask(*web, "GET /leader").0);
+        let open = ports[2..].iter().filter(|web| web.connect().is_ok());
+        let mut heads = open.map(|web| ask(web.address(), "GET /leader").0);
         if let Some(head) = heads.find(|head| head.contains("location")) {
             break head;
         }

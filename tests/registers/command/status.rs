@@ -140,7 +140,7 @@ fn a_leader_that_cannot_write_or_replace_its_standby_is_explained() {
     shell.await_status("leading", |_| true);
 
     // This standby dials the leader, but nobody can dial it.
-    let closed = support::reserved_port::ReservedPort::new().unwrap();
+    let closed = support::closed_port::ClosedPort::take();
     let hidden = format!(
         "--listen 127.0.0.1:0 --address {} {arguments}",
         closed.address()

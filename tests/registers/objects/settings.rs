@@ -6,10 +6,10 @@ use std::{env, fs, thread};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use streamraft::Register;
 use streamraft::register::open;
+use support::closed_port::ClosedPort;
 use support::folder::Folder;
 use support::http::{Response, serve};
 use support::program::own_test;
-use support::reserved_port::ReservedPort;
 
 use super::{GOOGLE, S3};
 use crate::kubernetes::PATIENCE;
@@ -41,7 +41,7 @@ async fn reader() {
 /// Reads a register in a process that has only these variables, separated by `|`. Returns all that it prints.
 fn read(address: &str, variables: &str) -> String {
     // A request to any other machine, such as a metadata server, ends at this closed port.
-    let closed = ReservedPort::new().unwrap();
+    let closed = ClosedPort::take();
     let output = own_test(module_path!(), "reader")
         .env_clear()
         .env("ALL_PROXY", format!("http://{}", closed.address()))
@@ -66,7 +66,7 @@ fn expect(address: &str, variables: &str, part: &str) {
 
 #[test]
 fn a_setting_that_fits_no_request_is_named() {
-    let (closed, folder) = (ReservedPort::new().unwrap(), Folder::new());
+    let (closed, folder) = (ClosedPort::take(), Folder::new());
     let (host, file) = (closed.address(), folder.join("token"));
     fs::write(&file, "hidden\n").unwrap();
     let s3 = "AWS_ACCESS_KEY_ID=a|AWS_SECRET_ACCESS_KEY=hidden|AWS_ENDPOINT_URL=http://HERE";
@@ -122,7 +122,7 @@ fn a_broken_credential_from_a_server_is_an_error() {
 
 #[test]
 fn an_option_of_the_client_takes_effect_or_is_reported() {
-    let closed = ReservedPort::new().unwrap();
+    let closed = ClosedPort::take();
     let address = format!("s3://b?{S3}&endpoint=http://{}", closed.address());
     let proxy = serve(|request| Response {
         status: 500,
@@ -145,7 +145,7 @@ fn an_option_of_the_client_takes_effect_or_is_reported() {
 }
 
 pub(super) fn the_variables_of_aws_work(minio: &Server) {
-    let (socket, closed) = (minio.socket(), ReservedPort::new().unwrap());
+    let (socket, closed) = (minio.socket(), ClosedPort::take());
     let user =
         "AWS_ACCESS_KEY_ID=tester\r\n|AWS_SECRET_ACCESS_KEY= hidden-secret|AWS_SESSION_TOKEN=";
     let closed = closed.address();

@@ -189,7 +189,7 @@ async fn pgbouncer(server: &Server, port: &ReservedPort) -> Process {
     }
     let child = Process::try_start(command.arg("-q").arg(file));
     let pgbouncer = child.expect("`apt-get install pgbouncer` installs it");
-    let listens = async || TcpStream::connect(port.address()).await.is_ok();
+    let listens = async || port.connect().is_ok();
     until("pgbouncer listens", listens).await;
     pgbouncer
 }

@@ -50,11 +50,13 @@ async fn a_mesh_reconnects_to_a_killed_peer_after_its_restart() {
         net.pass(1, 0, round).await;
         drop(net.0.pop());
         net.until("the loss", |net| !net.0[0].is_connected(2)).await;
-        let unreachable = net.0[0].mesh.stats().unreachable;
-        net.until("dials", |net| {
-            net.0[0].mesh.stats().unreachable > unreachable + 1
-        })
-        .await;
+        // Linux refuses a connection to a reserved port. macOS drops it, so the dial times out.
+        let failed = |net: &Net| {
+            let stats = net.0[0].mesh.stats();
+            stats.unreachable + stats.timed_out
+        };
+        let before = failed(&net);
+        net.until("dials", |net| failed(net) > before + 1).await;
         // Messages to a disconnected peer wait until it is back. A newer message replaces an older one.
         net.0[0].send(2, 100);
         net.0[0].send(2, 101);

@@ -16,9 +16,9 @@ use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
 use tracing::Level;
 
-use support::PATIENCE;
 use support::folder::{Folder, when_free};
 use support::reserved_port::ReservedPort;
+use support::{PATIENCE, until_async};
 
 const ROUND: Duration = Duration::from_millis(20);
 
@@ -414,12 +414,6 @@ async fn drive<T>(members: &mut [Member], other: impl Future<Output = T>) -> T {
     }
 }
 
-async fn until(is_so: impl Fn() -> bool) {
-    while !is_so() {
-        sleep(ROUND / 4).await;
-    }
-}
-
 #[tokio::test]
 async fn a_replica_without_a_leader_says_what_it_waits_for() {
     let (log, _guard) = support::traces::listen(Level::INFO);
@@ -428,16 +422,20 @@ async fn a_replica_without_a_leader_says_what_it_waits_for() {
     let mut members = vec![member(0)];
     let says = |text: &str| log.count(text) > 0;
     let founds = "no leader: no answer from b, c; a new cluster needs all of its nodes";
-    drive(&mut members, until(|| says(founds))).await;
+    drive(&mut members, until_async(PATIENCE, async || says(founds))).await;
     members.extend([member(1), member(2)]);
     let handle = members[0].handle();
     let leader = || handle.leadership().state().leader().cloned();
-    drive(&mut members, until(|| leader().is_some())).await;
+    drive(
+        &mut members,
+        until_async(PATIENCE, async || leader().is_some()),
+    )
+    .await;
     sleep(ROUND).await;
     assert!(!says("no leader for"), "{:?}", log.lines());
     members.truncate(1);
     let lost = "s: no answer from b, c; 2 of 3 voters must answer";
-    drive(&mut members, until(|| says(lost))).await;
+    drive(&mut members, until_async(PATIENCE, async || says(lost))).await;
 }
 
 #[tokio::test]
@@ -447,12 +445,16 @@ async fn a_leader_without_a_lease_does_not_send_clients_to_itself() {
     let mut members: Vec<_> = (0..3).map(member).collect();
     let handles: Vec<_> = members.iter().map(Member::handle).collect();
     let leads = |handle: &ReplicaHandle| handle.leadership().is_leader();
-    drive(&mut members, until(|| handles.iter().any(leads))).await;
+    drive(
+        &mut members,
+        until_async(PATIENCE, async || handles.iter().any(leads)),
+    )
+    .await;
     let leader = handles.iter().position(leads).expect("it leads");
     let own = format!("http://{}", IDS[leader]);
     let handle = &handles[leader];
     // The other replicas are not polled. So the leader loses its lease, and then its leadership.
-    let steps_down = until(|| {
+    let steps_down = until_async(PATIENCE, async || {
         assert!(leads(handle) || handle.leader_address().as_ref() != Some(&own));
         handle.leadership().state().leader().is_none()
     });

@@ -11,17 +11,18 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::channel;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rand::prelude::*;
 use streamraft::{ManualLeadership, Program};
-use support::PATIENCE;
 use support::folder::Folder;
-use support::process::{Output, Process, signal};
+use support::harness::{Child, Harness};
+use support::process::signal;
 use support::program::of_example;
 use support::seeds::number;
+use support::until;
 
 /// Leaves a daemon that ignores SIGTERM, has a session of its own and has no parent. Prints the token and the guard.
 const STUBBORN: &str = r#"
@@ -32,21 +33,16 @@ const STUBBORN: &str = r#"
 "#;
 
 struct Replicas {
-    running: BTreeMap<usize, Process>,
-    started: usize,
-    tell: Sender<(usize, String)>,
-    lines: Receiver<(usize, String)>,
+    running: BTreeMap<usize, Child>,
+    harness: Harness,
     folder: Folder,
 }
 
 impl Replicas {
     fn new() -> Self {
-        let (tell, lines) = channel();
         Self {
             running: BTreeMap::new(),
-            started: 0,
-            tell,
-            lines,
+            harness: Harness::default(),
             folder: Folder::new(),
         }
     }
@@ -69,51 +65,47 @@ impl Replicas {
     fn finish(&self, wrapper: &str, options: &[&str], script: &str) -> (Option<i32>, String) {
         let mut command = self.wrapped(wrapper);
         command.args(options).args(["sh", "-c", script]);
-        let mut process = Process::start(command.stderr(Stdio::piped()));
-        let lines = process.lines();
-        let status = until(|| process.try_wait().unwrap());
-        (status.code(), Vec::from_iter(lines).join("\n"))
+        let (status, log) = self
+            .harness
+            .start_as_is(command.stderr(Stdio::piped()))
+            .finish();
+        (status.code(), log)
     }
 
-    /// Starts a replica of a shell script. Its output and its log are the `lines`.
+    /// Starts a replica of a shell script.
     fn start(&mut self, options: &[&str], script: &str) -> usize {
         self.start_in("exec", options, script)
     }
 
     fn start_in(&mut self, wrapper: &str, options: &[&str], script: &str) -> usize {
-        self.started += 1;
-        let (number, tell) = (self.started, self.tell.clone());
         let mut command = self.wrapped(wrapper);
-        command.args(options).args(["sh", "-c", script]);
-        let mut process = Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
-        process.watch(move |output| {
-            if let Output::Out(line) | Output::Err(line) = output {
-                let _ = tell.send((number, line));
-            }
-        });
-        self.running.insert(number, process);
+        let replica = self
+            .harness
+            .start(command.args(options).args(["sh", "-c", script]));
+        let number = replica.number;
+        self.running.insert(number, replica);
         number
     }
 
     /// The replica that next prints this text, and the rest of that line.
-    fn next(&self, text: &str) -> (usize, String) {
-        loop {
-            let (number, line) = self.lines.recv_timeout(PATIENCE).expect(text);
-            assert_ne!(line, "overlap");
-            if let Some((_, rest)) = line.split_once(text) {
-                return (number, rest.to_owned());
-            }
-        }
+    fn next(&mut self, text: &str) -> (usize, String) {
+        self.harness.find(text, |line| {
+            assert_ne!(line.text, "overlap");
+            Some((line.by, line.text.split_once(text)?.1.to_owned()))
+        })
     }
 
-    /// Whether this line comes. Call it after the replica has exited.
-    fn has_printed(&self, text: &str) -> bool {
-        let mut lines = std::iter::from_fn(|| self.lines.recv_timeout(PATIENCE / 10).ok());
-        lines.any(|(_, line)| line == text)
+    /// Sends a signal to a replica whose program has begun. Asserts that the replica succeeds, and that the program prints `line`.
+    fn assert_graceful_stop(&mut self, number: usize, signal: &str, line: &str) {
+        self.next("began");
+        self.running[&number].signal(signal);
+        assert_eq!(self.status(number), Some(0));
+        self.harness
+            .find(line, |it| (it.text == line).then_some(()));
     }
 
     /// The replica of the next stubborn program, its token and its guard.
-    fn next_program(&self) -> (usize, u64, u32) {
+    fn next_program(&mut self) -> (usize, u64, u32) {
         let (number, rest) = self.next("began ");
         let (token, guard) = rest.split_once(' ').unwrap();
         assert_eq!(token.len(), 20);
@@ -121,8 +113,7 @@ impl Replicas {
     }
 
     fn status(&mut self, number: usize) -> Option<i32> {
-        let mut process = self.running.remove(&number).unwrap();
-        until(|| process.try_wait().unwrap()).code()
+        self.running.remove(&number).unwrap().wait().code()
     }
 
     fn is_locked(&self) -> bool {
@@ -141,17 +132,6 @@ fn with_signals(option: &str) -> Option<String> {
         .status
         .success()
         .then(|| format!("exec env {option}"))
-}
-
-fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(it) = found() {
-            return it;
-        }
-        assert!(began.elapsed() < PATIENCE);
-        sleep(Duration::from_millis(10));
-    }
 }
 
 #[test]
@@ -188,7 +168,7 @@ fn no_two_programs_run_while_replicas_are_killed_stopped_and_frozen() {
         }
     }
     replicas.running.clear();
-    until(|| (!replicas.is_locked()).then_some(()));
+    until(|| !replicas.is_locked());
     println!("evidence | programs | {rounds} faults, no overlap");
 }
 
@@ -209,18 +189,9 @@ fn a_program_waits_for_the_guard_of_the_last_leader() {
 fn a_handover_lets_the_program_finish() {
     let mut replicas = Replicas::new();
     let script = "trap 'sleep 1; echo finished; exit' TERM; echo began; sleep 600 & wait";
-    let mut command = replicas.command();
     // A lease that outlasts the pauses of a busy machine.
-    command
-        .env("ORDERS_PROMISE", "1s")
-        .args(["--keep", "sh", "-c", script]);
-    let mut replica = Process::start(command.stdout(Stdio::piped()));
-    let lines = replica.lines();
-    assert_eq!(lines.recv_timeout(PATIENCE).unwrap(), "began");
-    replica.signal("TERM");
-    replicas.running.insert(0, replica);
-    assert_eq!(replicas.status(0), Some(0));
-    assert!(lines.iter().any(|line| line == "finished"));
+    let replica = replicas.start_in("ORDERS_PROMISE=1s exec", &["--keep"], script);
+    replicas.assert_graceful_stop(replica, "TERM", "finished");
 }
 
 #[test]
@@ -241,7 +212,7 @@ fn a_program_ends_with_its_guard_and_is_started_again() {
     replicas.running[&number].signal("STOP");
     // The guard may have noticed that already.
     let _ = signal(guard, "KILL");
-    until(|| (!replicas.is_locked()).then_some(()));
+    until(|| !replicas.is_locked());
 }
 
 #[test]
@@ -331,12 +302,13 @@ fn a_log_that_nobody_reads_does_not_block_the_replica() {
         "-c",
         "head -c 9999999 /dev/zero >&2 & sleep 1; echo full; wait",
     ]);
-    let mut replica = Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
-    let _unread = replica.stderr.take();
-    assert_eq!(replica.lines().recv_timeout(PATIENCE).unwrap(), "full");
+    let (_unread, log) = std::io::pipe().unwrap();
+    let mut replica = replicas
+        .harness
+        .start_as_is(command.stdout(Stdio::piped()).stderr(log));
+    assert_eq!(replicas.harness.find("a line", Some).text, "full");
     replica.signal("TERM");
-    replicas.running.insert(0, replica);
-    assert_eq!(replicas.status(0), Some(0));
+    assert_eq!(replica.wait().code(), Some(0));
 }
 
 #[tokio::test]

@@ -10,8 +10,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::future::pending;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::process::{Command, ExitStatus};
 use std::thread;
 use std::time::Duration;
 
@@ -19,70 +18,57 @@ use futures::TryStreamExt;
 use serde_json::Value;
 use streamraft::register_election::{Record, ReplicaId};
 use streamraft::{Replica, ReplicaConfig, ReplicaError};
-use support::PATIENCE;
 use support::folder::Folder;
-use support::process::{Output, Process};
+use support::harness::{Child, Harness, Printed};
 use support::program::of_example;
 use support::row::Row;
 use support::sample::sample;
+use support::{PATIENCE, until_async};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Level;
 
 /// A round of the job: the number of the process, and its token.
 type Round = (usize, u64);
 
+fn round(line: &Printed) -> Option<Round> {
+    let (_, token) = line.text.split_once("your job, with fencing token ")?;
+    Some((line.by, token.parse().expect("a number")))
+}
+
 struct Replicas {
     register: String,
-    running: BTreeMap<usize, Process>,
-    started: usize,
-    tell: Sender<Round>,
-    rounds: Receiver<Round>,
+    running: BTreeMap<usize, Child>,
+    harness: Harness,
 }
 
 impl Replicas {
     fn new(folder: &Path) -> Self {
-        let (tell, rounds) = channel();
         Self {
             register: format!("file:{}", folder.join("orders").display()),
             running: BTreeMap::new(),
-            started: 0,
-            tell,
-            rounds,
+            harness: Harness::default(),
         }
     }
 
     fn start(&mut self) -> usize {
-        self.started += 1;
-        let number = self.started;
         let mut command = Command::new(of_example("job"));
-        command.env("ORDERS_REGISTER", &self.register);
-        let mut child = Process::start(command.stdout(Stdio::piped()));
-        let tell = self.tell.clone();
-        child.watch(move |output| {
-            if let Output::Out(line) = output
-                && let Some((_, token)) = line.split_once("your job, with fencing token ")
-            {
-                let _ = tell.send((number, token.parse().expect("a number")));
-            }
-        });
+        let child = self
+            .harness
+            .start(command.env("ORDERS_REGISTER", &self.register));
+        let number = child.number;
         self.running.insert(number, child);
         number
     }
 
     /// The next round with a newer token.
-    fn next(&self, (_, token): Round) -> Round {
-        loop {
-            let round = self.rounds.recv_timeout(PATIENCE).expect("a round");
-            if round.1 > token {
-                return round;
-            }
-        }
+    fn next(&mut self, (_, token): Round) -> Round {
+        let newer = |line| round(&line).filter(|round| round.1 > token);
+        self.harness.find("a newer token", newer)
     }
 
     fn end(&mut self, number: usize, signal: &str) -> ExitStatus {
         self.running[&number].signal(signal);
-        let mut child = self.running.remove(&number).expect("a process");
-        child.wait().expect("an end")
+        self.running.remove(&number).expect("a process").wait()
     }
 }
 
@@ -109,13 +95,9 @@ fn replicas_with_a_register_replace_a_leader_that_is_killed_paused_or_stopped() 
     replicas.running[&paused].signal("CONT");
 
     // All replicas are told to stop, in any order, and each must end.
-    let all: Vec<usize> = replicas.running.keys().copied().collect();
-    for number in &all {
-        replicas.running[number].signal("TERM");
-    }
-    for number in all {
-        let mut child = replicas.running.remove(&number).expect("a process");
-        assert!(child.wait().expect("an end").success());
+    replicas.running.values().for_each(|it| it.signal("TERM"));
+    for child in replicas.running.values_mut() {
+        assert!(child.wait().success());
     }
     replicas.start();
     replicas.next(leader);
@@ -140,7 +122,8 @@ fn rolling_update() -> Vec<usize> {
         }
     }
     thread::sleep(Duration::from_secs(2));
-    leaders.extend(replicas.rounds.try_iter().map(|(number, _)| number));
+    let rest = replicas.harness.unread();
+    leaders.extend(rest.iter().filter_map(round).map(|(number, _)| number));
     leaders.dedup();
     leaders
 }
@@ -355,9 +338,7 @@ async fn a_replica_that_stops_without_a_register_says_what_it_waits_for() {
         term.ending().await;
     });
     let stop = async {
-        while !works.get() {
-            sleep(Duration::from_millis(20)).await;
-        }
+        until_async(PATIENCE, async || works.get()).await;
         fs::rename(&place, folder.join("away")).unwrap();
     };
     replica.run(job, stop).await.unwrap();

@@ -2,29 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
-use support::PATIENCE;
 use support::folder::Folder;
 use support::postgres::Server;
 use support::process::Process;
 use support::program::of_example;
 use support::reserved_port::ReservedPort;
+use support::{PATIENCE, until_async};
 use tokio_postgres::{Client, NoTls};
 
 /// Waits until another round is done. Returns the hour and the token of each.
 async fn one_more(database: &Client, before: usize) -> Vec<(i64, i64)> {
     let query = "select hour, token from invoices order by hour";
-    let began = Instant::now();
-    loop {
+    until_async(PATIENCE, async || {
         // The first leader creates the table.
         let rows = database.query(query, &[]).await.unwrap_or_default();
-        if rows.len() > before {
-            return rows.iter().map(|row| (row.get(0), row.get(1))).collect();
-        }
-        assert!(began.elapsed() < PATIENCE, "{rows:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        (rows.len() > before).then(|| rows.iter().map(|row| (row.get(0), row.get(1))).collect())
+    })
+    .await
 }
 
 #[tokio::test]

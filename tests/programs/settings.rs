@@ -3,37 +3,31 @@
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
-use std::sync::mpsc::Receiver;
 
-use support::PATIENCE;
 use support::folder::Folder;
-use support::process::Process;
+use support::harness::{Child, Harness};
 use support::program::of_example;
 use support::reserved_port::ReservedPort;
 
 const IDS: [&str; 3] = ["a", "b", "c"];
 
-/// A replica or the client, and its output.
-struct Program {
-    process: Process,
-    lines: Receiver<String>,
+struct Client {
+    process: Child,
+    harness: Harness,
 }
 
-impl Program {
-    fn start(command: &mut Command) -> Self {
-        let mut process = Process::start(command.stdout(Stdio::piped()));
-        let lines = process.lines();
-        Self { process, lines }
-    }
-
-    fn client(replicas: &Replicas) -> Self {
+impl Client {
+    fn start(replicas: &Replicas) -> Self {
         let mut command = Command::new(of_example("settings_client"));
         command.env("SETTINGS_SERVICES", list(&replicas.services));
-        Self::start(command.stdin(Stdio::piped()))
+        let harness = Harness::default();
+        let process = harness.start(command.stdin(Stdio::piped()));
+        Self { process, harness }
     }
 
-    fn answer(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).expect("an answer")
+    fn answer(&mut self) -> String {
+        self.harness
+            .find("an answer", |line| (!line.is_stderr).then_some(line.text))
     }
 }
 
@@ -41,7 +35,8 @@ impl Program {
 struct Replicas {
     peers: [ReservedPort; 3],
     services: [ReservedPort; 3],
-    running: BTreeMap<&'static str, Program>,
+    running: BTreeMap<&'static str, Child>,
+    harness: Harness,
     folder: Folder,
     /// The token and the id of the latest leader.
     leader: (u64, &'static str),
@@ -61,6 +56,7 @@ impl Replicas {
             peers: ports(),
             services: ports(),
             running: BTreeMap::new(),
+            harness: Harness::default(),
             leader: (0, "a"),
         }
     }
@@ -69,7 +65,7 @@ impl Replicas {
     fn start(&mut self) {
         for (id, service) in IDS.iter().zip(&self.services) {
             self.running.entry(id).or_insert_with(|| {
-                Program::start(
+                self.harness.start(
                     Command::new(of_example("settings"))
                         .env("SETTINGS_ID", id)
                         .env("SETTINGS_PEERS", list(&self.peers))
@@ -82,12 +78,11 @@ impl Replicas {
 
     /// The replica that was elected last, according to the output of all replicas.
     fn leader(&mut self) -> &'static str {
-        for (id, process) in &self.running {
-            for line in process.lines.try_iter() {
-                if let Some((_, token)) = line.split_once("this replica leads token=") {
-                    let token: u64 = token.parse().expect("a number");
-                    self.leader = self.leader.max((token, id));
-                }
+        for line in self.harness.unread() {
+            if let Some((_, token)) = line.text.split_once("this replica leads token=")
+                && let Some((id, _)) = self.running.iter().find(|(_, it)| it.number == line.by)
+            {
+                self.leader = self.leader.max((token.parse().expect("a number"), id));
             }
         }
         self.leader.1
@@ -98,7 +93,7 @@ impl Replicas {
 fn each_change_is_made_once_while_leaders_are_killed_stopped_and_paused() {
     let mut replicas = Replicas::new();
     replicas.start();
-    let mut client = Program::client(&replicas);
+    let mut client = Client::start(&replicas);
     // The values are long enough to cause snapshots.
     let value = |number: u32| format!("{number} {}", "x".repeat(10_000));
     for number in 1..=400 {
@@ -112,7 +107,7 @@ fn each_change_is_made_once_while_leaders_are_killed_stopped_and_paused() {
             _ => "",
         };
         if !signal.is_empty() {
-            replicas.running[leader].process.signal(signal);
+            replicas.running[leader].signal(signal);
         }
         assert_eq!(client.answer(), format!("version {number}"));
         if !signal.is_empty() || number % 20 == 0 {
@@ -120,10 +115,9 @@ fn each_change_is_made_once_while_leaders_are_killed_stopped_and_paused() {
             assert_eq!(client.answer(), value(number), "reads are current");
         }
         if signal == "STOP" {
-            replicas.running[leader].process.signal("CONT");
+            replicas.running[leader].signal("CONT");
         } else if !signal.is_empty() {
-            let mut ended = replicas.running.remove(leader).expect("it ran");
-            let status = ended.process.wait().expect("an end");
+            let status = replicas.running.remove(leader).expect("it ran").wait();
             assert_eq!(status.success(), signal == "TERM", "{status}");
             replicas.start();
         }
@@ -137,8 +131,7 @@ fn each_change_is_made_once_while_leaders_are_killed_stopped_and_paused() {
     client.process.tell("n=last");
     assert_eq!(client.answer(), "version 401");
     client.process.stdin = None;
-    let status = client.process.wait().expect("an end");
-    assert!(status.success());
+    assert!(client.process.wait().success());
 }
 
 /// `tests/data/README.md` describes the archive.
@@ -157,7 +150,7 @@ fn settings_are_all_there(commit: &str) {
         std::fs::rename(folder.join("settings").join(&name), folder.join(name)).unwrap();
     }
     replicas.start();
-    let mut client = Program::client(&replicas);
+    let mut client = Client::start(&replicas);
     for key in 0..8 {
         client.process.tell(&format!("key{key}"));
         assert_eq!(client.answer(), format!("value {key} of {commit}"));

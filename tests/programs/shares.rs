@@ -12,20 +12,18 @@ use std::collections::BTreeMap;
 use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::Stdio;
 use std::sync::{Arc, Mutex};
-use std::thread::{sleep, spawn};
+use std::thread::spawn;
 use std::time::{Duration, Instant};
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use streamraft::{Replica, ReplicaConfig, Term};
-use support::PATIENCE;
 use support::folder::Folder;
-use support::process::Process;
+use support::harness::{Child, Harness};
 use support::program::own_test;
 use support::seeds::number;
+use support::{PATIENCE, until, until_async};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
-use tokio::time::timeout;
 
 /// How often each kind of fault happens, and the numbers of replicas and shares.
 const ROUNDS: &str = "STREAMRAFT_ROUNDS";
@@ -148,7 +146,8 @@ fn receive(stream: TcpStream, ledger: &Mutex<Ledger>) -> std::io::Result<()> {
 struct Service {
     receiver: String,
     ledger: Arc<Mutex<Ledger>>,
-    running: BTreeMap<usize, Process>,
+    running: BTreeMap<usize, Child>,
+    harness: Harness,
     folder: Folder,
     started: usize,
 }
@@ -170,6 +169,7 @@ impl Service {
             receiver,
             ledger,
             running: BTreeMap::new(),
+            harness: Harness::default(),
             started: 0,
         }
     }
@@ -185,16 +185,15 @@ impl Service {
             .env(METRICS, self.folder.join("metrics"))
             .env(RECEIVER, &self.receiver)
             .env(WRITER, self.started.to_string());
-        let process = Process::start(command.stdout(Stdio::null()));
+        let process = self.harness.start(&mut command);
         self.running.insert(self.started, process);
     }
 
     /// Waits until these replicas write for all shares, counting writes since `from`. With `is_even`, each must have
     /// about the same number.
     fn settle(&self, from: Instant, replicas: &[usize], is_even: bool) {
-        let end = Instant::now() + PATIENCE;
         let all = shares() as usize;
-        loop {
+        until(|| {
             let mut loads: BTreeMap<usize, usize> = replicas.iter().map(|id| (*id, 0)).collect();
             let ledger = self.ledger.lock().expect("no panic");
             for last in ledger.shares.values().filter(|last| last.at > from) {
@@ -204,11 +203,10 @@ impl Service {
             let (least, most) = (loads.values().min(), loads.values().max());
             let is_right = !is_even || most.unwrap_or(&0) - least.unwrap_or(&0) <= 1;
             if is_right && loads.values().sum::<usize>() == all && loads.len() == replicas.len() {
-                return;
+                return Ok(());
             }
-            assert!(Instant::now() < end, "{loads:?} of {all}");
-            sleep(Duration::from_millis(20));
-        }
+            Err(format!("{loads:?} of {all}"))
+        });
     }
 
     /// The sum of a metric over all replicas that have ever run.
@@ -260,8 +258,7 @@ fn each_share_has_one_writer_whatever_happens() {
             if signal == "STOP" {
                 service.running[&victim].signal("CONT");
             } else {
-                let mut child = service.running.remove(&victim).expect("it ran");
-                let status = child.wait().expect("an end");
+                let status = service.running.remove(&victim).expect("it ran").wait();
                 assert_eq!(status.success(), signal == "TERM");
                 service.start();
             }
@@ -288,16 +285,11 @@ fn metrics_show_that_shares_have_moved_and_how_long_they_had_no_owner() {
     let gaps = || service.metric("streamraft_share_free_seconds_count");
     let before = (moves(), gaps());
     service.running[&2].signal("KILL");
-    let (end, moved) = (Instant::now() + PATIENCE, f64::from(shares() / 2));
-    while moves() < before.0 + moved || gaps() < before.1 + moved {
-        assert!(
-            Instant::now() < end,
-            "{}, {} after {before:?}",
-            moves(),
-            gaps()
-        );
-        sleep(Duration::from_millis(20));
-    }
+    let moved = f64::from(shares() / 2);
+    until(|| match (moves(), gaps()) {
+        now if now.0 >= before.0 + moved && now.1 >= before.1 + moved => Ok(()),
+        now => Err(format!("{now:?} after {before:?}")),
+    });
 }
 
 /// The replica should no longer lead, but can do all other work.
@@ -316,12 +308,9 @@ async fn a_single_job_that_fails_costs_no_shares() {
     let each =
         shares.each(async |_, mut term| while term.tick(Duration::from_millis(100)).await {});
     // After the third failure, the replica counts as unfit to lead.
-    let is_right = async {
-        while failures.get() < 4 || shares.owned().len() < 20 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let end = async { timeout(PATIENCE, is_right).await.expect("all shares") };
+    let end = until_async(PATIENCE, async || {
+        failures.get() >= 4 && shares.owned().len() >= 20
+    });
     let job = async { tokio::join!(single, each) };
     replica.run(job, end).await.unwrap();
 }

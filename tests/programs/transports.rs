@@ -11,80 +11,40 @@ mod websocket;
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::process::{Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use support::process::Process;
+use support::harness::{Child, Harness};
 use support::reserved_port::ReservedPort;
 
-/// The time limit of a process. None takes that long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(300);
-
-/// A process and all lines of both its outputs.
+/// A process with a harness of its own, so that a wait for its output fails as soon as the process exits.
 struct Run {
-    child: Process,
-    lines: Receiver<String>,
-    said: Vec<String>,
-    until: Instant,
+    child: Child,
+    harness: Harness,
 }
 
 impl Run {
     fn start(command: &mut Command) -> Self {
-        let command = command
-            .env_remove("RUST_LOG")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let mut child = Process::start(command);
-        Self {
-            lines: child.lines(),
-            child,
-            said: Vec::new(),
-            until: Instant::now() + PATIENCE,
-        }
+        let harness = Harness::default();
+        let child = harness.start(command.env_remove("RUST_LOG").stdin(Stdio::null()));
+        Self { child, harness }
     }
 
-    /// The next line, or `None` at the end of the output.
-    fn line(&mut self) -> Option<&str> {
-        let left = self.until.saturating_duration_since(Instant::now());
-        match self.lines.recv_timeout(left) {
-            Ok(line) => {
-                self.said.push(line);
-                self.said.last().map(String::as_str)
-            }
-            Err(RecvTimeoutError::Disconnected) => None,
-            Err(RecvTimeoutError::Timeout) => panic!("too slow:\n{}", self.said.join("\n")),
-        }
-    }
-
-    /// Waits for a line that contains this text.
-    fn says(&mut self, text: &str) {
-        while let Some(line) = self.line() {
-            if line.contains(text) {
-                return;
-            }
-        }
-        panic!("it never said {text:?}:\n{}", self.said.join("\n"));
-    }
-
-    fn end(&mut self) -> ExitStatus {
-        while self.line().is_some() {}
-        self.child.wait().expect("it has ended")
+    /// Waits for a line that contains this text, and returns the rest of that line.
+    fn says(&mut self, text: &str) -> String {
+        self.harness
+            .find(text, |line| Some(line.text.split_once(text)?.1.to_owned()))
     }
 
     /// Checks that the process ends with success and has printed all of these texts in this order.
     fn succeeds(mut self, texts: &[&str]) {
-        let status = self.end();
-        let said = self.said.join("\n");
-        assert!(status.success(), "{status}\n{said}");
-        let mut lines = self.said.iter();
+        let (status, output) = self.child.finish();
+        assert!(status.success(), "{status}");
+        let mut lines = output.lines();
         for text in texts {
-            assert!(
-                lines.any(|line| line.contains(text)),
-                "{text:?} is not there, or not in its place:\n{said}"
-            );
+            let is_next = lines.any(|line| line.contains(text));
+            assert!(is_next, "{text:?} is not there, or not in its place");
         }
     }
 }
@@ -131,9 +91,8 @@ fn the_nats_example_survives_a_server_restart() {
     let script = support::root().join("examples/nats/run");
     let mut command = Command::new(script);
     let mut run = Run::start(command.env("NATS_EXAMPLE", support::program::of_example("nats")));
-    run.says("Start a NATS server on port ");
-    let asked = run.said.last().and_then(|line| line.rsplit(' ').next());
-    let port: u16 = asked.and_then(|port| port.parse().ok()).expect("a port");
+    let port = run.says("Start a NATS server on port ");
+    let port: u16 = port.parse().expect("a port");
     let happened = [
         "round trip: median ",
         "answer: d is disconnected",
@@ -155,10 +114,14 @@ fn nats_nodes_without_a_server_report_it_and_keep_trying() {
     let mut command = Command::new(program);
     let mut nodes = Run::start(command.args(["--url", &url]).env_remove("NATS_PASSWORD"));
     let mut silent = vec!["a", "b", "c"];
-    while !silent.is_empty() {
-        let line = nodes.line().expect("all of them say it").to_owned();
-        silent.retain(|id| !line.contains(&format!("{id}  cannot reach {url} (still trying): ")));
-    }
+    nodes.harness.find("a report of each node", |line| {
+        silent.retain(|id| {
+            !line
+                .text
+                .contains(&format!("{id}  cannot reach {url} (still trying): "))
+        });
+        silent.is_empty().then_some(())
+    });
     let Some(server) = server() else { return };
     // Leaves time for more failed tries, which must not be reported again.
     thread::sleep(Duration::from_millis(300));
@@ -167,11 +130,9 @@ fn nats_nodes_without_a_server_report_it_and_keep_trying() {
     let mut server = Run::start(command.args(["-a", "127.0.0.1", "-p", &port]));
     server.says("Server is ready");
     nodes.says("a  is connected to");
-    let told = nodes
-        .said
-        .iter()
-        .filter(|line| line.contains("a  cannot reach"));
-    assert_eq!(told.count(), 1, "{}", nodes.said.join("\n"));
+    let output = nodes.child.output();
+    let (before, _) = output.split_once("a  is connected to").expect("just seen");
+    assert_eq!(before.matches("a  cannot reach").count(), 1);
     nodes.succeeds(&SUMMARY);
 }
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use support::{PATIENCE, until_async};
 use tokio::time::sleep;
 
 use crate::kubernetes::create;
@@ -40,7 +41,7 @@ pub(crate) async fn a_replica_waits_for_a_holder_and_releases_the_lease(server: 
     assert_eq!(spec(server, "moved")["leaseDurationSeconds"], 15);
 
     replica.process.signal("TERM");
-    replica.process.child.wait().unwrap();
+    replica.process.wait();
     let released = spec(server, "moved");
     assert_eq!(released["holderIdentity"], "");
     assert_eq!(released["leaseDurationSeconds"], 1);
@@ -77,19 +78,19 @@ async fn both_wait_for_each_other(server: &Server) {
             began.elapsed()
         );
         go = server.client_go("orders", &log);
-        replica.until(async || go_says("to acquire leader")).await;
+        until_async(PATIENCE, async || go_says("to acquire leader")).await;
         sleep(long).await;
         assert!(!go_leads().await);
 
         replica.process.signal(signal);
         let began = Instant::now();
-        replica.until(go_leads).await;
+        until_async(PATIENCE, go_leads).await;
         println!("client-go leads {:?} after SIG{signal}", began.elapsed());
         if signal == "STOP" {
             let before = replica.log().len();
             replica.process.signal("CONT");
             let news = || replica.log().split_off(before);
-            replica.until(async || news().contains("holds the")).await;
+            until_async(PATIENCE, async || news().contains("holds the")).await;
             assert!(!news().contains(WORKS), "{}", replica.log());
         }
     }
@@ -106,13 +107,9 @@ async fn edits_by_hand(server: &Server) {
     };
     server.kubectl("annotate lease edited streamraft/value-");
     replica.says("annotation was removed or replaced").await;
-    replica
-        .until(async || shows("streamraft/value").await)
-        .await;
+    until_async(PATIENCE, async || shows("streamraft/value").await).await;
     set_holder(server, "edited", "");
-    replica
-        .until(async || shows("Identity: orders").await)
-        .await;
+    until_async(PATIENCE, async || shows("Identity: orders").await).await;
     assert!(!replica.log().contains("no longer"), "{}", replica.log());
 
     set_holder(server, "edited", "early");

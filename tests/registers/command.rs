@@ -11,14 +11,12 @@ mod status;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use support::PATIENCE;
 use support::folder::Folder;
+use support::harness::{Child, Harness};
 use support::postgres::Server;
-use support::process::Process;
+use support::until;
 
 /// The command under test. `STREAMRAFT_BINARY` replaces it by an installed one.
 fn binary() -> OsString {
@@ -30,12 +28,16 @@ fn binary() -> OsString {
 struct Shell {
     folder: Folder,
     register: String,
+    harness: Harness,
 }
 
 impl Shell {
     fn new(register: &str) -> Self {
-        let (folder, register) = (Folder::new(), register.to_owned());
-        Self { folder, register }
+        Self {
+            folder: Folder::new(),
+            register: register.to_owned(),
+            harness: Harness::default(),
+        }
     }
 
     fn with_file() -> Self {
@@ -84,10 +86,11 @@ impl Shell {
     }
 
     /// Starts `streamraft run` for the service `job`, with its log in the file `ID.log`.
-    fn start(&self, id: &str, arguments: &str) -> Process {
+    fn start(&self, id: &str, arguments: &str) -> Child {
         let mut command = self.command(&format!("exec $S run --name job --id {id} {arguments}"));
         let log = File::create(self.folder.join(format!("{id}.log"))).unwrap();
-        Process::start(command.stderr(log))
+        self.harness
+            .start_as_is(command.stdout(Stdio::piped()).stderr(log))
     }
 
     fn read(&self, file: &str) -> String {
@@ -97,8 +100,7 @@ impl Shell {
     /// Waits until the status of the service `job` has this state and fulfils the condition.
     #[track_caller]
     fn await_status(&self, state: &str, holds: impl Fn(&Value) -> bool) -> Value {
-        let began = Instant::now();
-        loop {
+        until(|| {
             let output = self
                 .command("$S status --name job --json")
                 .output()
@@ -106,20 +108,22 @@ impl Shell {
             let status: Value = serde_json::from_slice(&output.stdout).unwrap();
             if status["state"] == state && holds(&status) {
                 assert_eq!(output.status.success(), state == "leading");
-                return status;
+                return Ok(status);
             }
-            assert!(began.elapsed() < PATIENCE, "never {state}: {status}");
-            sleep(Duration::from_millis(100));
-        }
+            Err(format!("never {state}: {status}"))
+        })
     }
 }
 
-#[track_caller]
-fn until(holds: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < PATIENCE);
-        sleep(Duration::from_millis(20));
+/// The logs are files, so that a test sees each line as soon as it is written. A failed test prints them.
+impl Drop for Shell {
+    fn drop(&mut self) {
+        let files = fs::read_dir(&*self.folder).into_iter().flatten().flatten();
+        for name in files.filter_map(|file| file.file_name().into_string().ok()) {
+            if std::thread::panicking() && name.ends_with("log") {
+                println!("{name}:\n{}", self.read(&name));
+            }
+        }
     }
 }
 

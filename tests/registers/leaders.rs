@@ -1,6 +1,5 @@
 //! Whole replicas as processes on real servers: never do two work at once.
 
-use std::fs::{self, File};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,14 +8,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use streamraft::register::open;
 use streamraft::register_election::{Record, ReplicaId};
 use streamraft::{Register, Replica};
-use support::folder::Folder;
+use support::harness::{Child, Harness};
+use support::process::Process;
 use support::program::own_test;
+use support::{PATIENCE, until_async};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
-use crate::kubernetes::PATIENCE;
-use crate::servers::{Guarded, Kind, Server};
+use crate::servers::{Kind, Server, guard};
 
 /// A replica without any proof waits for so long.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -77,8 +77,9 @@ pub(crate) fn assert_one_leader_at_a_time<'a>(replicas: impl Iterator<Item = &'a
 }
 
 pub(crate) struct Running {
-    pub(crate) process: Guarded,
-    folder: Folder,
+    _guard: Process,
+    pub(crate) process: Child,
+    _harness: Harness,
 }
 
 impl Running {
@@ -96,13 +97,17 @@ impl Running {
         address: &str,
         variables: &[(&str, String)],
     ) -> Self {
-        let folder = Folder::new();
         command.env_clear();
         command.envs([("ORDERS_REGISTER", address), ("POD_NAME", "orders-0")]);
         command.envs(variables.iter().cloned());
-        command.stdout(File::create(folder.join("log")).unwrap());
-        let process = Guarded::start(&mut command);
-        Self { process, folder }
+        let _harness = Harness::default();
+        let process = _harness.start(&mut command);
+        let _guard = guard(&process);
+        Self {
+            _guard,
+            process,
+            _harness,
+        }
     }
 
     pub(crate) fn ticking(address: &str) -> Self {
@@ -112,8 +117,8 @@ impl Running {
     /// The times and tokens that [`tick`] has printed.
     pub(crate) fn ticks(&self) -> Vec<(SystemTime, u64)> {
         let log = self.log();
-        let ticks = log.split_inclusive('\n').filter_map(|line| {
-            let (_, tick) = line.strip_suffix('\n')?.split_once(WORKS)?;
+        let ticks = log.lines().filter_map(|line| {
+            let (_, tick) = line.split_once(WORKS)?;
             let (at, token) = tick.trim().split_once(' ')?;
             let at = UNIX_EPOCH + Duration::from_micros(at.parse().ok()?);
             Some((at, token.parse().ok()?))
@@ -122,23 +127,21 @@ impl Running {
     }
 
     pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.folder.join("log")).unwrap()
+        self.process.output()
     }
 
     pub(crate) async fn says(&self, text: &str) {
-        self.until(async || self.log().contains(text)).await;
-    }
-
-    pub(crate) async fn until(&self, holds: impl AsyncFn() -> bool) {
-        let began = Instant::now();
-        while !holds().await {
-            assert!(began.elapsed() < PATIENCE, "{}", self.log());
-            sleep(Duration::from_millis(50)).await;
-        }
+        let said = async || {
+            self.log()
+                .contains(text)
+                .then_some(())
+                .ok_or_else(|| format!("no {text:?}"))
+        };
+        until_async(PATIENCE, said).await;
     }
 
     pub(crate) fn has_not_worked(&self) {
-        assert!(!self.log().contains(WORKS), "{}", self.log());
+        assert!(!self.log().contains(WORKS));
     }
 }
 
@@ -148,19 +151,13 @@ pub(crate) async fn settled_leader<R: Register>(
     replicas: &[Running],
     standbys: usize,
 ) -> usize {
-    let began = Instant::now();
-    loop {
-        let found = register.read().await.ok().flatten();
-        let record = found.and_then(|it| Record::<ReplicaId>::decode(&it.value));
-        if let Some(record) = record.filter(|it| it.members.len() == standbys) {
-            let leads = |it: &Running| it.ticks().last().is_some_and(|it| it.1 >= record.token);
-            if let Some(leader) = replicas.iter().position(leads) {
-                return leader;
-            }
-        }
-        assert!(began.elapsed() < PATIENCE, "{}", replicas[0].log());
-        sleep(Duration::from_millis(50)).await;
-    }
+    until_async(PATIENCE, async || {
+        let record = Record::<ReplicaId>::decode(&register.read().await.ok()??.value);
+        let record = record.filter(|it| it.members.len() == standbys)?;
+        let leads = |it: &Running| it.ticks().last().is_some_and(|it| it.1 >= record.token);
+        replicas.iter().position(leads)
+    })
+    .await
 }
 
 /// Writes the empty value, so that the first replica leads at once.
@@ -272,10 +269,10 @@ async fn a_renewal_is_one_request(server: &Server) {
     let renews_without_read = async || {
         reads.store(0, Ordering::Relaxed);
         let before = number().await;
-        leader.until(async || number().await > before).await;
+        until_async(PATIENCE, async || number().await > before).await;
         reads.load(Ordering::Relaxed) == 0
     };
-    leader.until(renews_without_read).await;
+    until_async(PATIENCE, renews_without_read).await;
 }
 
 async fn count_reads(mut client: TcpStream, mut server: TcpStream, reads: Arc<AtomicU64>) {

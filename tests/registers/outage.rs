@@ -4,6 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant, SystemTime};
 
 use support::program::own_test;
+use support::{PATIENCE, until_async};
 use tokio::time::sleep;
 
 use crate::leaders::{Running, WORKS, assert_one_leader_at_a_time, prepare};
@@ -28,14 +29,12 @@ async fn the_job_outlasts_three_minutes_without_the_api_server() {
     let leader = start();
     leader.says(WORKS).await;
     let standbys = [start(), start()];
-    leader
-        .until(async || go_says("uccessfully acquired lease"))
-        .await;
+    until_async(PATIENCE, async || go_says("uccessfully acquired lease")).await;
     sleep(Duration::from_secs(5)).await;
 
     let (began, since) = (Instant::now(), SystemTime::now());
     server.crash();
-    leader.until(async || go_says("leaderelection lost")).await;
+    until_async(PATIENCE, async || go_says("leaderelection lost")).await;
     let go_lasted = began.elapsed();
     sleep(Duration::from_secs(180).saturating_sub(go_lasted)).await;
     server.restart();
@@ -62,7 +61,7 @@ async fn the_job_outlasts_three_minutes_without_the_api_server() {
             .filter_map(|it| Some(it.ticks().first()?.0))
             .min()
     };
-    leader.until(async || first_tick().is_some()).await;
+    until_async(PATIENCE, async || first_tick().is_some()).await;
     let failover = first_tick().unwrap().duration_since(frozen_at).unwrap();
     assert_one_leader_at_a_time(standbys.iter().chain([&leader]));
     println!(

@@ -15,6 +15,7 @@ use streamraft::Register;
 use streamraft::register::{check, open};
 use support::postgres::Server;
 use support::reserved_port::ReservedPort;
+use support::{PATIENCE, until_async};
 use tokio_postgres::{Client, NoTls};
 
 use crate::{connect, leaders, refusal, schedules};
@@ -47,14 +48,6 @@ async fn run(session: &Client, sql: &str) {
 async fn count(session: &Client, rows: &str) -> i64 {
     let sql = format!("select count(*) from {rows}");
     session.query_one(&sql, &[]).await.expect(rows).get(0)
-}
-
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let began = Instant::now();
-    while !holds().await {
-        assert!(began.elapsed() < Duration::from_secs(120), "never: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// Asserts that the error is one line with this cure and no password, and that it repeats.
@@ -230,14 +223,14 @@ async fn a_dropped_table_says_nothing_about_the_leader() {
     assert!(is_free("billing").await);
     register.close_idle_connections();
     let sessions = "pg_stat_activity where application_name = 'streamraft'";
-    until("closed", async || count(&admin, sessions).await == 0).await;
+    until_async(PATIENCE, async || count(&admin, sessions).await == 0).await;
     // How each operation of a released replica begins.
     let released = session(&address(&server, "test")).await;
     let statement = "select set_config('streamraft.name', convert_from(decode('6f7264657273', 'hex'), 'UTF8'), true)";
     run(&released, statement).await;
     assert!(!is_free("orders").await);
     run(&released, "select").await;
-    until("closed", async || count(&admin, sessions).await == 0).await;
+    until_async(PATIENCE, async || count(&admin, sessions).await == 0).await;
     assert!(is_free("orders").await);
 }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use streamraft::Replica;
 use support::program::own_test;
+use support::{PATIENCE, until_async};
 use tokio::time::sleep;
 
 use crate::leaders::{Running, prepare};
@@ -56,10 +57,9 @@ async fn lead_and_crash(address: &str) -> String {
     let mut replica = Running::program(own_test(module_path!(), "replica"), address, &[]);
     let is_done = |times: &&Vec<u64>| times.len() >= 2 && times.last() > Some(&now);
     let all_are_done = async || runs(&replica.log()).values().filter(is_done).count() == SCHEDULES;
-    replica.until(all_are_done).await;
-    replica.process.child.kill().unwrap();
-    replica.process.child.wait().unwrap();
-    replica.log()
+    until_async(PATIENCE, all_are_done).await;
+    replica.process.kill().unwrap();
+    replica.process.finish().1
 }
 
 /// The replicas never meet, so only the register can tell the second one what was done.

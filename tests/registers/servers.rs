@@ -326,7 +326,6 @@ pub(crate) fn installed(name: &str) -> Command {
 
 /// A process that ends when this value is dropped, or when the test is killed.
 pub(crate) struct Guarded {
-    /// Kills the child when its input closes. It has its own process group, so it survives a Ctrl-C that a frozen child cannot handle.
     _guard: Process,
     pub(crate) child: Process,
 }
@@ -334,13 +333,18 @@ pub(crate) struct Guarded {
 impl Guarded {
     pub(crate) fn start(command: &mut Command) -> Self {
         let child = Process::start(command);
-        let mut guard = Command::new("sh");
-        guard.args(["-c", &format!("read line; kill -KILL {}", child.id())]);
-        let _guard = Process::start(guard.stdin(Stdio::piped()).process_group(0));
+        let _guard = guard(&child);
         Self { _guard, child }
     }
 
     pub(crate) fn signal(&self, signal: &str) {
         self.child.signal(signal);
     }
+}
+
+/// Kills `child` when the test process exits. The guard has its own process group, so it survives a Ctrl-C that a frozen child cannot handle.
+pub(crate) fn guard(child: &Process) -> Process {
+    let mut guard = Command::new("sh");
+    guard.args(["-c", &format!("read line; kill -KILL {}", child.id())]);
+    Process::start(guard.stdin(Stdio::piped()).process_group(0))
 }

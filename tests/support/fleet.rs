@@ -5,12 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Instant;
 
-use crate::PATIENCE;
-use crate::process::{Output, Process};
+use crate::harness::{Child, Harness, Printed};
 use crate::reserved_port::ReservedPort;
+use crate::{PATIENCE, until};
 
 /// A line of a node's standard output, as the example's head describes it.
 #[derive(Clone, Debug)]
@@ -75,11 +74,9 @@ impl Start {
 }
 
 struct Node {
-    process: Process,
+    process: Child,
     lines: Vec<Line>,
     errors: Vec<String>,
-    /// The process has ended, and all its output has been recorded.
-    is_over: bool,
 }
 
 /// The nodes of one test.
@@ -89,9 +86,7 @@ pub struct Fleet {
     nodes: BTreeMap<String, Node>,
     /// The output of nodes before their last restart, in order.
     past: Vec<(String, Line)>,
-    sender: Sender<(String, Instant, Output)>,
-    events: Receiver<(String, Instant, Output)>,
-    log: Vec<String>,
+    harness: Harness,
 }
 
 impl Fleet {
@@ -104,15 +99,12 @@ impl Fleet {
 
     /// Like `start`, but does not wait for the nodes' first lines. Some tests start nodes that refuse to run.
     pub fn launch(ids: &[&str], options: &[&str]) -> Self {
-        let (sender, events) = channel();
         let mut fleet = Self {
             options: options.iter().map(ToString::to_string).collect(),
             ports: BTreeMap::new(),
             nodes: BTreeMap::new(),
             past: Vec::new(),
-            sender,
-            events,
-            log: Vec::new(),
+            harness: Harness::default(),
         };
         // Reserve all ports first, since each node is told of the others.
         for id in ids {
@@ -170,69 +162,69 @@ impl Fleet {
             .args(&self.options)
             .args(start.argument())
             .env_remove("RUST_LOG")
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let mut process = Process::start(&mut command);
-        let (name, sender) = (id.to_owned(), self.sender.clone());
-        process.watch(move |output| drop(sender.send((name.clone(), Instant::now(), output))));
+            .stdin(Stdio::piped());
         let node = Node {
-            process,
+            process: self.harness.start(&mut command),
             lines: Vec::new(),
             errors: Vec::new(),
-            is_over: false,
         };
         self.nodes.insert(id.to_owned(), node);
     }
 
-    fn process(&mut self, id: &str) -> &mut Process {
+    fn process(&mut self, id: &str) -> &mut Child {
         &mut self.nodes.get_mut(id).expect("it has begun").process
     }
 
     /// Waits for the first line of each of these nodes.
     fn have_begun(&mut self, ids: &[&str]) {
         for id in ids {
-            self.until(&format!("{id}'s first line"), |fleet| {
-                let node = &fleet.nodes[*id];
-                let log = || fleet.log.join("\n");
-                assert!(!node.is_over, "{id} has ended\n{}", log());
-                (!node.lines.is_empty()).then_some(())
+            until(|| {
+                let is_closed = self.process(id).is_closed();
+                self.note_unread();
+                let has_begun = !self.lines(id).is_empty();
+                assert!(has_begun || !is_closed, "{id} has ended");
+                has_begun
             });
         }
     }
 
-    /// Waits until `found` returns a value from the nodes' output.
+    /// Waits until `found` returns a value from the nodes' output. It sees the state after each line.
+    #[track_caller]
     pub fn until<T>(&mut self, what: &str, found: impl Fn(&Self) -> Option<T>) -> T {
-        let end = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + PATIENCE;
         loop {
             if let Some(it) = found(self) {
                 return it;
             }
-            let left = end.saturating_duration_since(Instant::now());
-            let Ok((id, at, output)) = self.events.recv_timeout(left) else {
-                panic!("{what}: not within {PATIENCE:?}\n{}", self.log.join("\n"));
-            };
-            self.note(&id, at, output);
+            let line = self.harness.next(what, deadline);
+            self.note(line);
         }
     }
 
-    fn note(&mut self, id: &str, at: Instant, output: Output) {
-        let Some(node) = self.nodes.get_mut(id) else {
+    fn note_unread(&mut self) {
+        for line in self.harness.unread() {
+            self.note(line);
+        }
+    }
+
+    fn note(
+        &mut self,
+        Printed {
+            by,
+            at,
+            text,
+            is_stderr,
+        }: Printed,
+    ) {
+        let Some(node) = self.nodes.values_mut().find(|it| it.process.number == by) else {
             return;
         };
-        match output {
-            Output::Out(text) => {
-                self.log.push(format!("{id}  {text}"));
-                let line = Line::parse(&text, at)
-                    .unwrap_or_else(|| panic!("not a line of the form that is promised: {text}"));
-                node.lines.push(line);
-            }
-            Output::Err(text) => {
-                self.log.push(format!("{id}! {text}"));
-                node.errors.push(text);
-            }
-            Output::Closed => node.is_over = true,
+        if is_stderr {
+            return node.errors.push(text);
         }
+        let line = Line::parse(&text, at)
+            .unwrap_or_else(|| panic!("not a line of the form that is promised: {text}"));
+        node.lines.push(line);
     }
 
     /// All states that a node has printed.
@@ -299,10 +291,9 @@ impl Fleet {
 
     /// Waits for a node to end by itself.
     pub fn end_of(&mut self, id: &str) -> ExitStatus {
-        self.until(&format!("{id}'s end"), |fleet| {
-            fleet.nodes[id].is_over.then_some(())
-        });
-        self.process(id).wait().expect("it has ended")
+        let (status, _) = self.process(id).finish();
+        self.note_unread();
+        status
     }
 
     /// Checks that no two nodes ever led in one term, and that no node's term ever fell, even across restarts.
@@ -315,14 +306,10 @@ impl Fleet {
         for (id, line) in past.chain(present) {
             let term = line.term();
             let before = terms.insert(id, term).unwrap_or(0);
-            assert!(
-                before <= term,
-                "{id}: {before}, then {term}\n{}",
-                self.log.join("\n")
-            );
+            assert!(before <= term, "{id}: {before}, then {term}");
             if line.is_leader() {
                 let leader = leaders.entry(term).or_insert(id);
-                assert_eq!(*leader, id, "term {term}\n{}", self.log.join("\n"));
+                assert_eq!(*leader, id, "term {term}");
             }
         }
     }

@@ -15,6 +15,7 @@ pub mod closed_port;
 pub mod cores;
 pub mod fleet;
 pub mod folder;
+pub mod harness;
 pub mod http;
 pub mod kubernetes;
 pub mod objects;
@@ -26,9 +27,11 @@ pub mod sample;
 pub mod seeds;
 pub mod store;
 pub mod traces;
+pub mod wait;
 
 pub use example_support::{process, reserved_port};
 pub use prerequisites::{can_unshare, skip};
+pub use wait::{until, until_async};
 
 /// The limit of every wait. Nothing takes that long, even on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);

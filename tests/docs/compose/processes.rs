@@ -3,13 +3,11 @@
 use std::env;
 use std::error::Error;
 use std::net::SocketAddr;
-use std::process::Stdio;
-use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
 use support::PATIENCE;
 use support::folder::Folder;
-use support::process::{Output, Process};
+use support::harness::{Child, Harness, Printed};
 use support::program::own_test;
 use support::reserved_port::ReservedPort;
 
@@ -29,10 +27,11 @@ enum Role {
     Follower,
 }
 
-/// What the three processes have printed.
+/// The three processes, and the roles that they have printed.
 struct Roles {
     roles: [Role; 3],
-    lines: Receiver<(usize, String)>,
+    processes: [Child; 3],
+    harness: Harness,
 }
 
 impl Roles {
@@ -43,8 +42,10 @@ impl Roles {
             if let Some(node) = find(self.roles) {
                 return node;
             }
-            assert!(Instant::now() < deadline, "the roles never appeared");
-            let (node, line) = self.lines.recv_timeout(PATIENCE).expect("nodes print");
+            let Printed { by, text: line, .. } = self.harness.next("the roles", deadline);
+            let Some(node) = self.processes.iter().position(|it| it.number == by) else {
+                continue;
+            };
             if line.contains("lease: Some") || line.contains("leader: the leader is") {
                 self.roles[node] = Role::Leader;
             } else if line.contains("HeartbeatResponse") || line.contains("the leader is Some") {
@@ -72,34 +73,29 @@ pub(super) fn fail_over(module: &str, test: &str, program: fn() -> Result<(), Bo
     }
     let ports = [(); 3].map(|()| ReservedPort::new().expect("a free port"));
     let nodes = ports.each_ref().map(|port| port.address().to_string());
-    let (folder, (sender, lines)) = (Folder::new(), channel());
-    let start = |node: usize| {
+    let (folder, harness) = (Folder::new(), Harness::default());
+    let start = |harness: &Harness, node: usize| {
         let mut command = own_test(module, test);
         command.envs([("ME", &nodes[node]), ("NODES", &nodes.join(","))]);
         command.env("STREAMRAFT_TEST_NODE", "yes");
-        let mut process = Process::start(command.current_dir(&*folder).stdout(Stdio::piped()));
-        let sender = sender.clone();
-        process.watch(move |output| {
-            if let Output::Out(line) = output {
-                let _ = sender.send((node, line));
-            }
-        });
-        process
+        harness.start(command.current_dir(&*folder))
     };
-    let mut processes = [0, 1, 2].map(start);
-    let roles = [Role::Unknown; 3];
-    let mut roles = Roles { roles, lines };
+    let mut roles = Roles {
+        roles: [Role::Unknown; 3],
+        processes: [0, 1, 2].map(|node| start(&harness, node)),
+        harness,
+    };
     for signal in ["KILL", "STOP"] {
         let victim = roles.stable_leader();
         let since = Instant::now();
-        processes[victim].signal(signal);
+        roles.processes[victim].signal(signal);
         roles.wait_for(|roles| (0..3).find(|node| *node != victim && roles[*node] == Role::Leader));
         println!("{test}: {signal}: a new leader after {:?}", since.elapsed());
         if signal == "STOP" {
-            processes[victim].signal("CONT");
+            roles.processes[victim].signal("CONT");
         } else {
-            processes[victim].wait().expect("it was killed");
-            processes[victim] = start(victim);
+            roles.processes[victim].wait();
+            roles.processes[victim] = start(&roles.harness, victim);
         }
     }
     roles.stable_leader();

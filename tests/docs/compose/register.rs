@@ -1,16 +1,14 @@
 //! Runs the guide's programs with a register node as processes, and kills, freezes and stops their leaders.
 
 use std::error::Error;
-use std::process::Stdio;
-use std::sync::mpsc::channel;
-use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::time::Instant;
+use std::{env, fs};
 
 use streamraft::register_election::{Record, ReplicaId};
-use support::PATIENCE;
 use support::folder::Folder;
-use support::process::{Output, Process};
+use support::harness::{Harness, Printed};
 use support::program::own_test;
+use support::until;
 
 use super::{register_mesh, register_sockets};
 
@@ -38,60 +36,42 @@ fn fail_over(test: &str, programs: [Program; 2], signals: &[&str]) {
     if let Ok(index) = env::var("STREAMRAFT_TEST_PROGRAM") {
         return programs[index.parse::<usize>().unwrap()]().expect("the node runs");
     }
-    let (folder, (sender, tokens)) = (Folder::new(), channel());
+    let (folder, mut harness) = (Folder::new(), Harness::default());
     let file = folder.join("orders");
-    let start = |node: usize, program: usize| {
+    let start = |harness: &Harness, program: usize| {
         let mut command = own_test(module_path!(), test);
         command.env("ORDERS_REGISTER", &file);
-        command.env("STREAMRAFT_TEST_PROGRAM", program.to_string());
-        let mut process = Process::start(command.stdout(Stdio::piped()));
-        let sender = sender.clone();
-        process.watch(move |output| {
-            if let Output::Out(line) = output
-                && let Some((_, token)) = line.split_once("fencing token ")
-            {
-                let _ = sender.send((node, token.parse::<u64>().expect("a token")));
-            }
-        });
-        process
+        harness.start(command.env("STREAMRAFT_TEST_PROGRAM", program.to_string()))
     };
-    let next_leader = |(old, after): (usize, u64)| {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            assert!(Instant::now() < deadline, "nobody has taken over");
-            let (node, token) = tokens.recv_timeout(PATIENCE).expect("a leader");
-            if node != old && token > after {
-                return (node, token);
-            }
-        }
+    let round = |line: Printed| {
+        let (_, token) = line.text.split_once("fencing token ")?;
+        Some((line.by, token.parse::<u64>().expect("a token")))
     };
     // The first leader runs the first program, and its standbys run the second one.
-    let mut processes = vec![start(0, 0)];
-    let mut leader = next_leader((usize::MAX, 0));
-    processes.extend([start(1, 1), start(2, 1)]);
+    let mut processes = vec![start(&harness, 0)];
+    let mut leader = harness.find("a leader", round);
+    processes.extend([start(&harness, 1), start(&harness, 1)]);
     for signal in signals {
         wait_for_two_standbys(&file);
-        leader = tokens
-            .try_iter()
-            .fold(leader, |a, b| if b.1 > a.1 { b } else { a });
-        let (victim, since) = (leader.0, Instant::now());
+        let rounds = harness.unread().into_iter().filter_map(round);
+        let (victim, token) = rounds.fold(leader, |a, b| if b.1 > a.1 { b } else { a });
+        let since = Instant::now();
         processes[victim].signal(signal);
-        leader = next_leader(leader);
+        let successor = |line| round(line).filter(|it| it.0 != victim && it.1 > token);
+        leader = harness.find("a successor", successor);
         println!("{test}: {signal}: a new leader after {:?}", since.elapsed());
-        match *signal {
-            "STOP" => processes[victim].signal("KILL"),
-            "TERM" => assert!(processes[victim].wait().expect("it exits").success()),
-            _ => {}
+        if *signal == "STOP" {
+            processes[victim].signal("KILL");
         }
-        processes[victim] = start(victim, 0);
+        assert_eq!(processes[victim].wait().success(), *signal == "TERM");
+        processes.push(start(&harness, 0));
     }
     wait_for_two_standbys(&file);
 }
 
 /// Only a replica that exchanges heartbeats with the leader becomes a standby, and a new leader drops its predecessor.
 fn wait_for_two_standbys(file: &std::path::Path) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    until(|| {
         let bytes = fs::read(file).unwrap_or_default();
         // A `file:` register has its version in front of the record.
         let value = bytes
@@ -99,12 +79,8 @@ fn wait_for_two_standbys(file: &std::path::Path) {
             .position(|it| *it == b'{')
             .map(|at| &bytes[at..]);
         let record = value.and_then(Record::<ReplicaId>::decode);
-        if record.is_some_and(|record| record.members.len() == 2) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "no two standbys");
-        thread::sleep(Duration::from_millis(20));
-    }
+        record.is_some_and(|record| record.members.len() == 2)
+    });
 }
 
 #[test]

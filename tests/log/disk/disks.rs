@@ -7,6 +7,7 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use support::program::name_of_test;
+use support::{PATIENCE, until_async};
 
 use futures::StreamExt;
 use streamraft::raft::{
@@ -198,16 +199,6 @@ fn start(folders: [&Path; 3]) -> BTreeMap<u64, Site> {
     sites
 }
 
-async fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let wait = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let done = tokio::time::timeout(Duration::from_secs(30), wait).await;
-    assert!(done.is_ok(), "{what}");
-}
-
 /// Proposes this number to the leader. Returns false if the leader stepped down and the outcome is unknown.
 async fn propose(sites: &BTreeMap<u64, Site>, number: u64) -> bool {
     let mut data = noise(60_000);
@@ -243,7 +234,7 @@ fn child_process_leads_on_a_disk_that_fills_up() {
     let acknowledged = runtime.block_on(async {
         let sites = start([&small, &roomy[0], &roomy[1]]);
         let is_full = || !sites[&1].failures.lock().unwrap().is_empty();
-        wait_until("it leads", || sites[&1].leadership.is_leader()).await;
+        until_async(PATIENCE, async || sites[&1].leadership.is_leader()).await;
         let (mut taken, mut next) = (Vec::new(), 0);
         while !is_full() {
             next += 1;
@@ -261,7 +252,7 @@ fn child_process_leads_on_a_disk_that_fills_up() {
             text.contains("free up disk space, and the node will resume"),
             "{text}"
         );
-        wait_until("another leads", || {
+        until_async(PATIENCE, async || {
             sites[&2].leadership.is_leader() || sites[&3].leadership.is_leader()
         })
         .await;
@@ -276,7 +267,7 @@ fn child_process_leads_on_a_disk_that_fills_up() {
         assert!(!sites[&1].task.is_finished(), "and waits for room");
 
         fs::remove_file(&ballast).unwrap();
-        wait_until("it leads again", || sites[&1].leadership.is_leader()).await;
+        until_async(PATIENCE, async || sites[&1].leadership.is_leader()).await;
         for _ in 0..5 {
             next += 1;
             if propose(&sites, next).await {
@@ -287,7 +278,7 @@ fn child_process_leads_on_a_disk_that_fills_up() {
             let applied = sites[&id].applied.lock().unwrap();
             taken.iter().all(|number| applied.contains(number))
         };
-        wait_until("all have all", || (1..=3).all(has_all)).await;
+        until_async(PATIENCE, async || (1..=3).all(has_all)).await;
         let logs: Vec<_> = (1..=3)
             .map(|id| sites[&id].applied.lock().unwrap().clone())
             .collect();

@@ -45,15 +45,10 @@ impl NodeFolder {
 
     /// Waits until the folder has this many files. A replaced snapshot is removed in the background.
     pub(crate) fn until_it_has(&self, count: usize) {
-        let began = Instant::now();
-        while self.names().len() != count {
-            assert!(
-                began.elapsed() < Duration::from_secs(60),
-                "{:?}",
-                self.names()
-            );
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        support::until(|| match self.names() {
+            names if names.len() == count => Ok(()),
+            names => Err(format!("{names:?}")),
+        });
     }
 
     /// A copy of the files that a kill would leave now.

@@ -7,6 +7,7 @@ use futures::StreamExt;
 use streamraft::raft::{Client, CompactError, DiskLog, LogLimits, LogStore, LogStoreError, Raft};
 use streamraft::{Config, LogPosition};
 use support::program::name_of_test;
+use support::{PATIENCE, until_async};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -70,15 +71,6 @@ fn snapshots(folder: &Path) -> u64 {
     files.map(|file| size(file.path())).sum()
 }
 
-async fn until(mut is_so: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !is_so().await {
-            sleep(ms(20)).await;
-        }
-    };
-    timeout(ms(60_000), wait).await.unwrap();
-}
-
 #[tokio::test]
 #[ignore = "run by `a_snapshot_that_does_not_fit_gives_its_room_back`"]
 async fn child_process_writes_a_snapshot_that_does_not_fit() {
@@ -89,7 +81,7 @@ async fn child_process_writes_a_snapshot_that_does_not_fit() {
     let client = run(open(&folder), &mut tasks);
     // The second snapshot lacks room only for its last bytes.
     for is_close in [false, true] {
-        until(async || client.propose("x").await.is_ok()).await;
+        until_async(PATIENCE, async || client.propose("x").await.is_ok()).await;
         let probe = folder.join("probe");
         fs::write(&probe, vec![0; 20 << 20]).unwrap_err();
         let len = size(probe.clone()) as usize + if is_close { 70_000 } else { 4 << 20 };
@@ -98,7 +90,7 @@ async fn child_process_writes_a_snapshot_that_does_not_fit() {
         assert_eq!(compacted, Ok(Err(CompactError::Full)));
         assert_eq!(size(folder.join("snapshot.part")), 0);
     }
-    until(async || client.propose("x").await.is_ok()).await;
+    until_async(PATIENCE, async || client.propose("x").await.is_ok()).await;
     assert_eq!(client.compact(1, "small").await, Ok(()));
     eprintln!("done");
 }
@@ -127,7 +119,10 @@ async fn child_process_fills_its_volume_and_deletes_the_data() {
             tasks.shutdown().await;
             client = notes(&folder, &mut tasks);
         }
-        until(async || command(&client, 0, 60).await && snapshots(&folder) < 1 << 20).await;
+        until_async(PATIENCE, async || {
+            command(&client, 0, 60).await && snapshots(&folder) < 1 << 20
+        })
+        .await;
         tasks.shutdown().await;
         client = notes(&folder, &mut tasks);
         assert!(size(folder.join("log")) < 9 << 20);

@@ -5,8 +5,9 @@ use std::net::TcpStream;
 
 use serde_json::json;
 
-use super::node::{Node, run, texts, until};
+use super::node::{Node, run, texts};
 use support::folder::Folder;
+use support::until;
 
 /// The start of a request that writes a key.
 const PUT: &str = "PUT /kv/k HTTP/1.1\r\nhost: x\r\n";
@@ -293,13 +294,11 @@ fn a_follower_redirects_to_the_leader_or_answers_no_leader() {
     // A single node of three knows no leader, but can still return its own data.
     let stale = &get.replace("k%20k", "k%20k?stale");
     let mut killed = nodes.remove(leader);
-    until("the other's news of what is committed", || {
-        (nodes[0].ask(stale).body == "v").then_some(())
-    });
+    until(|| nodes[0].ask(stale).body == "v");
     killed.child.kill().unwrap();
     killed.child.wait().unwrap();
     let alone = &nodes[0];
-    let told = until("503", || {
+    let told = until(|| {
         let told = alone.ask(put);
         (told.status == 503).then_some(told)
     });

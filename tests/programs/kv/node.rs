@@ -1,20 +1,19 @@
 //! The example `kv`, and nodes that run it as processes.
 
+use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 use std::sync::mpsc::Receiver;
-use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use serde_json::Value;
 
-use support::PATIENCE;
 use support::folder::Folder;
 use support::process::Process;
 use support::reserved_port::ReservedPort;
+use support::{PATIENCE, until};
 
 pub(crate) static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| support::program::of_example("kv"));
 
@@ -50,7 +49,7 @@ impl Node {
         let mut command = serve("1", "127.0.0.1:0", "127.0.0.1:0", folder);
         command.args(options);
         let node = Self::start(command);
-        until("leadership", || node.leads().then_some(()));
+        until(|| node.leads());
         node
     }
 
@@ -82,7 +81,7 @@ impl Node {
 
     /// The index of the leader, once all nodes know it.
     pub(crate) fn leader_of(nodes: &[Self]) -> usize {
-        until("a leader whom all know", || {
+        until(|| {
             let leader = nodes.iter().position(Self::leads)?;
             let known = nodes.iter().map(|node| {
                 let status = node.ask("GET /status HTTP/1.1\r\nhost: x\r\n\r\n").json();
@@ -107,7 +106,7 @@ impl Node {
     /// Tells the node to stop, as a service manager does. Returns its last line.
     pub(crate) fn end(mut self) -> String {
         self.child.signal("TERM");
-        let status = until("its end", || self.child.try_wait().unwrap());
+        let status = until(|| self.child.try_wait().unwrap());
         assert!(status.success(), "{status}");
         self.lines.iter().last().unwrap_or_default()
     }
@@ -172,15 +171,4 @@ pub(crate) fn run(arguments: &[&str]) -> Output {
 pub(crate) fn texts(told: &Output) -> (String, String) {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     (text(&told.stdout), text(&told.stderr))
-}
-
-pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < until, "{what} does not come");
-        thread::sleep(Duration::from_millis(10));
-    }
 }

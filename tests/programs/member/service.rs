@@ -3,6 +3,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
 
 use support::process::Process;
+use support::until;
 
 use super::*;
 
@@ -65,11 +66,7 @@ fn a_service_reports_health_and_finishes_its_round_and_its_requests_on_sigterm()
             .expect("the end of it")
             .ends_with("round 1 ends")
     );
-    let began = std::time::Instant::now();
-    while web.connect().is_ok() {
-        assert!(began.elapsed() < PATIENCE, "it takes new connections");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    until(|| web.connect().is_err());
     slow.write_all(b"true").expect("the connection is open");
     let answer = std::io::read_to_string(slow).expect("an answer");
     assert!(answer.contains("200 OK"), "{answer}");
@@ -92,15 +89,10 @@ fn a_pod_with_an_ipv6_address_redirects_to_a_valid_url() {
             .envs([("POD_IP", "::1"), ("ORDERS_SERVICE", "http://::1:8080")]);
         Process::start(command.stdout(Stdio::null()).stderr(Stdio::null()))
     });
-    let began = std::time::Instant::now();
-    let head = loop {
+    let head = until(|| {
         let open = ports[2..].iter().filter(|web| web.connect().is_ok());
         let mut heads = open.map(|web| ask(web.address(), "GET /leader").0);
-        if let Some(head) = heads.find(|head| head.contains("location")) {
-            break head;
-        }
-        assert!(began.elapsed() < PATIENCE, "nobody redirects");
-        std::thread::sleep(Duration::from_millis(50));
-    };
+        heads.find(|head| head.contains("location"))
+    });
     assert!(head.contains("http://[::1]:8080/leader"), "{head}");
 }

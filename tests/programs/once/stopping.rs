@@ -59,10 +59,7 @@ fn input_that_is_configured_for_a_program_gets_a_warning() {
 fn a_server_gets_the_signal_before_its_workers() {
     let mut replicas = Replicas::new();
     let replica = replicas.start(&["--keep"], SERVER);
-    replicas.next("began");
-    replicas.running[&replica].signal("TERM");
-    assert_eq!(replicas.status(replica), Some(0));
-    assert!(replicas.has_printed("finished"));
+    replicas.assert_graceful_stop(replica, "TERM", "finished");
 }
 
 #[test]
@@ -72,10 +69,7 @@ fn workers_get_their_signal_before_a_short_drain_timeout_ends() {
     let script = format!("trap : TERM; sh -c '{worker}' & wait; wait");
     let wrapper = "ORDERS_DRAIN_TIMEOUT=4s exec";
     let replica = replicas.start_in(wrapper, &["--keep", "--grace", "1h"], &script);
-    replicas.next("began");
-    replicas.running[&replica].signal("TERM");
-    assert_eq!(replicas.status(replica), Some(0));
-    assert!(replicas.has_printed("cleaned"));
+    replicas.assert_graceful_stop(replica, "TERM", "cleaned");
 }
 
 #[test]
@@ -84,10 +78,7 @@ fn the_user_chooses_the_signal_even_if_it_was_ignored() {
     let script = "trap 'echo cleaned; exit' QUIT; echo began; sleep 600 & wait";
     let options = ["--keep", "--signal", "sigquit"];
     let replica = replicas.start_in("trap '' QUIT; exec", &options, script);
-    replicas.next("began");
-    replicas.running[&replica].signal("TERM");
-    assert_eq!(replicas.status(replica), Some(0));
-    assert!(replicas.has_printed("cleaned"));
+    replicas.assert_graceful_stop(replica, "TERM", "cleaned");
 }
 
 #[test]
@@ -97,10 +88,7 @@ fn a_hangup_stops_the_program_gracefully() {
     };
     let mut replicas = Replicas::new();
     let replica = replicas.start_in(&wrapper, &["--keep"], SERVER);
-    replicas.next("began");
-    replicas.running[&replica].signal("HUP");
-    assert_eq!(replicas.status(replica), Some(0));
-    assert!(replicas.has_printed("finished"));
+    replicas.assert_graceful_stop(replica, "HUP", "finished");
 }
 
 #[test]

@@ -9,13 +9,16 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use streamraft::{Register, Replica, ReplicaConfig, Versioned};
-use support::PATIENCE;
 use support::row::Row;
 use support::traces::listen;
-use tokio::time::{Instant, sleep, timeout};
+use support::until_async;
+use tokio::time::{Instant, sleep};
 use tracing::Level;
 
 const MINUTE: Duration = Duration::from_secs(60);
+
+/// The limit of a wait, which must exceed the longest lifetime in these tests.
+const LIMIT: Duration = Duration::from_secs(600);
 
 /// A register that fails while its flag is set.
 struct Flaky(Row, Arc<AtomicBool>);
@@ -50,15 +53,6 @@ fn spawn(config: &ReplicaConfig, register: impl Register) -> streamraft::Leaders
     let leadership = replica.leadership();
     tokio::spawn(replica.run(pending::<()>(), pending::<()>()));
     leadership
-}
-
-async fn until(holds: impl Fn() -> bool) {
-    let waits = async {
-        while !holds() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE * 5, waits).await.unwrap();
 }
 
 #[test]
@@ -129,7 +123,7 @@ async fn the_log_and_a_metric_say_when_an_outage_will_stop_the_job() {
     let is_down = Arc::new(AtomicBool::new(false));
     let register = Flaky(Row::new(Vec::new()), Arc::clone(&is_down));
     let leadership = spawn(&config().lifetime(5 * MINUTE), register);
-    until(|| leadership.is_leader()).await;
+    until_async(LIMIT, async || leadership.is_leader()).await;
     assert_eq!(remaining(), 0.0);
 
     is_down.store(true, Relaxed);
@@ -137,7 +131,7 @@ async fn the_log_and_a_metric_say_when_an_outage_will_stop_the_job() {
     sleep(Duration::from_secs(12)).await;
     assert_eq!(log.count("the job stops in 2"), 1, "{:#?}", log.lines());
     assert!((257.0..=260.0).contains(&remaining()), "{}", remaining());
-    until(|| !leadership.is_leader()).await;
+    until_async(LIMIT, async || !leadership.is_leader()).await;
     assert!((269..=270).contains(&began.elapsed().as_secs()));
     is_down.store(false, Relaxed);
     sleep(Duration::from_secs(2)).await;
@@ -152,7 +146,7 @@ async fn a_first_start_on_an_edited_value_waits_for_the_lifetime_and_says_so() {
         let (lifetime, began) = (Duration::from_secs(seconds), Instant::now());
         let edited = br#"{"form":1,"service":"orders"}"#.to_vec();
         let leadership = spawn(&config().lifetime(lifetime), Row::new(edited));
-        until(|| leadership.is_leader()).await;
+        until_async(LIMIT, async || leadership.is_leader()).await;
         assert_eq!(began.elapsed().as_secs(), seconds);
         assert!(
             log.count(&format!("full lifetime of {seconds}s")) > 0,
@@ -172,7 +166,7 @@ async fn a_leader_that_keeps_writing_is_called_unreachable_once_and_missing_only
         .listen("127.0.0.1:0");
     let (row, is_down) = (Row::new(Vec::new()), Arc::new(AtomicBool::new(false)));
     let leader = spawn(&hidden, Flaky(row.clone(), Arc::clone(&is_down)));
-    until(|| leader.is_leader()).await;
+    until_async(LIMIT, async || leader.is_leader()).await;
     let follower = spawn(&config(), row);
     sleep(3 * MINUTE).await;
     assert_eq!(
@@ -183,7 +177,7 @@ async fn a_leader_that_keeps_writing_is_called_unreachable_once_and_missing_only
     );
 
     is_down.store(true, Relaxed);
-    until(|| follower.is_leader()).await;
+    until_async(LIMIT, async || follower.is_leader()).await;
     assert!(
         log.count("is not responding, but its lease may last for 30s") > 0,
         "{:#?}",
@@ -199,12 +193,15 @@ async fn a_replica_with_a_copy_of_the_register_says_so_and_leads_its_own() {
         Row::new(Vec::new()),
     );
     let production = spawn(&config, original.clone());
-    until(|| production.is_leader()).await;
+    until_async(LIMIT, async || production.is_leader()).await;
     // On a starved machine, the lifetime can pass before the two have connected.
     while log.count("do not appear in this register") == 0 {
         let copy = Row::new(original.0.lock().unwrap().last().unwrap().clone());
         let staging = spawn(&config, copy);
-        until(|| staging.is_leader() && production.is_leader()).await;
+        until_async(LIMIT, async || {
+            staging.is_leader() && production.is_leader()
+        })
+        .await;
         assert!(log.count("no leader") < 20, "{:#?}", log.lines());
     }
     let written = original.0.lock().unwrap().clone();

@@ -61,8 +61,7 @@ async fn lead_elsewhere(service: &Service, seats: &[ReplicaId]) -> Option<()> {
     });
     Service::start(1, &record.to_string()).await.settle().await;
     service
-        .log()
-        .contains("has not read the same register")
+        .has_logged("has not read the same register")
         .then_some(())
 }
 
@@ -79,7 +78,7 @@ async fn withstands(service: &Service, acts: impl AsyncFn(&[ReplicaId]) -> Optio
         }
         println!("another try, after {acted:?}");
     }
-    panic!("the work was disturbed each time:\n{}", service.log());
+    panic!("the work was disturbed each time");
 }
 
 #[tokio::test]

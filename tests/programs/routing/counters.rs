@@ -4,19 +4,18 @@ use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
-use support::PATIENCE;
 use support::folder::Folder;
-use support::process::Process;
+use support::harness::{Child, Harness};
 use support::program::of_example;
+use support::until;
 
-use super::service::{Connection, wait_for};
+use super::service::Connection;
 
 const CUSTOMERS: u64 = 20;
 const CLIENTS: usize = 6;
@@ -25,9 +24,9 @@ const CLIENTS: usize = 6;
 const PROBE: u64 = CUSTOMERS;
 
 struct Example {
-    process: Process,
+    process: Child,
     address: SocketAddr,
-    log: Receiver<String>,
+    _harness: Harness,
 }
 
 impl Example {
@@ -37,37 +36,31 @@ impl Example {
         let register = format!("file:{}", folder.join("orders").display());
         command.env("ORDERS_REGISTER", register);
         command.envs(variables.iter().copied());
-        let mut process = Process::start(command.stdout(Stdio::piped()));
-        let log = process.lines();
-        let first = log.recv_timeout(PATIENCE).unwrap();
+        let mut harness = Harness::default();
+        let process = harness.start(&mut command);
+        let first = harness.find("the address", |line| (!line.is_stderr).then_some(line.text));
         let url = first.strip_prefix("try: curl -X POST http://").unwrap();
         let address = url.strip_suffix("/customers/alice").unwrap();
         let address = address.parse().unwrap();
-        wait_for("a new replica", || {
-            Connection::open(address).is_ok_and(|it| visit(it, PROBE).is_ok())
-        });
+        until(|| Connection::open(address).is_ok_and(|it| visit(it, PROBE).is_ok()));
         Self {
             process,
             address,
-            log,
+            _harness: harness,
         }
     }
 
     /// Repeats a request until it is served, and returns the number of that visit.
     fn next_count(&self, customer: u64) -> u64 {
-        let mut count = None;
-        wait_for("a visit", || {
-            count = visit(Connection::open(self.address).unwrap(), customer).ok();
-            count.is_some()
-        });
-        count.unwrap()
+        until(|| visit(Connection::open(self.address).unwrap(), customer).ok())
     }
 
     /// Waits for the exit after SIGTERM, and returns the warnings in the log.
     fn exit(mut self) -> Vec<String> {
-        wait_for("the exit", || self.process.try_wait().unwrap().is_some());
-        assert!(self.process.wait().unwrap().success());
-        self.log.iter().filter(|it| it.contains("WARN")).collect()
+        let (status, log) = self.process.finish();
+        assert!(status.success());
+        let warnings = log.lines().filter(|it| it.contains("WARN"));
+        warnings.map(str::to_owned).collect()
     }
 }
 
@@ -116,7 +109,7 @@ impl Load {
     /// Waits until each customer has been served again, so that their shares have changes that the next handover could lose.
     fn await_all_customers(&self) {
         let seen = self.results.lock().unwrap().len();
-        wait_for("all customers", || {
+        until(|| {
             let results = self.results.lock().unwrap();
             let served = results[seen..].iter().filter(|(_, it)| it.is_ok());
             let served: BTreeSet<u64> = served.map(|(customer, _)| *customer).collect();

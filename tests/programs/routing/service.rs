@@ -338,7 +338,8 @@ impl Drop for Service {
     }
 }
 
-pub(crate) fn wait_for(what: &str, mut is_true: impl FnMut() -> bool) {
+/// The benchmark shares this file, and does not depend on `tests/support`.
+fn wait_for(what: &str, mut is_true: impl FnMut() -> bool) {
     let end = Instant::now() + PATIENCE;
     while !is_true() {
         assert!(Instant::now() < end, "waited in vain for {what}");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use support::process::Process;
+use support::harness::Child;
 
 use super::{Shell, until};
 
@@ -11,11 +11,11 @@ const PROGRAM: &str = "--keep -- sh -c 'for s in USR1 USR2 ALRM WINCH HUP; do tr
     for s in TERM QUIT; do trap \"echo $s >> events; exit\" $s; done; echo began >> events; while sleep 0.1; do :; done'";
 
 /// A test that runs as a background job inherits an ignored SIGQUIT.
-fn start(shell: &Shell, options: &str) -> Process {
+fn start(shell: &Shell, options: &str) -> Child {
     let line = format!(
         "exec env --default-signal $S run --name job --promise 1s {options} {PROGRAM} 2> log"
     );
-    let replica = Process::start(&mut shell.command(&line));
+    let replica = shell.harness.start(&mut shell.command(&line));
     until(|| shell.read("events") == "began\n");
     replica
 }
@@ -49,7 +49,7 @@ fn the_stop_signals_of_images_stop_the_program_gracefully() {
         let shell = Shell::initialized();
         let mut replica = start(&shell, options);
         replica.signal(signal);
-        assert_eq!(replica.wait().unwrap().code(), Some(0), "{signal}");
+        assert_eq!(replica.wait().code(), Some(0), "{signal}");
         assert_eq!(shell.read("events").lines().nth(1), Some(received));
     }
 }

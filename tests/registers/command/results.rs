@@ -102,7 +102,7 @@ fn a_successful_run_costs_no_extra_write() {
         let allowed = (runs() - first + 1) * per_run + began.elapsed().as_secs() / 10 + 1;
         assert!(written <= allowed, "{mode}: {written}");
         replica.signal("TERM");
-        assert!(replica.wait().unwrap().success());
+        assert!(replica.wait().success());
         assert_eq!(status(&shell)["last_result"]["exit_code"], 0);
     }
 }
@@ -217,7 +217,7 @@ fn a_completed_job_does_not_hide_a_later_one_that_was_stopped() {
         let mut replica = shell.start("a", &format!("{mode} -- sh -c 'echo >> runs; sleep 600'"));
         until(|| !shell.read("runs").is_empty());
         replica.signal("TERM");
-        replica.wait().unwrap();
+        replica.wait();
         shell.expect(CHECK, 1, "older run");
     }
 }
@@ -235,7 +235,7 @@ fn a_result_that_is_older_than_the_schedule_is_not_the_last_one() {
             let mut replica = shell.start("a", &arguments);
             until(|| shell.read("runs").len() > runs + 1);
             replica.signal("TERM");
-            replica.wait().unwrap();
+            replica.wait();
             let stored = shell.read("job");
             Record::<ReplicaId>::decode(stored.split_once('\n').unwrap().1.as_bytes()).unwrap()
         };
@@ -268,7 +268,7 @@ fn a_job_that_completes_during_an_outage_is_not_repeated() {
         std::thread::sleep(Duration::from_secs(5));
         drop(leader);
     });
-    assert_eq!(standby.wait().unwrap().code(), Some(5));
+    assert_eq!(standby.wait().code(), Some(5));
     assert_eq!(shell.read("runs").len(), 1);
     shell.expect(CHECK, 4, "with exit code 5");
 }

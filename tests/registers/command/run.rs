@@ -7,7 +7,6 @@ use std::process::Stdio;
 
 use streamraft::ReplicaConfig;
 use support::postgres::Server;
-use support::process::Process;
 
 use super::{Shell, address, until};
 
@@ -184,7 +183,7 @@ fn a_time_zone_that_cron_would_use_causes_a_warning() {
         );
     }
     let line = "CRON_TZ=Europe/Berlin exec $S run --cron @daily true 2> log";
-    let _replica = Process::start(&mut shell.command(line));
+    let _replica = shell.harness.start(&mut shell.command(line));
     until(|| {
         shell
             .read("log")
@@ -227,7 +226,9 @@ fn a_pipe_gets_a_warning_and_does_not_stop_a_service() {
     let shell = Shell::with_file();
     shell.expect("true | RUST_LOG=warn $S run true", 0, "is a pipe");
     let line = "exec $S run --name job --cron '@every 1s' -- sh -c 'echo >> runs' 2> log";
-    let mut replica = Process::start(shell.command(line).stdin(Stdio::piped()));
+    let mut replica = shell
+        .harness
+        .start(shell.command(line).stdin(Stdio::piped()));
     until(|| !shell.read("runs").is_empty());
     writeln!(replica.stdin.as_mut().unwrap()).unwrap();
     until(|| shell.read("log").contains("will never see this data"));
@@ -240,7 +241,7 @@ fn the_program_inherits_the_register_but_not_the_settings_of_its_job() {
     let shell = Shell::with_file();
     let line = "STREAMRAFT_NAME=job STREAMRAFT_CRON='@every 1s' STREAMRAFT_AT_MOST_ONCE=1 \
         exec $S run -- sh -c '$S run -- true && echo done > nested' 2> log";
-    let _replica = Process::start(&mut shell.command(line));
+    let _replica = shell.harness.start(&mut shell.command(line));
     until(|| !shell.read("nested").is_empty());
     shell.expect("$S status --name true", 1, "with exit code 0");
 }
@@ -249,7 +250,7 @@ fn the_program_inherits_the_register_but_not_the_settings_of_its_job() {
 fn a_timeout_is_logged_despite_a_filter_for_the_program() {
     let shell = Shell::with_file();
     let line = "RUST_LOG=myapp=debug exec $S run --name job --cron '@every 1s' --timeout 100ms -- sleep 600 2> log";
-    let _replica = Process::start(&mut shell.command(line));
+    let _replica = shell.harness.start(&mut shell.command(line));
     // Once when the program is stopped, and once as the reason for the failure.
     until(|| shell.read("log").matches("has timed out").count() >= 4);
     assert!(!shell.read("log").contains("status 124"));
@@ -335,7 +336,7 @@ fn each_time_runs_once_through_a_killed_leader_and_a_rolling_restart() {
         let stopped = leader();
         await_more("began");
         replicas[stopped].signal("TERM");
-        assert!(replicas[stopped].wait().unwrap().success());
+        assert!(replicas[stopped].wait().success());
         replicas[stopped] = shell.start(&stopped.to_string(), arguments);
     }
     await_more("ended");

@@ -1,7 +1,5 @@
 //! Replicas that use one name: what they say about each other's jobs, and how long they wait.
 
-use support::process::Process;
-
 use super::{Shell, until};
 
 /// A shell with the scripts `shop/job` and `wiki/job`, which run until the file `done` exists.
@@ -35,7 +33,7 @@ fn another_program_pattern_or_mode_under_the_same_name_causes_a_warning() {
         let log = || shell.read(&format!("{id}.log"));
         until(|| log().contains(" leads token="));
         replica.signal("TERM");
-        replica.wait().unwrap();
+        replica.wait();
         let warnings = log().matches("give each job its own --name").count();
         assert_eq!(warnings, usize::from(warns), "{}", log());
     }
@@ -48,11 +46,11 @@ fn the_exit_code_of_another_machine_is_named_whatever_the_log_level() {
     until(|| !shell.read("runs").is_empty());
     let mut other = shell.start("b", "wiki/job");
     let quiet = "RUST_LOG=off exec $S run --id c shop/job 2> c.log";
-    let mut quiet = Process::start(&mut shell.command(quiet));
+    let mut quiet = shell.harness.start(&mut shell.command(quiet));
     shell.await_status("leading", |it| it["standbys"][1].is_object());
     shell.run(": > done");
     for replica in [&mut leader, &mut other, &mut quiet] {
-        assert_eq!(replica.wait().unwrap().code(), Some(7));
+        assert_eq!(replica.wait().code(), Some(7));
     }
     assert!(shell.read("b.log").contains("wiki/job\" will not run"));
     for (log, is_foreign) in [("a.log", false), ("b.log", true), ("c.log", true)] {
@@ -73,7 +71,7 @@ fn a_wait_is_explained_and_can_be_limited() {
     let limited = "$S run --name job --max-wait 1s touch ran";
     shell.expect(limited, 123, "--max-wait of 1s has passed");
     service.signal("TERM");
-    service.wait().unwrap();
+    service.wait();
     assert!(!shell.folder.join("ran").exists());
     shell.expect("$S run --max-wait 0s true", 2, "time for an election");
     shell.expect("$S run --max-wait 5s --keep -- true", 2, "--max-wait: with");

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use streamraft::Register;
 use streamraft::register::open;
+use support::{PATIENCE, until_async};
 
 use super::stand_ins;
 use crate::leaders::{Running, WORKS, assert_one_leader_at_a_time, prepare, settled_leader};
@@ -37,9 +38,7 @@ async fn replicas_lead_and_hand_over_without_a_failed_operation() {
         let leader = settled_leader(&register, &replicas, 1).await;
         replicas[leader].process.signal("TERM");
         let successor = &replicas[1 - leader];
-        successor
-            .until(async || !successor.ticks().is_empty())
-            .await;
+        until_async(PATIENCE, async || !successor.ticks().is_empty()).await;
         assert_one_leader_at_a_time(replicas.iter());
         for log in replicas.iter().map(Running::log) {
             assert!(!log.contains("429 Too Many"), "{log}");

@@ -9,9 +9,10 @@ use streamraft::Register;
 use streamraft::register::open;
 use support::folder::Folder;
 use support::postgres::Server;
+use support::{PATIENCE, until_async};
 use tokio_postgres::Client;
 
-use super::{assert_cure, count, listen_on, run, session, until};
+use super::{assert_cure, count, listen_on, run, session};
 use crate::servers::installed;
 
 const ISSUER: Option<&str> = Some("was not issued by");
@@ -73,7 +74,7 @@ async fn set(admin: &Client, settings: &[(&str, &str)]) {
     run(admin, "select pg_reload_conf()").await;
     for (name, value) in settings {
         let row = format!("current_setting('{name}') it where it = '{value}'");
-        until(name, async || count(admin, &row).await == 1).await;
+        until_async(PATIENCE, async || count(admin, &row).await == 1).await;
     }
 }
 

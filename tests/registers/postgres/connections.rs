@@ -11,12 +11,13 @@ use streamraft::Register;
 use streamraft::register::{check, open};
 use support::postgres::{Server, is_root};
 use support::process::Process;
+use support::{PATIENCE, until_async};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::time;
 use tokio_postgres::NoTls;
 
-use super::{address, admin, assert_cure, count, run, session, until};
+use super::{address, admin, assert_cure, count, run, session};
 use crate::connect;
 
 /// The processor time that this thread spends in a future, in ticks. Other programs do not add to it.
@@ -46,14 +47,14 @@ async fn a_password_is_hashed_outside_the_task_of_the_caller() {
     run(&admin, sql).await;
     let without = address(&server, "test");
     let is_asked = async || tokio_postgres::connect(&without, NoTls).await.is_err();
-    until("a password is needed", is_asked).await;
+    until_async(PATIENCE, is_asked).await;
 
     let address = address(&server, "test:secret");
     let (_, hashing) = work(session(&address)).await;
     let register = open(&address, "orders").unwrap();
     let version = register.read().await.unwrap().unwrap().version;
     let sessions = "pg_stat_activity where application_name = 'streamraft'";
-    until("closed", async || count(&admin, sessions).await == 0).await;
+    until_async(PATIENCE, async || count(&admin, sessions).await == 0).await;
     let (swapped, used) = work(register.swap(Some(version), vec![1])).await;
     swapped.unwrap().expect("nobody else writes");
     assert!(used <= hashing / 2 + 2, "{used} of {hashing} ticks");
@@ -190,7 +191,7 @@ async fn pgbouncer(server: &Server, port: &ReservedPort) -> Process {
     let child = Process::try_start(command.arg("-q").arg(file));
     let pgbouncer = child.expect("`apt-get install pgbouncer` installs it");
     let listens = async || port.connect().is_ok();
-    until("pgbouncer listens", listens).await;
+    until_async(PATIENCE, listens).await;
     pgbouncer
 }
 

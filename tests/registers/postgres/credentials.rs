@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex};
 use streamraft::Register;
 use streamraft::register::{Opened, open};
 use support::postgres::Server;
+use support::{PATIENCE, until_async};
 use tokio_postgres::{Client, NoTls};
 
-use super::{address, admin, count, follow, run, until};
+use super::{address, admin, count, follow, run};
 
 /// A server at which the users `a` and `b` need their passwords. Each has a schema of its own.
 async fn start() -> (Server, Client) {
@@ -22,7 +23,7 @@ async fn start() -> (Server, Client) {
     run(&admin, sql).await;
     let without = address(&server, "a");
     let is_asked = async || tokio_postgres::connect(&without, NoTls).await.is_err();
-    until("a password is needed", is_asked).await;
+    until_async(PATIENCE, is_asked).await;
     (server, admin)
 }
 

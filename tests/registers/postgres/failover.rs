@@ -7,11 +7,12 @@ use streamraft::register::open;
 use support::postgres::Server;
 use support::reserved_port::ReservedPort;
 use support::seeds;
+use support::{PATIENCE, until_async};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 use tokio_postgres::Client;
 
-use super::{address, admin, count, listen_on, run, until};
+use super::{address, admin, count, listen_on, run};
 use crate::leaders::{Running, assert_one_leader_at_a_time, settled_leader};
 
 async fn set_standby_names(admin: &Client, names: &str) {
@@ -25,7 +26,7 @@ async fn synchronous_standby(primary: &Server, options: &str) -> Server {
     let (standby, admin) = (primary.standby(options), admin(primary).await);
     set_standby_names(&admin, "*").await;
     let row = "pg_stat_replication where sync_state = 'sync' and state = 'streaming'";
-    until("synchronous", async || count(&admin, row).await == 1).await;
+    until_async(PATIENCE, async || count(&admin, row).await == 1).await;
     standby
 }
 
@@ -42,7 +43,7 @@ async fn a_write_that_the_standby_lacks_is_neither_confirmed_nor_read_back() {
         let rows = format!(
             "(select {function}(pid) from pg_stat_activity where wait_event = 'SyncRep' offset 0) it where it.{function}"
         );
-        until("a commit waits", async || count(&admin, &rows).await > 0).await;
+        until_async(PATIENCE, async || count(&admin, &rows).await > 0).await;
     };
     let swap = register.swap(Some(version), vec![1]);
     let (swapped, ()) = tokio::join!(swap, interrupt("pg_cancel_backend"));
@@ -55,7 +56,7 @@ async fn a_write_that_the_standby_lacks_is_neither_confirmed_nor_read_back() {
     for function in ["pg_cancel_backend", "pg_terminate_backend"] {
         tokio::select! {
             (read, ()) = async { tokio::join!(register.read(), interrupt(function)) } => drop(read.unwrap_err()),
-            () = sleep(support::PATIENCE) => panic!("the read does not wait for the standby"),
+            () = sleep(PATIENCE) => panic!("the read does not wait for the standby"),
         }
     }
     let _standby = synchronous_standby(&primary, "").await;
@@ -76,7 +77,7 @@ async fn a_missing_standby_is_not_reported_as_a_lock() {
     let waits = async || count(&admin, "pg_stat_activity where wait_event = 'SyncRep'").await > 0;
     tokio::select! {
         swapped = first.swap(version.clone(), vec![1]) => drop(swapped.unwrap_err()),
-        () = until("a commit waits", waits) => {}
+        () = until_async(PATIENCE, waits) => {}
     }
     // The second role cannot see what the commit waits for.
     for user in ["test", "other"] {
@@ -102,7 +103,7 @@ async fn the_job_survives_failovers_of_the_database() {
     for round in 0..seeds::number("STREAMRAFT_ROUNDS").unwrap_or(2) {
         let standby = synchronous_standby(&primary, &listen_on(&ports[1])).await;
         replicas.resize_with(3, || Running::ticking(&address));
-        until("all replicas have started", async || {
+        until_async(PATIENCE, async || {
             replicas.iter().all(|it| it.log().contains("leads"))
         })
         .await;
@@ -127,7 +128,7 @@ async fn the_job_survives_failovers_of_the_database() {
             let ticks = replicas.iter().flat_map(Running::ticks);
             ticks.map(|(at, _)| at).filter(|at| *at > promoted_at).min()
         };
-        until("the job is back", async || back_at().is_some()).await;
+        until_async(PATIENCE, async || back_at().is_some()).await;
         let took = back_at().unwrap().duration_since(promoted_at).unwrap();
         println!(
             "the job is back {took:.2?} after the promotion (silent old primary: {is_silent})"

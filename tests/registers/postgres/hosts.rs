@@ -6,6 +6,7 @@ use streamraft::Register;
 use streamraft::register::open;
 use support::postgres::Server;
 use support::reserved_port::ReservedPort;
+use support::{PATIENCE, until_async};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
@@ -28,7 +29,7 @@ async fn a_silent_host_does_not_block_the_next() {
     let register = open(&both, "orders").unwrap();
     register.read().await.unwrap();
     // The host that has worked is tried first. If that takes longer than its head start, the other one is still dialled.
-    super::until("only the primary is dialled", async || {
+    until_async(PATIENCE, async || {
         while was_dialled(&listener).await {}
         register.close_idle_connections();
         register.read().await.is_ok() && !was_dialled(&listener).await

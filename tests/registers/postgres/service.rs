@@ -7,8 +7,9 @@ use streamraft::register::open;
 use support::folder::Folder;
 use support::postgres::Server;
 use support::reserved_port::ReservedPort;
+use support::{PATIENCE, until_async};
 
-use super::{address, admin, count, listen_on, run, until};
+use super::{address, admin, count, listen_on, run};
 use crate::leaders::{Running, WORKS, assert_one_leader_at_a_time, settled_leader};
 use crate::{names, untidy};
 
@@ -25,20 +26,14 @@ async fn only_the_leader_and_its_standbys_keep_a_connection() {
         for replica in &replicas {
             replica.says("leads").await;
         }
-        until("four connections", async || {
-            count(&admin, sessions).await == 4
-        })
-        .await;
+        until_async(PATIENCE, async || count(&admin, sessions).await == 4).await;
         let leader = replicas.remove(leader);
         leader.process.signal(signal);
         ended.push(leader);
     }
     settled_leader(&register, &replicas, 3).await;
     // The followers that have become standbys have connected again.
-    until("four connections", async || {
-        count(&admin, sessions).await == 4
-    })
-    .await;
+    until_async(PATIENCE, async || count(&admin, sessions).await == 4).await;
     assert_one_leader_at_a_time(replicas.iter().chain(&ended));
 }
 
@@ -58,7 +53,7 @@ async fn a_replica_waits_until_the_name_of_its_register_resolves() {
     }
     stopped.process.signal("TERM");
     stopped.says("test result: ok").await;
-    assert!(stopped.process.child.wait().unwrap().success());
+    assert!(stopped.process.wait().success());
 
     fs::write(folder.join("hosts"), "127.0.0.1 db.test\n").unwrap();
     // One becomes the standby of the other, so they have published addresses that work.

@@ -3,9 +3,10 @@
 use streamraft::Register;
 use streamraft::register::{Opened, open};
 use support::postgres::Server;
+use support::{PATIENCE, until_async};
 use tokio_postgres::Client;
 
-use super::{address, admin, assert_cure, count, follow, run, until};
+use super::{address, admin, assert_cure, count, follow, run};
 use crate::refusal;
 
 const TABLES: &str = "pg_class where relname = 'streamraft_registers' and relpersistence = 'p'";
@@ -94,7 +95,7 @@ async fn race(admin: &Client, lock: &str, addresses: [String; 2]) -> usize {
         tokio::spawn(async move { open(&address, "orders")?.swap(None, vec![1]).await })
     });
     let both_wait = async || count(admin, "pg_locks where not granted").await >= 2;
-    until("both wait", both_wait).await;
+    until_async(PATIENCE, both_wait).await;
     run(admin, "commit").await;
     let mut errors = 0;
     for swap in swaps {

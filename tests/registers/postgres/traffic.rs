@@ -13,11 +13,12 @@ use streamraft::register_election::{Record, ReplicaId};
 use support::folder::Folder;
 use support::postgres::Server;
 use support::reserved_port::ReservedPort;
+use support::{PATIENCE, until_async};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{address, until};
+use super::address;
 use crate::leaders::{Running, WORKS};
 
 /// The bytes of each direction of each connection. `None`: it is still open.
@@ -87,7 +88,7 @@ async fn a_running_replica_uses_renewed_certificates() {
     renew("tls.crt");
     renew("ca.crt");
     let register = open(&address, "orders").unwrap();
-    until("the newcomer is a standby", async || {
+    until_async(PATIENCE, async || {
         let value = register.read().await.unwrap().unwrap().value;
         Record::<ReplicaId>::decode(&value).is_some_and(|it| it.members.len() == 1)
     })
@@ -106,7 +107,7 @@ async fn run(address: &str, tls: Option<&Folder>) -> (Vec<Vec<u8>>, String, BTre
     }
     for signal in ["TERM", "KILL", "KILL"] {
         let leader = RefCell::new(None);
-        until("a leader works, and all others are members", async || {
+        until_async(PATIENCE, async || {
             let Ok(Some(found)) = register.read().await else {
                 return false;
             };
@@ -126,10 +127,7 @@ async fn run(address: &str, tls: Option<&Folder>) -> (Vec<Vec<u8>>, String, BTre
         ended.push(leader);
     }
     let logs = ended.into_iter().map(|it| it.log()).collect();
-    until("all connections end", async || {
-        !capture.lock().unwrap().contains(&None)
-    })
-    .await;
+    until_async(PATIENCE, async || !capture.lock().unwrap().contains(&None)).await;
     let streams = capture.lock().unwrap().drain(..).flatten().collect();
     (streams, logs, values.take())
 }

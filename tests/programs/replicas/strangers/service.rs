@@ -1,21 +1,19 @@
 //! Replicas with a job and shares, as processes, and all the work that they have done.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
-use std::fs::{self, File};
-use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
 
 use streamraft::Register;
 use streamraft::register::{Opened, open};
 use streamraft::register_election::{Record, ReplicaId};
 use support::folder::Folder;
-use support::process::{Output, Process};
+use support::harness::{Child, Harness};
 use support::program::name_of_test;
+use support::{PATIENCE, until_async};
 use tokio::time::sleep;
-
-use crate::replicas::PATIENCE;
 
 #[path = "../../../released/mixed/replica.rs"]
 mod program;
@@ -32,15 +30,15 @@ fn replica() {
 }
 
 /// The job or a share, its token, and the process that works on it.
-type Term = (String, u64, u32);
+type Term = (String, u64, usize);
 
 pub(super) struct Service {
-    running: Vec<Process>,
+    running: Vec<Child>,
+    harness: RefCell<Harness>,
     /// The dates of the first and the last round of each term.
-    terms: Arc<Mutex<BTreeMap<Term, (u128, u128)>>>,
+    terms: RefCell<BTreeMap<Term, (u128, u128)>>,
     register: Opened,
-    address: String,
-    folder: Folder,
+    _folder: Folder,
 }
 
 impl Service {
@@ -50,45 +48,37 @@ impl Service {
         let address = format!("file:{}/orders", folder.display());
         let register = open(&address, "orders").unwrap();
         register.swap(None, value.into()).await.unwrap().unwrap();
-        let mut service = Self {
-            running: Vec::new(),
-            terms: Arc::default(),
+        let own = env::current_exe().unwrap().into();
+        let mut command = Command::new(env::var_os("STREAMRAFT_REPLICA").unwrap_or(own));
+        let test = name_of_test(module_path!(), "replica");
+        command.args(["--exact", &test, "--ignored", "--nocapture"]);
+        command.env("ORDERS_REGISTER", &address);
+        let harness = Harness::default();
+        Self {
+            running: (0..count).map(|_| harness.start(&mut command)).collect(),
+            harness: RefCell::new(harness),
+            terms: RefCell::default(),
             register,
-            address,
-            folder,
-        };
-        (0..count).for_each(|_| service.add());
-        service
+            _folder: folder,
+        }
     }
 
-    fn add(&mut self) {
-        let own = env::current_exe().unwrap().into();
-        let (test, log) = (
-            name_of_test(module_path!(), "replica"),
-            self.folder.join("log"),
-        );
-        let mut command = Command::new(env::var_os("STREAMRAFT_REPLICA").unwrap_or(own));
-        command
-            .args(["--exact", &test, "--ignored", "--nocapture"])
-            .env("ORDERS_REGISTER", &self.address)
-            .stdout(Stdio::piped())
-            .stderr(File::options().create(true).append(true).open(log).unwrap());
-        let mut child = Process::start(&mut command);
-        let (terms, process) = (Arc::clone(&self.terms), child.id());
-        child.watch(move |output| {
-            if let Output::Out(line) = output
-                && let [at, work, token] = line.split(' ').collect::<Vec<_>>()[..]
+    /// All terms so far, with the dates of their first and last round.
+    fn terms(&self) -> BTreeMap<Term, (u128, u128)> {
+        let mut terms = self.terms.borrow_mut();
+        for line in self.harness.borrow_mut().unread() {
+            if let [at, work, token] = line.text.split(' ').collect::<Vec<_>>()[..]
                 && let (Ok(at), Ok(token)) = (at.parse(), token.parse())
             {
-                let term = (work.to_owned(), token, process);
-                terms.lock().unwrap().entry(term).or_insert((at, at)).1 = at;
+                let term = (work.to_owned(), token, line.by);
+                terms.entry(term).or_insert((at, at)).1 = at;
             }
-        });
-        self.running.push(child);
+        }
+        terms.clone()
     }
 
-    pub(super) fn log(&self) -> String {
-        fs::read_to_string(self.folder.join("log")).unwrap()
+    pub(super) fn has_logged(&self, text: &str) -> bool {
+        self.running.iter().any(|it| it.output().contains(text))
     }
 
     pub(super) async fn record(&self) -> Option<Record<ReplicaId>> {
@@ -97,10 +87,10 @@ impl Service {
 
     /// Waits until all work goes on, evenly divided, and all followers are members. Returns the replicas, and all terms so far.
     pub(super) async fn settle(&self) -> (Vec<ReplicaId>, Vec<Term>) {
-        let (began, since) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap().as_nanos());
-        loop {
-            sleep(Duration::from_millis(50)).await;
-            let terms = self.terms.lock().unwrap().clone();
+        let since = UNIX_EPOCH.elapsed().unwrap().as_nanos();
+        sleep(Duration::from_millis(50)).await;
+        until_async(PATIENCE, async || {
+            let terms = self.terms();
             for (one, next) in terms.iter().zip(terms.iter().skip(1)) {
                 let (((work, ..), (_, end)), ((next_work, ..), (begin, _))) = (one, next);
                 assert!(
@@ -111,7 +101,7 @@ impl Service {
             let fresh = terms.iter().filter(|(_, (_, last))| *last > since);
             let mut owners: BTreeMap<_, _> = fresh.map(|(it, _)| (&*it.0, it.2)).collect();
             let all_work = owners.remove("job").is_some() && owners.len() == SHARES;
-            let owned = |child: &Process| owners.values().filter(|it| **it == child.id()).count();
+            let owned = |child: &Child| owners.values().filter(|it| **it == child.number).count();
             let owned: BTreeSet<usize> = self.running.iter().map(owned).collect();
             let is_even = owned.last().unwrap() - owned.first().unwrap() <= 1;
             let record = self.record().await.into_iter();
@@ -119,13 +109,10 @@ impl Service {
                 .flat_map(|it| it.leader.into_iter().chain(it.members))
                 .collect();
             if all_work && is_even && seats.len() == self.running.len() {
-                return (seats, terms.into_keys().collect());
+                return Ok((seats, terms.into_keys().collect()));
             }
-            assert!(
-                began.elapsed() < PATIENCE,
-                "{seats:?} {owners:?}\n{}",
-                self.log()
-            );
-        }
+            Err(format!("{seats:?} {owners:?}"))
+        })
+        .await
     }
 }

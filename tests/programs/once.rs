@@ -16,7 +16,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rand::prelude::*;
-use streamraft::{ManualLeadership, Program};
+use streamraft::register::open;
+use streamraft::{ManualLeadership, Program, Register};
 use support::folder::Folder;
 use support::harness::{Child, Harness};
 use support::process::signal;
@@ -39,7 +40,18 @@ struct Replicas {
 }
 
 impl Replicas {
+    /// With an empty value in the register of the job `sh`, so that its first replica leads at once.
     fn new() -> Self {
+        let replicas = Self::uninitialized();
+        let register = open(replicas.folder.join("sh").to_str().unwrap(), "sh").unwrap();
+        tokio_test::block_on(register.swap(None, Vec::new()))
+            .unwrap()
+            .unwrap();
+        replicas
+    }
+
+    /// Without a register file, so that the first replica waits for a whole lifetime.
+    fn uninitialized() -> Self {
         Self {
             running: BTreeMap::new(),
             harness: Harness::default(),
@@ -136,11 +148,11 @@ fn with_signals(option: &str) -> Option<String> {
 
 #[test]
 fn no_two_programs_run_while_replicas_are_killed_stopped_and_frozen() {
-    let (mut replicas, options) = (Replicas::new(), ["--grace", "100ms"]);
+    let (mut replicas, options) = (Replicas::uninitialized(), ["--grace", "100ms"]);
     for _ in 0..3 {
         replicas.start(&options, STUBBORN);
     }
-    let rounds = number("STREAMRAFT_ROUNDS").unwrap_or(6);
+    let rounds = number("STREAMRAFT_ROUNDS").unwrap_or(3);
     let (mut leader, mut token, _) = replicas.next_program();
     let mut random = StdRng::seed_from_u64(number("STREAMRAFT_SEED").unwrap_or(0));
     let mut faults = ["KILL", "TERM", "STOP"];

@@ -44,7 +44,7 @@ async fn each_round_runs_once_though_leaders_are_killed() {
                 .envs([("ORDERS_ID", id), ("ORDERS_PEERS", &peers.join(","))])
                 .env("ORDERS_DATA_DIR", &*folder)
                 // Long enough for a new leader to take over before the next round is due.
-                .envs([("DATABASE", &*address), ("PERIOD", "4")])
+                .envs([("DATABASE", &*address), ("PERIOD", "2")])
                 .stdout(Stdio::null()),
         )
     };

@@ -62,7 +62,7 @@ fn a_descendant_that_hidepid_hides_is_stopped() {
     if !can_unshare("-pf --mount-proc true") {
         return;
     }
-    let mut replicas = Replicas::new();
+    let mut replicas = Replicas::uninitialized();
     // Another user may not be able to reach the build directory.
     fs::copy(of_example("once"), replicas.folder.join("copy")).unwrap();
     // A program that its user may not read cannot be traced, so `hidepid` hides it.
@@ -81,7 +81,7 @@ fn doubtful_names_are_kept_with_a_warning() {
         ("exec", "sh", "jobs named \"sh\""),
         ("ORDERS_CLUSTR=a exec", "sh", "did you mean ORDERS_CLUSTER"),
     ] {
-        let replicas = Replicas::new();
+        let replicas = Replicas::uninitialized();
         let (status, log) = replicas.finish(wrapper, &[], "true");
         assert!(status == Some(0) && log.contains(warning), "{log}");
         assert!(replicas.folder.join(file).is_file());

@@ -38,7 +38,7 @@ fn input_that_the_program_never_sees_gets_a_warning() {
         ("echo data > input; exec < input", true),
         ("true | exec", false),
     ] {
-        let (status, log) = Replicas::new().finish(wrapper, &[], "true");
+        let (status, log) = Replicas::uninitialized().finish(wrapper, &[], "true");
         let has_warned = log.contains("will never see this data");
         assert_eq!((status, has_warned), (Some(0), is_lost), "{log}");
         let is_pipe = wrapper.contains('|');

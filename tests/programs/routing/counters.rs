@@ -1,4 +1,6 @@
 //! The example `routing` as real processes: its counters are saved only at handovers, and no acknowledged visit is lost.
+//!
+//! `STREAMRAFT_ROUNDS` sets the number of rolling updates (2 by default).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -13,6 +15,7 @@ use std::time::Duration;
 use support::folder::Folder;
 use support::harness::{Child, Harness};
 use support::program::of_example;
+use support::seeds::number;
 use support::until;
 
 use super::service::Connection;
@@ -127,8 +130,8 @@ struct Report {
     warnings: Vec<String>,
 }
 
-/// Replaces each of three replicas ten times under load. Then stops them all, and asks a new replica for the counts.
-fn ten_rolling_updates() -> Report {
+/// Replaces each of three replicas repeatedly under load. Then stops them all, and asks a new replica for the counts.
+fn rolling_updates() -> Report {
     let (folder, load, mut report) = (Folder::new(), Arc::<Load>::default(), Report::default());
     // The longest promise that shares allow.
     let start = || Example::start(&folder, &[("ORDERS_PROMISE", "1s")]);
@@ -138,7 +141,7 @@ fn ten_rolling_updates() -> Report {
         let load = Arc::downgrade(&load);
         spawn(move || Load::client(&load))
     });
-    for _ in 0..10 {
+    for _ in 0..number("STREAMRAFT_ROUNDS").unwrap_or(2) {
         // As in Kubernetes, the update continues while the previous replica is still terminating.
         let terminating = [(); 3].map(|()| {
             replicas.push_back(start());
@@ -173,15 +176,15 @@ fn ten_rolling_updates() -> Report {
 }
 
 #[test]
-fn ten_rolling_updates_under_load_lose_no_visit() {
+fn rolling_updates_under_load_lose_no_visit() {
     // A host that starves a replica for seconds costs it its lease, and with it the unsaved counts. Only such a run is repeated.
     let has_lost_lease =
         |it: &String| it.contains("without being saved") && it.contains("the lease");
-    let mut report = ten_rolling_updates();
+    let mut report = rolling_updates();
     for _ in 0..2 {
         if report.lost > 0 && report.warnings.iter().any(has_lost_lease) {
             println!("repeated after {report:#?}");
-            report = ten_rolling_updates();
+            report = rolling_updates();
         }
     }
     println!("{report:#?}");

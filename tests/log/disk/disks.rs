@@ -7,6 +7,7 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use support::program::name_of_test;
+use support::{PATIENCE, until_async};
 
 use futures::StreamExt;
 use streamraft::raft::{
@@ -90,26 +91,20 @@ fn child_process_fills_its_disk() {
     eprintln!("done");
 }
 
-fn on_a_small_disk(test: &str) -> bool {
-    run_on_a_small_disk(&name_of_test(module_path!(), test))
+fn on_a_small_disk(test: &str) {
+    run_on_a_small_disk(&name_of_test(module_path!(), test));
 }
 
-/// Runs a test in a namespace with a disk of 16 MiB. Returns false if the system does not allow that.
-pub(super) fn run_on_a_small_disk(test: &str) -> bool {
+/// Runs a test in a namespace with a disk of 16 MiB. Reports a skip if the system does not allow that.
+pub(super) fn run_on_a_small_disk(test: &str) {
+    if !support::can_unshare("-rm true") {
+        return;
+    }
     let disk = NodeFolder::new();
     let inside =
         r#"mount -t tmpfs -o size=16m none "$0" && exec "$1" --exact "$2" --ignored --nocapture"#;
-    let namespace = ["--user", "--map-root-user", "--mount"];
-    let allowed = Command::new("unshare").args(namespace).arg("true").status();
-    if !allowed.is_ok_and(|status| status.success()) {
-        eprintln!(
-            "no namespaces here: left to `a_full_disk_is_reported_at_each_flush_and_loses_nothing`"
-        );
-        return false;
-    }
     let output = Command::new("unshare")
-        .args(namespace)
-        .args(["sh", "-c", inside])
+        .args(["-rm", "sh", "-c", inside])
         .arg(&*disk)
         .arg(std::env::current_exe().unwrap())
         .arg(test)
@@ -118,7 +113,6 @@ pub(super) fn run_on_a_small_disk(test: &str) -> bool {
         .unwrap();
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && text.contains("done"), "{text}");
-    true
 }
 
 #[test]
@@ -205,16 +199,6 @@ fn start(folders: [&Path; 3]) -> BTreeMap<u64, Site> {
     sites
 }
 
-async fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let wait = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let done = tokio::time::timeout(Duration::from_secs(30), wait).await;
-    assert!(done.is_ok(), "{what}");
-}
-
 /// Proposes this number to the leader. Returns false if the leader stepped down and the outcome is unknown.
 async fn propose(sites: &BTreeMap<u64, Site>, number: u64) -> bool {
     let mut data = noise(60_000);
@@ -250,7 +234,7 @@ fn child_process_leads_on_a_disk_that_fills_up() {
     let acknowledged = runtime.block_on(async {
         let sites = start([&small, &roomy[0], &roomy[1]]);
         let is_full = || !sites[&1].failures.lock().unwrap().is_empty();
-        wait_until("it leads", || sites[&1].leadership.is_leader()).await;
+        until_async(PATIENCE, async || sites[&1].leadership.is_leader()).await;
         let (mut taken, mut next) = (Vec::new(), 0);
         while !is_full() {
             next += 1;
@@ -268,7 +252,7 @@ fn child_process_leads_on_a_disk_that_fills_up() {
             text.contains("free up disk space, and the node will resume"),
             "{text}"
         );
-        wait_until("another leads", || {
+        until_async(PATIENCE, async || {
             sites[&2].leadership.is_leader() || sites[&3].leadership.is_leader()
         })
         .await;
@@ -283,7 +267,7 @@ fn child_process_leads_on_a_disk_that_fills_up() {
         assert!(!sites[&1].task.is_finished(), "and waits for room");
 
         fs::remove_file(&ballast).unwrap();
-        wait_until("it leads again", || sites[&1].leadership.is_leader()).await;
+        until_async(PATIENCE, async || sites[&1].leadership.is_leader()).await;
         for _ in 0..5 {
             next += 1;
             if propose(&sites, next).await {
@@ -294,7 +278,7 @@ fn child_process_leads_on_a_disk_that_fills_up() {
             let applied = sites[&id].applied.lock().unwrap();
             taken.iter().all(|number| applied.contains(number))
         };
-        wait_until("all have all", || (1..=3).all(has_all)).await;
+        until_async(PATIENCE, async || (1..=3).all(has_all)).await;
         let logs: Vec<_> = (1..=3)
             .map(|id| sites[&id].applied.lock().unwrap().clone())
             .collect();

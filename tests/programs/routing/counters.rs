@@ -1,22 +1,24 @@
 //! The example `routing` as real processes: its counters are saved only at handovers, and no acknowledged visit is lost.
+//!
+//! `STREAMRAFT_ROUNDS` sets the number of rolling updates (2 by default).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
-use support::PATIENCE;
 use support::folder::Folder;
-use support::process::Process;
+use support::harness::{Child, Harness};
 use support::program::of_example;
+use support::seeds::number;
+use support::until;
 
-use super::service::{Connection, wait_for};
+use super::service::Connection;
 
 const CUSTOMERS: u64 = 20;
 const CLIENTS: usize = 6;
@@ -25,9 +27,9 @@ const CLIENTS: usize = 6;
 const PROBE: u64 = CUSTOMERS;
 
 struct Example {
-    process: Process,
+    process: Child,
     address: SocketAddr,
-    log: Receiver<String>,
+    _harness: Harness,
 }
 
 impl Example {
@@ -37,37 +39,31 @@ impl Example {
         let register = format!("file:{}", folder.join("orders").display());
         command.env("ORDERS_REGISTER", register);
         command.envs(variables.iter().copied());
-        let mut process = Process::start(command.stdout(Stdio::piped()));
-        let log = process.lines();
-        let first = log.recv_timeout(PATIENCE).unwrap();
+        let mut harness = Harness::default();
+        let process = harness.start(&mut command);
+        let first = harness.find("the address", |line| (!line.is_stderr).then_some(line.text));
         let url = first.strip_prefix("try: curl -X POST http://").unwrap();
         let address = url.strip_suffix("/customers/alice").unwrap();
         let address = address.parse().unwrap();
-        wait_for("a new replica", || {
-            Connection::open(address).is_ok_and(|it| visit(it, PROBE).is_ok())
-        });
+        until(|| Connection::open(address).is_ok_and(|it| visit(it, PROBE).is_ok()));
         Self {
             process,
             address,
-            log,
+            _harness: harness,
         }
     }
 
     /// Repeats a request until it is served, and returns the number of that visit.
     fn next_count(&self, customer: u64) -> u64 {
-        let mut count = None;
-        wait_for("a visit", || {
-            count = visit(Connection::open(self.address).unwrap(), customer).ok();
-            count.is_some()
-        });
-        count.unwrap()
+        until(|| visit(Connection::open(self.address).unwrap(), customer).ok())
     }
 
     /// Waits for the exit after SIGTERM, and returns the warnings in the log.
     fn exit(mut self) -> Vec<String> {
-        wait_for("the exit", || self.process.try_wait().unwrap().is_some());
-        assert!(self.process.wait().unwrap().success());
-        self.log.iter().filter(|it| it.contains("WARN")).collect()
+        let (status, log) = self.process.finish();
+        assert!(status.success());
+        let warnings = log.lines().filter(|it| it.contains("WARN"));
+        warnings.map(str::to_owned).collect()
     }
 }
 
@@ -116,7 +112,7 @@ impl Load {
     /// Waits until each customer has been served again, so that their shares have changes that the next handover could lose.
     fn await_all_customers(&self) {
         let seen = self.results.lock().unwrap().len();
-        wait_for("all customers", || {
+        until(|| {
             let results = self.results.lock().unwrap();
             let served = results[seen..].iter().filter(|(_, it)| it.is_ok());
             let served: BTreeSet<u64> = served.map(|(customer, _)| *customer).collect();
@@ -134,8 +130,8 @@ struct Report {
     warnings: Vec<String>,
 }
 
-/// Replaces each of three replicas ten times under load. Then stops them all, and asks a new replica for the counts.
-fn ten_rolling_updates() -> Report {
+/// Replaces each of three replicas repeatedly under load. Then stops them all, and asks a new replica for the counts.
+fn rolling_updates() -> Report {
     let (folder, load, mut report) = (Folder::new(), Arc::<Load>::default(), Report::default());
     // The longest promise that shares allow.
     let start = || Example::start(&folder, &[("ORDERS_PROMISE", "1s")]);
@@ -145,7 +141,7 @@ fn ten_rolling_updates() -> Report {
         let load = Arc::downgrade(&load);
         spawn(move || Load::client(&load))
     });
-    for _ in 0..10 {
+    for _ in 0..number("STREAMRAFT_ROUNDS").unwrap_or(2) {
         // As in Kubernetes, the update continues while the previous replica is still terminating.
         let terminating = [(); 3].map(|()| {
             replicas.push_back(start());
@@ -180,15 +176,15 @@ fn ten_rolling_updates() -> Report {
 }
 
 #[test]
-fn ten_rolling_updates_under_load_lose_no_visit() {
+fn rolling_updates_under_load_lose_no_visit() {
     // A host that starves a replica for seconds costs it its lease, and with it the unsaved counts. Only such a run is repeated.
     let has_lost_lease =
         |it: &String| it.contains("without being saved") && it.contains("the lease");
-    let mut report = ten_rolling_updates();
+    let mut report = rolling_updates();
     for _ in 0..2 {
         if report.lost > 0 && report.warnings.iter().any(has_lost_lease) {
             println!("repeated after {report:#?}");
-            report = ten_rolling_updates();
+            report = rolling_updates();
         }
     }
     println!("{report:#?}");

@@ -9,7 +9,7 @@ mod service;
 mod tables;
 mod traffic;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use streamraft::Register;
 use streamraft::register::{check, open};

@@ -4,7 +4,6 @@ use std::fs;
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use streamraft::raft::{

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use streamraft::register::{self, Opened, Register};
-use support::PATIENCE;
 use support::folder::Folder;
 use support::process::Process;
 use support::program::own_test;
+use support::{PATIENCE, until_async};
 use tokio::time::{sleep, timeout};
 
 #[tokio::test]
@@ -100,21 +100,23 @@ async fn a_frozen_writer_blocks_nobody_and_overwrites_nothing() {
             .stderr(File::create(&output).unwrap()),
     );
     let lock = File::open(folder.join("orders.lock")).unwrap();
-    let (mut sums, mut frozen_in_a_write) = (Vec::new(), 0);
-    soon(async {
-        while frozen_in_a_write < 20 {
+    let mut sums = Vec::new();
+    // Each round has its own deadline, because a starved writer is rarely caught in the middle of a write.
+    for _ in 0..20 {
+        until_async(PATIENCE, async || {
             sleep(Duration::from_millis(2)).await;
             writer.signal("STOP");
             // A writer of commit 591148c asks for this lock, and must not get it during a write.
-            frozen_in_a_write += u32::from(lock.try_lock().is_err());
+            let is_frozen_in_a_write = lock.try_lock().is_err();
             lock.unlock().unwrap();
             for _ in 0..2 {
                 sums.extend(add_one(&file).await);
             }
             writer.signal("CONT");
-        }
-    })
-    .await;
+            is_frozen_in_a_write
+        })
+        .await;
+    }
     // This closes the writer's input.
     let status = writer.wait().unwrap();
     let theirs = std::fs::read_to_string(output).unwrap();

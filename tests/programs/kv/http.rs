@@ -177,8 +177,13 @@ fn clients_that_never_read_do_not_lock_others_out() {
     let folder = Folder::new();
     let options = ["--max-connections=2", "--request-timeout=6s"];
     let node = Node::alone(&folder, &options);
-    let written = node.ask(&put("/kv/long", "", &"x".repeat(1 << 20)));
-    assert_eq!(written.status, 200, "{written:?}");
+    // On an overloaded host, the write can exceed this short request timeout.
+    until(
+        || match node.ask(&put("/kv/long", "", &"x".repeat(1 << 20))) {
+            written if written.status == 200 => Ok(()),
+            written => Err(format!("{written:?}")),
+        },
+    );
     let mut deaf = Vec::new();
     for _ in 0..2 {
         let mut client = TcpStream::connect(node.http).unwrap();

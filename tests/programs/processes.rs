@@ -29,14 +29,14 @@ fn without<'a>(ids: &[&'a str], id: &str) -> Vec<&'a str> {
 fn a_reserved_port_accepts_connections_only_while_its_node_listens() {
     let port = ReservedPort::new().unwrap();
     for _ in 0..3 {
-        // Linux refuses the connection, and macOS drops it.
-        let failed = port.connect().unwrap_err().kind();
+        // Linux refuses the connection, and macOS drops it. A child of another test holds the last listener until its `exec`.
+        let failed = support::until(|| port.connect().err()).kind();
         assert!(
             [ErrorKind::ConnectionRefused, ErrorKind::TimedOut].contains(&failed),
             "{failed}"
         );
         let listener = TcpListener::bind(port.address()).unwrap();
-        port.connect().unwrap();
+        TcpStream::connect(port.address()).unwrap();
         let taken = TcpListener::bind(port.address()).unwrap_err();
         assert_eq!(taken.kind(), ErrorKind::AddrInUse);
         drop(listener);

@@ -15,6 +15,9 @@ fn cluster_id(node: &Running) -> u32 {
 
 #[tokio::test]
 async fn a_restored_cluster_has_the_backup_a_new_id_and_higher_terms() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let [old, new] = [Folder::new(), Folder::new()];
     let (configs, _ports) = cluster(&old);
     let (file, nodes) = (old.join("backup"), configs.each_ref().map(Running::start));
@@ -48,6 +51,9 @@ async fn a_restored_cluster_has_the_backup_a_new_id_and_higher_terms() {
 
 #[tokio::test]
 async fn a_node_that_was_restored_alone_does_not_join_a_running_cluster() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let [other, folder] = [Folder::new(), Folder::new()];
     let (file, source) = (other.join("backup"), Running::start(&alone(&other)));
     source.bank.write(deposit(5)).await.unwrap();
@@ -73,6 +79,9 @@ async fn a_node_that_was_restored_alone_does_not_join_a_running_cluster() {
 
 #[tokio::test]
 async fn a_restore_overwrites_no_log_and_takes_no_damaged_file() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let [used, empty] = [Folder::new(), Folder::new()];
     let (file, node) = (used.join("backup"), Running::start(&alone(&used)));
     node.bank.write(deposit(5)).await.unwrap();
@@ -115,6 +124,9 @@ async fn a_restore_overwrites_no_log_and_takes_no_damaged_file() {
 /// The sample holds a snapshot with its sessions, so it also fixes those formats.
 #[tokio::test]
 async fn a_stored_backup_still_restores() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     const NAME: &str = "store/replicated_backup.hex";
     let [old, new] = [Folder::new(), Folder::new()];
     let file = old.join("backup");

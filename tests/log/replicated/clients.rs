@@ -31,6 +31,9 @@ fn client<'a, T: StateMachine>(
 
 #[tokio::test]
 async fn a_client_writes_once_and_reads_through_the_loss_of_the_leader() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let folder = Folder::new();
     let start = |config| Running::new(serving(config).serve_queries());
     let (configs, _ports) = cluster(&folder);
@@ -60,6 +63,9 @@ async fn a_client_writes_once_and_reads_through_the_loss_of_the_leader() {
 
 #[tokio::test]
 async fn a_client_moves_on_from_an_address_that_never_responds() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let folder = Folder::new();
     let node = Running::new(serving(&alone(&folder)));
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -83,6 +89,9 @@ async fn a_client_moves_on_from_an_address_that_never_responds() {
 
 #[tokio::test]
 async fn callers_that_give_up_early_do_not_keep_the_client_at_a_silent_address() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let folder = Folder::new();
     let node = Running::new(serving(&alone(&folder)).serve_queries());
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -103,6 +112,9 @@ async fn callers_that_give_up_early_do_not_keep_the_client_at_a_silent_address()
 
 #[tokio::test]
 async fn the_secrets_of_clients_and_of_peers_do_not_replace_each_other() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let folder = Folder::new();
     let config = alone(&folder).peers_secret(PEERS_SECRET);
     for (secret, problem) in [
@@ -137,6 +149,9 @@ async fn the_secrets_of_clients_and_of_peers_do_not_replace_each_other() {
 
 #[tokio::test]
 async fn a_request_that_the_node_cannot_serve_is_refused_and_stops_nobody() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     #[derive(Default, Serialize, Deserialize)]
     struct Other;
     impl StateMachine for Other {

@@ -73,6 +73,9 @@ pub(super) fn cluster(data_dir: &Path) -> ([ReplicaConfig; 3], [ReservedPort; 3]
 
 #[tokio::test]
 async fn one_node_needs_only_a_directory_and_keeps_its_state() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let folder = Folder::new();
     for total in 1..=2 {
         let node = Running::start(&alone(&folder));
@@ -84,6 +87,9 @@ async fn one_node_needs_only_a_directory_and_keeps_its_state() {
 
 #[tokio::test]
 async fn a_node_does_not_start_empty_beside_the_log_that_it_had_under_other_settings() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let folder = Folder::new();
     drop(Replicated::<Bank>::new(alone(&folder)).unwrap());
     let ([listed, ..], _ports) = cluster(&folder);
@@ -102,6 +108,9 @@ async fn a_node_does_not_start_empty_beside_the_log_that_it_had_under_other_sett
 
 #[tokio::test]
 async fn a_command_that_blocks_delays_neither_the_node_nor_its_runtime() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let folder = Folder::new();
     let node = Running::start(&alone(&folder));
     node.bank.write(deposit(1)).await.unwrap();
@@ -116,6 +125,9 @@ async fn a_command_that_blocks_delays_neither_the_node_nor_its_runtime() {
 
 #[tokio::test]
 async fn a_job_writes_while_it_drains_and_starts_on_the_latest_state() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let folder = Folder::new();
     for total in [0, 1] {
         let node = Replicated::<Bank>::new(alone(&folder)).unwrap();
@@ -135,6 +147,9 @@ async fn a_job_writes_while_it_drains_and_starts_on_the_latest_state() {
 
 #[tokio::test]
 async fn a_rolling_restart_fails_no_accepted_write() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
     let folder = Folder::new();
     let (configs, _ports) = cluster(&folder);
     let mut nodes = Vec::from(configs.each_ref().map(Running::start));

@@ -88,6 +88,7 @@ part processes shared 'real processes under pauses, kills, and faults of network
 part_processes() {
   STREAMRAFT_ROUNDS=1000 if_full --test programs -- job::
   STREAMRAFT_ROUNDS=300 if_full --test programs -- once::
+  STREAMRAFT_ROUNDS=10 if_full --test programs -- routing::counters::
   STREAMRAFT_FAULTS=500 if_full --test programs -- faults::
 }
 

@@ -101,7 +101,7 @@ part_mutants() {
   fi
 }
 
-part day own 'routine operations on `kv` while clients write' 'src/raft*' examples/kv tests/programs/kv/day
+part day own 'routine operations on kv while clients write' 'src/raft*' examples/kv tests/programs/kv/day
 part_day() {
   cargo build --quiet --example kv
   tests/programs/kv/day "$target/debug/examples/kv"
@@ -113,7 +113,7 @@ part_dashboard() {
   tests/dashboard/run "$target/debug/examples/dashboard"
 }
 
-part upgrades own 'nodes of `kv` are upgraded from earlier releases, and rolled back' tests/programs/kv/day tests/released/mixed/kv
+part upgrades own 'nodes of kv are upgraded from earlier releases, and rolled back' tests/programs/kv/day tests/released/mixed/kv
 part_upgrades() {
   local release sources
   cargo build --quiet --example kv

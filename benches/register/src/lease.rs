@@ -31,10 +31,10 @@ pub(crate) async fn run(service: &str, address: &str) {
             if is_free || holder == Some(&me) {
                 let version = last.as_ref().map(|it| it.version.clone());
                 let value = format!("{me} {:x}", rand::random::<u64>());
-                if let Ok(Some(_)) = register.swap(version, value.into()).await {
-                    if renewed.replace(Instant::now()).is_none() {
-                        println!("leads");
-                    }
+                if let Ok(Some(_)) = register.swap(version, value.into()).await
+                    && renewed.replace(Instant::now()).is_none()
+                {
+                    println!("leads");
                 }
             }
         }

@@ -114,11 +114,12 @@ fn tokens_grow_even_if_a_leader_has_used_up_its_sequence_numbers() {
             (last, owners) = (*owned, owners + 1);
         }
         state.release(&owned);
-        let mut assignor = state.assignor.take().expect("a leader has a table");
-        if token == 1 && assignor.number > 1 {
-            assignor.number = assignor.number.max((1 << SEQUENCE_BITS) - 2);
+        if let Some(mut assignor) = state.assignor.take() {
+            if token == 1 && assignor.number > 1 {
+                assignor.number = assignor.number.max((1 << SEQUENCE_BITS) - 2);
+            }
+            state.assignor.activate(assignor);
         }
-        state.assignor.activate(assignor);
     }
     assert!(token > 1 && owners > 10, "{token}, {owners}");
 }

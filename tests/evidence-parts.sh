@@ -104,13 +104,13 @@ part_mutants() {
 part day own 'routine operations on kv while clients write' 'src/raft*' examples/kv tests/programs/kv/day
 part_day() {
   cargo build --quiet --example kv
-  tests/programs/kv/day "$target/debug/examples/kv"
+  may_skip tests/programs/kv/day "$target/debug/examples/kv"
 }
 
 part dashboard own 'the dashboard in a browser' src/sim examples/dashboard tests/dashboard
 part_dashboard() {
   cargo build --quiet --example dashboard
-  tests/dashboard/run "$target/debug/examples/dashboard"
+  may_skip tests/dashboard/run "$target/debug/examples/dashboard"
 }
 
 part upgrades own 'nodes of kv are upgraded from earlier releases, and rolled back' tests/programs/kv/day tests/released/mixed/kv
@@ -124,19 +124,22 @@ part_upgrades() {
     # The files get today's date. With their own, cargo would keep the program of the release that it has built before.
     git archive "$release" | tar -xm -C "$sources"
     cargo build --quiet --locked --manifest-path "$sources/Cargo.toml" --target-dir "$target/released" --example kv
-    tests/programs/kv/day "$target/debug/examples/kv" "$target/released/debug/examples/kv" | sed "s|updates=|release=$release &|"
-    [ "$release" = "${releases[0]}" ] || tests/released/mixed/kv "$release"
+    may_skip tests/programs/kv/day "$target/debug/examples/kv" "$target/released/debug/examples/kv" | sed "s|updates=|release=$release &|"
+    [ "$release" = "${releases[0]}" ] || may_skip tests/released/mixed/kv "$release"
   done
 }
 
 part mixed own 'replicas of earlier releases and of the current code in one cluster' tests/released/mixed ':!tests/released/mixed/kv'
 part_mixed() {
-  local release options=()
+  local release options=() count=0
   is full || options=(--quick)
   for release in $(selected_releases); do
     # The first release had no registers.
-    [ "$release" = "${releases[0]}" ] || tests/released/mixed/run "${options[@]}" "$release"
+    [ "$release" = "${releases[0]}" ] && continue
+    may_skip tests/released/mixed/run "${options[@]}" "$release"
+    count=$((count + 1))
   done
+  ((count)) || echo "skipped | release | STREAMRAFT_RELEASE names no release that has registers"
 }
 
 part registers own 'the registers on real servers, beside client-go and through a long outage'
@@ -157,23 +160,23 @@ part_clients() {
 }
 
 part platforms own 'the library, the command and the tests compile for Windows and macOS' tests/platforms
-part_platforms() { tests/platforms; }
+part_platforms() { may_skip tests/platforms; }
 
 part fuzz own 'no input causes a panic; needs a nightly toolchain'
-part_fuzz() { if is full; then tests/fuzz/run 600; else tests/fuzz/run 1; fi; }
+part_fuzz() { if is full; then may_skip tests/fuzz/run 600; else may_skip tests/fuzz/run 1; fi; }
 
 part kubernetes own 'the service and the operator in a real Kubernetes; needs a machine of its own'
 part_kubernetes() {
   if is full; then
-    tests/cluster/run
-    tests/cluster/run service:random:3600
+    may_skip tests/cluster/run
+    may_skip tests/cluster/run service:random:3600
   else
-    tests/cluster/run service:kill:1
+    may_skip tests/cluster/run service:kill:1
   fi
 }
 
 part counts own 'instruction counts stay within their limits; needs valgrind' 'benches/peers/counts*'
-part_counts() { benches/peers/counts; }
+part_counts() { may_skip benches/peers/counts; }
 
 part failover own 'the failover benchmark runs' benches/failover
 part_failover() { if is full; then cargo test --bench failover -- --trials 50; else cargo test --bench failover -- --trials 1; fi; }

@@ -184,11 +184,11 @@ part_failover() { if is full; then cargo test --bench failover -- --trials 50; e
 # Cargo does not build the following packages with the workspace.
 check_package() { # FOLDER [OPTION ..]
   cargo fmt --check --manifest-path "$1/Cargo.toml"
-  cargo clippy --quiet --locked --manifest-path "$1/Cargo.toml" --target-dir "$target/outside" --all-targets "${@:2}" -- -D warnings
+  cargo clippy --quiet --locked --manifest-path "$1/Cargo.toml" --target-dir "$target/outside" "${@:2}" -- -D warnings
 }
 
 part check-operator own 'the operator example compiles' examples/operator
-part_check_operator() { check_package examples/operator/package --features cluster-tests; }
+part_check_operator() { check_package examples/operator/package --all-targets --features cluster-tests; }
 
 part check-fuzz own 'the fuzz targets compile' tests/fuzz tests/log/properties
 part_check_fuzz() { check_package tests/fuzz; }

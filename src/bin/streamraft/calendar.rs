@@ -218,12 +218,14 @@ fn parse_pattern(words: &[&str]) -> Result<Cron, String> {
 }
 
 /// Turns `2-14/6` and `2/6` into lists. `croner` takes any step for an interval, which loses a run when daylight saving time starts, and
-/// doubles one when it ends. That is right only for a step after `*`.
+/// doubles one when it ends. That is right only for a field that begins with `*`, as in Vixie cron.
 fn spell_out_steps(field: &str, last: usize) -> String {
+    let is_interval = field.starts_with('*');
     let spell_out = |item: &str| {
         let (range, step) = item.split_once('/')?;
         let (from, to) = match range.split_once('-') {
             Some((from, to)) => (from.parse().ok()?, to.parse().ok()?),
+            None if range == "*" && !is_interval => (0, last),
             None => (range.parse().ok()?, last),
         };
         let step = step.parse().ok().filter(|step| *step > 0)?;
@@ -389,6 +391,19 @@ mod tests {
                 format!("{from}-40/{step} 2 * * *"),
                 format!("{minutes} 2 * * *"),
             );
+        }
+    }
+
+    #[test]
+    fn a_field_that_begins_with_a_number_equals_its_list_when_the_clocks_change() {
+        for (line, list) in [
+            ("30 2,*/6 * * *", "30 0,2,6,12,18 * * *"),
+            ("30 1-2,*/12 * * *", "30 0,1,2,12 * * *"),
+            ("5,*/30 2 * * *", "0,5,30 2 * * *"),
+            ("5,*/30 30 2 * * *", "0,5,30 30 2 * * *"),
+        ] {
+            let times = times_around_changes(line);
+            assert_eq!(times, times_around_changes(list), "{line}");
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::env::consts::EXE_SUFFIX;
 use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
@@ -41,7 +42,10 @@ pub fn in_own_process(files: u32) -> bool {
         .output()
         .expect("sh starts");
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    assert!(stdout.contains("ok. 1 passed"), "{stdout}{stderr}");
+    let has_passed = output.status.success() && stdout.contains("ok. 1 passed");
+    assert!(has_passed, "{}\n{stdout}{stderr}", output.status);
+    // A skip is reported past the capture of output, and must also pass this process's.
+    let _ = io::stderr().write_all(&output.stderr);
     false
 }
 

@@ -182,6 +182,7 @@ fn leases_do_not_overlap_after_the_value_of_the_register_was_deleted() {
 }
 
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn one_replica_raises_a_watermark_to_each_value_and_all_later_leaders_know_it() {
     let watermarks = Bounds {
         name: "register-watermarks",
@@ -195,6 +196,7 @@ fn one_replica_raises_a_watermark_to_each_value_and_all_later_leaders_know_it() 
 }
 
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn leases_do_not_overlap_while_replicas_put_a_deleted_watermark_back() {
     let restored = Bounds {
         name: "register-restored-watermarks",
@@ -226,6 +228,7 @@ fn forged_messages_make_no_second_leader() {
 
 /// With this lifetime, a promise ends at one second, so each run outlasts it.
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn leases_do_not_overlap_after_a_pause_has_lengthened_the_promise() {
     let busy = Bounds {
         name: "register-busy",
@@ -241,6 +244,7 @@ fn leases_do_not_overlap_after_a_pause_has_lengthened_the_promise() {
 
 /// Case 10. The promise falls 6 s after the pause has ended. The second fault hits every step from before that until the promise is short again.
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn leases_do_not_overlap_while_the_promise_falls_after_a_single_pause() {
     check(Bounds {
         name: "register-single-pause",
@@ -255,6 +259,7 @@ fn leases_do_not_overlap_while_the_promise_falls_after_a_single_pause() {
 
 /// Case 6. The record holds the lengthened promise, and the leader's replacement takes over before that promise has ended.
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn leases_do_not_overlap_if_a_replica_restarts_after_a_pause() {
     check(Bounds {
         name: "register-restart",
@@ -270,6 +275,7 @@ fn leases_do_not_overlap_if_a_replica_restarts_after_a_pause() {
 }
 
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn leases_do_not_overlap_if_only_one_replica_has_a_longer_minimum_promise() {
     for min_promises in [&[900, 0], &[0, 900]] {
         check(Bounds {
@@ -282,6 +288,7 @@ fn leases_do_not_overlap_if_only_one_replica_has_a_longer_minimum_promise() {
 }
 
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn leases_do_not_overlap_if_the_leader_spaces_its_writes() {
     check(Bounds {
         name: "register-write-interval",
@@ -294,6 +301,7 @@ fn leases_do_not_overlap_if_the_leader_spaces_its_writes() {
 }
 
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn leases_do_not_overlap_after_a_deletion_if_the_replicas_have_different_lifetimes() {
     for lifetimes in [&[4, 2], &[2, 4]] {
         check(Bounds {
@@ -311,6 +319,7 @@ fn leases_do_not_overlap_after_a_deletion_if_the_replicas_have_different_lifetim
 
 /// The second fault can hit every step of the standby's writes and of the handover.
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn leases_do_not_overlap_if_only_the_leader_loses_the_register() {
     check(Bounds {
         name: "register-one-sided",
@@ -326,6 +335,7 @@ fn leases_do_not_overlap_if_only_the_leader_loses_the_register() {
 
 /// The second fault can hit every step around the standby's abstention, or around the release to the newcomer.
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn leases_do_not_overlap_if_replicas_come_and_go_while_the_leader_lacks_the_register() {
     for begins in [&[Fault::StopUnremoved], &[Fault::Strand]] {
         check(Bounds {
@@ -339,6 +349,7 @@ fn leases_do_not_overlap_if_replicas_come_and_go_while_the_leader_lacks_the_regi
 }
 
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn a_standby_that_has_heard_of_a_finished_run_records_it_when_it_takes_over() {
     check(Bounds {
         name: "register-finished",
@@ -351,6 +362,7 @@ fn a_standby_that_has_heard_of_a_finished_run_records_it_when_it_takes_over() {
 }
 
 #[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn a_replica_with_a_copy_of_the_register_never_becomes_a_standby_or_a_successor() {
     check(Bounds {
         name: "register-copied",

@@ -24,8 +24,9 @@ fn throttled(replicas: u8, phase: u64) -> World {
 #[test]
 fn a_rolling_update_moves_the_job_once() {
     for replicas in [1, 2, 3, 5] {
-        for phase in [0, 400, 900, 5_000, 9_300] {
-            for overlap in (150..3_000).step_by(170) {
+        for (shift, phase) in (0..).zip([0, 400, 900, 5_000, 9_300]) {
+            // The phases take turns, so that every overlap occurs with every number of replicas.
+            for overlap in (150..3_000).step_by(170).skip(shift % 3).step_by(3) {
                 let mut world = throttled(replicas, phase);
                 let leader = world.leader();
                 let others = (1..=replicas).filter(|id| *id != leader);

@@ -115,7 +115,7 @@ impl<I: Id> StatusLog<I> {
         for id in before.voters.iter().filter(|id| !membership.is_voter(id)) {
             if membership.target.contains(id) {
                 tracing::info!(
-                    "{id:?} is not a voter until it has caught up, because it runs on a different disk"
+                    "{id:?} is not a voter until it has caught up, because its disk is new to the cluster"
                 );
             } else {
                 tracing::info!("{id:?} is no longer a voter: it was removed from the list");

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
-use pin_project_lite::pin_project;
+use pin_project::pin_project;
 use streamraft::{Config, Message, MsgRouter, NodeId, NodeState, TinyRaft};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep, sleep};
@@ -25,18 +25,17 @@ enum Event {
     Job { token: u64 },
 }
 
-pin_project! {
-    /// A stream of a node's states, and of a job every `PAUSE` while that node leads.
-    struct Worker {
-        #[pin]
-        node: TinyRaft,
-        // `Sleep` is not `Unpin`, so a worker is not either.
-        #[pin]
-        next_job: Sleep,
-        jobs: u32,
-        inbox: mpsc::Receiver<(NodeId, Message)>,
-        peers: BTreeMap<NodeId, mpsc::Sender<(NodeId, Message)>>,
-    }
+/// A stream of a node's states, and of a job every `PAUSE` while that node leads.
+#[pin_project]
+struct Worker {
+    #[pin]
+    node: TinyRaft,
+    // `Sleep` is not `Unpin`, so a worker is not either.
+    #[pin]
+    next_job: Sleep,
+    jobs: u32,
+    inbox: mpsc::Receiver<(NodeId, Message)>,
+    peers: BTreeMap<NodeId, mpsc::Sender<(NodeId, Message)>>,
 }
 
 impl Stream for Worker {

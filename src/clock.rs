@@ -73,14 +73,13 @@ pub(crate) struct Alarm {
     timer: Option<Pin<Box<Timer>>>,
 }
 
-pin_project_lite::pin_project! {
-    #[derive(Debug)]
-    struct Timer {
-        #[pin]
-        sleep: Sleep,
-        // A sleep that has fired must not be polled before it is reset.
-        has_fired: bool,
-    }
+#[pin_project::pin_project]
+#[derive(Debug)]
+struct Timer {
+    #[pin]
+    sleep: Sleep,
+    // A sleep that has fired must not be polled before it is reset.
+    has_fired: bool,
 }
 
 impl Alarm {

@@ -37,6 +37,7 @@ use std::time::Instant;
 
 use futures_core::{FusedStream, Stream};
 use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
 
 use crate::clock::now;
 use crate::id::{Id, NodeId};
@@ -181,40 +182,24 @@ impl fmt::Display for Token {
 pub struct Leadership<I = NodeId> {
     lease: Arc<LeaseCell>,
     states: States<I>,
-    next: Next<I>,
+    /// Created by the first poll, because most views are never used as a stream.
+    stream: Option<WatchStream<NodeState<I>>>,
+    has_ended: bool,
     /// The name of the jobs that run on this view.
     name: Option<Arc<str>>,
     /// `Some` if the job on this view is one of many that run the same work, and should warn only once among them.
     has_warned_of_term: Option<Arc<AtomicBool>>,
 }
 
-/// The next item of the view as a stream.
-enum Next<I> {
-    /// The current state.
-    Present,
-    /// A newer state, when this future resolves. It returns the receiver that it waited on.
-    Newer(Pin<Box<dyn Future<Output = Option<States<I>>> + Send + Sync>>),
-    Ended,
-}
-
 type States<I> = watch::Receiver<NodeState<I>>;
-
-impl<I> fmt::Debug for Next<I> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Present => "Present",
-            Self::Newer(_) => "Newer",
-            Self::Ended => "Ended",
-        })
-    }
-}
 
 impl<I: Id> Leadership<I> {
     fn new(lease: Arc<LeaseCell>, states: States<I>) -> Self {
         Self {
             lease,
             states,
-            next: Next::Present,
+            stream: None,
+            has_ended: false,
             name: None,
             has_warned_of_term: None,
         }
@@ -383,33 +368,23 @@ impl<I: Id> Stream for Leadership<I> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<NodeState<I>>> {
         let this = &mut *self;
-        loop {
-            match &mut this.next {
-                Next::Present => {
-                    let state = this.states.borrow_and_update().clone();
-                    let mut states = this.states.clone();
-                    this.next = Next::Newer(Box::pin(async move {
-                        states.changed().await.ok().map(|()| states)
-                    }));
-                    return Poll::Ready(Some(state));
-                }
-                Next::Newer(newer) => match ready!(newer.as_mut().poll(cx)) {
-                    Some(states) => {
-                        this.states = states;
-                        this.next = Next::Present;
-                    }
-                    None => this.next = Next::Ended,
-                },
-                Next::Ended => return Poll::Ready(None),
-            }
+        let start = || WatchStream::new(this.states.clone());
+        let state = ready!(Pin::new(this.stream.get_or_insert_with(start)).poll_next(cx));
+        this.has_ended = state.is_none();
+        // `changed` must not repeat a state that the stream has yielded, nor skip one that has arrived since.
+        if let Some(state) = &state
+            && *this.states.borrow_and_update() != *state
+        {
+            this.states.mark_changed();
         }
+        Poll::Ready(state)
     }
 }
 
 impl<I: Id> FusedStream for Leadership<I> {
     /// Returns `true` once the stream has returned `None`.
     fn is_terminated(&self) -> bool {
-        matches!(self.next, Next::Ended)
+        self.has_ended
     }
 }
 

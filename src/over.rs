@@ -10,98 +10,98 @@ use std::{error, fmt};
 
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
-use pin_project_lite::pin_project;
+use pin_project::{pin_project, pinned_drop};
 
 pub(crate) use crate::contract::{Node, NodeMessage};
 use crate::error::Error;
 use crate::message::{Inbound, MsgRouter};
 use crate::transport::outgoing::{Outgoing, ROUNDS};
 
-pin_project! {
-    /// A node together with its transport. Poll this value to run the election.
-    ///
-    /// Created by the node's `over` method, such as [`TinyRaft::over`](crate::TinyRaft::over).
-    ///
-    /// - **The transport** is any value that is both a `Stream` and a `Sink`, such as a `Mesh`. Its stream yields a
-    ///   sender and a message as `Result<(I, M), R>`, and its sink accepts a recipient and a message as `(I, M)`. To
-    ///   poll the node yourself with `forward` or `select!`, wrap the same transport in an
-    ///   [`Adapter`](crate::transport::Adapter) instead.
-    /// - **`Over` itself** is a stream of the node's states: first the current state, then each new one. Send commands
-    ///   into its sink, or call the node's methods through [`get_mut`](Self::get_mut).
-    ///
-    /// ```
-    /// use futures::{SinkExt, TryStreamExt, future};
-    /// use streamraft::codec::{CodecError, MessageCodec};
-    /// use streamraft::{Config, NodeId, NodeType, TinyRaft};
-    /// use tokio_util::codec::Framed;
-    ///
-    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let (socket_of_a, socket_of_b) = tokio::io::duplex(4096); // any two connected sockets
-    /// let node = |id, peer: &str, socket| {
-    ///     let peer: NodeId = peer.parse()?;
-    ///     // One peer and one socket, so every message is from this peer and for it. `Mesh` serves many peers.
-    ///     let transport = Framed::new(socket, MessageCodec::new())
-    ///         .map_ok(move |message| (peer.clone(), message))
-    ///         .with(|(_, message)| future::ok::<_, CodecError>(message));
-    ///     let node = TinyRaft::new(Config::new(id, ["a", "b"])?)?;
-    ///     Ok::<_, Box<dyn std::error::Error>>(node.over(transport))
-    /// };
-    /// let mut both = futures::stream::select(
-    ///     node("a", "b", socket_of_a)?,
-    ///     node("b", "a", socket_of_b)?,
-    /// );
-    /// while let Some(state) = both.try_next().await? {
-    ///     if state.node_type() == NodeType::Leader {
-    ///         break;
-    ///     }
-    /// }
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// - **Order.** A message that depends on a state is sent only after that state has been taken from this stream.
-    ///   With a store, the state is saved first.
-    /// - **Backpressure** from the transport stops neither timers nor states. Messages that the transport cannot accept
-    ///   wait in a bounded queue per peer; see [`Payload`](crate::transport::Payload).
-    /// - **Fairness.** Each round handles one incoming message (up to 8 for `Groups`), one output of the node, and all
-    ///   queued outgoing messages. After 64 rounds, a poll wakes its own task and yields.
-    /// - **Errors** are items of the stream:
-    ///   - [`OverError::Receive`] and [`OverError::Send`]: the transport failed, and the stream continues. `Send`
-    ///     discards the queued messages, or only the one that the transport rejected. A `Mesh` reconnects by itself and
-    ///     does not report lost connections, so they do not end a loop that uses `?`. The transport's sink must stay
-    ///     usable after an error, which a `sink::unfold` does not; see [`transport`](crate::transport).
-    ///   - [`OverError::Node`]: the node's store failed. The node's documentation says whether it can continue.
-    ///   - [`OverError::Ended`]: the transport's stream has ended, so the node stops.
-    /// - **Stopping.** Stop the node or close this sink, and keep polling. The stream yields the final state, sends the
-    ///   final messages, and ends with `None`. A transport that accepts nothing can delay the end, so use a timeout.
-    ///   The transport is left open; close it through [`transport_mut`](Self::transport_mut).
-    /// - **Dropping** this value stops the node. A leader hands over to its best successor, even if its task panics or
-    ///   is cancelled. Its lease ends immediately, which [`Leadership`](crate::Leadership) reflects but an earlier
-    ///   [`NodeState`](crate::NodeState) does not. Dropping never blocks, so if the store is still saving or the
-    ///   transport is full, the other nodes elect a leader after their timeouts instead.
-    /// - **Wakeups.** The node and the transport wake the task that last polled this stream. The sink is always ready.
-    /// - **Cancel safety.** The futures of `next()` and `send()` can be dropped at any await point.
-    #[must_use = "a node does nothing unless it is polled"]
-    pub struct Over<N: Node, T: Sink<(N::Id, N::Message)>> {
-        #[pin]
-        node: N,
-        #[pin]
-        transport: T,
-        outgoing: Outgoing<N::Id, N::Message>,
-        // The state that came out last.
-        shown: Option<N::State>,
-        // An output of the node that came together with an error of the transport. It comes out after that error.
-        held: Option<Shown<N>>,
-        // The transport's stream has ended.
-        is_deaf: bool,
-        progress: Progress,
-    }
+/// A node together with its transport. Poll this value to run the election.
+///
+/// Created by the node's `over` method, such as [`TinyRaft::over`](crate::TinyRaft::over).
+///
+/// - **The transport** is any value that is both a `Stream` and a `Sink`, such as a `Mesh`. Its stream yields a
+///   sender and a message as `Result<(I, M), R>`, and its sink accepts a recipient and a message as `(I, M)`. To
+///   poll the node yourself with `forward` or `select!`, wrap the same transport in an
+///   [`Adapter`](crate::transport::Adapter) instead.
+/// - **`Over` itself** is a stream of the node's states: first the current state, then each new one. Send commands
+///   into its sink, or call the node's methods through [`get_mut`](Self::get_mut).
+///
+/// ```
+/// use futures::{SinkExt, TryStreamExt, future};
+/// use streamraft::codec::{CodecError, MessageCodec};
+/// use streamraft::{Config, NodeId, NodeType, TinyRaft};
+/// use tokio_util::codec::Framed;
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let (socket_of_a, socket_of_b) = tokio::io::duplex(4096); // any two connected sockets
+/// let node = |id, peer: &str, socket| {
+///     let peer: NodeId = peer.parse()?;
+///     // One peer and one socket, so every message is from this peer and for it. `Mesh` serves many peers.
+///     let transport = Framed::new(socket, MessageCodec::new())
+///         .map_ok(move |message| (peer.clone(), message))
+///         .with(|(_, message)| future::ok::<_, CodecError>(message));
+///     let node = TinyRaft::new(Config::new(id, ["a", "b"])?)?;
+///     Ok::<_, Box<dyn std::error::Error>>(node.over(transport))
+/// };
+/// let mut both = futures::stream::select(
+///     node("a", "b", socket_of_a)?,
+///     node("b", "a", socket_of_b)?,
+/// );
+/// while let Some(state) = both.try_next().await? {
+///     if state.node_type() == NodeType::Leader {
+///         break;
+///     }
+/// }
+/// # Ok(()) }
+/// ```
+///
+/// - **Order.** A message that depends on a state is sent only after that state has been taken from this stream.
+///   With a store, the state is saved first.
+/// - **Backpressure** from the transport stops neither timers nor states. Messages that the transport cannot accept
+///   wait in a bounded queue per peer; see [`Payload`](crate::transport::Payload).
+/// - **Fairness.** Each round handles one incoming message (up to 8 for `Groups`), one output of the node, and all
+///   queued outgoing messages. After 64 rounds, a poll wakes its own task and yields.
+/// - **Errors** are items of the stream:
+///   - [`OverError::Receive`] and [`OverError::Send`]: the transport failed, and the stream continues. `Send`
+///     discards the queued messages, or only the one that the transport rejected. A `Mesh` reconnects by itself and
+///     does not report lost connections, so they do not end a loop that uses `?`. The transport's sink must stay
+///     usable after an error, which a `sink::unfold` does not; see [`transport`](crate::transport).
+///   - [`OverError::Node`]: the node's store failed. The node's documentation says whether it can continue.
+///   - [`OverError::Ended`]: the transport's stream has ended, so the node stops.
+/// - **Stopping.** Stop the node or close this sink, and keep polling. The stream yields the final state, sends the
+///   final messages, and ends with `None`. A transport that accepts nothing can delay the end, so use a timeout.
+///   The transport is left open; close it through [`transport_mut`](Self::transport_mut).
+/// - **Dropping** this value stops the node. A leader hands over to its best successor, even if its task panics or
+///   is cancelled. Its lease ends immediately, which [`Leadership`](crate::Leadership) reflects but an earlier
+///   [`NodeState`](crate::NodeState) does not. Dropping never blocks, so if the store is still saving or the
+///   transport is full, the other nodes elect a leader after their timeouts instead.
+/// - **Wakeups.** The node and the transport wake the task that last polled this stream. The sink is always ready.
+/// - **Cancel safety.** The futures of `next()` and `send()` can be dropped at any await point.
+#[pin_project(PinnedDrop)]
+#[must_use = "a node does nothing unless it is polled"]
+pub struct Over<N: Node, T: Sink<(N::Id, N::Message)>> {
+    #[pin]
+    node: N,
+    #[pin]
+    transport: T,
+    outgoing: Outgoing<N::Id, N::Message>,
+    // The state that came out last.
+    shown: Option<N::State>,
+    // An output of the node that came together with an error of the transport. It comes out after that error.
+    held: Option<Shown<N>>,
+    // The transport's stream has ended.
+    is_deaf: bool,
+    progress: Progress,
+}
 
-    impl<N: Node, T: Sink<(N::Id, N::Message)>> PinnedDrop for Over<N, T> {
-        fn drop(this: Pin<&mut Self>) {
-            // The transport may have panicked, and may panic again. A second panic that leaves `drop` would end the process.
-            let _ = catch_unwind(AssertUnwindSafe(|| this.hand_over()));
-        }
+#[pinned_drop]
+impl<N: Node, T: Sink<(N::Id, N::Message)>> PinnedDrop for Over<N, T> {
+    fn drop(self: Pin<&mut Self>) {
+        // The transport may have panicked, and may panic again. A second panic that leaves `drop` would end the process.
+        let _ = catch_unwind(AssertUnwindSafe(|| self.hand_over()));
     }
 }
 

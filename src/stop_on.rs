@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
-use pin_project_lite::pin_project;
+use pin_project::{pin_project, pinned_drop};
 use tokio::sync::mpsc;
 use tokio::task::coop::unconstrained;
 
@@ -20,71 +20,71 @@ use crate::message::{Inbound, MsgRouter};
 pub use handle::NodeHandle;
 use handle::Request;
 
-pin_project! {
-    /// A node that stops gracefully when a signal resolves. Created by the node's `stop_on` method, such as
-    /// [`TinyRaft::stop_on`](crate::TinyRaft::stop_on).
-    ///
-    /// Like the node, it is a `Stream` of [`MsgRouter`] and a `Sink` of [`Inbound`]. Both have the error type of the node's store, or
-    /// `Infallible` if there is none, so two calls to `forward` connect it to an [`Adapter`](crate::transport::Adapter):
-    ///
-    /// ```
-    /// use futures::prelude::*;
-    /// use streamraft::transport::{Adapter, Mesh};
-    /// use streamraft::{Command, Config, Error, TinyRaft};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let (stop, stopped) = tokio::sync::oneshot::channel::<()>(); // or `Replica::stop_signal()`
-    /// let node = TinyRaft::new(Config::with_id(1, [1])?)?.stop_on(stopped);
-    /// let (mesh, handle) = (Mesh::builder("orders", 1).build()?, node.handle());
-    /// let running = tokio::spawn(async move {
-    ///     let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
-    ///     let (to_node, from_node) = node.split();
-    ///     tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))
-    /// });
-    ///
-    /// assert_eq!(handle.send(Command::SetNodes(vec![])).await, Err(Error::NoNodes)); // the node keeps running
-    /// drop(stop);
-    /// running.await??;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// - **Stopping.** When the signal resolves, with any output, the node keeps exchanging messages while its job drains for up to
-    ///   [`drain_timeout`](crate::Config::drain_timeout). A leader then hands over, and both `forward`s complete.
-    ///   [`Command::Stop`](crate::Command::Stop) does the same, and skips the drain if the node is already stopping. With
-    ///   `Groups`, that command stops only one group.
-    /// - **Commands.** Send them through a [`handle`](Self::handle), which returns the node's answer. Do not merge a channel into the
-    ///   incoming stream, because that `forward` would then not complete while the channel is open.
-    /// - **Errors.** The only error is a final failure of the store. It is the stream's last item, and it also ends the adapter's
-    ///   stream, so that both `forward`s complete. A failure from which the node recovers, such as a log's full disk, is only logged.
-    ///   The sink never fails: a rejected command is logged, and input for a stopped node is discarded.
-    /// - **Order and wakeups** are those of the node. The signal and the handles also wake the task that last polled the stream.
-    /// - **Closing** the sink stops the node. The lease is renewed only while messages arrive, so a node whose input has ended cannot
-    ///   drain for long.
-    /// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point. Dropping the node itself
-    ///   is safe, but the other nodes then wait for its lease to expire.
-    #[must_use = "a node does nothing unless it is polled"]
-    pub struct StopOn<N: Node, F> {
-        #[pin]
-        node: N,
-        // `None` once it has resolved. Boxed, so that a `select!` loop needs no `pin!`.
-        signal: Option<Pin<Box<F>>>,
-        handle: NodeHandle<N::Command>,
-        requests: mpsc::Receiver<Request<N::Command>>,
-        // Raised when the signal or the requests must be polled. Polling them for every output adds a quarter to a heartbeat round.
-        has_news: Arc<Flag>,
-        // Raises `has_news`.
-        waker: Waker,
-        // Raised when the store has failed for good.
-        has_failed: Arc<Flag>,
-        // The node has refused the input that the sink is about to get.
-        is_refusing: bool,
-        has_ended: bool,
-    }
+/// A node that stops gracefully when a signal resolves. Created by the node's `stop_on` method, such as
+/// [`TinyRaft::stop_on`](crate::TinyRaft::stop_on).
+///
+/// Like the node, it is a `Stream` of [`MsgRouter`] and a `Sink` of [`Inbound`]. Both have the error type of the node's store, or
+/// `Infallible` if there is none, so two calls to `forward` connect it to an [`Adapter`](crate::transport::Adapter):
+///
+/// ```
+/// use futures::prelude::*;
+/// use streamraft::transport::{Adapter, Mesh};
+/// use streamraft::{Command, Config, Error, TinyRaft};
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let (stop, stopped) = tokio::sync::oneshot::channel::<()>(); // or `Replica::stop_signal()`
+/// let node = TinyRaft::new(Config::with_id(1, [1])?)?.stop_on(stopped);
+/// let (mesh, handle) = (Mesh::builder("orders", 1).build()?, node.handle());
+/// let running = tokio::spawn(async move {
+///     let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
+///     let (to_node, from_node) = node.split();
+///     tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))
+/// });
+///
+/// assert_eq!(handle.send(Command::SetNodes(vec![])).await, Err(Error::NoNodes)); // the node keeps running
+/// drop(stop);
+/// running.await??;
+/// # Ok(()) }
+/// ```
+///
+/// - **Stopping.** When the signal resolves, with any output, the node keeps exchanging messages while its job drains for up to
+///   [`drain_timeout`](crate::Config::drain_timeout). A leader then hands over, and both `forward`s complete.
+///   [`Command::Stop`](crate::Command::Stop) does the same, and skips the drain if the node is already stopping. With
+///   `Groups`, that command stops only one group.
+/// - **Commands.** Send them through a [`handle`](Self::handle), which returns the node's answer. Do not merge a channel into the
+///   incoming stream, because that `forward` would then not complete while the channel is open.
+/// - **Errors.** The only error is a final failure of the store. It is the stream's last item, and it also ends the adapter's
+///   stream, so that both `forward`s complete. A failure from which the node recovers, such as a log's full disk, is only logged.
+///   The sink never fails: a rejected command is logged, and input for a stopped node is discarded.
+/// - **Order and wakeups** are those of the node. The signal and the handles also wake the task that last polled the stream.
+/// - **Closing** the sink stops the node. The lease is renewed only while messages arrive, so a node whose input has ended cannot
+///   drain for long.
+/// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point. Dropping the node itself
+///   is safe, but the other nodes then wait for its lease to expire.
+#[pin_project(PinnedDrop)]
+#[must_use = "a node does nothing unless it is polled"]
+pub struct StopOn<N: Node, F> {
+    #[pin]
+    node: N,
+    // `None` once it has resolved. Boxed, so that a `select!` loop needs no `pin!`.
+    signal: Option<Pin<Box<F>>>,
+    handle: NodeHandle<N::Command>,
+    requests: mpsc::Receiver<Request<N::Command>>,
+    // Raised when the signal or the requests must be polled. Polling them for every output adds a quarter to a heartbeat round.
+    has_news: Arc<Flag>,
+    // Raises `has_news`.
+    waker: Waker,
+    // Raised when the store has failed for good.
+    has_failed: Arc<Flag>,
+    // The node has refused the input that the sink is about to get.
+    is_refusing: bool,
+    has_ended: bool,
+}
 
-    impl<N: Node, F> PinnedDrop for StopOn<N, F> {
-        fn drop(this: Pin<&mut Self>) {
-            this.has_news.unregister();
-        }
+#[pinned_drop]
+impl<N: Node, F> PinnedDrop for StopOn<N, F> {
+    fn drop(self: Pin<&mut Self>) {
+        self.has_news.unregister();
     }
 }
 

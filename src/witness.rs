@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
-use pin_project_lite::pin_project;
+use pin_project::pin_project;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -38,34 +38,33 @@ type Operation<I> = probe::Operation<(Option<String>, Outcome<I>)>;
 /// Starts an operation, with the last known version of the register.
 type Operate<I> = Box<dyn Fn(Option<String>, Action<I>) -> Operation<I> + Send>;
 
-pin_project! {
-    /// A transport for a node with a witness.
-    ///
-    /// A witness is a third vote for a two-replica cluster. It has no process: its vote is stored in a [`Register`].
-    /// This wrapper turns messages for the witness into operations on that register, and passes all other messages
-    /// through.
-    ///
-    /// Set [`Config::witness`] on both nodes as well. While both replicas are running, each reads the register once a
-    /// minute. While one is down, the other writes to the register about twice per lease.
-    ///
-    /// - **Register outages.** The replicas keep working without the register as long as both are running. If one fails
-    ///   during the outage, there is no leader until the register or that replica is back.
-    /// - **Broken compare-and-swap.** A register that ignores the conditions on a write never grants a lease. The node
-    ///   detects this and logs it at `ERROR`.
-    /// - **Latency.** `lease_duration` should be at least four times the register's longest response time.
-    /// - **Errors.** Register errors are counted in [`failures`](Self::failures). The first, second, fourth, eighth and
-    ///   so on are logged at `WARN`.
-    /// - **Wakeups.** The register, the timer and the transport wake the task that last polled this stream.
-    /// - **Cancel safety.** `next()` and `send()` are cancel safe.
-    ///
-    #[cfg_attr(feature = "tcp", doc = include_str!(concat!(env!("OUT_DIR"), "/src/witness.md")))]
-    #[must_use = "a transport does nothing unless it is polled"]
-    pub struct Witnessed<T, I = NodeId> {
-        #[pin]
-        transport: T,
-        // `None`: the node has no witness.
-        witness: Option<Witness<I>>,
-    }
+/// A transport for a node with a witness.
+///
+/// A witness is a third vote for a two-replica cluster. It has no process: its vote is stored in a [`Register`].
+/// This wrapper turns messages for the witness into operations on that register, and passes all other messages
+/// through.
+///
+/// Set [`Config::witness`] on both nodes as well. While both replicas are running, each reads the register once a
+/// minute. While one is down, the other writes to the register about twice per lease.
+///
+/// - **Register outages.** The replicas keep working without the register as long as both are running. If one fails
+///   during the outage, there is no leader until the register or that replica is back.
+/// - **Broken compare-and-swap.** A register that ignores the conditions on a write never grants a lease. The node
+///   detects this and logs it at `ERROR`.
+/// - **Latency.** `lease_duration` should be at least four times the register's longest response time.
+/// - **Errors.** Register errors are counted in [`failures`](Self::failures). The first, second, fourth, eighth and
+///   so on are logged at `WARN`.
+/// - **Wakeups.** The register, the timer and the transport wake the task that last polled this stream.
+/// - **Cancel safety.** `next()` and `send()` are cancel safe.
+///
+#[cfg_attr(feature = "tcp", doc = include_str!(concat!(env!("OUT_DIR"), "/src/witness.md")))]
+#[pin_project]
+#[must_use = "a transport does nothing unless it is polled"]
+pub struct Witnessed<T, I = NodeId> {
+    #[pin]
+    transport: T,
+    // `None`: the node has no witness.
+    witness: Option<Witness<I>>,
 }
 
 /// A node's access to its witness.

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_core::{FusedStream, Stream};
-use pin_project_lite::pin_project;
+use pin_project::pin_project;
 
 use super::{Leadership, Token};
 use crate::id::Id;
@@ -60,17 +60,16 @@ enum Phase {
     Ended,
 }
 
-pin_project! {
-    /// A stream that yields items while a node is the leader. Created by [`Leadership::while_leader`].
-    ///
-    /// - **Wakeups.** The inner stream, the election and the loss of leadership wake the task that polled last.
-    /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing an item.
-    #[must_use = "streams do nothing unless polled"]
-    pub struct WhileLeader<S> {
-        #[pin]
-        stream: S,
-        phase: Phase,
-    }
+/// A stream that yields items while a node is the leader. Created by [`Leadership::while_leader`].
+///
+/// - **Wakeups.** The inner stream, the election and the loss of leadership wake the task that polled last.
+/// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing an item.
+#[pin_project]
+#[must_use = "streams do nothing unless polled"]
+pub struct WhileLeader<S> {
+    #[pin]
+    stream: S,
+    phase: Phase,
 }
 
 impl<S> WhileLeader<S> {

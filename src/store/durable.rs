@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
-use pin_project_lite::pin_project;
+use pin_project::pin_project;
 
 use super::VoteStore;
 use super::last_write::LastWrite;
@@ -19,56 +19,55 @@ use crate::over::{Node, Over};
 use crate::state::{HardState, NodeState};
 use crate::stop_on::StopOn;
 
-pin_project! {
-    /// A node whose votes survive a restart.
-    ///
-    /// Create one with [`TinyRaft::durable`](crate::TinyRaft::durable), or with [`new`](Self::new) for a custom node
-    /// type. The stream yields the items of the inner node, wrapped in `Ok`. When a [`ToSelf`](MsgRouter::ToSelf) item
-    /// carries a new [`HardState`], that item and all later ones are held back until the store has saved the state.
-    ///
-    /// ```
-    /// use futures::StreamExt;
-    /// use streamraft::store::MemoryStore;
-    /// use streamraft::{Config, MsgRouter, TinyRaft};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let disk = MemoryStore::new(); // a `FileStore`, except in tests
-    /// let mut node = TinyRaft::new(Config::new("a", ["a"])?)?.durable(disk.clone());
-    ///
-    /// let Some(Ok(MsgRouter::ToSelf(state))) = node.next().await else { panic!("the first item is a state") };
-    /// assert_eq!(disk.saved().as_ref(), Some(state.hard_state()));
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// - **Errors.** A store error is yielded once, as the last item. The unsaved state and all later items are never
-    ///   emitted. The stream then ends, and the sink returns [`Error::Stopped`]. Fix the cause and restart the node
-    ///   from its store. In the meantime, the other nodes elect a leader, and any lease that this node held expires.
-    /// - **A stalled store.** While a save is pending, the inner node is not polled, so it neither campaigns nor sends
-    ///   heartbeats. It still accepts input. A leader whose disk stalls is replaced after the election timeout, and
-    ///   steps down as soon as the disk responds. A stall has no effect while there is nothing to save, and a leader
-    ///   only saves when its membership changes or when it is deposed.
-    /// - **Startup.** The first state is saved like any other. If the store is empty, that state contains the newly
-    ///   generated disk id. A `FileStore` that already holds the state skips the write.
-    /// - **Wakeups.** The inner node wakes the task that polls the stream, and so does the store while a save is
-    ///   pending. The sink is always ready.
-    /// - **Closing.** The stream ends once the last state has been saved and yielded. If the store stalls, the stream
-    ///   ends 3 s after the node was stopped.
-    /// - **Cancel safety.** `next()` and `send()` are cancel safe. If this value is dropped during a save, the state
-    ///   may or may not be on disk, but nothing that depends on the state has been sent.
-    #[derive(Debug)]
-    #[must_use = "a node does nothing unless it is polled"]
-    pub struct Durable<N: Node, S> {
-        #[pin]
-        node: N,
-        #[pin]
-        store: S,
-        save: Save<NodeState<N::Id>>,
-        // The state that the store holds, or an initial state that needs no save.
-        saved: Option<HardState<N::Id>>,
-        // The state that the stream yielded last.
-        shown: NodeState<N::Id>,
-        last_write: LastWrite,
-    }
+/// A node whose votes survive a restart.
+///
+/// Create one with [`TinyRaft::durable`](crate::TinyRaft::durable), or with [`new`](Self::new) for a custom node
+/// type. The stream yields the items of the inner node, wrapped in `Ok`. When a [`ToSelf`](MsgRouter::ToSelf) item
+/// carries a new [`HardState`], that item and all later ones are held back until the store has saved the state.
+///
+/// ```
+/// use futures::StreamExt;
+/// use streamraft::store::MemoryStore;
+/// use streamraft::{Config, MsgRouter, TinyRaft};
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let disk = MemoryStore::new(); // a `FileStore`, except in tests
+/// let mut node = TinyRaft::new(Config::new("a", ["a"])?)?.durable(disk.clone());
+///
+/// let Some(Ok(MsgRouter::ToSelf(state))) = node.next().await else { panic!("the first item is a state") };
+/// assert_eq!(disk.saved().as_ref(), Some(state.hard_state()));
+/// # Ok(()) }
+/// ```
+///
+/// - **Errors.** A store error is yielded once, as the last item. The unsaved state and all later items are never
+///   emitted. The stream then ends, and the sink returns [`Error::Stopped`]. Fix the cause and restart the node
+///   from its store. In the meantime, the other nodes elect a leader, and any lease that this node held expires.
+/// - **A stalled store.** While a save is pending, the inner node is not polled, so it neither campaigns nor sends
+///   heartbeats. It still accepts input. A leader whose disk stalls is replaced after the election timeout, and
+///   steps down as soon as the disk responds. A stall has no effect while there is nothing to save, and a leader
+///   only saves when its membership changes or when it is deposed.
+/// - **Startup.** The first state is saved like any other. If the store is empty, that state contains the newly
+///   generated disk id. A `FileStore` that already holds the state skips the write.
+/// - **Wakeups.** The inner node wakes the task that polls the stream, and so does the store while a save is
+///   pending. The sink is always ready.
+/// - **Closing.** The stream ends once the last state has been saved and yielded. If the store stalls, the stream
+///   ends 3 s after the node was stopped.
+/// - **Cancel safety.** `next()` and `send()` are cancel safe. If this value is dropped during a save, the state
+///   may or may not be on disk, but nothing that depends on the state has been sent.
+#[pin_project]
+#[derive(Debug)]
+#[must_use = "a node does nothing unless it is polled"]
+pub struct Durable<N: Node, S> {
+    #[pin]
+    node: N,
+    #[pin]
+    store: S,
+    save: Save<NodeState<N::Id>>,
+    // The state that the store holds, or an initial state that needs no save.
+    saved: Option<HardState<N::Id>>,
+    // The state that the stream yielded last.
+    shown: NodeState<N::Id>,
+    last_write: LastWrite,
 }
 
 /// ```text

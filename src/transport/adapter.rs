@@ -7,72 +7,71 @@ use std::task::{Context, Poll, Waker, ready};
 
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
-use pin_project_lite::pin_project;
+use pin_project::pin_project;
 
 use super::outgoing::{Outgoing, ROUNDS};
 use crate::contract::AsNode;
 use crate::flag::Flag;
 use crate::message::{Inbound, MsgRouter};
 
-pin_project! {
-    /// Wraps a transport as the mirror image of a node: a `Stream` of [`Inbound`] and a `Sink` of [`MsgRouter`].
-    ///
-    /// `N` is a [`Node`](crate::Node), or a [`StopOn`](crate::StopOn) around one. The adapter has the same error types, so two calls
-    /// to `forward` connect any node to any [transport](crate::transport):
-    ///
-    /// ```
-    /// use futures::prelude::*;
-    /// use streamraft::transport::{Adapter, Mesh};
-    /// use streamraft::{Config, TinyRaft};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let node = TinyRaft::new(Config::with_id(1, [1])?)?;
-    /// let mesh = Mesh::builder("", 1).build()?;
-    /// let leadership = node.leadership();
-    /// let node = node.stop_on(leadership.elected()); // or `Replica::stop_signal()`
-    ///
-    /// let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
-    /// let (to_node, from_node) = node.split();
-    /// tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// - **Order.** Each [`ToNode`](MsgRouter::ToNode) goes to the transport, and each peer's messages keep the order
-    ///   that [`Payload`](crate::transport::Payload) defines. [`ToSelf`](MsgRouter::ToSelf) is dropped, so observe it
-    ///   upstream with `inspect`.
-    /// - **Backpressure** from the transport does not stop the node's timers, because `poll_ready` and `poll_flush`
-    ///   never wait for the transport. Messages that it cannot accept wait in a bounded queue per peer.
-    /// - **Errors.** Neither half ever fails. A transport error is logged at `WARN`, and the node retransmits what
-    ///   still matters. To act on such errors, call `inspect_err` on the transport before you wrap it. The transport's sink
-    ///   must stay usable after an error, which a `sink::unfold` does not; see [`transport`](crate::transport).
-    /// - **Wakeups.** Polling either half sends the queued messages. When a full transport has room again, it wakes the
-    ///   task that polled last.
-    /// - **Fairness.** After 64 consecutive items, a half wakes its task and returns `Pending` once, so a flood in one
-    ///   direction starves neither the other `forward` nor other tasks.
-    /// - **Closing.** `forward` closes the sink when the node has stopped, which sends the final messages, closes the
-    ///   transport, and then ends the stream. A custom transport that accepts nothing can delay the close, so use a
-    ///   timeout. The stream also ends if the transport's stream does, and `forward` then stops the node.
-    /// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point.
-    #[must_use = "streams and sinks do nothing unless polled"]
-    pub struct Adapter<N: AsNode, T> {
-        #[pin]
-        transport: T,
-        outgoing: Outgoing<N::Id, N::Message>,
-        // Nothing waits and the transport is ready, so the next message skips the queue. That saves a fifth of the instructions of a
-        // heartbeat round over a transport in memory, which pays for the two `split`s.
-        is_ready: bool,
-        receive_budget: Budget,
-        send_budget: Budget,
-        progress: Progress,
-        // The transport's stream has returned `None`, and must not be polled again.
-        is_deaf: bool,
-        // This stream has returned `None`.
-        has_ended: bool,
-        // The task that polled the stream last. The end of a close wakes it.
-        receiver: Option<Waker>,
-        // A `forward` that fails does not close its sink. Without this flag, the other `forward` would feed the failed node forever.
-        has_node_failed: Option<Arc<Flag>>,
-    }
+/// Wraps a transport as the mirror image of a node: a `Stream` of [`Inbound`] and a `Sink` of [`MsgRouter`].
+///
+/// `N` is a [`Node`](crate::Node), or a [`StopOn`](crate::StopOn) around one. The adapter has the same error types, so two calls
+/// to `forward` connect any node to any [transport](crate::transport):
+///
+/// ```
+/// use futures::prelude::*;
+/// use streamraft::transport::{Adapter, Mesh};
+/// use streamraft::{Config, TinyRaft};
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let node = TinyRaft::new(Config::with_id(1, [1])?)?;
+/// let mesh = Mesh::builder("", 1).build()?;
+/// let leadership = node.leadership();
+/// let node = node.stop_on(leadership.elected()); // or `Replica::stop_signal()`
+///
+/// let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
+/// let (to_node, from_node) = node.split();
+/// tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
+/// # Ok(()) }
+/// ```
+///
+/// - **Order.** Each [`ToNode`](MsgRouter::ToNode) goes to the transport, and each peer's messages keep the order
+///   that [`Payload`](crate::transport::Payload) defines. [`ToSelf`](MsgRouter::ToSelf) is dropped, so observe it
+///   upstream with `inspect`.
+/// - **Backpressure** from the transport does not stop the node's timers, because `poll_ready` and `poll_flush`
+///   never wait for the transport. Messages that it cannot accept wait in a bounded queue per peer.
+/// - **Errors.** Neither half ever fails. A transport error is logged at `WARN`, and the node retransmits what
+///   still matters. To act on such errors, call `inspect_err` on the transport before you wrap it. The transport's sink
+///   must stay usable after an error, which a `sink::unfold` does not; see [`transport`](crate::transport).
+/// - **Wakeups.** Polling either half sends the queued messages. When a full transport has room again, it wakes the
+///   task that polled last.
+/// - **Fairness.** After 64 consecutive items, a half wakes its task and returns `Pending` once, so a flood in one
+///   direction starves neither the other `forward` nor other tasks.
+/// - **Closing.** `forward` closes the sink when the node has stopped, which sends the final messages, closes the
+///   transport, and then ends the stream. A custom transport that accepts nothing can delay the close, so use a
+///   timeout. The stream also ends if the transport's stream does, and `forward` then stops the node.
+/// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point.
+#[pin_project]
+#[must_use = "streams and sinks do nothing unless polled"]
+pub struct Adapter<N: AsNode, T> {
+    #[pin]
+    transport: T,
+    outgoing: Outgoing<N::Id, N::Message>,
+    // Nothing waits and the transport is ready, so the next message skips the queue. That saves a fifth of the instructions of a
+    // heartbeat round over a transport in memory, which pays for the two `split`s.
+    is_ready: bool,
+    receive_budget: Budget,
+    send_budget: Budget,
+    progress: Progress,
+    // The transport's stream has returned `None`, and must not be polled again.
+    is_deaf: bool,
+    // This stream has returned `None`.
+    has_ended: bool,
+    // The task that polled the stream last. The end of a close wakes it.
+    receiver: Option<Waker>,
+    // A `forward` that fails does not close its sink. Without this flag, the other `forward` would feed the failed node forever.
+    has_node_failed: Option<Arc<Flag>>,
 }
 
 /// ```text

@@ -5,48 +5,47 @@ use std::task::{Context, Poll};
 
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
-use pin_project_lite::pin_project;
+use pin_project::pin_project;
 
-pin_project! {
-    /// Combines a stream and a sink into one value. This is the reverse of `split`, and needs no lock.
-    ///
-    /// [`over`](crate::TinyRaft::over) expects a transport that is a stream and a sink. Use `Both` if your transport comes
-    /// as two values, such as two channels, or the subscriber and the publisher of a message broker.
-    ///
-    /// ```
-    /// use futures::{StreamExt, channel::mpsc};
-    /// use streamraft::{Config, NodeId, NodeType, TinyRaft};
-    /// use streamraft::transport::Both;
-    ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let node = |id| TinyRaft::new(Config::new(id, ["a", "b"])?.bootstrap());
-    /// let (to_a, from_b) = mpsc::channel(8);
-    /// let (to_b, from_a) = mpsc::channel(8);
-    /// let from = |id| { let id = NodeId::new(id).unwrap(); move |(_, message)| Ok::<_, mpsc::SendError>((id.clone(), message)) };
-    /// let mut a = node("a")?.over(Both::new(from_b.map(from("b")), to_b));
-    /// let mut b = node("b")?.over(Both::new(from_a.map(from("a")), to_a));
-    /// loop {
-    ///     let state = tokio::select! { Some(state) = a.next() => state?, Some(state) = b.next() => state? };
-    ///     if state.node_type() == NodeType::Leader {
-    ///         break;
-    ///     }
-    /// }
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// **The sink must stay usable after an error**, because a node keeps sending. The sink of `futures::sink::unfold`
-    /// panics in that case, so wrap an `async fn publish` with [`sink_fn`](crate::transport::sink_fn) instead.
-    ///
-    /// Each call is delegated to the stream or the sink, which determines wakeups, errors and cancel safety. The two
-    /// are independent: closing the sink does not end the stream, and the end of the stream does not close the sink.
-    #[derive(Clone, Debug)]
-    #[must_use = "streams and sinks do nothing unless polled"]
-    pub struct Both<St, Si> {
-        #[pin]
-        stream: St,
-        #[pin]
-        sink: Si,
-    }
+/// Combines a stream and a sink into one value. This is the reverse of `split`, and needs no lock.
+///
+/// [`over`](crate::TinyRaft::over) expects a transport that is a stream and a sink. Use `Both` if your transport comes
+/// as two values, such as two channels, or the subscriber and the publisher of a message broker.
+///
+/// ```
+/// use futures::{StreamExt, channel::mpsc};
+/// use streamraft::{Config, NodeId, NodeType, TinyRaft};
+/// use streamraft::transport::Both;
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let node = |id| TinyRaft::new(Config::new(id, ["a", "b"])?.bootstrap());
+/// let (to_a, from_b) = mpsc::channel(8);
+/// let (to_b, from_a) = mpsc::channel(8);
+/// let from = |id| { let id = NodeId::new(id).unwrap(); move |(_, message)| Ok::<_, mpsc::SendError>((id.clone(), message)) };
+/// let mut a = node("a")?.over(Both::new(from_b.map(from("b")), to_b));
+/// let mut b = node("b")?.over(Both::new(from_a.map(from("a")), to_a));
+/// loop {
+///     let state = tokio::select! { Some(state) = a.next() => state?, Some(state) = b.next() => state? };
+///     if state.node_type() == NodeType::Leader {
+///         break;
+///     }
+/// }
+/// # Ok(()) }
+/// ```
+///
+/// **The sink must stay usable after an error**, because a node keeps sending. The sink of `futures::sink::unfold`
+/// panics in that case, so wrap an `async fn publish` with [`sink_fn`](crate::transport::sink_fn) instead.
+///
+/// Each call is delegated to the stream or the sink, which determines wakeups, errors and cancel safety. The two
+/// are independent: closing the sink does not end the stream, and the end of the stream does not close the sink.
+#[pin_project]
+#[derive(Clone, Debug)]
+#[must_use = "streams and sinks do nothing unless polled"]
+pub struct Both<St, Si> {
+    #[pin]
+    stream: St,
+    #[pin]
+    sink: Si,
 }
 
 impl<St, Si> Both<St, Si> {

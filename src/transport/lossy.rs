@@ -8,67 +8,66 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_sink::Sink;
-use pin_project_lite::pin_project;
+use pin_project::pin_project;
 
 use super::backlog::Backlog;
 use super::queue::Queue;
 use crate::id::Id;
 use crate::message::{Message, MsgRouter, Payload};
 
-pin_project! {
-    /// A sink that never applies backpressure: while the inner sink is full, newer messages replace older ones.
-    ///
-    /// Forward a node that has a single peer into this sink. All of the node's messages ([`MsgRouter::ToNode`]) go to
-    /// the inner sink, regardless of their recipient. For more than two nodes, use a
-    /// [`Router`](crate::transport::Router).
-    ///
-    /// ```
-    /// use futures::{StreamExt, channel::mpsc, stream};
-    /// use streamraft::{Message, MessageKind, MsgRouter, MembershipVersion};
-    /// use streamraft::transport::Lossy;
-    ///
-    /// # futures::executor::block_on(async {
-    /// let heartbeat = |round| -> MsgRouter<u64> {
-    ///     let kind = MessageKind::Heartbeat { round, succession: None, lease_ms: 0 };
-    ///     MsgRouter::ToNode(2, Message::new(1, MembershipVersion::new(0, 1), kind))
-    /// };
-    /// let node = stream::iter([heartbeat(1), heartbeat(2)]); // stands for a node
-    /// let (socket, peer) = mpsc::channel(8);
-    ///
-    /// node.inspect(|item| if let MsgRouter::ToSelf(state) = item { println!("{state:?}") })
-    ///     .map(Ok)
-    ///     .forward(Lossy::new(socket))
-    ///     .await?;
-    /// assert_eq!(peer.count().await, 2);
-    /// # Ok::<(), mpsc::SendError>(())
-    /// # }).unwrap();
-    /// ```
-    ///
-    /// Without this sink, a full socket would stall the node, because `forward` does not poll a stream while its sink
-    /// is full. The node's timers would stop, so a leader would send no heartbeats and a follower would start no
-    /// election.
-    ///
-    /// - **Items.** [`MsgRouter::ToSelf`] is dropped, so observe it upstream with `inspect`.
-    /// - **Memory.** At most one request and one reply of a node are queued. For other messages, [`Payload`] sets the
-    ///   limit.
-    /// - **Errors.** An error from the inner sink is returned by the next `poll_ready`, `poll_flush` or `poll_close`,
-    ///   so `forward` ends when the socket breaks. `start_send` never fails. An error discards all queued messages, and
-    ///   the next message goes to the inner sink again. If the inner sink is unusable after an error, as that of
-    ///   `sink::unfold` is, drop this sink at the first error.
-    /// - **Wakeups.** `poll_ready` and `poll_flush` send as much as the inner sink accepts, and never return `Pending`.
-    ///   When the inner sink has room again, it wakes the task that polled last, so with `forward` each message is sent
-    ///   as early as possible.
-    /// - **Closing** sends and flushes all queued messages, then closes the inner sink. A peer that does not read can
-    ///   block this forever, so use a timeout. Later messages are dropped.
-    /// - **Cancel safety.** `send` and `feed` never wait. A cancelled `close` can be called again. Dropping this sink
-    ///   discards the queued messages.
-    #[must_use = "sinks do nothing unless polled"]
-    pub struct Lossy<S, M: Payload = Message> {
-        #[pin]
-        sink: S,
-        backlog: Backlog<Queue<M>>,
-        progress: Closing,
-    }
+/// A sink that never applies backpressure: while the inner sink is full, newer messages replace older ones.
+///
+/// Forward a node that has a single peer into this sink. All of the node's messages ([`MsgRouter::ToNode`]) go to
+/// the inner sink, regardless of their recipient. For more than two nodes, use a
+/// [`Router`](crate::transport::Router).
+///
+/// ```
+/// use futures::{StreamExt, channel::mpsc, stream};
+/// use streamraft::{Message, MessageKind, MsgRouter, MembershipVersion};
+/// use streamraft::transport::Lossy;
+///
+/// # futures::executor::block_on(async {
+/// let heartbeat = |round| -> MsgRouter<u64> {
+///     let kind = MessageKind::Heartbeat { round, succession: None, lease_ms: 0 };
+///     MsgRouter::ToNode(2, Message::new(1, MembershipVersion::new(0, 1), kind))
+/// };
+/// let node = stream::iter([heartbeat(1), heartbeat(2)]); // stands for a node
+/// let (socket, peer) = mpsc::channel(8);
+///
+/// node.inspect(|item| if let MsgRouter::ToSelf(state) = item { println!("{state:?}") })
+///     .map(Ok)
+///     .forward(Lossy::new(socket))
+///     .await?;
+/// assert_eq!(peer.count().await, 2);
+/// # Ok::<(), mpsc::SendError>(())
+/// # }).unwrap();
+/// ```
+///
+/// Without this sink, a full socket would stall the node, because `forward` does not poll a stream while its sink
+/// is full. The node's timers would stop, so a leader would send no heartbeats and a follower would start no
+/// election.
+///
+/// - **Items.** [`MsgRouter::ToSelf`] is dropped, so observe it upstream with `inspect`.
+/// - **Memory.** At most one request and one reply of a node are queued. For other messages, [`Payload`] sets the
+///   limit.
+/// - **Errors.** An error from the inner sink is returned by the next `poll_ready`, `poll_flush` or `poll_close`,
+///   so `forward` ends when the socket breaks. `start_send` never fails. An error discards all queued messages, and
+///   the next message goes to the inner sink again. If the inner sink is unusable after an error, as that of
+///   `sink::unfold` is, drop this sink at the first error.
+/// - **Wakeups.** `poll_ready` and `poll_flush` send as much as the inner sink accepts, and never return `Pending`.
+///   When the inner sink has room again, it wakes the task that polled last, so with `forward` each message is sent
+///   as early as possible.
+/// - **Closing** sends and flushes all queued messages, then closes the inner sink. A peer that does not read can
+///   block this forever, so use a timeout. Later messages are dropped.
+/// - **Cancel safety.** `send` and `feed` never wait. A cancelled `close` can be called again. Dropping this sink
+///   discards the queued messages.
+#[pin_project]
+#[must_use = "sinks do nothing unless polled"]
+pub struct Lossy<S, M: Payload = Message> {
+    #[pin]
+    sink: S,
+    backlog: Backlog<Queue<M>>,
+    progress: Closing,
 }
 
 /// The progress of closing. A sink must not get a message after its `poll_close` was called.

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
-use pin_project_lite::pin_project;
+use pin_project::pin_project;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::addr::PeerAddr;
@@ -102,12 +102,11 @@ impl Sockets {
     }
 }
 
-pin_project! {
-    /// The caller's stream of connections, each as an [`Opening`].
-    struct Openings<S> {
-        #[pin]
-        connections: S,
-    }
+/// The caller's stream of connections, each as an [`Opening`].
+#[pin_project]
+struct Openings<S> {
+    #[pin]
+    connections: S,
 }
 
 impl<S, A, T> Stream for Openings<S>

@@ -3,13 +3,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use streamraft::{Over, TinyRaft, transport::Mesh};
 
-pin_project_lite::pin_project! {
-    /// Yields a fencing token on each tick while the node is the leader.
-    struct Tokens {
-        #[pin]
-        node: Over<TinyRaft, Mesh>, // created by `node.over(mesh)`
-        tick: tokio::time::Interval,
-    }
+/// Yields a fencing token on each tick while the node is the leader.
+#[pin_project::pin_project]
+struct Tokens {
+    #[pin]
+    node: Over<TinyRaft, Mesh>, // created by `node.over(mesh)`
+    tick: tokio::time::Interval,
 }
 
 impl Stream for Tokens {

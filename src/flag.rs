@@ -33,6 +33,11 @@ impl Flag {
         self.is_raised.load(Ordering::Acquire) && self.is_raised.swap(false, Ordering::AcqRel)
     }
 
+    #[cfg(feature = "raft")]
+    pub(crate) fn is_raised(&self) -> bool {
+        self.is_raised.load(Ordering::Acquire)
+    }
+
     /// Releases the waker, which would otherwise keep its task's memory alive for as long as somebody shares this flag.
     pub(crate) fn unregister(&self) {
         self.task.take();

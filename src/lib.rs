@@ -179,6 +179,7 @@ pub mod register_election;
 mod replica;
 #[cfg(feature = "replicated")]
 pub mod replicated;
+mod request_queue;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod sink_state;

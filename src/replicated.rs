@@ -20,6 +20,7 @@ mod machine;
 mod node;
 mod remote;
 mod settings;
+mod state_lock;
 mod stored;
 
 use serde::Serialize;

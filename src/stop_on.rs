@@ -11,12 +11,12 @@ use std::task::{Context, Poll, Waker, ready};
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 use pin_project::{pin_project, pinned_drop};
-use tokio::sync::mpsc;
 use tokio::task::coop::unconstrained;
 
 use crate::contract::{AsNode, Node};
 use crate::flag::Flag;
 use crate::message::{Inbound, MsgRouter};
+use crate::request_queue::Receiver;
 pub use handle::NodeHandle;
 use handle::Request;
 
@@ -69,7 +69,7 @@ pub struct StopOn<N: Node, F> {
     // `None` once it has resolved. Boxed, so that a `select!` loop needs no `pin!`.
     signal: Option<Pin<Box<F>>>,
     handle: NodeHandle<N::Command>,
-    requests: mpsc::Receiver<Request<N::Command>>,
+    requests: Receiver<Request<N::Command>>,
     // Raised when the signal or the requests must be polled. Polling them for every output adds a quarter to a heartbeat round.
     has_news: Arc<Flag>,
     // Raises `has_news`.
@@ -134,7 +134,7 @@ impl<N: Node, F: Future> StopOn<N, F> {
     fn take_command(self: Pin<&mut Self>, cx: &mut Context<'_>) {
         let mut this = self.project();
         if let Poll::Ready(ready) = this.node.as_mut().poll_ready(cx)
-            && let Poll::Ready(Some((command, reply))) = this.requests.poll_recv(cx)
+            && let Poll::Ready(((command, reply), _)) = this.requests.poll_recv(cx)
         {
             let answer = ready.and_then(|()| this.node.start_send(Inbound::FromSelf(command)));
             // If the caller has gone, the node's own log line reports a rejection.
@@ -149,7 +149,7 @@ impl<N: Node, F: Future> StopOn<N, F> {
         let this = self.project();
         *this.has_ended = true;
         *this.signal = None;
-        *this.requests = NodeHandle::channel().1;
+        this.requests.end();
     }
 }
 

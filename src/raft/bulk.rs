@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use super::client::ClientRequest;
+use super::client::Admitted;
 use super::pace::Pace;
 use super::replication::Replication;
 use crate::id::Id;
@@ -17,7 +17,7 @@ const SHARE: u32 = 5;
 #[derive(Debug)]
 pub(super) struct BulkQueue<I> {
     /// With the times of their arrival. The permits of the clients bound them.
-    waiting: VecDeque<(Instant, ClientRequest<I>)>,
+    waiting: VecDeque<(Instant, Admitted<I>)>,
     pace: Option<Pace>,
     sample: Option<Sample>,
     /// Until then, the newest proposal goes first.
@@ -46,7 +46,7 @@ impl<I: Id> BulkQueue<I> {
         self.waiting.is_empty() && self.sample.is_none()
     }
 
-    pub(super) fn push(&mut self, now: Instant, request: ClientRequest<I>) {
+    pub(super) fn push(&mut self, now: Instant, request: Admitted<I>) {
         self.waiting.push_back((now, request));
     }
 
@@ -62,9 +62,13 @@ impl<I: Id> BulkQueue<I> {
     }
 
     /// The next proposal that may enter the log, or be refused. Call it until it returns `None`.
-    pub(super) fn pop(&mut self, core: &Replication<I>, now: Instant) -> Option<ClientRequest<I>> {
+    pub(super) fn pop(&mut self, core: &Replication<I>, now: Instant) -> Option<Admitted<I>> {
         self.overloaded_until.take_if(|until| *until <= now);
-        while self.waiting.front().is_some_and(|it| it.1.is_abandoned()) {
+        while self
+            .waiting
+            .front()
+            .is_some_and(|(_, (it, _))| it.is_abandoned())
+        {
             self.on_abandoned(now);
             self.waiting.pop_front();
         }

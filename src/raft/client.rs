@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 #[cfg(feature = "codec")]
 use tokio::sync::watch;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::yield_now;
 
 use super::entry::unique_id;
@@ -17,8 +17,9 @@ use super::rules::SharedRules;
 use super::session::Sessions;
 use super::session::{Session, SessionProposal};
 use crate::id::{Id, NodeId};
+use crate::request_queue::{self, Permit, Receiver, Sender};
 
-/// How many requests can wait until the node is polled. Further requests wait in their clients.
+/// How many reads and snapshots are kept for the node even if their callers give up.
 const MAX_REQUESTS: usize = 1_024;
 
 /// How many bytes of a snapshot are checked before other tasks get their turn.
@@ -32,8 +33,6 @@ const OVERHEAD: usize = 64;
 pub(super) enum ClientRequest<I> {
     Propose {
         data: Bytes,
-        /// The proposal's share of [`LogLimits::uncommitted`](super::LogLimits::uncommitted), held until it is applied.
-        permit: OwnedSemaphorePermit,
         reply: oneshot::Sender<Result<u64, ClientError<I>>>,
     },
     /// A proposal that others may overtake.
@@ -46,6 +45,10 @@ pub(super) enum ClientRequest<I> {
         reply: oneshot::Sender<Result<(), CompactError>>,
     },
 }
+
+/// A request that the node has taken from its queue. A proposal keeps its share of
+/// [`LogLimits::uncommitted`](super::LogLimits::uncommitted) until it is applied.
+pub(super) type Admitted<I> = (ClientRequest<I>, Permit<ClientRequest<I>>);
 
 impl<I> ClientRequest<I> {
     /// Whether this is a proposal whose caller no longer waits.
@@ -66,11 +69,15 @@ impl<I> ClientRequest<I> {
 ///   the node has no such stream, they return once the entry is committed.
 /// - **Retries.** If you propose a command again after [`ClientError::Unknown`], it may run twice. Use a [`Session`] to
 ///   prevent that, and a [`LeaderFinder`](super::LeaderFinder) to choose which node to ask.
+/// - **Order.** Proposals enter the log in the order in which their futures were first polled, except for [bulk](Self::bulk)
+///   ones. A future that is no longer polled delays neither the node nor other callers.
 /// - **Cancel safety.** A proposal whose future is dropped may still be committed. A dropped read has no effect.
 pub struct Client<I = NodeId> {
-    requests: mpsc::Sender<ClientRequest<I>>,
-    permits: Arc<Semaphore>,
-    bulk_permits: Arc<Semaphore>,
+    /// These three share one queue, in which each has its own capacity.
+    requests: Sender<ClientRequest<I>>,
+    proposals: Sender<ClientRequest<I>>,
+    bulk_proposals: Sender<ClientRequest<I>>,
+    is_bulk: bool,
     pub(super) wants_snapshot: Arc<AtomicBool>,
     /// Whether the node's state machine applies only proposals of sessions.
     needs_sessions: Arc<AtomicBool>,
@@ -85,8 +92,9 @@ impl<I> Clone for Client<I> {
     fn clone(&self) -> Self {
         Self {
             requests: self.requests.clone(),
-            permits: Arc::clone(&self.permits),
-            bulk_permits: Arc::clone(&self.bulk_permits),
+            proposals: self.proposals.clone(),
+            bulk_proposals: self.bulk_proposals.clone(),
+            is_bulk: self.is_bulk,
             wants_snapshot: Arc::clone(&self.wants_snapshot),
             needs_sessions: Arc::clone(&self.needs_sessions),
             max_proposal: self.max_proposal,
@@ -106,18 +114,15 @@ impl<I> fmt::Debug for Client<I> {
 impl<I: Id> Client<I> {
     /// A client, and the receiver of its requests. All proposals together can have `max_bytes`, and each one
     /// `max_proposal`.
-    pub(super) fn new(
-        max_bytes: u64,
-        max_proposal: usize,
-    ) -> (Self, mpsc::Receiver<ClientRequest<I>>) {
-        let (requests, receiver) = mpsc::channel(MAX_REQUESTS);
-        let min_permits = max_proposal.saturating_add(OVERHEAD);
-        let permits = usize::try_from(max_bytes).unwrap_or(usize::MAX);
-        let permits = permits.max(min_permits).min(Semaphore::MAX_PERMITS);
+    pub(super) fn new(max_bytes: u64, max_proposal: usize) -> (Self, Receiver<ClientRequest<I>>) {
+        let (requests, receiver) = request_queue::channel(MAX_REQUESTS);
+        let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
+        let max_bytes = max_bytes.max(max_proposal.saturating_add(OVERHEAD));
         let client = Self {
+            proposals: requests.with_own_capacity(max_bytes),
+            bulk_proposals: requests.with_own_capacity(max_bytes),
             requests,
-            permits: Arc::new(Semaphore::new(permits)),
-            bulk_permits: Arc::new(Semaphore::new(permits)),
+            is_bulk: false,
             wants_snapshot: Arc::default(),
             needs_sessions: Arc::default(),
             max_proposal,
@@ -136,7 +141,7 @@ impl<I: Id> Client<I> {
     #[must_use]
     pub fn bulk(&self) -> Self {
         Self {
-            permits: Arc::clone(&self.bulk_permits),
+            is_bulk: true,
             ..self.clone()
         }
     }
@@ -156,22 +161,22 @@ impl<I: Id> Client<I> {
         if self.needs_sessions.load(Ordering::Relaxed) {
             SessionProposal::check(&data)?;
         }
-        let permits = u32::try_from(len + OVERHEAD).unwrap_or(u32::MAX);
-        let permit = Arc::clone(&self.permits).acquire_many_owned(permits).await;
-        let permit = permit.map_err(|_| ClientError::Stopped)?;
         let (reply, response) = oneshot::channel();
-        let mut request = ClientRequest::Propose {
-            data,
-            permit,
-            reply,
+        let request = ClientRequest::Propose { data, reply };
+        let deposit = if self.is_bulk {
+            let request = ClientRequest::Bulk(Box::new(request));
+            self.bulk_proposals.send(request, len + OVERHEAD)
+        } else {
+            self.proposals.send(request, len + OVERHEAD)
         };
-        if Arc::ptr_eq(&self.permits, &self.bulk_permits) {
-            request = ClientRequest::Bulk(Box::new(request));
-        }
-        self.send(request).await?;
-        // The node was dropped with the request. It may have sent the entry to others.
-        let response = response.await;
-        response.unwrap_or(Err(ClientError::Unknown { leader: None }))
+        response.await.unwrap_or_else(|_| {
+            Err(if deposit.is_admitted() {
+                // The node was dropped with the request. It may have sent the entry to others.
+                ClientError::Unknown { leader: None }
+            } else {
+                ClientError::Stopped
+            })
+        })
     }
 
     /// Opens a [`Session`] by committing an entry to the log. The session can be used with any node of the cluster.
@@ -202,7 +207,7 @@ impl<I: Id> Client<I> {
     /// also return [`ClientError::NotApplied`], [`ClientError::AheadOfLog`] or [`ClientError::Stopped`].
     pub async fn read(&self) -> Result<u64, ClientError<I>> {
         let (reply, response) = oneshot::channel();
-        self.send(ClientRequest::Read(reply)).await?;
+        let _deposit = self.requests.send(ClientRequest::Read(reply), 1);
         response.await.map_err(|_| ClientError::Stopped)?
     }
 
@@ -231,8 +236,7 @@ impl<I: Id> Client<I> {
             checksum: checksum.finalize(),
             reply,
         };
-        let sent = self.send(request).await;
-        sent.map_err(|_| CompactError::Stopped)?;
+        let _deposit = self.requests.send(request, 1);
         response.await.map_err(|_| CompactError::Stopped)?
     }
 
@@ -249,10 +253,5 @@ impl<I: Id> Client<I> {
     /// Sets whether all clients of this node refuse proposals that do not come from a session.
     pub(super) fn require_sessions(&self, requires: bool) {
         self.needs_sessions.store(requires, Ordering::Relaxed);
-    }
-
-    async fn send(&self, request: ClientRequest<I>) -> Result<(), ClientError<I>> {
-        let sent = self.requests.send(request).await;
-        sent.map_err(|_| ClientError::Stopped)
     }
 }

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use super::applied::AppliedStream;
 use super::applied_index::AppliedIndex;
@@ -34,6 +34,7 @@ use crate::leadership::Leadership;
 use crate::leadership::Publisher;
 use crate::message::{Command, Inbound, MsgRouter};
 use crate::over::{Node, Over};
+use crate::request_queue::Receiver;
 use crate::sink_state::{SinkState, log_rejected, warn_if_no_drain};
 use crate::state::NodeState;
 use crate::status_log::StatusLog;
@@ -96,7 +97,7 @@ pub struct Raft<S, I = NodeId> {
     core: Replication<I>,
     store: S,
     client: Client<I>,
-    requests: mpsc::Receiver<ClientRequest<I>>,
+    requests: Receiver<ClientRequest<I>>,
     pending: PendingRequests<I>,
     applied: AppliedIndex,
     feeder: Option<Feeder>,
@@ -475,14 +476,15 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         }
         self.pending.retry(&mut self.core, now);
         while self.pending.has_room() {
-            match self.requests.poll_recv(cx) {
-                Poll::Ready(Some(request)) if self.relaying.is_some() => {
-                    if let Some(request) = relaying::refuse_proposal(request) {
-                        self.pending.accept(&mut self.core, now, request);
-                    }
-                }
-                Poll::Ready(Some(request)) => self.pending.accept(&mut self.core, now, request),
-                Poll::Ready(None) | Poll::Pending => return,
+            let Poll::Ready((request, permit)) = self.requests.poll_recv(cx) else {
+                return;
+            };
+            let request = match self.relaying {
+                Some(_) => relaying::refuse_proposal(request),
+                None => Some(request),
+            };
+            if let Some(request) = request {
+                self.pending.accept(&mut self.core, now, (request, permit));
             }
         }
     }
@@ -634,7 +636,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     fn end(&mut self) {
         self.alarm = Alarm::default();
         self.feeder = None;
-        self.requests.close();
+        self.requests.end();
         self.pending.clear();
         self.end_relay();
     }

@@ -3,18 +3,18 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::Sender;
 
 use super::applied_index::AppliedIndex;
 use super::bulk::BulkQueue;
-use super::client::ClientRequest;
+use super::client::{Admitted, ClientRequest};
 use super::compaction::Compaction;
 use super::error::{ClientError, CompactError};
 use super::replication::{ReadIndex, Replication};
 use super::store::Snapshot;
 use crate::id::Id;
 use crate::message::LogPosition;
+use crate::request_queue::Permit;
 
 /// How many reads can be pending.
 const MAX_READS: usize = 1_024;
@@ -33,7 +33,7 @@ pub(super) struct PendingRequests<I> {
     /// Reads that may be answered when this index is applied.
     confirmed: VecDeque<(u64, ReplySender<I>)>,
     /// A proposal that waits for room in the log, or a request that waits for the end of a leadership transfer.
-    blocked: Option<ClientRequest<I>>,
+    blocked: Option<Admitted<I>>,
     bulk: BulkQueue<I>,
     compaction: Option<(Compaction, Sender<Result<(), CompactError>>)>,
     /// The last entry that the state machine has applied, if its state comes from another log.
@@ -54,7 +54,7 @@ struct PendingProposal<I> {
 struct Committed<I> {
     index: u64,
     /// Released when the entry is applied, even if its client has gone.
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit<ClientRequest<I>>,
     reply: ReplySender<I>,
 }
 
@@ -113,21 +113,17 @@ impl<I: Id> PendingRequests<I> {
         &mut self,
         core: &mut Replication<I>,
         now: Instant,
-        request: ClientRequest<I>,
+        (request, permit): Admitted<I>,
     ) {
         if core.election().is_taking_over() {
-            self.blocked = Some(request);
+            self.blocked = Some((request, permit));
             return;
         }
         if let Some(applied) = self.foreign_state {
             return refuse(core, request, applied);
         }
         match request {
-            ClientRequest::Propose {
-                data,
-                permit,
-                reply,
-            } => match core.propose(&data) {
+            ClientRequest::Propose { data, reply } => match core.propose(&data) {
                 Ok(index) => {
                     let term = core.state().term();
                     let entry = Committed {
@@ -138,16 +134,12 @@ impl<I: Id> PendingRequests<I> {
                     self.proposals.push_back(PendingProposal { term, entry });
                 }
                 Err(ClientError::Busy | ClientError::Transferring { .. }) => {
-                    self.blocked = Some(ClientRequest::Propose {
-                        data,
-                        permit,
-                        reply,
-                    });
+                    self.blocked = Some((ClientRequest::Propose { data, reply }, permit));
                 }
                 Err(error) => respond(reply, Err(error)),
             },
             ClientRequest::Bulk(proposal) => {
-                self.bulk.push(now, *proposal);
+                self.bulk.push(now, (*proposal, permit));
                 self.admit_bulk(core, now);
             }
             ClientRequest::Read(reply) => match core.read(now) {

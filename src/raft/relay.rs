@@ -14,10 +14,12 @@
     expect(dead_code, unused_imports, reason = "only `Replicated` has a relay")
 )]
 
+mod activity;
 mod entries;
 mod reads;
 mod writes;
 
+use std::collections::VecDeque;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -26,13 +28,15 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::message::RaftMessage;
 use super::replication::Replication;
 use crate::id::Id;
+use crate::request_queue::{self, Sender};
 
+pub(crate) use activity::Activity;
 pub(crate) use entries::{Outcome, apply_entry, new_sessions};
 use reads::Reads;
 use writes::Writes;
 pub(crate) use writes::{Proposal, Ticket, WriteRequest, WriteResult};
 
-/// The capacity of the channels from the callers. Further callers wait for room.
+/// The capacity of the queues from the callers.
 const MAX_QUEUED: usize = 1_024;
 
 /// The capacity of the channel from the state machine.
@@ -45,7 +49,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_RETRY: Duration = Duration::from_millis(250);
 const MAX_RETRY: Duration = Duration::from_secs(2);
 
-type Outbox<I> = Vec<(I, RaftMessage<I>)>;
+type Outbox<I> = VecDeque<(I, RaftMessage<I>)>;
 
 /// Completes when this node's state includes everything that was committed before the request.
 pub(crate) type ReadRequest = oneshot::Sender<()>;
@@ -62,11 +66,12 @@ pub(crate) struct Report {
 /// The ends of a relay's channels that the callers and the state machine hold.
 #[derive(Debug)]
 pub(crate) struct RelayPorts {
-    pub(crate) writes: mpsc::Sender<WriteRequest>,
-    pub(crate) reads: mpsc::Sender<ReadRequest>,
+    pub(crate) writes: Sender<WriteRequest>,
+    pub(crate) reads: Sender<ReadRequest>,
     pub(crate) reports: mpsc::Sender<Report>,
     /// Becomes `true` with the first completed read, and closes when the node ends.
     pub(crate) caught_up: watch::Receiver<bool>,
+    pub(crate) activity: watch::Receiver<Activity>,
 }
 
 #[derive(Debug)]
@@ -75,6 +80,7 @@ pub(super) struct Relay<I> {
     reads: Reads<I>,
     reports: mpsc::Receiver<Report>,
     applied: u64,
+    activity: watch::Sender<Activity>,
     /// The node takes no more requests, and stops at this instant at the latest.
     closes_at: Option<Instant>,
     /// The node drains this list before it polls the relay again.
@@ -84,8 +90,8 @@ pub(super) struct Relay<I> {
 impl<I: Id> Relay<I> {
     /// `seed` must differ from that of every other relay, including the earlier ones of this node.
     pub(super) fn new(seed: u64) -> (Self, RelayPorts) {
-        let (writes, queued_writes) = mpsc::channel(MAX_QUEUED);
-        let (reads, queued_reads) = mpsc::channel(MAX_QUEUED);
+        let (writes, queued_writes) = request_queue::channel(MAX_QUEUED);
+        let (reads, queued_reads) = request_queue::channel(MAX_QUEUED);
         let (reports, queued_reports) = mpsc::channel(MAX_REPORTS);
         let (is_caught_up, caught_up) = watch::channel(false);
         let relay = Self {
@@ -93,14 +99,16 @@ impl<I: Id> Relay<I> {
             reads: Reads::new(queued_reads, is_caught_up, seed),
             reports: queued_reports,
             applied: 0,
+            activity: watch::Sender::default(),
             closes_at: None,
-            outbox: Vec::new(),
+            outbox: Outbox::new(),
         };
         let ports = RelayPorts {
             writes,
             reads,
             reports,
             caught_up,
+            activity: relay.activity.subscribe(),
         };
         (relay, ports)
     }
@@ -161,9 +169,17 @@ impl<I: Id> Relay<I> {
             .poll(now, log, self.applied, &mut self.outbox, cx)
     }
 
+    /// Notes that the node is being polled, and how far its state machine has got.
+    pub(super) fn record_activity(&self, now: Instant, log: &Replication<I>, applied: u64) {
+        self.activity.send_if_modified(|activity| {
+            activity.record(now, log.poll_timeout(), applied, log.commit());
+            // Nobody waits for a change.
+            false
+        });
+    }
+
     pub(super) fn poll_output(&mut self) -> Option<(I, RaftMessage<I>)> {
-        // The order does not matter to the leader, but writes that were made in order usually stay so.
-        (!self.outbox.is_empty()).then(|| self.outbox.remove(0))
+        self.outbox.pop_front()
     }
 
     /// Refuses new requests. Returns whether the node may stop, because the accepted ones are answered or overdue.

@@ -34,15 +34,19 @@ impl<I: Id> Client<I> {
     /// machine](super::Raft::state_machine).
     ///
     /// Any number of a [`Session`]'s requests can run concurrently. Those that exceed the [limits](Session::request) wait
-    /// until earlier requests are dropped, so drop each request once you have its answer.
+    /// until earlier requests are dropped, so drop each request once you have its answer. A future that is no longer polled
+    /// keeps its request, so it counts towards those limits, as do all later requests of the session. With small answers, that
+    /// leaves room for `buffered(32)` and one further call per answer. For more, make the further calls in a second session.
     ///
     /// # Errors
     /// Returns the same errors as [`propose`](Self::propose), or [`ClientError::Session`]. Retrying is always safe. The
-    /// error is [`SessionError::NotRun`] if the session stays full for 2 to 4 s while no earlier request is running.
+    /// error is [`SessionError::NotRun`] if the session stays full for 2 to 4 s while no earlier request is being polled.
     pub async fn run(&self, request: &SessionRequest) -> Result<Bytes, ClientError<I>> {
         loop {
             let attempt = Attempt::begin(request).await;
-            let result = self.run_once(request, attempt.proposal()).await;
+            let result = attempt
+                .watch(self.run_once(request, attempt.proposal()))
+                .await;
             if attempt.finish(&result) {
                 return result;
             }
@@ -189,10 +193,13 @@ impl<I: Id + DeserializeOwned> LeaderFinder<I> {
         loop {
             let attempt = Attempt::begin(request).await;
             let proposal = attempt.proposal();
-            let result = match request.cluster_id {
-                0 => self.send(proposal, &mut exchange).await,
-                cluster_id => self.send_in(cluster_id, proposal, &mut exchange).await,
+            let send = async {
+                match request.cluster_id {
+                    0 => self.send(proposal, &mut exchange).await,
+                    cluster_id => self.send_in(cluster_id, proposal, &mut exchange).await,
+                }
             };
+            let result = attempt.watch(send).await;
             if attempt.finish(&result) {
                 return result;
             }

@@ -169,7 +169,7 @@ impl fmt::Display for SessionError {
             Self::Settled => "the client has already settled this command, so its answer was discarded",
             Self::NotRun => {
                 "this node has not run the command: either it has not been applied yet, or the session holds too many unsettled \
-                 answers"
+                 answers, because earlier requests were not dropped or their futures are not being polled"
             }
             Self::Invalid(reason) => reason,
         })

@@ -14,7 +14,6 @@ use std::fs::{self, File};
 use std::future::poll_fn;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
@@ -42,7 +41,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     pub async fn backup(&self, file: impl AsRef<Path>) -> io::Result<()> {
         let stored = self.in_time(async {
             self.confirm().await?;
-            let stored = Arc::clone(&self.shared.stored).read_owned().await;
+            let stored = self.shared.stored.read().await;
             (!stored.is_broken)
                 .then_some(stored)
                 .ok_or(RequestError::Stopped)

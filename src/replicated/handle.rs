@@ -7,17 +7,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::stream;
-use tokio::sync::{RwLock, mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
+use super::state_lock::StateLock;
 use super::stored::Stored;
 use super::{RequestError, StateMachine, document};
-use crate::raft::relay::{Proposal, ReadRequest, Ticket, WriteRequest, WriteResult};
+use crate::clock::now;
+use crate::raft::relay::{Activity, Proposal, ReadRequest, Ticket, WriteRequest, WriteResult};
+use crate::request_queue::Sender;
 
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Adding it to an instant cannot overflow.
 pub(super) const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// The cause of a timeout if [`was_parked`] holds.
+pub(super) const PARKED: &str =
+    "this call was not polled in time, as happens under `buffered` while the loop's body waits";
 
 /// Writes and reads a replicated state, on whichever node it belongs to.
 ///
@@ -28,6 +35,10 @@ pub(super) const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60)
 /// - **Failovers.** A call waits for the next leader and retries by itself, until its [timeout](Self::with_timeout). A write is applied
 ///   at most once, however often it is retried.
 /// - **Backpressure.** A node has at most 1,024 writes or 4 MiB in flight. Further callers wait their turn.
+/// - **Order.** While nothing fails, writes are applied in the order in which their futures were first polled. A retry can change that
+///   order, so only awaiting a write guarantees that it precedes the next one.
+/// - **Parking.** A future or stream that is no longer polled, as in a `select!` loop or under `buffered`, blocks neither the node nor
+///   other callers. Its timeout keeps running.
 /// - **Shutdown.** A stopping node takes requests for as long as its job drains. It then answers those that it has accepted, for up to
 ///   5 s, and refuses new ones with [`RequestError::Stopped`].
 /// - **Cancel safety.** A write whose future is dropped may still be applied. A dropped read has no effect.
@@ -38,10 +49,11 @@ pub struct ReplicatedHandle<T> {
 
 pub(super) struct Shared<T> {
     /// An asynchronous lock, so that a slow command does not block the threads of the readers.
-    pub(super) stored: Arc<RwLock<Stored<T>>>,
-    pub(super) writes: mpsc::Sender<WriteRequest>,
-    pub(super) reads: mpsc::Sender<ReadRequest>,
+    pub(super) stored: Arc<StateLock<Stored<T>>>,
+    pub(super) writes: Sender<WriteRequest>,
+    pub(super) reads: Sender<ReadRequest>,
     pub(super) caught_up: watch::Receiver<bool>,
+    pub(super) activity: watch::Receiver<Activity>,
     /// Holds the active rules, and changes with the state.
     pub(super) changed: watch::Receiver<u32>,
     pub(super) max_command: usize,
@@ -188,26 +200,24 @@ impl<T: StateMachine> ReplicatedHandle<T> {
             ticket: ticket.clone(),
             reply,
         };
-        let result = timeout_at(deadline, async {
-            self.shared.writes.send(request).await.ok()?;
-            result.await.ok()
-        });
-        match result.await {
+        let _deposit = self.shared.writes.send(request, 1);
+        match timeout_at(deadline, result).await.map(Result::ok) {
             Ok(Some(result)) => Ok(result),
             Ok(None) if ticket.cancel() => Err(RequestError::Stopped),
             Ok(None) => Err(RequestError::Unknown(
                 "the node stopped before it had the answer".to_owned(),
             )),
-            Err(_) if ticket.cancel() => Err(RequestError::Unavailable(self.explain_timeout())),
-            Err(_) => Err(RequestError::Unknown(self.explain_timeout())),
+            Err(_) if ticket.cancel() => {
+                Err(RequestError::Unavailable(self.explain_timeout(deadline)))
+            }
+            Err(_) => Err(RequestError::Unknown(self.explain_timeout(deadline))),
         }
     }
 
     /// Waits until this node's state includes everything that is committed now.
     pub(super) async fn confirm(&self) -> Result<(), RequestError> {
         let (reply, confirmed) = oneshot::channel();
-        let sent = self.shared.reads.send(reply).await;
-        sent.map_err(|_| RequestError::Stopped)?;
+        let _deposit = self.shared.reads.send(reply, 1);
         confirmed.await.map_err(|_| RequestError::Stopped)
     }
 
@@ -215,18 +225,34 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         &self,
         request: impl Future<Output = Result<R, RequestError>>,
     ) -> Result<R, RequestError> {
-        let result = timeout_at(self.deadline(), request).await;
-        result.unwrap_or_else(|_| Err(RequestError::Unavailable(self.explain_timeout())))
+        let deadline = self.deadline();
+        let result = timeout_at(deadline, request).await;
+        result.unwrap_or_else(|_| Err(RequestError::Unavailable(self.explain_timeout(deadline))))
     }
 
-    fn explain_timeout(&self) -> String {
-        let cause = if *self.shared.caught_up.borrow() {
+    fn explain_timeout(&self, deadline: Instant) -> String {
+        let activity = *self.shared.activity.borrow();
+        let (began, now) = ((deadline - self.timeout).into_std(), now());
+        let cause = if activity.is_unpolled(began, now) {
+            "its node is not being polled: check that the program runs it, and that no arm of the `select!` loop that polls it awaits a \
+             request or blocks"
+        } else if activity.is_unapplied(began, now) {
+            "this node's state machine is not applying commands: look for a slow command or read, and poll the future from \
+             `Raft::replicate` if you use that"
+        } else if was_parked(deadline) {
+            PARKED
+        } else if *self.shared.caught_up.borrow() {
             "this node cannot reach a majority of its cluster, or is overloaded"
         } else {
-            "this node has not caught up since its start: check that the program runs it, and that its peers are up"
+            "this node has not caught up since its start: check that its peers are up"
         };
         format!("no result within {:?}, because {cause}", self.timeout)
     }
+}
+
+/// Whether a call has noticed its deadline so late that nobody can have been polling it.
+pub(super) fn was_parked(deadline: Instant) -> bool {
+    deadline.elapsed() > Duration::from_secs(1)
 }
 
 /// Encodes a command. One that could not be decoded again would stop every node, so it must not enter the log.

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_core::Stream;
-use tokio::sync::{OwnedRwLockWriteGuard, RwLock, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::document::{self, Draft};
 use super::handle::{ReplicatedHandle, Shared};
+use super::state_lock::StateWriter;
 use super::stored::Stored;
 use super::{StateMachine, answer};
 use crate::blocking;
@@ -81,14 +82,15 @@ impl<S: LogStore<I>, I: Id + Send + Sync + 'static> Raft<S, I> {
         let (client, stored) = (self.client(), Stored::<T>::new());
         client.allow_rules(T::RULES);
         client.report_rules(&stored.sessions);
-        let stored = Arc::new(RwLock::new(stored));
+        let stored = StateWriter::new(stored);
         let (changes, changed) = watch::channel(1);
         let max_proposal = self.log().limits().get_proposal();
         let handle = ReplicatedHandle::new(Shared {
-            stored: Arc::clone(&stored),
+            stored: Arc::clone(stored.shared()),
             writes: ports.writes,
             reads: ports.reads,
             caught_up: ports.caught_up,
+            activity: ports.activity,
             changed,
             max_command: max_proposal.saturating_sub(SessionRequest::OVERHEAD),
         });
@@ -96,7 +98,7 @@ impl<S: LogStore<I>, I: Id + Send + Sync + 'static> Raft<S, I> {
             client,
             applied,
             stored,
-            batch: None,
+            batch_began: None,
             report: Report::default(),
             reports: ports.reports,
             changes,
@@ -122,9 +124,9 @@ type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 struct Machine<T, I> {
     client: Client<I>,
     applied: AppliedStream,
-    stored: Arc<RwLock<Stored<T>>>,
-    /// The lock that the current batch of entries holds, and when the batch began.
-    batch: Option<(OwnedRwLockWriteGuard<Stored<T>>, Instant)>,
+    /// Locked from the first entry of a batch to its end.
+    stored: StateWriter<Stored<T>>,
+    batch_began: Option<Instant>,
     report: Report,
     reports: mpsc::Sender<Report>,
     /// Holds the active rules, and is marked as changed after each batch.
@@ -149,7 +151,7 @@ enum Event {
 impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     async fn run(&mut self) -> Result<(), String> {
         // A type that cannot be stored must fail in the first test, and not when the log is first compacted.
-        self.stored.read().await.draft()?.finish::<T>()?;
+        self.stored.shared().read().await.draft()?.finish::<T>()?;
         loop {
             match poll_fn(|cx| self.poll_event(cx)).await {
                 Event::Item(Applied::Entry(entry)) => {
@@ -168,7 +170,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
-        if self.batch.is_none() {
+        if self.batch_began.is_none() {
             for task in [&mut self.compacting, &mut self.comparing] {
                 task.take_if(|task| task.as_mut().poll(cx).is_ready());
             }
@@ -183,14 +185,11 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     }
 
     async fn apply(&mut self, entry: &Entry) -> Result<(), String> {
-        let batch = match self.batch.take() {
-            Some(batch) => batch,
-            None => (Arc::clone(&self.stored).write_owned().await, now()),
-        };
-        let (stored, began) = self.batch.insert(batch);
+        let stored = self.stored.acquire().await;
+        let began = *self.batch_began.get_or_insert_with(now);
         let Stored {
             state, sessions, ..
-        } = &mut **stored;
+        } = &mut *stored;
         let (rules, mut failure) = (sessions.rules(), None);
         let outcome = apply_entry(sessions, entry, |command| {
             run_command(state, &command, rules).unwrap_or_else(|reason| {
@@ -207,7 +206,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         (stored.position.term, stored.position.index) = (entry.term, entry.index);
         self.client.report_rules(&stored.sessions);
         self.new_bytes += entry.data.len() + OVERHEAD;
-        if self.report.outcomes.len() >= MAX_BATCH || now() >= *began + MAX_BATCH_TIME {
+        if self.report.outcomes.len() >= MAX_BATCH || now() >= began + MAX_BATCH_TIME {
             self.end_batch().await;
         }
         Ok(())
@@ -215,7 +214,9 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
 
     /// Releases the state, reports the progress, and takes a snapshot if one is due.
     async fn end_batch(&mut self) {
-        let rules = self.batch.take().map(|(stored, _)| stored.sessions.rules());
+        let rules = self.stored.held().map(|stored| stored.sessions.rules());
+        self.stored.release();
+        self.batch_began = None;
         if let Some(rules) = rules {
             self.changes.send_replace(rules);
         }
@@ -239,7 +240,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     }
 
     async fn compact(&mut self) {
-        let stored = self.stored.read().await;
+        let stored = self.stored.shared().read().await;
         let (index, draft) = (stored.position.index, stored.draft());
         let len = draft.as_ref().map_or(0, super::stored::SnapshotDraft::len);
         (self.new_bytes, self.snapshot_len) = (0, Some(len));
@@ -266,7 +267,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         if self.comparing.is_some() {
             return;
         }
-        let draft = Draft::new(&self.stored.read().await.state);
+        let draft = Draft::new(&self.stored.shared().read().await.state);
         let (len, client) = (draft.as_ref().map_or(0, Draft::len), self.client.clone());
         self.comparing = Some(Box::pin(async move {
             // The next snapshot logs why a state cannot be encoded.
@@ -278,7 +279,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     async fn receive(&mut self, part: &SnapshotPart) -> Result<(), String> {
         if part.offset == 0 {
             self.incoming.clear();
-            if self.batch.is_some() {
+            if self.batch_began.is_some() {
                 self.end_batch().await;
             }
         }
@@ -292,9 +293,8 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
             restored.map_err(|it| format!("snapshot at entry {}: {it}", position.index))?;
         (self.new_bytes, self.snapshot_len) = (0, Some(snapshot.len()));
         self.client.report_rules(&restored.sessions);
-        let mut stored = Arc::clone(&self.stored).write_owned().await;
-        *stored = restored;
-        (self.batch, self.report.has_gap) = (Some((stored, now())), true);
+        *self.stored.acquire().await = restored;
+        self.report.has_gap = true;
         self.end_batch().await;
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! big-endian `u32`. A later release can append variants and fields.
 
 mod client;
+mod scheduler;
 mod server;
 
 use std::io;

@@ -1,16 +1,14 @@
 //! [`NodeHandle`]: sends commands to a node that a `forward` owns.
 
 use std::fmt;
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::task::{Poll, ready};
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use crate::error::Error;
 use crate::message::Command;
+use crate::request_queue::{self, Receiver, Sender};
 
-/// How many commands can wait for the node. Further callers wait for their turn.
+/// How many commands are kept for the node even if their callers give up.
 const CAPACITY: usize = 16;
 
 /// A command, and where its answer goes.
@@ -21,12 +19,12 @@ pub(super) type Request<C> = (C, oneshot::Sender<Result<(), Error>>);
 /// Created by [`StopOn::handle`](crate::StopOn::handle), and cheap to clone. A handle does not keep the node running, and
 /// dropping it does not stop the node.
 pub struct NodeHandle<C = Command> {
-    requests: mpsc::Sender<Request<C>>,
+    requests: Sender<Request<C>>,
 }
 
 impl<C> NodeHandle<C> {
-    pub(super) fn channel() -> (Self, mpsc::Receiver<Request<C>>) {
-        let (requests, receiver) = mpsc::channel(CAPACITY);
+    pub(super) fn channel() -> (Self, Receiver<Request<C>>) {
+        let (requests, receiver) = request_queue::channel(CAPACITY);
         (Self { requests }, receiver)
     }
 
@@ -36,26 +34,16 @@ impl<C> NodeHandle<C> {
     /// `Ok` means that the node has started to carry out the command. To see a transfer or a change of voters complete, watch
     /// the node's [state](crate::Leadership::changed).
     ///
-    /// Up to 16 commands wait for the node in the order of their arrival, and further callers wait for room. If you drop the
-    /// future, its command may still be carried out.
+    /// Commands reach the node in the order in which their futures were first polled, and a future that is no longer polled
+    /// delays nobody. If you drop the future, its command may still be carried out.
     ///
     /// # Errors
     /// Returns the reason why the node rejected the command, or [`Error::Stopped`] if the node has stopped, has failed or was
     /// dropped. The command then has no effect.
     pub async fn send(&self, command: C) -> Result<(), Error> {
-        let (reply, mut answer) = oneshot::channel();
-        let request = self.requests.send((command, reply));
-        request.await.map_err(|_| Error::Stopped)?;
-        // A request that enters the channel just as the node closes it is neither answered nor dropped.
-        let mut closed = pin!(self.requests.closed());
-        poll_fn(|cx| {
-            if let Poll::Ready(answer) = Pin::new(&mut answer).poll(cx) {
-                return Poll::Ready(answer.unwrap_or(Err(Error::Stopped)));
-            }
-            ready!(closed.as_mut().poll(cx));
-            Poll::Ready(answer.try_recv().unwrap_or(Err(Error::Stopped)))
-        })
-        .await
+        let (reply, answer) = oneshot::channel();
+        let _deposit = self.requests.send((command, reply), 1);
+        answer.await.unwrap_or(Err(Error::Stopped))
     }
 }
 

@@ -176,9 +176,11 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     sources.retain(|source| !source.ends_with("src/transport/mesh/tls.rs"));
     // They also share the certificate that was loaded last.
     sources.retain(|source| !source.ends_with("src/transport/mesh/tls/renewal.rs"));
+    // A node and its handles share the requests that wait for it.
+    sources.retain(|source| !source.ends_with("src/request_queue.rs"));
     // Readers share a replicated state with its state machine, and the clones of a client share its idle connections.
-    let sharing =
-        ["handle", "machine", "remote/client"].map(|name| format!("src/replicated/{name}.rs"));
+    let sharing = ["state_lock", "remote/client", "remote/scheduler"]
+        .map(|name| format!("src/replicated/{name}.rs"));
     let (sharing, sources): (Vec<_>, Vec<_>) = sources
         .into_iter()
         .partition(|source| sharing.iter().any(|file| source.ends_with(file)));

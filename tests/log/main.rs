@@ -22,6 +22,7 @@ mod new_rules;
 mod node;
 mod one;
 mod over;
+mod parking;
 mod properties;
 mod queue;
 mod random;

@@ -108,6 +108,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let Some(relaying) = &mut self.relaying else {
             return;
         };
+        (relaying.relay).record_activity(now, &self.core, self.applied.get());
         if let Err(reason) = relaying.relay.poll_reads(now, &mut self.core, cx) {
             return self.fail_state_machine(reason.to_owned());
         }

@@ -1,14 +1,15 @@
 //! Linearizable reads on any node (thesis 6.4): the node asks the leader for its read index, and waits until it has applied that index.
 
-use std::task::{Context, Poll};
+use std::task::Context;
 use std::time::Instant;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use super::{Attempt, MAX_QUEUED, Outbox, ReadRequest, remote_leader};
 use crate::id::Id;
 use crate::raft::message::{Forward, RaftMessage, ReadIndexResponse};
 use crate::raft::replication::{ReadIndex, Replication};
+use crate::request_queue::Receiver;
 
 /// How many rounds can wait for the leader or for the state machine. Further reads queue up, and then share a round.
 const MAX_ROUNDS: usize = 8;
@@ -36,7 +37,7 @@ enum Stage {
 
 #[derive(Debug)]
 pub(super) struct Reads<I> {
-    queue: mpsc::Receiver<ReadRequest>,
+    queue: Receiver<ReadRequest>,
     rounds: Vec<Round>,
     /// Starts at a random number, so that a late response to an earlier process of this node matches no round.
     last_id: u64,
@@ -48,7 +49,7 @@ pub(super) struct Reads<I> {
 
 impl<I: Id> Reads<I> {
     pub(super) fn new(
-        queue: mpsc::Receiver<ReadRequest>,
+        queue: Receiver<ReadRequest>,
         is_caught_up: watch::Sender<bool>,
         seed: u64,
     ) -> Self {
@@ -119,17 +120,8 @@ impl<I: Id> Reads<I> {
         Ok(())
     }
 
-    fn begin_round(&mut self, log: &Replication<I>, cx: &mut Context<'_>) {
-        let mut callers = Vec::new();
-        if let Poll::Ready(1..) = self.queue.poll_recv_many(cx, &mut callers, MAX_QUEUED)
-            && self
-                .queue
-                .poll_recv_many(cx, &mut callers, MAX_QUEUED)
-                .is_ready()
-        {
-            // Only a poll that returns `Pending` registers the waker.
-            cx.waker().wake_by_ref();
-        }
+    fn begin_round(&mut self, log: &Replication<I>, cx: &Context<'_>) {
+        let callers = self.queue.take_admitted(cx);
         // A round without callers finds out when this node has caught up.
         if !callers.is_empty() || (self.rounds.is_empty() && !self.has_completed) {
             self.last_id = self.last_id.wrapping_add(1);
@@ -148,7 +140,7 @@ impl<I: Id> Reads<I> {
             let confirmed = log.confirm_read(read);
             if confirmed == Ok(true) {
                 let response = ReadIndexResponse::new(log.header(), *id, read.index);
-                outbox.push((to.clone(), RaftMessage::ReadIndexResponse(response)));
+                outbox.push_back((to.clone(), RaftMessage::ReadIndexResponse(response)));
             }
             confirmed == Ok(false)
         });
@@ -160,7 +152,7 @@ impl<I: Id> Reads<I> {
 
     pub(super) fn is_idle(&self) -> bool {
         let mut callers = self.rounds.iter().flat_map(|round| &round.callers);
-        self.queue.is_empty() && callers.all(ReadRequest::is_closed)
+        self.queue.len() == 0 && callers.all(ReadRequest::is_closed)
     }
 }
 
@@ -174,7 +166,7 @@ impl Round {
                 && attempt.is_none_or(|it| it.term != term || now >= it.retry_at)
             {
                 let request = Forward::new(log.header(), Vec::new(), Some(self.id));
-                outbox.push((leader.clone(), RaftMessage::Forward(request)));
+                outbox.push_back((leader.clone(), RaftMessage::Forward(request)));
                 self.stage = Stage::Asking(Some(Attempt::after(attempt, term, now)));
             }
         }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use super::entries::{Key, Outcome, WINDOW, open_proposal};
 use super::{Attempt, FIRST_RETRY, Outbox, Report, remote_leader};
@@ -16,6 +16,7 @@ use crate::raft::entry::RECORD_HEADER;
 use crate::raft::message::{Forward, RaftMessage};
 use crate::raft::replication::Replication;
 use crate::raft::session::SessionRequest;
+use crate::request_queue::Receiver;
 
 /// No further write is accepted while this many bytes are in flight. It is half of what a transport queues for a peer.
 const MAX_BYTES: usize = 4 << 20;
@@ -97,7 +98,7 @@ enum OwnSession {
 
 #[derive(Debug)]
 pub(super) struct Writes {
-    queue: mpsc::Receiver<WriteRequest>,
+    queue: Receiver<WriteRequest>,
     /// A command that waits for this node's session, or for room in the session's window.
     blocked: Option<WriteRequest>,
     in_flight: BTreeMap<Key, InFlight>,
@@ -111,7 +112,7 @@ pub(super) struct Writes {
 }
 
 impl Writes {
-    pub(super) fn new(queue: mpsc::Receiver<WriteRequest>, seed: u64) -> Self {
+    pub(super) fn new(queue: Receiver<WriteRequest>, seed: u64) -> Self {
         Self {
             queue,
             blocked: None,
@@ -170,9 +171,8 @@ impl Writes {
     ) {
         self.find_lost(now, log, applied);
         while self.in_flight.len() < WINDOW as usize && self.bytes < MAX_BYTES {
-            let next = self.blocked.take().map(Some).map(Poll::Ready);
-            let Poll::Ready(Some(request)) = next.unwrap_or_else(|| self.queue.poll_recv(cx))
-            else {
+            let receive = || self.queue.poll_recv(cx).map(|(request, _)| request);
+            let Poll::Ready(request) = self.blocked.take().map_or_else(receive, Poll::Ready) else {
                 break;
             };
             self.blocked = self.accept(request).err();
@@ -289,7 +289,7 @@ impl Writes {
         if let Some(leader) = remote_leader(log) {
             for proposals in batches(forwarded, log.limits().get_message()) {
                 let forward = Forward::new(log.header(), proposals, None);
-                outbox.push((leader.clone(), RaftMessage::Forward(forward)));
+                outbox.push_back((leader.clone(), RaftMessage::Forward(forward)));
             }
         }
     }

@@ -5,8 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::{SessionError, SessionLimits, SessionRequest};
+use crate::flag::Flag;
 use crate::raft::error::ClientError;
 
 /// Requests stop waiting once their session has made no progress for this long.
@@ -28,6 +33,9 @@ struct Slots {
     /// By serial number. The first slot belongs to a request that still exists.
     slots: BTreeMap<u64, Slot>,
     waiting: BTreeMap<u64, Arc<Notify>>,
+    /// The attempts in flight, by serial number and by the order of their beginning.
+    attempts: BTreeMap<(u64, u64), Arc<Polling>>,
+    last_attempt: u64,
     /// The size of the latest answer, which is the estimate for unknown answers.
     answer_len: u64,
     /// Counts the events that show that the program is still working on its requests.
@@ -40,10 +48,24 @@ struct Slots {
 struct Slot {
     is_dropped: bool,
     answer_len: Option<u64>,
-    /// The number of attempts in flight.
-    attempts: usize,
     /// The value of `settled` with which the state machine had no room for this request.
     refused_at: Option<u64>,
+}
+
+/// Tells whether the program still polls an attempt. One that is parked will never free its slot, so nobody must wait for it.
+#[derive(Default)]
+struct Polling {
+    /// Raised when the attempt is woken, and lowered when it is polled.
+    is_due: Arc<Flag>,
+    polls: AtomicU64,
+}
+
+/// An attempt that has begun.
+#[derive(Clone, Copy)]
+struct Turn {
+    id: u64,
+    /// The value of `settled` to send.
+    settled: u64,
 }
 
 impl Slots {
@@ -68,13 +90,16 @@ impl Slots {
             .map(|((serial, _), _)| *serial)
     }
 
-    /// Begins an attempt if it is this request's turn, and returns the value of `settled` to send.
-    fn begin(&mut self, serial: u64) -> Option<u64> {
+    /// Begins an attempt if it is this request's turn.
+    fn begin(&mut self, serial: u64, polling: &Arc<Polling>) -> Option<Turn> {
         if self.may_wait(serial) && !self.admitted().any(|it| it == serial) {
             return None;
         }
-        self.slots.entry(serial).or_default().attempts += 1;
-        Some(self.settled())
+        self.slots.entry(serial).or_default();
+        self.last_attempt += 1;
+        let (id, settled) = (self.last_attempt, self.settled());
+        self.attempts.insert((serial, id), Arc::clone(polling));
+        Some(Turn { id, settled })
     }
 
     /// Whether waiting can help this request. An answered request needs no more room.
@@ -83,12 +108,11 @@ impl Slots {
         !self.is_stalled && slot.is_some_and(|slot| slot.answer_len.is_none())
     }
 
-    /// Ends an attempt that was sent with this value of `settled`.
-    fn end(&mut self, serial: u64, settled: u64, outcome: Outcome) {
+    fn end(&mut self, serial: u64, Turn { id, settled }: Turn, outcome: Outcome) {
+        self.attempts.remove(&(serial, id));
         let Some(slot) = self.slots.get_mut(&serial) else {
             return;
         };
-        slot.attempts -= 1;
         match outcome {
             _ if slot.answer_len.is_some() => {}
             Outcome::Answered(len) => {
@@ -101,12 +125,20 @@ impl Slots {
         }
     }
 
-    /// Stops all waiting if nothing has happened since `progress`, and no earlier request is in flight. Returns whether this call did.
-    fn stall(&mut self, serial: u64, progress: u64) -> bool {
-        let mut earlier = self.slots.range(..serial);
-        let stalls = !self.is_stalled
-            && self.progress == progress
-            && earlier.all(|(_, slot)| slot.attempts == 0);
+    /// Returns a value that stays the same for as long as the program neglects the requests before `serial`. `None`: one of them waits
+    /// for the cluster.
+    fn neglect(&self, serial: u64) -> Option<(u64, u64)> {
+        let earlier = self.attempts.range(..(serial, 0));
+        let polls = earlier.map(|(_, it)| {
+            let polls = it.polls.load(Ordering::Relaxed);
+            it.is_due.is_raised().then_some(polls)
+        });
+        Some((self.progress, polls.sum::<Option<u64>>()?))
+    }
+
+    /// Stops all waiting if the [neglect](Self::neglect) has lasted since `before`. Returns whether this call did.
+    fn stall(&mut self, serial: u64, before: Option<(u64, u64)>) -> bool {
+        let stalls = !self.is_stalled && before.is_some() && self.neglect(serial) == before;
         self.is_stalled |= stalls;
         stalls
     }
@@ -181,31 +213,32 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    /// Waits for the request's turn and begins an attempt. Returns the value of `settled` to send.
-    async fn turn(&self) -> u64 {
+    /// Waits for the request's turn and begins an attempt.
+    async fn turn(&self, polling: &Arc<Polling>) -> Turn {
         let (window, serial) = (&self.window, self.serial);
         loop {
             let mut wait = None;
-            let settled = window.update(|slots| {
+            let turn = window.update(|slots| {
                 // Outside a runtime, a timer would panic.
                 slots.is_stalled |= Handle::try_current().is_err();
-                let settled = slots.begin(serial);
-                if settled.is_none() {
-                    let turn = Arc::clone(slots.waiting.entry(serial).or_default());
-                    wait = Some((turn.notified_owned(), slots.progress));
+                let turn = slots.begin(serial, polling);
+                if turn.is_none() {
+                    let has_room = Arc::clone(slots.waiting.entry(serial).or_default());
+                    wait = Some((has_room.notified_owned(), slots.neglect(serial)));
                 }
-                settled
+                turn
             });
-            let Some((turn, progress)) = wait else {
-                return settled.unwrap_or_default();
-            };
-            if timeout(PATIENCE, turn).await.is_err()
-                && window.update(|slots| slots.stall(serial, progress))
+            if let Some(turn) = turn {
+                return turn;
+            }
+            if let Some((has_room, neglect)) = wait
+                && timeout(PATIENCE, has_room).await.is_err()
+                && window.update(|slots| slots.stall(serial, neglect))
             {
                 tracing::warn!(
                     serial,
-                    "a session is full of requests that the program holds but does not run, so further commands may fail: drop each \
-                     request once you have its answer"
+                    "a session is full of requests that the program holds but does not run or does not poll, so further commands may \
+                     fail: drop each request once you have its answer, and use another session for calls inside a `buffered` loop"
                 );
             }
         }
@@ -232,34 +265,52 @@ enum Outcome {
 /// One transmission of a request.
 pub(in crate::raft) struct Attempt<'a> {
     request: &'a SessionRequest,
-    settled: u64,
+    turn: Turn,
+    polling: Arc<Polling>,
     outcome: Outcome,
 }
 
 impl<'a> Attempt<'a> {
     /// Waits for the request's turn. A request that no [`Session`](super::Session) has created does not wait.
     pub(in crate::raft) async fn begin(request: &'a SessionRequest) -> Self {
-        let settled = match &request.ticket {
-            Some(ticket) => ticket.turn().await,
-            None => request.settled(),
+        let polling = Arc::default();
+        let turn = match &request.ticket {
+            Some(ticket) => ticket.turn(&polling).await,
+            None => Turn {
+                id: 0,
+                settled: request.settled(),
+            },
         };
         Self {
             request,
-            settled,
+            turn,
+            polling,
             outcome: Outcome::Unknown,
         }
     }
 
     /// The bytes to propose. They settle all requests that were dropped before this attempt.
     pub(in crate::raft) fn proposal(&self) -> Bytes {
-        self.request.settling(self.settled)
+        self.request.settling(self.turn.settled)
+    }
+
+    /// Awaits the transmission, and lets the session see whether the program keeps polling it.
+    pub(in crate::raft) async fn watch<T>(&self, transmission: impl Future<Output = T>) -> T {
+        let (mut transmission, polling) = (pin!(transmission), &self.polling);
+        let waker = Waker::from(Arc::clone(&polling.is_due));
+        poll_fn(|cx| {
+            polling.is_due.take(cx);
+            polling.polls.fetch_add(1, Ordering::Relaxed);
+            transmission.as_mut().poll(&mut Context::from_waker(&waker))
+        })
+        .await
     }
 
     /// Ends the attempt. Returns `false` if the request should wait for another turn.
     pub(in crate::raft) fn finish<I>(mut self, result: &Result<Bytes, ClientError<I>>) -> bool {
         let may_get_room = || {
             let ticket = self.request.ticket.as_ref();
-            let has_earlier = self.settled + 1 < self.request.serial();
+            let has_earlier = self.turn.settled + 1 < self.request.serial();
             has_earlier && ticket.is_some_and(|it| it.window.0.borrow().may_wait(it.serial))
         };
         self.outcome = match result {
@@ -275,7 +326,7 @@ impl<'a> Attempt<'a> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         if let Some(Ticket { window, serial }) = self.request.ticket.as_deref() {
-            window.update(|slots| slots.end(*serial, self.settled, self.outcome));
+            window.update(|slots| slots.end(*serial, self.turn, self.outcome));
         }
     }
 }

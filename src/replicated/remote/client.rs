@@ -8,16 +8,16 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use tokio::io::AsyncReadExt;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::scheduler::Scheduler;
 use super::server::IDLE_TIMEOUT;
 use super::{MAX_REQUEST, MAX_RESPONSE, Request, Response, check_len, receive, send};
 use crate::id::NodeId;
 use crate::raft::LeaderFinder;
 use crate::replica::ReplicaError;
 use crate::replica::config::{invalid_setting, parse};
-use crate::replicated::handle::{DEFAULT_TIMEOUT, MAX_TIMEOUT, decode_answer};
+use crate::replicated::handle::{DEFAULT_TIMEOUT, MAX_TIMEOUT, PARKED, decode_answer, was_parked};
 use crate::replicated::{Queryable, RequestError, StateMachine, answer, document};
 use crate::transport::{ClientSecret, ClientSocket, DialError};
 
@@ -50,8 +50,9 @@ const FIRST_PATIENCE: Duration = Duration::from_secs(1);
 /// It gives the guarantees of a [`ReplicatedHandle`](crate::replicated::ReplicatedHandle). It connects on demand, follows the leader, and
 /// tries the other addresses while a node is down. Any node serves it, so the address of a load balancer works too.
 ///
-/// Clones share up to 16 connections, each with one request at a time, and further callers wait their turn. It spawns no tasks. Use it
-/// within one tokio runtime.
+/// Clones share up to 16 connections, each with one request at a time, and further callers wait their turn. So concurrent writes are
+/// applied in no particular order. A future that is no longer polled blocks nobody, because the waiting callers finish its request. The
+/// client spawns no tasks. Use it within one tokio runtime.
 pub struct RemoteClient<T> {
     shared: Arc<Shared>,
     timeout: Duration,
@@ -61,7 +62,7 @@ pub struct RemoteClient<T> {
 struct Shared {
     addresses: Vec<String>,
     secret: ClientSecret,
-    permits: Semaphore,
+    scheduler: Scheduler<Result<Bytes, RequestError>>,
     pool: Mutex<Pool>,
 }
 
@@ -125,7 +126,7 @@ impl<T: StateMachine> RemoteClient<T> {
         })?;
         let shared = Shared {
             secret: ClientSecret::parse(secret).map_err(|problem| invalid("secret", problem))?,
-            permits: Semaphore::new(MAX_LANES),
+            scheduler: Scheduler::new(MAX_LANES),
             pool: Mutex::new(Pool {
                 idle: Vec::new(),
                 finder,
@@ -156,29 +157,8 @@ impl<T: StateMachine> RemoteClient<T> {
     /// The error [says](RequestError::may_have_been_applied) whether the command may have been applied.
     pub async fn write(&self, command: T::Command) -> Result<T::Answer, RequestError> {
         let command = encode("command", &command)?;
-        let mut call = Call::begin(&self.shared, self.timeout).await?;
-        loop {
-            let (session, last) = match call.lane.session {
-                Some(session) => session,
-                None => (call.open_session().await?, 0),
-            };
-            let (serial, command) = (last + 1, command.clone());
-            call.lane.session = Some((session, serial));
-            match call
-                .ask(&Request::Write {
-                    session,
-                    serial,
-                    command,
-                })
-                .await?
-            {
-                Some(answer) => return decode_answer::<T>(&answer),
-                None => call.lane.session = None,
-            }
-            if call.may_have_run {
-                return Err(RequestError::expired());
-            }
-        }
+        let answer = self.call(|call| call.write(command)).await?;
+        decode_answer::<T>(&answer)
     }
 
     /// Answers a query from a state that includes every write that had completed before this call.
@@ -190,11 +170,40 @@ impl<T: StateMachine> RemoteClient<T> {
         T: Queryable,
     {
         let query = encode("query", &query)?;
-        let mut call = Call::begin(&self.shared, self.timeout).await?;
-        let reply = call.ask(&Request::Read { query }).await?;
-        answer::decode(&reply.unwrap_or_default())
+        let reply = self.call(|call| call.read(query)).await?;
+        answer::decode(&reply)
             .map_err(|error| RequestError::Invalid(format!("the reply is unreadable: {error}")))
     }
+
+    /// Makes a call as soon as a lane is free.
+    async fn call<F>(
+        &self,
+        run: impl FnOnce(Call) -> F + Send + 'static,
+    ) -> Result<Bytes, RequestError>
+    where
+        F: Future<Output = Result<Bytes, RequestError>> + Send,
+    {
+        let (shared, timeout) = (Arc::clone(&self.shared), self.timeout);
+        let deadline = Instant::now() + timeout;
+        let call = async move {
+            // The caller may have been parked for longer than its timeout.
+            if was_parked(deadline) {
+                return Err(no_lane(timeout, deadline));
+            }
+            run(Call::begin(shared, timeout, deadline)).await
+        };
+        let result = self.shared.scheduler.run(deadline, call).await;
+        result.unwrap_or_else(|| Err(no_lane(timeout, deadline)))
+    }
+}
+
+fn no_lane(timeout: Duration, deadline: Instant) -> RequestError {
+    let cause = if was_parked(deadline) {
+        PARKED
+    } else {
+        "the client's earlier requests kept all its connections busy"
+    };
+    RequestError::Unavailable(format!("no result within {timeout:?}, because {cause}"))
 }
 
 fn encode<V: serde::Serialize + serde::de::DeserializeOwned>(
@@ -249,8 +258,8 @@ impl Shared {
 }
 
 /// One call of the client, which has a lane to itself.
-struct Call<'a> {
-    shared: &'a Shared,
+struct Call {
+    shared: Arc<Shared>,
     lane: Lane,
     timeout: Duration,
     deadline: Instant,
@@ -258,27 +267,49 @@ struct Call<'a> {
     may_have_run: bool,
     /// The address whose response the call is waiting for.
     waits_for: Option<usize>,
-    _permit: SemaphorePermit<'a>,
 }
 
-impl<'a> Call<'a> {
-    async fn begin(shared: &'a Shared, timeout: Duration) -> Result<Self, RequestError> {
-        let deadline = Instant::now() + timeout;
-        let Ok(Ok(permit)) = timeout_at(deadline, shared.permits.acquire()).await else {
-            let cause = format!(
-                "the client's earlier requests kept all its connections busy for {timeout:?}"
-            );
-            return Err(RequestError::Unavailable(cause));
-        };
-        Ok(Self {
+impl Call {
+    fn begin(shared: Arc<Shared>, timeout: Duration, deadline: Instant) -> Self {
+        let lane = shared.pool().idle.pop().unwrap_or_default();
+        Self {
             shared,
-            lane: shared.pool().idle.pop().unwrap_or_default(),
+            lane,
             timeout,
             deadline,
             may_have_run: false,
             waits_for: None,
-            _permit: permit,
-        })
+        }
+    }
+
+    async fn write(mut self, command: Bytes) -> Result<Bytes, RequestError> {
+        loop {
+            let (session, last) = match self.lane.session {
+                Some(session) => session,
+                None => (self.open_session().await?, 0),
+            };
+            let (serial, command) = (last + 1, command.clone());
+            self.lane.session = Some((session, serial));
+            match self
+                .ask(&Request::Write {
+                    session,
+                    serial,
+                    command,
+                })
+                .await?
+            {
+                Some(answer) => return Ok(answer),
+                None => self.lane.session = None,
+            }
+            if self.may_have_run {
+                return Err(RequestError::expired());
+            }
+        }
+    }
+
+    async fn read(mut self, query: Bytes) -> Result<Bytes, RequestError> {
+        let reply = self.ask(&Request::Read { query }).await?;
+        Ok(reply.unwrap_or_default())
     }
 
     async fn open_session(&mut self) -> Result<u64, RequestError> {
@@ -323,9 +354,10 @@ impl<'a> Call<'a> {
                     "the node does not accept the secret: use its client secret, and its address for clients".to_owned()
                 }
                 Ok(Err(DialError::Failed(cause))) => cause,
+                Err(_) if was_parked(until) => PARKED.to_owned(),
                 Err(_) => {
                     patience = patience.saturating_mul(2).min(self.timeout);
-                    "the node did not respond".to_owned()
+                    "the node did not respond: it may be frozen, cut off from its peers, or not polled by its program".to_owned()
                 }
             };
             let name = self
@@ -396,7 +428,7 @@ fn still_open(mut socket: ClientSocket) -> Option<ClientSocket> {
     socket.read_u8().now_or_never().is_none().then_some(socket)
 }
 
-impl Drop for Call<'_> {
+impl Drop for Call {
     fn drop(&mut self) {
         let mut pool = self.shared.pool();
         pool.idle.push(std::mem::take(&mut self.lane));

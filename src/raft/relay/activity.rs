@@ -1,0 +1,48 @@
+//! [`Activity`]: what a caller needs to know about its node to explain a timeout.
+
+use std::time::{Duration, Instant};
+
+/// A node or a state machine that is late by this much, or by half of the request's timeout, is the cause of that timeout.
+const MAX_LATENESS: Duration = Duration::from_secs(1);
+
+/// The state of a node at its last poll.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Activity {
+    polled_at: Option<Instant>,
+    /// When the node's timer wakes it next.
+    due_at: Option<Instant>,
+    /// The applied index, and since when committed entries have been waiting behind it.
+    backlog: Option<(u64, Instant)>,
+}
+
+impl Activity {
+    pub(super) fn record(
+        &mut self,
+        now: Instant,
+        due_at: Option<Instant>,
+        applied: u64,
+        commit: u64,
+    ) {
+        let unchanged = self.backlog.filter(|(index, _)| *index == applied);
+        *self = Self {
+            polled_at: Some(now),
+            due_at,
+            backlog: (applied < commit).then(|| unchanged.unwrap_or((applied, now))),
+        };
+    }
+
+    /// Whether the node has ignored a request that woke it at `began`, or its own timer.
+    pub(crate) fn is_unpolled(&self, began: Instant, now: Instant) -> bool {
+        self.polled_at.is_none_or(|at| at < began)
+            || self.due_at.is_some_and(|at| is_overdue(at, began, now))
+    }
+
+    /// Whether the state machine has stopped applying committed entries.
+    pub(crate) fn is_unapplied(&self, began: Instant, now: Instant) -> bool {
+        (self.backlog).is_some_and(|(_, since)| is_overdue(since, began, now))
+    }
+}
+
+fn is_overdue(since: Instant, began: Instant, now: Instant) -> bool {
+    now.saturating_duration_since(since) > MAX_LATENESS.min((now - began) / 2)
+}

@@ -1,0 +1,374 @@
+//! The queue in which the requests of handles and clients wait for their node.
+//!
+//! A bounded tokio channel hands free capacity to the sender that has waited longest, which must then be polled to use it. If that future
+//! is parked, as in a `select!` loop or under `buffered`, the capacity is lost to everyone else. Here a caller deposits its request at
+//! once, and the queue admits it when there is room. So the order is that of the calls, and no progress depends on a caller.
+//!
+//! Memory stays bounded, because the requests beyond the capacity belong to callers that still wait. Dropping a caller removes its request.
+
+#![cfg_attr(
+    not(feature = "replicated"),
+    expect(dead_code, reason = "a node without a log uses only a part")
+)]
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use tokio::task::coop::poll_proceed;
+
+use crate::flag::Flag;
+
+/// An empty queue keeps the memory for this many requests, and frees what a burst has added.
+const RETAINED: usize = 1_024;
+
+/// Creates a queue that admits requests while their weights add up to at most `capacity`.
+pub(crate) fn channel<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+    let shared = Arc::new(Shared {
+        state: Mutex::new(State {
+            admitted: VecDeque::new(),
+            budgets: vec![Budget::new(capacity)],
+            is_closed: false,
+        }),
+        has_admitted: Flag::default(),
+    });
+    let receiver = Receiver {
+        shared: Arc::clone(&shared),
+        may_have_requests: false,
+    };
+    (Sender { shared, budget: 0 }, receiver)
+}
+
+struct Shared<T> {
+    /// Nothing is woken or dropped under this lock, because that can drop a caller, which needs the lock.
+    state: Mutex<State<T>>,
+    has_admitted: Flag,
+}
+
+struct State<T> {
+    admitted: VecDeque<(T, Cost)>,
+    budgets: Vec<Budget<T>>,
+    is_closed: bool,
+}
+
+/// A capacity, and the requests that wait for it.
+struct Budget<T> {
+    free: usize,
+    /// The requests and their weights, by the order of their arrival.
+    waiting: BTreeMap<u64, (T, usize)>,
+    next_id: u64,
+    /// The requests with lower ids were admitted or withdrawn.
+    first_waiting: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Cost {
+    budget: usize,
+    weight: usize,
+}
+
+impl<T> Budget<T> {
+    fn new(capacity: usize) -> Self {
+        Self {
+            free: capacity,
+            waiting: BTreeMap::new(),
+            next_id: 0,
+            first_waiting: 0,
+        }
+    }
+}
+
+impl<T> State<T> {
+    /// Returns capacity to its budget, and admits the oldest requests that fit. Returns whether there were any.
+    fn refund(&mut self, cost: Cost) -> bool {
+        let (budget, before) = (&mut self.budgets[cost.budget], self.admitted.len());
+        budget.free += cost.weight;
+        while let Some(oldest) = budget.waiting.first_entry()
+            && oldest.get().1 <= budget.free
+        {
+            let (id, (request, weight)) = oldest.remove_entry();
+            (budget.free, budget.first_waiting) = (budget.free - weight, id + 1);
+            self.admitted.push_back((request, Cost { weight, ..cost }));
+        }
+        self.admitted.len() > before
+    }
+}
+
+impl<T> Shared<T> {
+    fn lock(&self) -> MutexGuard<'_, State<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn refund(&self, cost: Cost) {
+        let has_admitted = self.lock().refund(cost);
+        if has_admitted {
+            self.has_admitted.raise();
+        }
+    }
+}
+
+/// The callers' end of a queue.
+pub(crate) struct Sender<T> {
+    shared: Arc<Shared<T>>,
+    budget: usize,
+}
+
+impl<T> Sender<T> {
+    /// Returns a sender with a capacity of its own, so that its requests neither wait for those of this one nor delay them.
+    pub(crate) fn with_own_capacity(&self, capacity: usize) -> Self {
+        let mut state = self.shared.lock();
+        state.budgets.push(Budget::new(capacity));
+        Self {
+            shared: Arc::clone(&self.shared),
+            budget: state.budgets.len() - 1,
+        }
+    }
+
+    /// Deposits a request, whose weight must not exceed the capacity. Keep the result while you wait for the answer.
+    ///
+    /// A closed queue drops the request, so the caller learns of that through the request's reply channel.
+    pub(crate) fn send(&self, request: T, weight: usize) -> Deposit<'_, T> {
+        let mut guard = self.shared.lock();
+        let state = &mut *guard;
+        let (index, budget) = (self.budget, &mut state.budgets[self.budget]);
+        let mut id = None;
+        if !state.is_closed && budget.waiting.is_empty() && weight <= budget.free {
+            budget.free -= weight;
+            let cost = Cost {
+                budget: index,
+                weight,
+            };
+            state.admitted.push_back((request, cost));
+            drop(guard);
+            self.shared.has_admitted.raise();
+        } else {
+            id = Some(budget.next_id);
+            if !state.is_closed {
+                budget.waiting.insert(budget.next_id, (request, weight));
+            }
+            budget.next_id += 1;
+            drop(guard);
+        }
+        Deposit { sender: self, id }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.shared.lock().is_closed
+    }
+}
+
+impl<T> Clone for Sender<T> {
+    fn clone(&self) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            budget: self.budget,
+        }
+    }
+}
+
+/// A caller's claim on its request. Dropping it withdraws the request, unless the queue has admitted it.
+#[must_use = "dropping it withdraws a request that has to wait"]
+pub(crate) struct Deposit<'a, T> {
+    sender: &'a Sender<T>,
+    /// `None` if the request was admitted at once.
+    id: Option<u64>,
+}
+
+impl<T> Deposit<'_, T> {
+    /// Returns `false` if the node cannot have seen the request.
+    pub(crate) fn is_admitted(&self) -> bool {
+        let Sender { shared, budget } = self.sender;
+        (self.id).is_none_or(|id| id < shared.lock().budgets[*budget].first_waiting)
+    }
+}
+
+impl<T> Drop for Deposit<'_, T> {
+    fn drop(&mut self) {
+        let Some(id) = self.id else {
+            return;
+        };
+        let (shared, budget) = (&self.sender.shared, self.sender.budget);
+        let withdrawn = shared.lock().budgets[budget].waiting.remove(&id);
+        if withdrawn.is_some() {
+            // Lighter requests may have waited behind this one.
+            shared.refund(Cost { budget, weight: 0 });
+        }
+    }
+}
+
+/// The capacity that a received request takes, until this value is dropped.
+pub(crate) struct Permit<T> {
+    shared: Arc<Shared<T>>,
+    cost: Cost,
+}
+
+impl<T> Drop for Permit<T> {
+    fn drop(&mut self) {
+        self.shared.refund(self.cost);
+    }
+}
+
+/// The node's end of a queue. Dropping it drops all requests.
+pub(crate) struct Receiver<T> {
+    shared: Arc<Shared<T>>,
+    /// Lets a node that has no requests skip the lock.
+    may_have_requests: bool,
+}
+
+impl<T> Receiver<T> {
+    /// Takes the oldest admitted request. Like a tokio channel, it yields when the task has used up its budget.
+    pub(crate) fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<(T, Permit<T>)> {
+        self.may_have_requests |= self.shared.has_admitted.take(cx);
+        if !self.may_have_requests {
+            return Poll::Pending;
+        }
+        let progress = ready!(poll_proceed(cx));
+        let mut state = self.shared.lock();
+        let next = state.admitted.pop_front();
+        if state.admitted.is_empty() {
+            state.admitted.shrink_to(RETAINED);
+            self.may_have_requests = false;
+        }
+        next.map_or(Poll::Pending, |(request, cost)| {
+            progress.made_progress();
+            let shared = Arc::clone(&self.shared);
+            Poll::Ready((request, Permit { shared, cost }))
+        })
+    }
+
+    /// Takes all admitted requests, and frees their capacity. The next request wakes the task of `cx`.
+    pub(crate) fn take_admitted(&mut self, cx: &Context<'_>) -> Vec<T> {
+        if !(self.shared.has_admitted.take(cx) | std::mem::take(&mut self.may_have_requests)) {
+            return Vec::new();
+        }
+        let mut state = self.shared.lock();
+        let mut requests = Vec::with_capacity(state.admitted.len());
+        for _ in 0..state.admitted.len() {
+            if let Some((request, cost)) = state.admitted.pop_front() {
+                requests.push(request);
+                self.may_have_requests |= state.refund(cost);
+            }
+        }
+        drop(state);
+        if self.may_have_requests {
+            cx.waker().wake_by_ref();
+        }
+        requests
+    }
+
+    /// The number of requests that are admitted or waiting.
+    pub(crate) fn len(&self) -> usize {
+        let state = self.shared.lock();
+        let waiting = state.budgets.iter().map(|budget| budget.waiting.len());
+        state.admitted.len() + waiting.sum::<usize>()
+    }
+
+    /// Drops the waiting requests and all future ones. The admitted ones can still be received.
+    pub(crate) fn close(&mut self) {
+        let mut state = self.shared.lock();
+        state.is_closed = true;
+        let budgets = state.budgets.iter_mut();
+        let waiting: Vec<_> = budgets.map(|it| std::mem::take(&mut it.waiting)).collect();
+        drop(state);
+        drop(waiting);
+    }
+
+    /// Drops all present and future requests.
+    pub(crate) fn end(&mut self) {
+        self.close();
+        let admitted = std::mem::take(&mut self.shared.lock().admitted);
+        drop(admitted);
+        self.shared.has_admitted.unregister();
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+impl<T> fmt::Debug for Sender<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sender").finish_non_exhaustive()
+    }
+}
+
+impl<T> fmt::Debug for Receiver<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Receiver").finish_non_exhaustive()
+    }
+}
+
+impl<T> fmt::Debug for Permit<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Permit").field(&self.cost.weight).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_test::task;
+
+    use super::*;
+
+    fn receive(
+        node: &mut task::Spawn<()>,
+        queue: &mut Receiver<char>,
+    ) -> Option<(char, Permit<char>)> {
+        match node.enter(|cx, _| queue.poll_recv(cx)) {
+            Poll::Ready(received) => Some(received),
+            Poll::Pending => None,
+        }
+    }
+
+    #[test]
+    fn requests_are_admitted_in_order_when_their_weight_fits() {
+        let ((sender, mut queue), mut node) = (channel(3), task::spawn(()));
+        let deposits = [('a', 2), ('b', 2), ('c', 1)].map(|(it, weight)| sender.send(it, weight));
+        let (first, permit) = receive(&mut node, &mut queue).unwrap();
+        assert_eq!(first, 'a');
+        assert!(receive(&mut node, &mut queue).is_none(), "c waits behind b");
+        assert!(!deposits[1].is_admitted() && !node.is_woken());
+        drop(permit);
+        assert!(deposits[2].is_admitted() && node.is_woken());
+        assert_eq!(node.enter(|cx, _| queue.take_admitted(cx)), ['b', 'c']);
+    }
+
+    #[test]
+    fn a_caller_that_gives_up_withdraws_only_a_request_that_is_not_admitted() {
+        let ((sender, mut queue), mut node) = (channel(2), task::spawn(()));
+        let [admitted, heavy, _light] =
+            [('a', 1), ('b', 2), ('c', 1)].map(|(it, weight)| sender.send(it, weight));
+        drop((admitted, heavy));
+        for _ in 0..10_000 {
+            drop(sender.send('x', 1));
+        }
+        assert_eq!(queue.len(), 2);
+        assert_eq!(node.enter(|cx, _| queue.take_admitted(cx)), ['a', 'c']);
+    }
+
+    #[test]
+    fn a_sender_with_its_own_capacity_does_not_wait_for_the_others() {
+        let ((sender, mut queue), mut node) = (channel(1), task::spawn(()));
+        let other = sender.with_own_capacity(1);
+        let _deposits = [sender.send('a', 1), sender.send('b', 1), other.send('c', 1)];
+        assert_eq!(node.enter(|cx, _| queue.take_admitted(cx)), ['a', 'c']);
+        assert!(node.is_woken(), "b is admitted now");
+        assert_eq!(node.enter(|cx, _| queue.take_admitted(cx)), ['b']);
+    }
+
+    #[test]
+    fn closing_keeps_the_admitted_requests_and_ending_drops_them() {
+        let ((sender, mut queue), request) = (channel(1), Arc::new(()));
+        let send = || sender.send(Arc::clone(&request), 1);
+        let (admitted, waiting) = (send(), send());
+        queue.close();
+        let late = send();
+        assert!(admitted.is_admitted() && !waiting.is_admitted() && !late.is_admitted());
+        assert_eq!(Arc::strong_count(&request), 2);
+        drop(queue);
+        assert_eq!(Arc::strong_count(&request), 1);
+    }
+}

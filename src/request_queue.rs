@@ -10,6 +10,10 @@
     not(feature = "replicated"),
     expect(dead_code, reason = "a node without a log uses only a part")
 )]
+#![expect(
+    clippy::indexing_slicing,
+    reason = "each index comes from adding a budget, and none is removed"
+)]
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

@@ -2,11 +2,12 @@
 //! protocol.
 
 mod flusher;
+mod inputs;
 mod relaying;
+mod work;
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -17,8 +18,8 @@ use tokio::sync::oneshot;
 use super::applied::AppliedStream;
 use super::applied_index::AppliedIndex;
 use super::client::{Client, ClientRequest};
-use super::error::{ClientError, StartError};
-use super::feed::{FeedError, Feeder};
+use super::error::StartError;
+use super::feed::Feeder;
 use super::limits::LogLimits;
 use super::message::RaftMessage;
 use super::pending::PendingRequests;
@@ -28,14 +29,13 @@ use super::store::{LogStore, LogStoreError};
 use super::watchdog::Watchdog;
 use crate::clock::{Alarm, now, seeded};
 use crate::config::Config;
-use crate::error::Error;
 use crate::id::{Id, NodeId};
 use crate::leadership::Leadership;
 use crate::leadership::Publisher;
-use crate::message::{Command, Inbound, MsgRouter};
+use crate::message::{Command, MsgRouter};
 use crate::over::{Node, Over};
 use crate::request_queue::Receiver;
-use crate::sink_state::{SinkState, log_rejected, warn_if_no_drain};
+use crate::sink_state::{SinkState, warn_if_no_drain};
 use crate::state::NodeState;
 use crate::status_log::StatusLog;
 use crate::stop_on::StopOn;
@@ -43,8 +43,6 @@ use crate::stop_on::StopOn;
 use crate::transport::{Mesh, MeshBuildError, MeshBuilder};
 use flusher::Flusher;
 use relaying::Relaying;
-
-type RaftInbound<I> = Inbound<I, RaftMessage<I>>;
 
 #[cfg(feature = "tcp")]
 type OverMesh<S, I> = Over<Raft<S, I>, Mesh<I, RaftMessage<I>>>;
@@ -295,311 +293,6 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         Ok(self.over(mesh))
     }
 
-    /// Handles a message from another node, like sending [`Inbound::FromNode`] to the sink.
-    ///
-    /// An invalid message is discarded and counted. Does nothing after the node was stopped.
-    #[expect(
-        clippy::needless_pass_by_value,
-        reason = "the signature of `TinyRaft::on_receive`"
-    )]
-    pub fn on_receive(&mut self, from: I, message: RaftMessage<I>) {
-        self.sink.on_message();
-        if let Some(surveyor) = &mut self.surveyor
-            && surveyor.survey.receive(&self.core, &from, &message)
-        {
-            return self.alarm.wake();
-        }
-        let now = now();
-        if self.relay_message(now, &from, &message) {
-            return self.alarm.wake();
-        }
-        self.core.receive(now, &from, message);
-        self.check_restored();
-        self.on_input();
-    }
-
-    /// Requests a new list of voters; see [`TinyRaft::set_nodes`](crate::TinyRaft::set_nodes).
-    ///
-    /// # Errors
-    /// Returns an error if the list is empty, too long or contains a duplicate, or if the node was stopped. Returns
-    /// [`Error::NoSay`] if this node is not a voter, or is about to leave the cluster.
-    pub fn set_nodes(&mut self, nodes: impl IntoIterator<Item = I>) -> Result<(), Error> {
-        self.command(Command::SetNodes(nodes.into_iter().collect()))
-    }
-
-    /// Recovers a cluster that has permanently lost its majority; see
-    /// [`TinyRaft::force_nodes`](crate::TinyRaft::force_nodes).
-    ///
-    /// Call this on the surviving node with the most recent log, which is the one with the highest
-    /// [`last`](Replication::last) position. Entries that only the lost nodes had are gone, even if they were
-    /// committed. This is **unsafe** if the lost nodes are still running.
-    ///
-    /// # Errors
-    /// Returns an error if the list is empty, too long or contains a duplicate, if the node was stopped, or if the
-    /// terms are exhausted.
-    pub fn force_nodes(&mut self, nodes: impl IntoIterator<Item = I>) -> Result<(), Error> {
-        self.command(Command::ForceNodes(nodes.into_iter().collect()))
-    }
-
-    /// Transfers leadership to the given voter; see [`TinyRaft::transfer`](crate::TinyRaft::transfer).
-    ///
-    /// While that voter is unreachable or far behind, this node remains the leader and keeps accepting writes. If this
-    /// lasts for an election timeout, the transfer is cancelled with a warning.
-    ///
-    /// # Errors
-    /// Returns an error if this node is not the leader, `to` is not a valid successor, a transfer is already in
-    /// progress, or the node was stopped.
-    pub fn transfer(&mut self, to: I) -> Result<(), Error> {
-        self.command(Command::Transfer(to))
-    }
-
-    /// Hands leadership to the best successor once the leader's work has finished; see
-    /// [`drain_timeout`](Config::drain_timeout). Does nothing if this node is not the leader.
-    pub fn resign(&mut self) {
-        // Only a stopped node returns an error, and it does not lead.
-        let _ = self.command(Command::Resign);
-    }
-
-    /// Resigns, sends the last messages, and ends the stream.
-    ///
-    /// A leader first waits up to [`drain_timeout`](Config::drain_timeout) for its work to finish. A second call skips
-    /// that wait.
-    pub fn stop(&mut self) {
-        // Only a stopped node returns an error.
-        let _ = self.command(Command::Stop);
-    }
-
-    fn command(&mut self, command: Command<I>) -> Result<(), Error> {
-        let now = now();
-        if command == Command::Stop {
-            let is_deferred = self.defers_stop(now);
-            self.sink.on_stop();
-            if is_deferred {
-                return Ok(());
-            }
-        }
-        let result = self.core.command(now, self.watchdog.filter(command));
-        self.end_drain_if_idle(now);
-        self.on_input();
-        result
-    }
-
-    /// Ends the leader's wait for its owner's work if there is none.
-    fn end_drain_if_idle(&mut self, now: Instant) {
-        if self.core.election().is_draining()
-            && !self.publisher.has_work()
-            && !self.relay_delays_drain(now)
-        {
-            self.core.end_drain(now);
-        }
-    }
-
-    fn is_working(&self) -> bool {
-        self.publisher.working_until(self.core.state()).is_some()
-    }
-
-    fn watch_drain(&mut self) {
-        if self.sink.is_closed() {
-            let state = self.core.state();
-            self.sink.watch_drain(self.publisher.working_until(state));
-        }
-    }
-
-    fn on_input(&self) {
-        self.publisher.update(self.core.state());
-        self.alarm.wake();
-    }
-
-    fn set_fit(&mut self, is_fit: bool) {
-        // Only a stopped node returns an error, and it does not lead.
-        let _ = self.command(Command::SetFit(is_fit));
-    }
-
-    /// Refuses a state machine that has applied entries of another log. It would get no entry up to the index that it names, and then
-    /// apply the rest to the wrong state.
-    fn check_state_machine(&mut self) {
-        let Some(applied) = self.unproven else {
-            return;
-        };
-        let Some(is_foreign) = self.core.is_behind(applied) else {
-            return;
-        };
-        self.unproven = None;
-        if is_foreign {
-            let error = ClientError::<I>::AheadOfLog { applied };
-            tracing::error!(node = ?self.core.election().node_id(), "{error}");
-            self.feeder = None;
-            self.pending.foreign_state = Some(applied);
-            self.set_fit(false);
-        }
-    }
-
-    /// Ends the node if this resolves: then nobody applies its log any more. Also makes the leader's jobs wait until the state
-    /// machine has applied the entries of all earlier terms. Call it after [`applied`](Self::applied), which undoes both.
-    #[cfg(feature = "codec")]
-    pub(crate) fn watch_state_machine(&mut self, failed: oneshot::Receiver<String>) {
-        self.state_machine = Some(failed);
-        self.pending.ready_term = Some(0);
-        self.publisher.set_ready_term(0);
-    }
-
-    /// Returns whether the log is no longer applied.
-    fn has_failed_state_machine(&mut self, cx: &mut Context<'_>) -> bool {
-        let failed = self.state_machine.as_mut();
-        let Some(Poll::Ready(failed)) = failed.map(|failed| Pin::new(failed).poll(cx)) else {
-            return false;
-        };
-        self.state_machine = None;
-        self.fail_state_machine(failed.unwrap_or_else(|_| "it panicked or was dropped".to_owned()));
-        true
-    }
-
-    fn fail_state_machine(&mut self, reason: String) {
-        let error = LogStoreError::NotApplied(reason.into());
-        tracing::error!(node = ?self.core.election().node_id(), "{error}");
-        self.has_ended = true;
-        self.error = Some(error);
-    }
-
-    fn accept_requests(&mut self, now: Instant, cx: &mut Context<'_>) {
-        let must_wait = self.surveyor.as_mut().is_some_and(|surveyor| {
-            surveyor.update(
-                now,
-                &mut self.core,
-                self.applied.get(),
-                self.feeder.as_mut(),
-            )
-        });
-        self.relay_writes(now, must_wait, cx);
-        if must_wait {
-            return;
-        }
-        self.pending.retry(&mut self.core, now);
-        while self.pending.has_room() {
-            let Poll::Ready((request, permit)) = self.requests.poll_recv(cx) else {
-                return;
-            };
-            let request = match self.relaying {
-                Some(_) => relaying::refuse_proposal(request),
-                None => Some(request),
-            };
-            if let Some(request) = request {
-                self.pending.accept(&mut self.core, now, (request, permit));
-            }
-        }
-    }
-
-    /// Writes everything new to the store, and flushes it.
-    fn drive_store(&mut self, now: Instant, cx: &mut Context<'_>) -> Result<(), LogStoreError> {
-        loop {
-            self.core.write_to(&mut self.store);
-            if self.flusher.is_due(now, self.core.wants_flush()) {
-                self.core.begin_flush(now);
-                self.flusher.begin();
-            }
-            if !self.flusher.is_running() {
-                break;
-            }
-            match self.store.poll_flush(cx) {
-                Poll::Pending => break,
-                Poll::Ready(Ok(())) => {
-                    let failures = self.flusher.succeed();
-                    if failures > 0 {
-                        // Logged as a warning, so that every log that shows the error also shows the recovery.
-                        tracing::warn!(node = ?self.core.election().node_id(), failures, "the log store has recovered");
-                    }
-                    self.core.flushed_at(now);
-                    self.check_room(now);
-                }
-                Poll::Ready(Err(error)) => {
-                    self.core.flush_failed(now);
-                    self.flusher.fail(now + self.core.leadership_timeout());
-                    return Err(error);
-                }
-            }
-            self.pending.retry(&mut self.core, now);
-        }
-        self.core.read_from(&mut self.store, cx)
-    }
-
-    /// Asks for snapshots while the disk is nearly full. Only a snapshot frees the room of data that clients have deleted.
-    fn check_room(&mut self, now: Instant) {
-        let room = self.store.room_left();
-        match (self.core.set_room_left(room), room) {
-            (None, Some(free)) => {
-                tracing::warn!(node = ?self.node_id(), free, "the disk is nearly full: delete data, or enlarge the volume");
-            }
-            (Some(_), None) => {
-                tracing::warn!(node = ?self.node_id(), "the disk has enough free space again");
-            }
-            _ => {}
-        }
-        let interval = self.core.leadership_timeout();
-        if room.is_some() && self.flusher.try_request_snapshot(now, interval) {
-            self.client.wants_snapshot.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Sends committed entries to the state machine.
-    fn feed(&mut self, cx: &mut Context<'_>) -> Result<(), LogStoreError> {
-        // The store has one read at a time, and followers go first.
-        let may_read = self.core.poll_read().is_none();
-        let Some(feeder) = &mut self.feeder else {
-            return Ok(());
-        };
-        match feeder.poll(&self.core, &mut self.store, may_read, cx) {
-            Poll::Ready(Err(FeedError::Store(error))) => Err(error),
-            Poll::Ready(_) => {
-                self.feeder = None;
-                Ok(())
-            }
-            Poll::Pending => Ok(()),
-        }
-    }
-
-    /// Does everything that is possible now, except for the output.
-    fn work(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if self.has_failed_state_machine(cx) {
-            return;
-        }
-        if let Some(why) = self.publisher.lease_end(self.core.state()) {
-            self.core.end_lease(now, why);
-        }
-        if self.core.poll_timeout().is_some_and(|at| at <= now) {
-            self.core.handle_timeout(now);
-        }
-        self.end_drain_if_idle(now);
-        self.check_state_machine();
-        self.watchdog.watch(now, &mut self.core, &self.applied);
-        self.accept_requests(now, cx);
-        let had_room = self.pending.has_room();
-        let result = self.drive_store(now, cx).and_then(|()| self.feed(cx));
-        self.core.announce_commit();
-        self.applied.poll_wakes(cx);
-        self.pending.answer(&mut self.core, &self.applied);
-        self.relay_reads(now, cx);
-        let ready_term = self.pending.ready_term.unwrap_or(u64::MAX);
-        self.publisher.set_ready_term(ready_term);
-        if !had_room && self.pending.has_room() {
-            // Requests may still wait in the channel. It was not polled until `Pending`, so it will not wake this task.
-            cx.waker().wake_by_ref();
-        }
-        self.publisher.update(self.core.state());
-        self.watch_drain();
-        if let Err(error) = result {
-            let failures = self.flusher.count_failure();
-            // A full disk fails again and again, so only some failures are logged. The log file may be on the same disk.
-            if failures.is_power_of_two() {
-                tracing::error!(
-                    node = ?self.core.election().node_id(), %error, failures,
-                    "the log store has failed"
-                );
-            }
-            self.has_ended |= !matches!(error, LogStoreError::Full(_));
-            self.error = Some(error);
-        }
-    }
-
     /// When the stream must be polled again without any input.
     fn deadline(&self) -> Option<Instant> {
         let retry = self.flusher.retry_at();
@@ -717,59 +410,6 @@ impl<S: LogStore<I> + Unpin, I: Id> FusedStream for Raft<S, I> {
     /// Returns `true` after the stream has returned `None` or its final error.
     fn is_terminated(&self) -> bool {
         self.has_ended && self.error.is_none()
-    }
-}
-
-impl<S: LogStore<I> + Unpin, I: Id> Sink<RaftInbound<I>> for Raft<S, I> {
-    type Error = Error;
-
-    /// Returns `Ready` immediately. Messages that exceed the limits are discarded.
-    ///
-    /// # Errors
-    /// Returns [`Error::Stopped`] if the node was stopped.
-    fn poll_ready(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        Poll::Ready(if self.core.election().is_stopped() {
-            Err(Error::Stopped)
-        } else {
-            Ok(())
-        })
-    }
-
-    /// Handles the input immediately, and wakes the task that polls the stream.
-    ///
-    /// # Errors
-    /// Returns an error for an invalid command, and for any input after the node was stopped. The input then has no
-    /// effect. A rejected command is also logged.
-    fn start_send(mut self: Pin<&mut Self>, input: RaftInbound<I>) -> Result<(), Error> {
-        if self.core.election().is_stopped() {
-            return Err(Error::Stopped);
-        }
-        match input {
-            Inbound::FromNode(from, message) => {
-                self.on_receive(from, message);
-                Ok(())
-            }
-            Inbound::FromSelf(command) => {
-                let result = self.command(command);
-                result.inspect_err(|error| log_rejected(self.node_id(), error))
-            }
-        }
-    }
-
-    /// Returns `Ready` immediately, because the sink has no buffer.
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        Poll::Ready(Ok(()))
-    }
-
-    /// [Stops](Self::stop) the node, unless this is the first close after a stop. Returns `Ready` immediately, so keep polling the
-    /// stream to send the last messages.
-    fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        let is_working = self.is_working();
-        if self.sink.on_close(is_working) {
-            self.stop();
-        }
-        self.watch_drain();
-        Poll::Ready(Ok(()))
     }
 }
 

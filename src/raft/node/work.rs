@@ -1,0 +1,202 @@
+//! The work of one poll: taking requests, driving the store, feeding the state machine, and answering the clients.
+
+use std::pin::Pin;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+#[cfg(feature = "codec")]
+use tokio::sync::oneshot;
+
+use super::{Raft, relaying};
+use crate::id::Id;
+use crate::raft::error::ClientError;
+use crate::raft::feed::FeedError;
+use crate::raft::store::{LogStore, LogStoreError};
+
+impl<S: LogStore<I>, I: Id> Raft<S, I> {
+    /// Refuses a state machine that has applied entries of another log. It would get no entry up to the index that it names, and then
+    /// apply the rest to the wrong state.
+    fn check_state_machine(&mut self) {
+        let Some(applied) = self.unproven else {
+            return;
+        };
+        let Some(is_foreign) = self.core.is_behind(applied) else {
+            return;
+        };
+        self.unproven = None;
+        if is_foreign {
+            let error = ClientError::<I>::AheadOfLog { applied };
+            tracing::error!(node = ?self.core.election().node_id(), "{error}");
+            self.feeder = None;
+            self.pending.foreign_state = Some(applied);
+            self.set_fit(false);
+        }
+    }
+
+    /// Ends the node if this resolves: then nobody applies its log any more. Also makes the leader's jobs wait until the state
+    /// machine has applied the entries of all earlier terms. Call it after [`applied`](Self::applied), which undoes both.
+    #[cfg(feature = "codec")]
+    pub(crate) fn watch_state_machine(&mut self, failed: oneshot::Receiver<String>) {
+        self.state_machine = Some(failed);
+        self.pending.ready_term = Some(0);
+        self.publisher.set_ready_term(0);
+    }
+
+    /// Returns whether the log is no longer applied.
+    fn has_failed_state_machine(&mut self, cx: &mut Context<'_>) -> bool {
+        let failed = self.state_machine.as_mut();
+        let Some(Poll::Ready(failed)) = failed.map(|failed| Pin::new(failed).poll(cx)) else {
+            return false;
+        };
+        self.state_machine = None;
+        self.fail_state_machine(failed.unwrap_or_else(|_| "it panicked or was dropped".to_owned()));
+        true
+    }
+
+    pub(super) fn fail_state_machine(&mut self, reason: String) {
+        let error = LogStoreError::NotApplied(reason.into());
+        tracing::error!(node = ?self.core.election().node_id(), "{error}");
+        self.has_ended = true;
+        self.error = Some(error);
+    }
+
+    fn accept_requests(&mut self, now: Instant, cx: &mut Context<'_>) {
+        let must_wait = self.surveyor.as_mut().is_some_and(|surveyor| {
+            surveyor.update(
+                now,
+                &mut self.core,
+                self.applied.get(),
+                self.feeder.as_mut(),
+            )
+        });
+        self.relay_writes(now, must_wait, cx);
+        if must_wait {
+            return;
+        }
+        self.pending.retry(&mut self.core, now);
+        while self.pending.has_room() {
+            let Poll::Ready((request, permit)) = self.requests.poll_recv(cx) else {
+                return;
+            };
+            let request = match self.relaying {
+                Some(_) => relaying::refuse_proposal(request),
+                None => Some(request),
+            };
+            if let Some(request) = request {
+                self.pending.accept(&mut self.core, now, (request, permit));
+            }
+        }
+    }
+
+    /// Writes everything new to the store, and flushes it.
+    fn drive_store(&mut self, now: Instant, cx: &mut Context<'_>) -> Result<(), LogStoreError> {
+        loop {
+            self.core.write_to(&mut self.store);
+            if self.flusher.is_due(now, self.core.wants_flush()) {
+                self.core.begin_flush(now);
+                self.flusher.begin();
+            }
+            if !self.flusher.is_running() {
+                break;
+            }
+            match self.store.poll_flush(cx) {
+                Poll::Pending => break,
+                Poll::Ready(Ok(())) => {
+                    let failures = self.flusher.succeed();
+                    if failures > 0 {
+                        // Logged as a warning, so that every log that shows the error also shows the recovery.
+                        tracing::warn!(node = ?self.core.election().node_id(), failures, "the log store has recovered");
+                    }
+                    self.core.flushed_at(now);
+                    self.check_room(now);
+                }
+                Poll::Ready(Err(error)) => {
+                    self.core.flush_failed(now);
+                    self.flusher.fail(now + self.core.leadership_timeout());
+                    return Err(error);
+                }
+            }
+            self.pending.retry(&mut self.core, now);
+        }
+        self.core.read_from(&mut self.store, cx)
+    }
+
+    /// Asks for snapshots while the disk is nearly full. Only a snapshot frees the room of data that clients have deleted.
+    fn check_room(&mut self, now: Instant) {
+        let room = self.store.room_left();
+        match (self.core.set_room_left(room), room) {
+            (None, Some(free)) => {
+                tracing::warn!(node = ?self.node_id(), free, "the disk is nearly full: delete data, or enlarge the volume");
+            }
+            (Some(_), None) => {
+                tracing::warn!(node = ?self.node_id(), "the disk has enough free space again");
+            }
+            _ => {}
+        }
+        let interval = self.core.leadership_timeout();
+        if room.is_some() && self.flusher.try_request_snapshot(now, interval) {
+            self.client.wants_snapshot.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Sends committed entries to the state machine.
+    fn feed(&mut self, cx: &mut Context<'_>) -> Result<(), LogStoreError> {
+        // The store has one read at a time, and followers go first.
+        let may_read = self.core.poll_read().is_none();
+        let Some(feeder) = &mut self.feeder else {
+            return Ok(());
+        };
+        match feeder.poll(&self.core, &mut self.store, may_read, cx) {
+            Poll::Ready(Err(FeedError::Store(error))) => Err(error),
+            Poll::Ready(_) => {
+                self.feeder = None;
+                Ok(())
+            }
+            Poll::Pending => Ok(()),
+        }
+    }
+
+    /// Does everything that is possible now, except for the output.
+    pub(super) fn work(&mut self, now: Instant, cx: &mut Context<'_>) {
+        if self.has_failed_state_machine(cx) {
+            return;
+        }
+        if let Some(why) = self.publisher.lease_end(self.core.state()) {
+            self.core.end_lease(now, why);
+        }
+        if self.core.poll_timeout().is_some_and(|at| at <= now) {
+            self.core.handle_timeout(now);
+        }
+        self.end_drain_if_idle(now);
+        self.check_state_machine();
+        self.watchdog.watch(now, &mut self.core, &self.applied);
+        self.accept_requests(now, cx);
+        let had_room = self.pending.has_room();
+        let result = self.drive_store(now, cx).and_then(|()| self.feed(cx));
+        self.core.announce_commit();
+        self.applied.poll_wakes(cx);
+        self.pending.answer(&mut self.core, &self.applied);
+        self.relay_reads(now, cx);
+        let ready_term = self.pending.ready_term.unwrap_or(u64::MAX);
+        self.publisher.set_ready_term(ready_term);
+        if !had_room && self.pending.has_room() {
+            // Requests may still wait in the channel. It was not polled until `Pending`, so it will not wake this task.
+            cx.waker().wake_by_ref();
+        }
+        self.publisher.update(self.core.state());
+        self.watch_drain();
+        if let Err(error) = result {
+            let failures = self.flusher.count_failure();
+            // A full disk fails again and again, so only some failures are logged. The log file may be on the same disk.
+            if failures.is_power_of_two() {
+                tracing::error!(
+                    node = ?self.core.election().node_id(), %error, failures,
+                    "the log store has failed"
+                );
+            }
+            self.has_ended |= !matches!(error, LogStoreError::Full(_));
+            self.error = Some(error);
+        }
+    }
+}

@@ -24,8 +24,8 @@ use tokio::task::coop::poll_proceed;
 
 use crate::flag::Flag;
 
-/// An empty queue keeps the memory for this many requests, and frees what a burst has added.
-const RETAINED: usize = 1_024;
+/// How many requests of one budget can be admitted before the node receives them, however light they are. Only these outlive their callers.
+const MAX_ADMITTED: usize = 1_024;
 
 /// Creates a queue that admits requests while their weights add up to at most `capacity`.
 pub(crate) fn channel<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
@@ -59,6 +59,8 @@ struct State<T> {
 /// A capacity, and the requests that wait for it.
 struct Budget<T> {
     free: usize,
+    /// How many of its requests are admitted, but not received.
+    admitted: usize,
     /// The requests and their weights, by the order of their arrival.
     waiting: BTreeMap<u64, (T, usize)>,
     next_id: u64,
@@ -76,10 +78,20 @@ impl<T> Budget<T> {
     fn new(capacity: usize) -> Self {
         Self {
             free: capacity,
+            admitted: 0,
             waiting: BTreeMap::new(),
             next_id: 0,
             first_waiting: 0,
         }
+    }
+
+    /// Takes the capacity for one request, if there is enough.
+    fn try_admit(&mut self, weight: usize) -> bool {
+        let fits = weight <= self.free && self.admitted < MAX_ADMITTED;
+        if fits {
+            (self.free, self.admitted) = (self.free - weight, self.admitted + 1);
+        }
+        fits
     }
 }
 
@@ -88,14 +100,22 @@ impl<T> State<T> {
     fn refund(&mut self, cost: Cost) -> bool {
         let (budget, before) = (&mut self.budgets[cost.budget], self.admitted.len());
         budget.free += cost.weight;
-        while let Some(oldest) = budget.waiting.first_entry()
-            && oldest.get().1 <= budget.free
+        while let Some((_, &(_, weight))) = budget.waiting.first_key_value()
+            && budget.try_admit(weight)
+            && let Some((id, (request, _))) = budget.waiting.pop_first()
         {
-            let (id, (request, weight)) = oldest.remove_entry();
-            (budget.free, budget.first_waiting) = (budget.free - weight, id + 1);
+            budget.first_waiting = id + 1;
             self.admitted.push_back((request, Cost { weight, ..cost }));
         }
         self.admitted.len() > before
+    }
+
+    /// Takes the oldest admitted request, which keeps its capacity.
+    fn receive(&mut self) -> Option<(T, Cost)> {
+        let (request, cost) = self.admitted.pop_front()?;
+        self.budgets[cost.budget].admitted -= 1;
+        self.refund(Cost { weight: 0, ..cost });
+        Some((request, cost))
     }
 }
 
@@ -137,8 +157,7 @@ impl<T> Sender<T> {
         let state = &mut *guard;
         let (index, budget) = (self.budget, &mut state.budgets[self.budget]);
         let mut id = None;
-        if !state.is_closed && budget.waiting.is_empty() && weight <= budget.free {
-            budget.free -= weight;
+        if !state.is_closed && budget.waiting.is_empty() && budget.try_admit(weight) {
             let cost = Cost {
                 budget: index,
                 weight,
@@ -229,11 +248,9 @@ impl<T> Receiver<T> {
         }
         let progress = ready!(poll_proceed(cx));
         let mut state = self.shared.lock();
-        let next = state.admitted.pop_front();
-        if state.admitted.is_empty() {
-            state.admitted.shrink_to(RETAINED);
-            self.may_have_requests = false;
-        }
+        let next = state.receive();
+        self.may_have_requests = !state.admitted.is_empty();
+        drop(state);
         next.map_or(Poll::Pending, |(request, cost)| {
             progress.made_progress();
             let shared = Arc::clone(&self.shared);
@@ -249,11 +266,12 @@ impl<T> Receiver<T> {
         let mut state = self.shared.lock();
         let mut requests = Vec::with_capacity(state.admitted.len());
         for _ in 0..state.admitted.len() {
-            if let Some((request, cost)) = state.admitted.pop_front() {
+            if let Some((request, cost)) = state.receive() {
                 requests.push(request);
-                self.may_have_requests |= state.refund(cost);
+                state.refund(cost);
             }
         }
+        self.may_have_requests = !state.admitted.is_empty();
         drop(state);
         if self.may_have_requests {
             cx.waker().wake_by_ref();
@@ -351,6 +369,18 @@ mod tests {
         }
         assert_eq!(queue.len(), 2);
         assert_eq!(node.enter(|cx, _| queue.take_admitted(cx)), ['a', 'c']);
+    }
+
+    #[test]
+    fn few_abandoned_requests_are_kept_even_if_many_would_fit() {
+        let ((sender, mut queue), mut node) = (channel(usize::MAX), task::spawn(()));
+        for _ in 0..10_000 {
+            drop(sender.send('x', 1));
+        }
+        let next = sender.send('a', 1);
+        assert_eq!(queue.len(), MAX_ADMITTED + 1);
+        let _held = receive(&mut node, &mut queue);
+        assert!(next.is_admitted());
     }
 
     #[test]

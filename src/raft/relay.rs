@@ -170,9 +170,16 @@ impl<I: Id> Relay<I> {
     }
 
     /// Notes that the node is being polled, and how far its state machine has got.
-    pub(super) fn record_activity(&self, now: Instant, log: &Replication<I>, applied: u64) {
+    pub(super) fn record_activity(
+        &self,
+        now: Instant,
+        log: &Replication<I>,
+        applied: u64,
+        is_holding: bool,
+    ) {
+        let is_listening = !is_holding && self.writes.has_room() && self.reads.has_room();
         self.activity.send_if_modified(|activity| {
-            activity.record(now, log.poll_timeout(), applied, log.commit());
+            activity.record(now, is_listening, log.poll_timeout(), applied, log.commit());
             // Nobody waits for a change.
             false
         });

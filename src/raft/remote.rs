@@ -39,8 +39,9 @@ impl<I: Id> Client<I> {
     /// leaves room for `buffered(32)` and one further call per answer. For more, make the further calls in a second session.
     ///
     /// # Errors
-    /// Returns the same errors as [`propose`](Self::propose), or [`ClientError::Session`]. Retrying is always safe. The
-    /// error is [`SessionError::NotRun`] if the session stays full for 2 to 4 s while no earlier request is being polled.
+    /// Returns the same errors as [`propose`](Self::propose), or [`ClientError::Session`]. Retrying is always safe. If the
+    /// session stays full for 2 to 4 s while no earlier request is being polled, its requests stop waiting, and those
+    /// for which the state machine has no room fail with [`SessionError::NotRun`].
     pub async fn run(&self, request: &SessionRequest) -> Result<Bytes, ClientError<I>> {
         loop {
             let attempt = Attempt::begin(request).await;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::watch;
 
 use super::{Register, RegisterError, Versioned};
 use crate::blocking::{Worker, pause};
@@ -90,15 +90,24 @@ impl Register for File {
 #[derive(Debug)]
 struct Lane {
     worker: Worker,
-    /// A panic only gives the permit back.
-    turn: AssertUnwindSafe<Arc<Semaphore>>,
+    /// A semaphore would hand the turn to a future that may be parked, which would block all others. A panic only ends the turn.
+    is_busy: AssertUnwindSafe<watch::Sender<bool>>,
+}
+
+/// Frees its lane when it is dropped.
+struct Turn(watch::Sender<bool>);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.send_replace(false);
+    }
 }
 
 impl Lane {
     fn start() -> io::Result<Self> {
         Ok(Self {
             worker: Worker::start("register")?,
-            turn: AssertUnwindSafe(Arc::new(Semaphore::new(1))),
+            is_busy: AssertUnwindSafe(watch::Sender::new(false)),
         })
     }
 
@@ -106,7 +115,14 @@ impl Lane {
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let turn = Arc::clone(&self.turn).acquire_owned().await;
+        let (mut changes, claim) = (self.is_busy.subscribe(), |it: &mut bool| {
+            !std::mem::replace(it, true)
+        });
+        while !self.is_busy.send_if_modified(claim) {
+            // This lane holds the sender.
+            let _ = changes.changed().await;
+        }
+        let turn = Turn(self.is_busy.clone());
         let answer = self.worker.run(move || {
             let _turn = turn;
             work()

@@ -19,7 +19,7 @@ use bytes::{Buf, Bytes};
 
 use super::settings::{NodeParts, config_from_env};
 use super::stored::Stored;
-use super::{Replicated, ReplicatedHandle, RequestError, StateMachine};
+use super::{Replicated, ReplicatedHandle, StateMachine};
 use crate::blocking;
 use crate::clock::{now, seed, seeded};
 use crate::election::Election;
@@ -39,17 +39,8 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// # Errors
     /// Fails if no leader confirms the state in time, or if the file cannot be written. An existing file is then unchanged.
     pub async fn backup(&self, file: impl AsRef<Path>) -> io::Result<()> {
-        let stored = self.in_time(async {
-            self.confirm().await?;
-            let stored = self.shared.stored.read().await;
-            (!stored.is_broken)
-                .then_some(stored)
-                .ok_or(RequestError::Stopped)
-        });
-        let (stored, file) = (
-            stored.await.map_err(io::Error::other)?,
-            file.as_ref().to_owned(),
-        );
+        let stored = self.confirmed_state().await.map_err(io::Error::other)?;
+        let file = file.as_ref().to_owned();
         let written = blocking::run("state-backup", move || {
             let (position, draft) = (stored.position, stored.draft());
             drop(stored);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::stream;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{OwnedRwLockReadGuard, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::state_lock::StateLock;
@@ -103,21 +103,15 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// # Errors
     /// Fails if no leader confirms the state in time, or if the node has stopped.
     pub async fn read<R>(&self, read: impl FnOnce(&T) -> R) -> Result<R, RequestError> {
-        let stored = self.in_time(async {
-            self.confirm().await?;
-            Ok(self.shared.stored.read().await)
-        });
-        match stored.await? {
-            stored if stored.is_broken => Err(RequestError::Stopped),
-            stored => Ok(read(&stored.state)),
-        }
+        Ok(read(&self.confirmed_state().await?.state))
     }
 
     /// Returns a stream of the value that `select` derives from the state: first the current value, and then each one that differs from
     /// the previous one.
     ///
     /// The stream starts when this node has [caught up](Self::is_caught_up), and ends when the node stops. It follows this node's state,
-    /// which lags if the node is cut off. Changes that happen while the stream is not polled are merged into one. It is cancel safe.
+    /// which lags if the node is cut off. Changes that happen while the stream is not polled are merged into one. While the node applies
+    /// commands without a break, a stream that is polled late can need several polls for its next item. It is cancel safe.
     pub fn changes<R, F>(&self, select: F) -> impl Stream<Item = R> + Send + Unpin + use<T, R, F>
     where
         R: Clone + PartialEq + Send,
@@ -214,20 +208,25 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         }
     }
 
-    /// Waits until this node's state includes everything that is committed now.
-    pub(super) async fn confirm(&self) -> Result<(), RequestError> {
-        let (reply, confirmed) = oneshot::channel();
-        let _deposit = self.shared.reads.send(reply, 1);
-        confirmed.await.map_err(|_| RequestError::Stopped)
-    }
-
-    pub(super) async fn in_time<R>(
+    /// Waits until this node's state includes everything that is committed now, and locks it. Never hold the guard across an `.await`.
+    pub(super) async fn confirmed_state(
         &self,
-        request: impl Future<Output = Result<R, RequestError>>,
-    ) -> Result<R, RequestError> {
-        let deadline = self.deadline();
-        let result = timeout_at(deadline, request).await;
-        result.unwrap_or_else(|_| Err(RequestError::Unavailable(self.explain_timeout(deadline))))
+    ) -> Result<OwnedRwLockReadGuard<Stored<T>>, RequestError> {
+        let (deadline, (reply, confirmed)) = (self.deadline(), oneshot::channel());
+        let _deposit = self.shared.reads.send(reply, 1);
+        let confirmed = timeout_at(deadline, confirmed).await;
+        let confirmed =
+            confirmed.map_err(|_| RequestError::Unavailable(self.explain_timeout(deadline)))?;
+        confirmed.map_err(|_| RequestError::Stopped)?;
+        match timeout_at(deadline, self.shared.stored.read()).await {
+            Ok(stored) if stored.is_broken => Err(RequestError::Stopped),
+            Ok(stored) => Ok(stored),
+            Err(_) => Err(timed_out(
+                self.timeout,
+                deadline,
+                "slow commands or reads kept the state locked",
+            )),
+        }
     }
 
     fn explain_timeout(&self, deadline: Instant) -> String {
@@ -239,8 +238,6 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         } else if activity.is_unapplied(began, now) {
             "this node's state machine is not applying commands: look for a slow command or read, and poll the future from \
              `Raft::replicate` if you use that"
-        } else if was_parked(deadline) {
-            PARKED
         } else if *self.shared.caught_up.borrow() {
             "this node cannot reach a majority of its cluster, or is overloaded"
         } else {
@@ -252,7 +249,13 @@ impl<T: StateMachine> ReplicatedHandle<T> {
 
 /// Whether a call has noticed its deadline so late that nobody can have been polling it.
 pub(super) fn was_parked(deadline: Instant) -> bool {
-    deadline.elapsed() > Duration::from_secs(1)
+    deadline.elapsed() > Duration::from_millis(100)
+}
+
+/// The error of a call that has waited for a resource until its deadline. It can take a resource only while it is polled.
+pub(super) fn timed_out(timeout: Duration, deadline: Instant, cause: &str) -> RequestError {
+    let cause = if was_parked(deadline) { PARKED } else { cause };
+    RequestError::Unavailable(format!("no result within {timeout:?}, because {cause}"))
 }
 
 /// Encodes a command. One that could not be decoded again would stop every node, so it must not enter the log.

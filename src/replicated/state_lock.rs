@@ -6,6 +6,7 @@
 //!
 //! A busy state machine would take the lock again before the reader arrives. So it pauses until the woken readers have had their turn. It
 //! cannot tell a late reader from a parked one, and therefore limits each pause in proportion to the time for which it held the lock.
+//! It never gives up on a reader, because a loop whose other arm is always busy polls its stream only now and then.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -16,10 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::task::yield_now;
 
-const MAX_PAUSE: Duration = Duration::from_millis(100);
-
-/// A reader that was woken this long ago counts as parked, and causes no further pauses.
-const PARKED_AFTER: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// A pause blocks the thread for at most this long at a time. It cannot use tokio's timer, because the state machine may run on any
 /// executor, and most pauses are shorter than that timer's resolution.
@@ -35,13 +33,10 @@ pub(super) struct StateLock<T> {
 /// The readers that have found the state locked.
 #[derive(Default)]
 struct Readers {
-    waiting: BTreeMap<u64, Reader>,
+    count: usize,
+    /// Those that were not woken since their last attempt.
+    asleep: BTreeMap<u64, Waker>,
     last_id: u64,
-}
-
-enum Reader {
-    Asleep(Waker),
-    WokenAt(Instant),
 }
 
 impl<T> StateLock<T> {
@@ -67,26 +62,18 @@ impl<T> StateLock<T> {
         self.readers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Wakes the sleeping readers, and forgets the parked ones. Returns whether any reader still waits.
-    fn wake_readers(&self, now: Instant) -> bool {
-        let (mut readers, mut wakers) = (self.readers(), Vec::new());
-        readers.waiting.retain(|_, reader| match reader {
-            Reader::WokenAt(at) => now < *at + PARKED_AFTER,
-            Reader::Asleep(waker) => {
-                wakers.push(waker.clone());
-                *reader = Reader::WokenAt(now);
-                true
-            }
-        });
-        let has_readers = !readers.waiting.is_empty();
+    /// Returns whether any reader waits.
+    fn wake_readers(&self) -> bool {
+        let mut readers = self.readers();
+        let (asleep, count) = (std::mem::take(&mut readers.asleep), readers.count);
         drop(readers);
-        wakers.into_iter().for_each(Waker::wake);
-        has_readers
+        asleep.into_values().for_each(Waker::wake);
+        count > 0
     }
 
     /// Blocks until no reader waits, for at most `limit`. Returns whether none does.
     fn wait_for_readers(&self, limit: Duration) -> bool {
-        let is_waiting = |readers: &mut Readers| !readers.waiting.is_empty();
+        let is_waiting = |readers: &mut Readers| readers.count > 0;
         let waited = (self.all_served).wait_timeout_while(self.readers(), limit, is_waiting);
         !waited.is_ok_and(|(_, result)| result.timed_out())
     }
@@ -102,11 +89,12 @@ impl<T> Place<'_, T> {
     fn register(&mut self, waker: &Waker) {
         let mut readers = self.lock.readers();
         let id = *self.id.get_or_insert_with(|| {
+            readers.count += 1;
             readers.last_id += 1;
             readers.last_id
         });
         // Dropping a waker can drop another reader, so the list must be unlocked first.
-        let _replaced = readers.waiting.insert(id, Reader::Asleep(waker.clone()));
+        let _replaced = readers.asleep.insert(id, waker.clone());
         drop(readers);
     }
 }
@@ -115,9 +103,10 @@ impl<T> Drop for Place<'_, T> {
     fn drop(&mut self) {
         if let Some(id) = self.id {
             let mut readers = self.lock.readers();
-            let (removed, is_empty) = (readers.waiting.remove(&id), readers.waiting.is_empty());
+            readers.count -= 1;
+            let (_waker, was_last) = (readers.asleep.remove(&id), readers.count == 0);
             drop(readers);
-            if removed.is_some() && is_empty {
+            if was_last {
                 self.lock.all_served.notify_one();
             }
         }
@@ -178,7 +167,7 @@ impl<T> StateWriter<T> {
         };
         drop(state);
         let now = Instant::now();
-        if self.lock.wake_readers(now) {
+        if self.lock.wake_readers() {
             self.pauses = self.pauses.wrapping_add(1);
             self.paused_until = Some(now + pause_after(now - acquired_at, self.pauses));
         } else {
@@ -204,7 +193,7 @@ impl<T> StateWriter<T> {
 impl<T> Drop for StateWriter<T> {
     fn drop(&mut self) {
         self.held = None;
-        self.lock.wake_readers(Instant::now());
+        self.lock.wake_readers();
     }
 }
 
@@ -259,14 +248,17 @@ mod tests {
     }
 
     #[test]
-    fn a_parked_reader_is_forgotten_until_it_is_polled_again() {
+    fn a_reader_causes_pauses_until_it_is_dropped_and_survives_the_writer() {
         let mut writer = StateWriter::new(());
         let lock = Arc::clone(writer.shared());
         let mut reader = task::spawn(lock.read());
         block_on(writer.acquire());
         assert_pending!(reader.poll());
-        let now = Instant::now();
-        assert!(lock.wake_readers(now) && !lock.wake_readers(now + PARKED_AFTER));
+        assert!((0..100).all(|_| lock.wake_readers()));
+        drop(reader);
+        assert!(!lock.wake_readers());
+
+        let mut reader = task::spawn(lock.read());
         assert_pending!(reader.poll());
         drop(writer);
         assert!(reader.is_woken());

@@ -108,10 +108,11 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let Some(relaying) = &mut self.relaying else {
             return;
         };
-        (relaying.relay).record_activity(now, &self.core, self.applied.get());
         if let Err(reason) = relaying.relay.poll_reads(now, &mut self.core, cx) {
             return self.fail_state_machine(reason.to_owned());
         }
+        let (applied, is_holding) = (self.applied.get(), relaying.is_holding);
+        (relaying.relay).record_activity(now, &self.core, applied, is_holding);
         if relaying.is_stop_deferred && relaying.relay.close(now) {
             relaying.is_stop_deferred = false;
             // Only a stopped node returns an error.

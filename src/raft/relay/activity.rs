@@ -9,6 +9,8 @@ const MAX_LATENESS: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Activity {
     polled_at: Option<Instant>,
+    /// Whether a new request wakes the node. It does not while the node has no room for it.
+    is_listening: bool,
     /// When the node's timer wakes it next.
     due_at: Option<Instant>,
     /// The applied index, and since when committed entries have been waiting behind it.
@@ -19,6 +21,7 @@ impl Activity {
     pub(super) fn record(
         &mut self,
         now: Instant,
+        is_listening: bool,
         due_at: Option<Instant>,
         applied: u64,
         commit: u64,
@@ -26,6 +29,7 @@ impl Activity {
         let unchanged = self.backlog.filter(|(index, _)| *index == applied);
         *self = Self {
             polled_at: Some(now),
+            is_listening,
             due_at,
             backlog: (applied < commit).then(|| unchanged.unwrap_or((applied, now))),
         };
@@ -33,7 +37,8 @@ impl Activity {
 
     /// Whether the node has ignored a request that woke it at `began`, or its own timer.
     pub(crate) fn is_unpolled(&self, began: Instant, now: Instant) -> bool {
-        self.polled_at.is_none_or(|at| at < began)
+        self.polled_at
+            .is_none_or(|at| at < began && self.is_listening)
             || self.due_at.is_some_and(|at| is_overdue(at, began, now))
     }
 

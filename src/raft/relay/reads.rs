@@ -89,7 +89,7 @@ impl<I: Id> Reads<I> {
         cx: &mut Context<'_>,
     ) -> Result<(), &'static str> {
         self.respond(log, outbox);
-        let was_full = self.rounds.len() >= MAX_ROUNDS;
+        let was_full = !self.has_room();
         if !was_full {
             self.begin_round(log, cx);
         }
@@ -113,11 +113,15 @@ impl<I: Id> Reads<I> {
                 let _ = caller.send(());
             }
         }
-        if was_full && self.rounds.len() < MAX_ROUNDS {
+        if was_full && self.has_room() {
             // The queue was not polled, so it will not wake this task.
             cx.waker().wake_by_ref();
         }
         Ok(())
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.rounds.len() < MAX_ROUNDS
     }
 
     fn begin_round(&mut self, log: &Replication<I>, cx: &Context<'_>) {

@@ -170,7 +170,7 @@ impl Writes {
         cx: &mut Context<'_>,
     ) {
         self.find_lost(now, log, applied);
-        while self.in_flight.len() < WINDOW as usize && self.bytes < MAX_BYTES {
+        while !self.is_full() {
             let receive = || self.queue.poll_recv(cx).map(|(request, _)| request);
             let Poll::Ready(request) = self.blocked.take().map_or_else(receive, Poll::Ready) else {
                 break;
@@ -183,6 +183,15 @@ impl Writes {
         if !self.due.is_empty() && log.state().leader().is_some() {
             self.send_due(now, log, outbox);
         }
+    }
+
+    fn is_full(&self) -> bool {
+        self.in_flight.len() >= WINDOW as usize || self.bytes >= MAX_BYTES
+    }
+
+    /// Whether a new write would be taken from the queue.
+    pub(super) fn has_room(&self) -> bool {
+        !self.is_full() && self.blocked.is_none()
     }
 
     /// Returns the request if it has to wait.

@@ -17,7 +17,9 @@ use crate::id::NodeId;
 use crate::raft::LeaderFinder;
 use crate::replica::ReplicaError;
 use crate::replica::config::{invalid_setting, parse};
-use crate::replicated::handle::{DEFAULT_TIMEOUT, MAX_TIMEOUT, PARKED, decode_answer, was_parked};
+use crate::replicated::handle::{
+    DEFAULT_TIMEOUT, MAX_TIMEOUT, PARKED, decode_answer, timed_out, was_parked,
+};
 use crate::replicated::{Queryable, RequestError, StateMachine, answer, document};
 use crate::transport::{ClientSecret, ClientSocket, DialError};
 
@@ -185,25 +187,23 @@ impl<T: StateMachine> RemoteClient<T> {
     {
         let (shared, timeout) = (Arc::clone(&self.shared), self.timeout);
         let deadline = Instant::now() + timeout;
+        let no_lane = move || {
+            timed_out(
+                timeout,
+                deadline,
+                "the client's earlier requests kept all its connections busy",
+            )
+        };
         let call = async move {
             // The caller may have been parked for longer than its timeout.
-            if was_parked(deadline) {
-                return Err(no_lane(timeout, deadline));
+            if Instant::now() >= deadline {
+                return Err(no_lane());
             }
             run(Call::begin(shared, timeout, deadline)).await
         };
         let result = self.shared.scheduler.run(deadline, call).await;
-        result.unwrap_or_else(|| Err(no_lane(timeout, deadline)))
+        result.unwrap_or_else(|| Err(no_lane()))
     }
-}
-
-fn no_lane(timeout: Duration, deadline: Instant) -> RequestError {
-    let cause = if was_parked(deadline) {
-        PARKED
-    } else {
-        "the client's earlier requests kept all its connections busy"
-    };
-    RequestError::Unavailable(format!("no result within {timeout:?}, because {cause}"))
 }
 
 fn encode<V: serde::Serialize + serde::de::DeserializeOwned>(
@@ -354,7 +354,6 @@ impl Call {
                     "the node does not accept the secret: use its client secret, and its address for clients".to_owned()
                 }
                 Ok(Err(DialError::Failed(cause))) => cause,
-                Err(_) if was_parked(until) => PARKED.to_owned(),
                 Err(_) => {
                     patience = patience.saturating_mul(2).min(self.timeout);
                     "the node did not respond: it may be frozen, cut off from its peers, or not polled by its program".to_owned()
@@ -372,10 +371,14 @@ impl Call {
             let next = Instant::now() + finder.unreachable();
             self.shared.pool().avoid(address);
             if next >= self.deadline {
-                let cause = format!(
-                    "no result within {:?}; the last attempt was at {name}: {failure}",
-                    self.timeout
-                );
+                let timeout = self.timeout;
+                let cause = if was_parked(self.deadline) {
+                    format!("no result within {timeout:?}, because {PARKED}")
+                } else {
+                    format!(
+                        "no result within {timeout:?}; the last attempt was at {name}: {failure}"
+                    )
+                };
                 return Err(if self.may_have_run {
                     RequestError::Unknown(cause)
                 } else {

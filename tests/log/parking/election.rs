@@ -1,12 +1,16 @@
-//! The handles of an election: `NodeHandle`, `Leadership`, `Shares` and their state.
+//! The handles of an election: `NodeHandle`, `Leadership`, `Shares`, their state, and a register.
 
 use std::future::pending;
 use std::sync::Arc;
 
 use futures::StreamExt;
+use futures::future::join_all;
+use streamraft::register::{self, Opened, Register};
 use streamraft::{
     Command, Config, Leadership, ManualLeadership, NodeHandle, Shares, StatefulShares, TinyRaft,
 };
+use support::folder::Folder;
+use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::{REAL, Tasks, VIRTUAL, World, check, row};
@@ -103,4 +107,33 @@ async fn no_future_or_stream_of_a_leadership_blocks_a_request_or_a_handover() {
         }),
     ];
     check(VIRTUAL, rows).await;
+}
+
+/// A register in a file. Its reads and its writes wait in the same way.
+#[derive(Clone)]
+struct InFile(Arc<(Opened, Folder)>);
+
+impl World for InFile {
+    async fn start(_: &mut Tasks) -> Self {
+        let folder = Folder::new();
+        let address = format!("file:{}", folder.join("register").display());
+        Self(Arc::new((
+            register::open(&address, "test").unwrap(),
+            folder,
+        )))
+    }
+
+    async fn work(&self) {
+        assert_eq!(self.0.0.read().await.unwrap(), None);
+    }
+}
+
+#[tokio::test]
+async fn a_read_of_a_register_blocks_nobody() {
+    let read = row("read", 3, |it: InFile| async move {
+        join_all((0..10).map(|_| it.work())).await;
+        // The thread of the register may have answered before the first poll ended.
+        yield_now().await;
+    });
+    check(REAL, [read]).await;
 }

@@ -3,13 +3,16 @@
 use std::future::pending;
 use std::sync::OnceLock;
 
-use futures::{StreamExt, stream};
+use futures::future::join_all;
+use futures::{FutureExt, StreamExt, stream};
 use streamraft::ReplicaConfig;
 use streamraft::replicated::{RemoteClient, Replicated};
 use support::folder::Folder;
+use tokio::time::sleep;
 
 use super::typed::List;
 use super::{REAL, Tasks, World, check, row};
+use crate::ms;
 
 const SECRET: &str = "client-client-client-client-client";
 
@@ -56,5 +59,14 @@ async fn no_future_of_a_remote_client_blocks_anyone() {
     for _ in 0..20 {
         answers.next().await.unwrap().unwrap();
         list.work().await;
+    }
+    drop(answers);
+
+    let impatient = list.with_timeout(ms(50));
+    let mut writes: Vec<_> = (0..20).map(|it| Box::pin(impatient.write(it))).collect();
+    writes.retain_mut(|write| write.now_or_never().is_none());
+    sleep(ms(200)).await;
+    for error in join_all(writes).await.into_iter().filter_map(Result::err) {
+        assert!(error.to_string().contains("call was not polled"), "{error}");
     }
 }

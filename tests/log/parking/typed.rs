@@ -1,6 +1,6 @@
 //! `ReplicatedHandle`.
 
-use futures::future::ready;
+use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use streamraft::raft::LogLimits;
@@ -137,7 +137,7 @@ async fn a_timeout_says_what_was_not_polled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timeout_blames_the_cluster_only_while_the_node_and_the_call_are_polled() {
+async fn a_timeout_blames_the_cluster_only_while_the_node_is_polled() {
     let mut group = Group::new(3, LogLimits::default());
     let [list, ..] = [1, 2, 3].map(|id| {
         let (list, applying) = replicate(&mut group, id);
@@ -152,16 +152,32 @@ async fn a_timeout_blames_the_cluster_only_while_the_node_and_the_call_are_polle
         assert!(error.contains("cannot reach a majority"), "{error}");
     }
 
+    let crowd = join_all((0..1_100).map(|_| list.write(0)));
+    let impatient = async {
+        for _ in 0..20 {
+            sleep(ms(1)).await;
+            let error = list
+                .with_timeout(ms(7))
+                .write(0)
+                .await
+                .unwrap_err()
+                .to_string();
+            assert!(error.contains("cannot reach a majority"), "{error}");
+        }
+    };
+    group.until(async { tokio::join!(crowd, impatient) }).await;
+
+    let mut parked = Box::pin(list.write(0));
+    group.until(timeout(ms(1), &mut parked)).await.unwrap_err();
+    group.run(ms(20_000)).await;
+    let error = parked.await.unwrap_err().to_string();
+    assert!(error.contains("cannot reach a majority"), "{error}");
+
     let mut write = Box::pin(list.write(0));
-    group.until(timeout(ms(1_000), &mut write)).await.ok();
+    group
+        .until(timeout(ms(1_000), &mut write))
+        .await
+        .unwrap_err();
     let error = write.await.unwrap_err().to_string();
     assert!(error.contains("node is not being polled"), "{error}");
-
-    let mut reads = stream::once(list.read(|_| ()))
-        .filter_map(|it| ready(it.err()))
-        .boxed();
-    group.until(timeout(ms(1), reads.next())).await.ok();
-    group.run(ms(20_000)).await;
-    let error = reads.next().await.unwrap().to_string();
-    assert!(error.contains("call was not polled"), "{error}");
 }

@@ -2,6 +2,7 @@
 
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod activation;
+mod busy;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod directory;
 mod each;
@@ -19,9 +20,10 @@ mod route;
 mod runs;
 mod scheduled_runs;
 #[cfg(all(feature = "tcp", feature = "file"))]
+mod slot;
+#[cfg(all(feature = "tcp", feature = "file"))]
 mod stateful;
 mod term;
-mod threads;
 mod tracker;
 mod while_leader;
 

@@ -1,4 +1,4 @@
-//! The job behind a [`Stateful`](super::Stateful): under each token it loads the state, offers it to requests, and saves it.
+//! The job behind a [`Stateful`](super::Stateful): under each token it loads the state, offers it to requests and jobs, and saves it.
 
 use std::error::Error;
 use std::future::Future;
@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::job_log::{JobLog, log};
 use super::manual::DRAIN_TIMEOUT;
 use super::runs::{Outcome, Runs};
+use super::slot::{Entry, Offer, Slot, Usage};
 use super::{Leadership, Term, Token};
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -23,32 +23,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// A load that takes this long gets a warning, and another one each time that its duration has doubled.
-const SLOW_LOAD: Duration = Duration::from_secs(10);
-
-/// Everything that the job and the routers share.
-pub(super) struct Slot<S> {
-    /// Holds the state while requests may begin.
-    pub(super) entry: watch::Sender<Option<Arc<Entry<S>>>>,
-    /// The time between two periodic saves. `None`: there are none.
-    pub(super) interval: watch::Sender<Option<Duration>>,
-}
-
-impl<S> Default for Slot<S> {
-    fn default() -> Self {
-        Self {
-            entry: watch::Sender::default(),
-            interval: watch::Sender::default(),
-        }
-    }
-}
-
-/// The state, as the slot and the guards share it.
-pub(super) struct Entry<S> {
-    pub(super) token: Token,
-    pub(super) state: Arc<S>,
-    /// Closes with the last guard.
-    _in_use: oneshot::Sender<()>,
-}
+pub(super) const SLOW_LOAD: Duration = Duration::from_secs(10);
 
 #[track_caller]
 pub(super) fn activate<S, L, V>(
@@ -65,8 +40,10 @@ where
     let log = runs.log();
     async move {
         while let Some(mut term) = runs.next().await {
+            term.mark_keeper();
             let token = term.token();
             let work = Box::pin(async {
+                let _open = Open::new(&slot, token);
                 match load_until_ending(&log, &mut term, load(token)).await {
                     Some(Outcome(Ok(state))) => serve(&log, term, &slot, state, &save).await,
                     Some(Outcome(Err(error))) => return Outcome(Err(error)),
@@ -81,14 +58,19 @@ where
     }
 }
 
-/// Returns `None` if a handover begins first. No request has seen the state then, so there is nothing to save.
+/// Returns `None` if a handover begins first, and no job is left that could need the state. Nobody has seen it then, so there is
+/// nothing to save.
 async fn load_until_ending<S>(
     log: &JobLog,
     term: &mut Term,
     load: impl Future<Output = Result<S, BoxError>>,
 ) -> Option<Outcome<S>> {
     let token = term.token();
-    let mut loading = select(Box::pin(term.ending()), Box::pin(load));
+    let unwanted = async {
+        term.ending().await;
+        log.owner().job_terms.idle().await;
+    };
+    let mut loading = select(Box::pin(unwanted), Box::pin(load));
     let (mut waited, mut pause) = (Duration::ZERO, SLOW_LOAD);
     loop {
         match timeout(pause, &mut loading).await {
@@ -109,36 +91,66 @@ async fn serve<S>(
     save: &impl AsyncFn(Token, &S) -> Result<(), BoxError>,
 ) {
     term.report_itself();
-    let (token, state, (in_use, unused)) = (term.token(), Arc::new(state), oneshot::channel());
+    let (token, state, usage) = (term.token(), Arc::new(state), Usage::default());
     let mut unsaved = Unsaved {
         log,
         slot,
         token,
-        loss: Some(
-            "the state was dropped without being saved, so its changes since the last save are lost",
-        ),
+        usage: &usage,
+        saved: 0,
+        was_saved_early: false,
     };
-    slot.entry.send_replace(Some(Arc::new(Entry {
-        token,
-        state: Arc::clone(&state),
-        _in_use: in_use,
-    })));
-    save_until_ending(log, &mut term, slot, &*state, save).await;
-    drop(slot.entry.send_replace(None));
-
-    // Without the early save, one stalled client would cost every change that the other requests have made.
-    let patience = log.drain_timeout().unwrap_or(DRAIN_TIMEOUT) / 2;
-    let mut unused = pin!(unused);
-    if timeout(patience, unused.as_mut()).await.is_err() {
-        log!(warn, log, %token, "requests still hold the state after {patience:?}, so it is saved now and again after them: end long requests at `guard.ending()`");
-        save_until_done(log, &term, &*state, save).await;
-        unsaved.loss = Some(
-            "the state was dropped, and the changes that its last requests made after the early save are lost",
-        );
-        let _ = unused.await;
+    let offer = Offer::Loaded(token, Arc::clone(&state), usage.clone());
+    drop(slot.offer.send_replace(offer));
+    if !term.is_ending() {
+        let entry = Entry::new(token, &state, &usage);
+        drop(slot.entry.send_replace(Some(entry)));
+        save_until_ending(log, &mut term, slot, &*state, save).await;
+        drop(slot.entry.send_replace(None));
     }
-    save_until_done(log, &term, &*state, save).await;
-    unsaved.loss = None;
+    save_last_changes(&term, &mut unsaved, &*state, save).await;
+}
+
+/// Saves after the last request, and again whenever a job has used the state since, until no job is left.
+///
+/// The first save does not wait for the jobs, because one that hangs would then cost the changes of all requests.
+async fn save_last_changes<S>(
+    term: &Term,
+    unsaved: &mut Unsaved<'_, S>,
+    state: &S,
+    save: &impl AsyncFn(Token, &S) -> Result<(), BoxError>,
+) {
+    let (log, token, usage) = (unsaved.log, unsaved.token, unsaved.usage);
+    let (jobs, patience) = (&log.owner().job_terms, patience(log.drain_timeout()));
+    let mut half_time = pin!(sleep(patience));
+    loop {
+        if unsaved.has_changes() {
+            // Without the early save, one stalled client would cost every change that the other requests have made.
+            let is_stalled = async {
+                let idle = pin!(usage.idle());
+                matches!(select(idle, half_time.as_mut()).await, Either::Right(_))
+            };
+            if !unsaved.was_saved_early && is_stalled.await {
+                log!(warn, log, %token, "requests or jobs still hold the state after {patience:?}, so it is saved now and again after them: end long requests at `guard.ending()`");
+                save_until_done(log, term, state, save).await;
+                unsaved.was_saved_early = true;
+            }
+            let uses = usage.idle().await;
+            save_until_done(log, term, state, save).await;
+            unsaved.saved = uses;
+        }
+        select(pin!(usage.exceeds(unsaved.saved)), pin!(jobs.idle())).await;
+        if unsaved.slot.close_if(token, || !unsaved.has_changes()) {
+            return;
+        }
+        // A job that works through a batch would otherwise cause one save for each item.
+        let _ = timeout(patience / 10, jobs.idle()).await;
+    }
+}
+
+/// How long a handover waits for guards before the early save, and a job for a load. The other half is left for the last save.
+pub(super) fn patience(drain_timeout: Option<Duration>) -> Duration {
+    drain_timeout.unwrap_or(DRAIN_TIMEOUT) / 2
 }
 
 /// Saves periodically, if the program has asked for that. A failure costs nothing yet, so it does not end the token.
@@ -205,18 +217,49 @@ async fn try_save<S>(
     }
 }
 
+/// Tells jobs that the state is loading, and closes the slot however the load ends. A scheduled run that kept waiting for a failed load
+/// would block the retry of that load, which waits for scheduled runs.
+struct Open<'a, S>(&'a Slot<S>, Token);
+
+impl<'a, S> Open<'a, S> {
+    fn new(slot: &'a Slot<S>, token: Token) -> Self {
+        drop(slot.offer.send_replace(Offer::Loading(token)));
+        Self(slot, token)
+    }
+}
+
+impl<S> Drop for Open<'_, S> {
+    fn drop(&mut self) {
+        self.0.close(self.1);
+    }
+}
+
 /// Closes the slot, and reports what is lost, however the job ends.
 struct Unsaved<'a, S> {
     log: &'a JobLog,
     slot: &'a Slot<S>,
     token: Token,
-    loss: Option<&'static str>,
+    usage: &'a Usage,
+    /// How many uses had ended before the last complete save began.
+    saved: u64,
+    was_saved_early: bool,
+}
+
+impl<S> Unsaved<'_, S> {
+    fn has_changes(&self) -> bool {
+        self.usage.begun() > self.saved
+    }
 }
 
 impl<S> Drop for Unsaved<'_, S> {
     fn drop(&mut self) {
-        drop(self.slot.entry.send_replace(None));
-        if let Some(loss) = self.loss {
+        self.slot.close(self.token);
+        if self.has_changes() {
+            let loss = if self.was_saved_early {
+                "the state was dropped, and the changes that its last requests or jobs made after the early save are lost"
+            } else {
+                "the state was dropped without being saved, so its changes since the last save are lost"
+            };
             let (token, cause) = (self.token, self.log.cause_of_end(self.token));
             log!(warn, self.log, %token, "{loss}: {cause}");
         }

@@ -18,6 +18,10 @@ pub(super) enum NoAddress {
     OtherDivision,
     NotLoaded,
     HeldGuardEnds,
+    /// This replica still owns the state, and its handover waits for a job.
+    JobsDraining,
+    /// A job cannot access the state, for this reason.
+    NoAccess(&'static str),
 }
 
 /// Service addresses. An empty one stands for a replica without that setting.

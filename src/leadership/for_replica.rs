@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::Leadership;
+use super::busy::Busy;
 use super::jobs::{Jobs, Owner};
 use super::runs::RECOVERY;
 use super::scheduled_runs::ScheduledRuns;
-use super::threads::Threads;
 use crate::id::Id;
 
 impl<I: Id> Leadership<I> {
@@ -61,7 +61,7 @@ impl<I: Id> Leadership<I> {
     }
 
     /// The threads on which the jobs of this node do blocking work.
-    pub(crate) fn threads(&self) -> &Threads {
+    pub(crate) fn threads(&self) -> &Busy {
         &self.lease.threads
     }
 }

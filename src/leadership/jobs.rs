@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use super::busy::Busy;
 use super::manual::Control;
 use super::scheduled_runs::ScheduledRuns;
 use crate::clock::now;
@@ -107,6 +108,8 @@ pub(super) struct Owner {
     pub(super) share: Option<u32>,
     pub(super) manual: Weak<Control>,
     pub(super) scheduled_runs: ScheduledRuns,
+    /// The `Term`s that could still ask for a state. Those of the jobs that save a state do not count, or two would wait for each other.
+    pub(super) job_terms: Busy,
 }
 
 /// Why a run of a job has failed.

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 
+use super::busy::Busy;
 use super::guard_count::GuardCount;
 use super::job_log::Cause;
 use super::jobs::Owner;
 #[cfg(feature = "groups")]
 use super::lease_extension::LeaseExtension;
-use super::threads::Threads;
 use super::{Leadership, Token};
 use crate::clock::now;
 use crate::election::LeaseEnd;
@@ -49,7 +49,7 @@ pub(super) struct LeaseCell {
     pub(super) jobs: AtomicUsize,
     pub(super) guards: GuardCount,
     /// The threads on which the node's jobs do blocking work.
-    pub(super) threads: Threads,
+    pub(super) threads: Busy,
     /// Until when a job of this node cannot do its work, in nanoseconds since `origin`.
     unfit_until: AtomicU64,
     pub(super) owner: OnceLock<Box<Owner>>,
@@ -311,7 +311,7 @@ impl<I: Id> Publisher<I> {
             drained: (AtomicU64::new(0), AtomicU64::new(0)),
             jobs: AtomicUsize::new(0),
             guards: GuardCount::default(),
-            threads: Threads::default(),
+            threads: Busy::default(),
             unfit_until: AtomicU64::new(0),
             owner: OnceLock::new(),
             #[cfg(feature = "groups")]

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::directory::{Directory, NoAddress};
 use super::guard_count::Generation;
-use super::{Leadership, ManualLeadership, Token};
+use super::{Leadership, ManualLeadership, Term, Token};
 use crate::state::NodeState;
 
 /// Where a request must be served. Returned by [`Leadership::route`] and [`Shares::route`](crate::Shares::route).
@@ -123,8 +123,8 @@ impl fmt::Debug for RouteGuard {
     }
 }
 
-/// No owner was ready before the timeout, a [nested](RouteGuard::nested) route gave way to a handover, or the replica has stopped. The
-/// request has not been served, so it is safe to retry.
+/// No owner was ready before the timeout, a [nested](RouteGuard::nested) route gave way to a handover, the replica has stopped, or a job could not
+/// [access](crate::Stateful::access) its state. The request has not been served, so it is safe to retry.
 #[derive(Clone, Debug)]
 pub struct RouteError {
     share: Option<u32>,
@@ -141,10 +141,30 @@ impl RouteError {
             timeout: Some(Duration::ZERO),
         }
     }
+
+    pub(crate) fn foreign_term(term: &Term) -> Self {
+        let reason = "the state belongs to another share, leadership or replica: pass the `Term` of a job that runs where `with_state` was called";
+        Self::no_access(term.share(), reason)
+    }
+
+    /// The job of this share, or of the leader, gets no state.
+    pub(super) const fn no_access(share: Option<u32>, reason: &'static str) -> Self {
+        Self {
+            share,
+            reason: NoAddress::NoAccess(reason),
+            timeout: None,
+        }
+    }
 }
 
 impl fmt::Display for RouteError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let NoAddress::NoAccess(reason) = self.reason {
+            return match self.share {
+                Some(share) => write!(f, "the job of share {share} gets no state: {reason}"),
+                None => write!(f, "the leader's job gets no state: {reason}"),
+            };
+        }
         let held = "has to end: drop that guard, and start the request again";
         match self.share {
             Some(share) if self.reason == NoAddress::HeldGuardEnds => {
@@ -166,8 +186,11 @@ impl fmt::Display for RouteError {
             return f.write_str(": this replica has stopped");
         };
         let reason = match self.reason {
-            NoAddress::NoOwner | NoAddress::HeldGuardEnds => {
+            NoAddress::NoOwner | NoAddress::HeldGuardEnds | NoAddress::NoAccess(_) => {
                 "no replica is known to hold the lease, or a handover is under way"
+            }
+            NoAddress::JobsDraining => {
+                "a handover is waiting for a job of this replica: if that job made this call, use `access(&term)` instead of `route`"
             }
             NoAddress::NotSet => "that replica has no address: set `service` on every replica",
             NoAddress::Own => {
@@ -308,6 +331,25 @@ impl Leadership {
         // The guard counts before the check. So either the node sees the guard when it drains, or this check sees the drain.
         let generation = self.lease.guards.add();
         if self.lease.admitted_token(&self.states.borrow()) != Some(token) {
+            self.release(generation);
+            return None;
+        }
+        let view = self.clone();
+        Some(RouteGuard {
+            token,
+            generation,
+            view,
+        })
+    }
+
+    /// Returns a guard even during a handover, unless the lease has ended. The handover cannot pass the guard, because it is still
+    /// waiting for the `Term`.
+    pub(super) fn admit_job(&self, term: &Term) -> Option<RouteGuard> {
+        // The first check keeps a late job from being reported as a request that was cut off. The second one sees a lease that was
+        // replaced before the guard counted.
+        let token = self.token().filter(|it| *it == term.token())?;
+        let generation = self.lease.guards.add();
+        if self.token() != Some(token) {
             self.release(generation);
             return None;
         }

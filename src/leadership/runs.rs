@@ -14,11 +14,11 @@ use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::busy::Busy;
 use super::job_log::{Cause, JobLog, log};
 use super::jobs::{Failure, Owner};
 use super::publisher::LeaseCell;
 use super::scheduled_runs::Blocked;
-use super::threads::Threads;
 use super::{Leadership, Term, Token};
 use crate::id::Id;
 use crate::state::NodeState;
@@ -52,7 +52,7 @@ pub(super) struct Run {
     /// The work was told that an outage of the register is about to end the lease.
     pub(super) has_had_notice: AtomicBool,
     /// The threads on which it does blocking work.
-    pub(super) threads: Threads,
+    pub(super) threads: Busy,
     /// The end of the time for the present round, and its length.
     pub(super) round: watch::Sender<Option<(Instant, Duration)>>,
     /// The work counts like a `Term`, or has ended.

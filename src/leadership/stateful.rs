@@ -1,15 +1,20 @@
-//! [`Stateful`]: routes requests to state that lives in the memory of its owner. `activation.rs` loads and saves that state.
+//! [`Stateful`]: gives requests and jobs the state that lives in the memory of its owner. `activation.rs` loads and saves that state.
 
 use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::ops::Deref;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::activation::{Entry, Slot, activate};
+use futures_util::future::select;
+use tokio::time::{sleep, timeout};
+
+use super::activation::{SLOW_LOAD, activate, patience};
 use super::directory::NoAddress;
-use super::{Leadership, RouteError, RouteGuard, Token};
+use super::slot::{Entry, Offer, Slot};
+use super::{Leadership, RouteError, RouteGuard, Term, Token};
 
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -34,7 +39,7 @@ pub enum StateRoute<S> {
     There(Arc<str>),
 }
 
-/// Access to the state for one request. It dereferences to a [`RouteGuard`].
+/// Access to the state for one request, or for a [job](Stateful::access). It dereferences to a [`RouteGuard`].
 ///
 /// In a planned handover, the state is saved after all guards and their clones have been dropped.
 #[must_use = "dropping the guard lets a planned handover go ahead"]
@@ -129,10 +134,61 @@ impl Leadership {
 impl<S> Stateful<S> {
     /// Decides where to serve a request, like [`Leadership::route`]. On the owner, it also waits until the state is loaded.
     ///
+    /// A job uses [`access`](Self::access) instead. During a handover, `route` waits for the next owner, who waits for the job.
+    ///
     /// # Errors
     /// Within `timeout`, no owner with an address was known or the state was not loaded, or the replica has stopped.
     pub async fn route(&self, timeout: Duration) -> Result<StateRoute<S>, RouteError> {
         self.route_key(None, timeout).await
+    }
+
+    /// Gives the state to a job of the same leadership or share, and waits until it is loaded.
+    ///
+    /// Unlike [`route`](Self::route), this also succeeds during a planned handover. The state is saved after the guard has been
+    /// dropped and before the next owner loads it, so the handover keeps the job's last change. Take a guard for each round, or keep
+    /// one until the job returns. [The guide](crate::guide::state#use-the-state-in-a-job) has an example.
+    ///
+    /// The future is cancel safe, and holds nothing back while it is not polled.
+    ///
+    /// # Errors
+    /// - The `Term` belongs to another share, leadership or replica, or its lease has ended.
+    /// - `load` has failed. It is retried under a new token, with which the job restarts.
+    /// - `load` is still running after the call has waited through half of a handover's drain timeout.
+    /// - The job of [`with_state`](Leadership::with_state) has not started within 10 s, or before the handover.
+    pub async fn access(&self, term: &Term) -> Result<StateGuard<S>, RouteError> {
+        let (token, refuse) = (term.token(), |it| RouteError::no_access(term.share(), it));
+        if !term.belongs_to(&self.view) {
+            return Err(RouteError::foreign_term(term));
+        }
+        self.view.until_lost(token, self.await_load(term)).await;
+        let guard = self.view.admit_job(term);
+        let guard = guard.ok_or_else(|| refuse("the lease of its `Term` has ended"))?;
+        let entry = match &*self.slot.offer.borrow() {
+            Offer::Loaded(of, state, usage) if *of == token => Ok(Entry::new(token, state, usage)),
+            Offer::Loading(of) if *of == token => {
+                Err("`load` is too slow for the handover that has begun: give it a timeout")
+            }
+            Offer::Closed(of) if *of == token => {
+                Err("`load` has failed, or the job of `with_state` has ended: check its log")
+            }
+            _ => Err("the job of `with_state` has not started: pass it to `run`, or spawn it"),
+        };
+        let entry = entry.map_err(refuse)?;
+        Ok(StateGuard { entry, guard })
+    }
+
+    /// Waits until the load under this term's token has ended, or is not worth waiting for.
+    async fn await_load(&self, term: &Term) {
+        let (token, mut offers) = (term.token(), self.slot.offer.subscribe());
+        let settled = async { drop(offers.wait_for(|it| it.is_settled(token)).await) };
+        let hopeless = async {
+            let _ = timeout(SLOW_LOAD, term.watch_ending()).await;
+            if self.slot.offer.borrow().is_loading(token) {
+                term.watch_ending().await;
+                sleep(patience(self.view.lease.drain_timeout())).await;
+            }
+        };
+        select(pin!(settled), pin!(hopeless)).await;
     }
 
     /// Also saves the state whenever `interval` has passed since the last save, so that a crash loses less. Values below 0.1 s count as 0.1 s.
@@ -162,10 +218,20 @@ impl<S> Stateful<S> {
         let decide = |address: Result<Arc<str>, NoAddress>| match self.admit() {
             Some(guard) => Ok(StateRoute::Here(guard)),
             None if self.view.admitted_token().is_some() => Err(NoAddress::NotLoaded),
-            None => address.map(StateRoute::There),
+            None => match address {
+                Err(NoAddress::NoOwner | NoAddress::Own) if self.waits_for_jobs() => {
+                    Err(NoAddress::JobsDraining)
+                }
+                address => address.map(StateRoute::There),
+            },
         };
         let loaded = Some(self.slot.entry.subscribe());
         self.view.find(checksum, timeout, loaded, decide).await
+    }
+
+    /// Call it only while no request is admitted.
+    fn waits_for_jobs(&self) -> bool {
+        self.view.is_leader() && !self.view.lease.owner().job_terms.are_idle()
     }
 
     fn admit(&self) -> Option<StateGuard<S>> {

@@ -41,6 +41,8 @@ pub struct Term<I = NodeId> {
     run: Arc<Run>,
     /// For blocking work: gone when nobody waits for its result any more.
     caller: Option<Weak<()>>,
+    /// It belongs to a job that loads and saves a state, so it is not among the owner's `job_terms`.
+    is_keeper: bool,
 }
 
 impl<I: Id> Term<I> {
@@ -55,6 +57,7 @@ impl<I: Id> Term<I> {
         run: &Arc<Run>,
     ) -> Self {
         lease.jobs.fetch_add(1, Ordering::AcqRel);
+        lease.owner().job_terms.begin();
         Self {
             token,
             lease: Arc::clone(lease),
@@ -63,6 +66,7 @@ impl<I: Id> Term<I> {
             round_timeout: None,
             run: Arc::clone(run),
             caller: None,
+            is_keeper: false,
         }
     }
 
@@ -318,6 +322,28 @@ impl<I: Id> Term<I> {
         tokio::time::sleep(self.drain_timeout().unwrap_or(FOREVER)).await;
     }
 
+    /// Makes this the term of a job that loads and saves a state.
+    pub(super) fn mark_keeper(&mut self) {
+        if !mem::replace(&mut self.is_keeper, true) {
+            self.lease.owner().job_terms.end();
+        }
+    }
+
+    pub(super) fn belongs_to(&self, view: &Leadership<I>) -> bool {
+        Arc::ptr_eq(&self.lease, &view.lease)
+    }
+
+    /// The number of the share. `None`: this is a term of the leadership.
+    pub(crate) fn share(&self) -> Option<u32> {
+        self.lease.owner().share
+    }
+
+    /// Waits like [`ending`](Self::ending), without ending the round or counting as a notice to the work.
+    pub(super) async fn watch_ending(&self) {
+        let (is_scheduled, mut states) = (self.run.is_scheduled(), self.states.clone());
+        await_ending(self.token, is_scheduled, &self.lease, &mut states).await;
+    }
+
     /// Suppresses the warning that the job was cancelled.
     pub(super) fn report_itself(&self) {
         self.run.is_accounted_for.store(true, Ordering::Relaxed);
@@ -431,6 +457,9 @@ impl<I> Drop for Term<I> {
             self.run.round.send_replace(None);
         }
         self.lease.jobs.fetch_sub(1, Ordering::AcqRel);
+        if !self.is_keeper {
+            self.lease.owner().job_terms.end();
+        }
     }
 }
 

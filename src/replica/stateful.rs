@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Shares;
 use super::shares::join_all;
-use crate::leadership::{RouteError, StateRoute, Stateful, Token};
+use crate::leadership::{RouteError, StateGuard, StateRoute, Stateful, Term, Token};
 
 /// State that is divided into shares. Each part lives in the memory of its share's owner, and moves with the share.
 ///
@@ -56,7 +56,7 @@ impl Shares {
 
 impl<S> StatefulShares<S> {
     /// Decides where to serve a request for this key, like [`Shares::route`]. On the owner, it also waits until the state of the
-    /// key's share is loaded.
+    /// key's share is loaded. A share's job uses [`access`](Self::access) instead.
     ///
     /// # Errors
     /// Within `timeout`, no owner with an address was known or the state was not loaded, or the replica has stopped.
@@ -70,6 +70,17 @@ impl<S> StatefulShares<S> {
             let state = self.get(number).ok_or_else(RouteError::no_shares)?;
             state.route_key(Some(checksum), timeout).await
         }
+    }
+
+    /// Gives a share's job the state of its own share, even during a planned handover, which then saves the job's last change. See
+    /// [`Stateful::access`].
+    ///
+    /// # Errors
+    /// Fails like [`Stateful::access`], for example if the `Term` is the leader's.
+    pub async fn access(&self, term: &Term) -> Result<StateGuard<S>, RouteError> {
+        let state = term.share().and_then(|number| self.get(number));
+        let state = state.ok_or_else(|| RouteError::foreign_term(term))?;
+        state.access(term).await
     }
 
     /// Also saves each share's state periodically, so that a crash loses less. See [`Stateful::save_every`].

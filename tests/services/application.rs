@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::channel::oneshot;
-use futures::future::{FutureExt, LocalBoxFuture, join_all};
+use futures::future::{FutureExt, LocalBoxFuture, OptionFuture, join_all};
 use rand::RngExt;
-use streamraft::{Replica, Shares, Token};
+use streamraft::{Replica, RouteError, Shares, StateGuard, Token};
 use tokio::time::sleep;
 
 use crate::ledger::{Subject, Unit};
@@ -62,9 +62,11 @@ impl App {
         let (world, pid) = (&self.world, self.process.pid);
         let features = &world.plan.features;
         let shares = (features.has_shares()).then(|| replica.shares(settings.shares).unwrap());
-        let mut jobs = self.leader_jobs(&mut replica, settings);
-        jobs.extend(shares.as_ref().and_then(|it| self.share_job(it)));
-        let router = self.router(shares, &mut jobs);
+        let mut keepers = Vec::new();
+        let router = self.router(shares, &mut keepers);
+        let mut jobs = self.leader_jobs(&mut replica, settings, &router);
+        jobs.extend(self.share_job(&router));
+        jobs.extend(keepers);
         self.process.router.replace(Some(router));
         if features.spawns {
             for job in jobs.drain(..) {
@@ -86,11 +88,13 @@ impl App {
         &self,
         replica: &mut Replica,
         settings: Settings,
+        router: &Router,
     ) -> Vec<LocalBoxFuture<'static, ()>> {
         let (features, leadership) = (&self.world.plan.features, replica.leadership());
         let mut jobs = Vec::new();
+        let state = (router.leader_state.clone()).filter(|_| features.jobs_use_state);
         if let Some(work) = features.job {
-            let app = self.clone();
+            let (app, state) = (self.clone(), state.clone());
             let job = leadership
                 .named("invoices")
                 .try_each(async move |mut term| {
@@ -104,6 +108,9 @@ impl App {
                         }
                         app.work(Unit::of_leader(Subject::Job), term.token(), work)
                             .await?;
+                        if let Some(state) = &state {
+                            app.count(None, term.token(), state.access(&term).await);
+                        }
                     }
                     app.world.ledger.on_job_end();
                     Ok(())
@@ -147,28 +154,59 @@ impl App {
                 .run(async move |time, term| {
                     let ledger = &app.world.ledger;
                     ledger.on_run(app.process.pid, seconds(time), &app.world.plan);
+                    // Unlike the jobs, a run holds its guard while it works.
+                    let access = OptionFuture::from(state.as_ref().map(|it| it.access(&term)));
+                    let access = access.await;
                     app.work(Unit::of_leader(Subject::Schedule), term.token(), work)
-                        .await
+                        .await?;
+                    if let Some(access) = access {
+                        app.count(None, term.token(), access);
+                    }
+                    Ok(())
                 });
             jobs.push(job.boxed_local());
         }
         jobs
     }
 
-    fn share_job(&self, shares: &Shares) -> Option<LocalBoxFuture<'static, ()>> {
-        let (work, app, own) = (
-            self.world.plan.features.share_job?,
-            self.clone(),
-            shares.clone(),
-        );
+    fn share_job(&self, router: &Router) -> Option<LocalBoxFuture<'static, ()>> {
+        let (features, shares) = (&self.world.plan.features, router.shares.as_ref()?);
+        let (work, app, own) = (features.share_job?, self.clone(), shares.clone());
+        let state = (router.share_state.clone()).filter(|_| features.jobs_use_state);
         let job = shares.try_each(async move |share, mut term| {
             while term.tick(TICK).await {
                 let unit = Unit::of_share(Subject::ShareJob, share, keys_of(&own, share));
                 app.work(unit, term.token(), work).await?;
+                if let Some(state) = &state {
+                    app.count(Some(share), term.token(), state.access(&term).await);
+                }
             }
             Ok(())
         });
         Some(job.boxed_local())
+    }
+
+    /// A job adds one to each counter of its state. The ledger then expects these counts at the next load.
+    fn count(
+        &self,
+        share: Option<u32>,
+        token: Token,
+        access: Result<StateGuard<Counters>, RouteError>,
+    ) {
+        let (World { ledger, plan, .. }, pid) = (&*self.world, self.process.pid);
+        match access {
+            Ok(guard) if guard.token() != token => {
+                ledger.fail("token", format!("p{pid} got {guard:?} under {token}"));
+            }
+            Ok(guard) => {
+                for (key, count) in guard.state().borrow_mut().iter_mut() {
+                    *count += 1;
+                    ledger.on_write(pid, share, *key, *count);
+                }
+            }
+            Err(error) if plan.is_gentle() => ledger.fail("no state", format!("p{pid}: {error}")),
+            Err(error) => ledger.note(Some(pid), error.to_string()),
+        }
     }
 
     fn router(
@@ -186,7 +224,7 @@ impl App {
         let Some(work) = features.state else {
             return router;
         };
-        if features.leader_requests.is_some() {
+        if features.leader_requests.is_some() || features.jobs_use_state {
             let (loader, saver) = (self.clone(), self.clone());
             let unit = || Unit::of_leader(Subject::State);
             let (state, job) = router.leadership.named("counter").with_state(
@@ -202,7 +240,7 @@ impl App {
         if let Some(shares) = router
             .shares
             .clone()
-            .filter(|_| features.key_requests.is_some())
+            .filter(|_| features.key_requests.is_some() || features.jobs_use_state)
         {
             let (loader, saver, own) = (self.clone(), self.clone(), shares.clone());
             let unit = move |share| Unit::of_share(Subject::State, share, keys_of(&own, share));

@@ -34,6 +34,8 @@ pub(crate) struct Features {
     pub(crate) key_requests: Option<Work>,
     /// Requests go through `with_state`, whose `load` and `save` do this work.
     pub(crate) state: Option<Work>,
+    /// The job, the shares' jobs and the scheduled runs also change that state.
+    pub(crate) jobs_use_state: bool,
     /// Some requests take the guards of two keys.
     pub(crate) nests: bool,
     /// Jobs run in tasks of their own.
@@ -197,6 +199,7 @@ fn features(rng: &mut Rng, is_gentle: bool) -> Features {
         is_at_most_once: rng.random_bool(0.2),
         heeds_notice: rng.random(),
         saves_periodically: rng.random(),
+        jobs_use_state: rng.random(),
         runs_each_missed: false,
     }
 }

@@ -209,6 +209,23 @@ fn a_run_that_is_cut_off_costs_the_state_nothing() {
     );
 }
 
+/// Slow work is nearly always in the middle of a round. The plan is gentle, so the ledger accepts no lost change and no refusal.
+#[test]
+fn a_handover_saves_the_last_change_of_each_job() {
+    let features = Features {
+        job: SLOW,
+        schedule: SLOW,
+        share_job: SLOW,
+        state: SLOW,
+        jobs_use_state: true,
+        ..Features::default()
+    };
+    let restart = Event::Restart(Target::Leader);
+    let plan = plan(features, &[(2, restart), (2, restart)]);
+    assert!(plan.is_gentle());
+    check(&Plan { period: 20, ..plan });
+}
+
 fn quick_job() -> Features {
     Features {
         job: QUICK,

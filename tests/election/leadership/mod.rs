@@ -2,6 +2,7 @@
 
 mod cancelled;
 mod failing_work;
+mod job_state;
 mod routing;
 mod state;
 mod view;

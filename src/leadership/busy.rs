@@ -1,17 +1,17 @@
-//! Counts the threads that do a leader's blocking work.
+//! [`Busy`]: counts work in progress, such as threads or `Term`s, and tells when none is left.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
 #[derive(Debug, Default)]
-pub(crate) struct Threads {
+pub(crate) struct Busy {
     busy: AtomicUsize,
     /// Told when the last one has ended.
     idle: Notify,
 }
 
-impl Threads {
+impl Busy {
     pub(super) fn begin(&self) {
         self.busy.fetch_add(1, Ordering::AcqRel);
     }
@@ -26,7 +26,7 @@ impl Threads {
         self.busy.load(Ordering::Acquire) == 0
     }
 
-    /// Waits until no thread is busy.
+    /// Waits until no work is in progress.
     pub(crate) async fn idle(&self) {
         loop {
             // Created before the look, so that no end in between is missed.

@@ -171,7 +171,9 @@ impl<S> Stateful<S> {
             Offer::Closed(of) if *of == token => {
                 Err("`load` has failed, or the job of `with_state` has ended: check its log")
             }
-            _ => Err("the job of `with_state` has not started: pass it to `run`, or spawn it"),
+            _ => Err(
+                "the job of `with_state` has not started: pass it to `run`, or poll it in another task",
+            ),
         };
         let entry = entry.map_err(refuse)?;
         Ok(StateGuard { entry, guard })

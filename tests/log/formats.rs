@@ -241,6 +241,7 @@ async fn stored_logs_open_whole() {
 async fn a_stored_log_under_rules_1_opens_whole() {
     log_under_rules_1_opens_whole("aa73668", 920_703_177_437, 0x2994_40f8).await;
     log_under_rules_1_opens_whole("0d6ee5b", 920_774_108_452, 0xc01f_8c9a).await;
+    log_under_rules_1_opens_whole("c45527e", 920_846_082_380, 0x3d36_b8e8).await;
 }
 
 async fn log_under_rules_1_opens_whole(commit: &str, term: u64, checksum: u32) {
@@ -264,7 +265,7 @@ async fn log_under_rules_1_opens_whole(commit: &str, term: u64, checksum: u32) {
 /// The example would also answer if only two of its three logs were whole.
 #[tokio::test]
 async fn each_stored_log_of_the_example_settings_opens_whole() {
-    let folders = ["591148c", "aa73668", "0d6ee5b"].map(unpacked);
+    let folders = ["591148c", "aa73668", "0d6ee5b", "c45527e"].map(unpacked);
     let logs = |folder| ["a", "b", "c"].map(|name| (folder, name));
     for (folder, name) in folders.iter().flat_map(logs) {
         let path = folder.join(format!("settings/{name}.node"));

@@ -3,6 +3,7 @@
 mod backups;
 mod clients;
 mod nodes;
+mod samples;
 mod upgrades;
 
 use std::collections::BTreeMap;

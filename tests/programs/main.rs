@@ -25,6 +25,8 @@ mod released_3335a9c;
 mod released_591148c;
 #[path = "../released/aa73668.rs"]
 mod released_aa73668;
+#[path = "../released/c45527e.rs"]
+mod released_c45527e;
 mod replicas;
 mod routing;
 mod schedule;

@@ -140,6 +140,7 @@ fn the_settings_of_an_earlier_release_are_all_there() {
     settings_are_all_there("591148c");
     settings_are_all_there("aa73668");
     settings_are_all_there("0d6ee5b");
+    settings_are_all_there("c45527e");
 }
 
 fn settings_are_all_there(commit: &str) {

@@ -34,13 +34,44 @@ async fn lead(mut replica: Replica) -> u64 {
 
 #[test]
 fn stored_votes_open_whole() {
-    votes_open_whole("591148c", 920_576_150_777, (1, "b"), 920_576_153_372);
-    votes_open_whole("aa73668", 920_703_177_636, (1, "b"), 920_703_180_200);
-    votes_open_whole("0d6ee5b", 920_774_108_700, (0, "a"), 920_774_111_265);
+    votes_open_whole(
+        "591148c",
+        920_576_150_777,
+        (1, "b"),
+        920_576_153_372,
+        (0, "a"),
+    );
+    votes_open_whole(
+        "aa73668",
+        920_703_177_636,
+        (1, "b"),
+        920_703_180_200,
+        (0, "a"),
+    );
+    votes_open_whole(
+        "0d6ee5b",
+        920_774_108_700,
+        (0, "a"),
+        920_774_111_265,
+        (0, "a"),
+    );
+    votes_open_whole(
+        "c45527e",
+        920_846_082_672,
+        (0, "a"),
+        920_846_085_236,
+        (1, "b"),
+    );
 }
 
-/// `of_b` is how many terms node b is ahead of the other nodes, and its vote.
-fn votes_open_whole(commit: &str, of_nodes: u64, of_b: (u64, &str), with_witness: u64) {
+/// `of_b` is how many terms node b is ahead of the other nodes, and its vote. `of_witnessed_b` is the same in the cluster with a witness.
+fn votes_open_whole(
+    commit: &str,
+    of_nodes: u64,
+    of_b: (u64, &str),
+    with_witness: u64,
+    of_witnessed_b: (u64, &str),
+) {
     let folder = Folder::new();
     unpack(commit, &folder);
     for (place, cluster, third, name, term, voted_for) in [
@@ -48,7 +79,14 @@ fn votes_open_whole(commit: &str, of_nodes: u64, of_b: (u64, &str), with_witness
         ("node", "", "c", "b", of_nodes + of_b.0, of_b.1),
         ("node", "", "c", "c", of_nodes, "a"),
         ("witness", "demo", "witness", "a", with_witness, "a"),
-        ("witness", "demo", "witness", "b", with_witness, "a"),
+        (
+            "witness",
+            "demo",
+            "witness",
+            "b",
+            with_witness + of_witnessed_b.0,
+            of_witnessed_b.1,
+        ),
     ] {
         let path = folder.join(format!("{place}/{name}.vote"));
         let (_, saved) = FileStore::open(path, id(name), cluster).unwrap();
@@ -65,7 +103,7 @@ fn votes_open_whole(commit: &str, of_nodes: u64, of_b: (u64, &str), with_witness
 /// The other replica is away, and a witness that has lost its value cannot vote.
 #[tokio::test]
 async fn a_replica_leads_with_the_vote_of_a_stored_witness() {
-    for commit in ["3335a9c", "591148c", "aa73668", "0d6ee5b"] {
+    for commit in ["3335a9c", "591148c", "aa73668", "0d6ee5b", "c45527e"] {
         let folder = Folder::new();
         let [a, b] = [(); 2].map(|()| ReservedPort::new().unwrap());
         unpack(commit, &folder);
@@ -163,13 +201,14 @@ async fn the_records_of_aa73668_open_whole_and_the_next_token_is_greater() {
     assert!(next.contains("d87d6f6004b130edfd533a5e8ebdd1b3"), "{next}");
 }
 
+fn admitting(mut record: Record<ReplicaId>) -> Record<ReplicaId> {
+    let token = record.token.to_string();
+    record.more.insert("admits".into(), token);
+    record
+}
+
 #[tokio::test]
 async fn the_records_of_0d6ee5b_open_whole_and_the_next_token_is_greater() {
-    let admitting = |mut record: Record<ReplicaId>| {
-        let token = record.token.to_string();
-        record.more.insert("admits".into(), token);
-        record
-    };
     let stopped = free_record(14, 920_774_116_396, &[("salt", "0d7d6f308cc30bd0")]);
     let more = [
         ("place", "f277688da4663e73 d0485761e062ac5d"),
@@ -186,6 +225,26 @@ async fn the_records_of_0d6ee5b_open_whole_and_the_next_token_is_greater() {
     };
     let next = records_open_whole("0d6ee5b", admitting(stopped), admitting(killed)).await;
     assert!(next.contains("4a7fb606308056fe74c3c1eec3afcdfc"), "{next}");
+}
+
+#[tokio::test]
+async fn the_records_of_c45527e_open_whole_and_the_next_token_is_greater() {
+    let stopped = free_record(14, 920_846_090_372, &[("salt", "1c34faa5deb1ed65")]);
+    let more = [
+        ("place", "baa6ba768e9178ad 0f9b9db9f9425e1d"),
+        ("salt", "a594f506aad85149"),
+    ];
+    let killed = Record {
+        leader: Some(seat("vm.Q2zGCNKbps05YoR7", "127.0.0.1:40425")),
+        is_free: false,
+        members: vec![
+            seat("vm.FKndfzVNJLl44HG2", "127.0.0.1:42587"),
+            seat("vm.hO63GchktgPOslgh", "127.0.0.1:46707"),
+        ],
+        ..free_record(12, 920_846_095_060, &more)
+    };
+    let next = records_open_whole("c45527e", admitting(stopped), admitting(killed)).await;
+    assert!(next.contains("8096769c888ce43bfe585c1fb17530ac"), "{next}");
 }
 
 fn time(millis: u64) -> SystemTime {
@@ -223,6 +282,7 @@ async fn a_schedule_continues_after_its_stored_last_run() {
     for (commit, last_run) in [
         ("aa73668", time(1_798_248_480_000)),
         ("0d6ee5b", time(1_798_387_020_000)),
+        ("c45527e", time(1_798_527_600_000)),
     ] {
         let folder = Folder::new();
         unpack(commit, &folder);
@@ -269,6 +329,7 @@ async fn stored_attempts_keep_their_count_and_their_backoff() {
 async fn a_stored_completion_is_replaced_by_the_next_one() {
     completion_is_replaced("aa73668", 920_703_223_883).await;
     completion_is_replaced("0d6ee5b", 920_774_156_235).await;
+    completion_is_replaced("c45527e", 920_846_133_323).await;
 }
 
 async fn completion_is_replaced(commit: &str, stored_at: u64) {

@@ -3,6 +3,7 @@
 mod check;
 mod container;
 mod released_0d6ee5b;
+mod released_c45527e;
 mod results;
 mod run;
 mod sharing;

@@ -53,6 +53,7 @@ fn a_store_of_an_earlier_release_has_all_its_keys() {
         ("591148c", "591148c", 0),
         ("aa73668", "aa73668", 1),
         ("0d6ee5b", "0d6ee5b", 1),
+        ("c45527e", "c45527e", 1),
     ] {
         let folder = Folder::new();
         sample::unpack(commit, &folder);

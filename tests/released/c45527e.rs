@@ -547,7 +547,7 @@ fn the_types_keep_their_auto_traits() {
 }
 
 #[test]
-fn the_futures_and_streams_keep_their_auto_traits() {
+fn the_futures_and_streams_of_handles_and_clients_keep_their_auto_traits() {
     fn exchange(_: u64, request: Bytes) -> future::Ready<io::Result<Bytes>> {
         future::ok(request)
     }
@@ -613,6 +613,10 @@ fn the_futures_and_streams_keep_their_auto_traits() {
             handle.ended(),
         }
     };
+}
+
+#[test]
+fn the_futures_of_views_and_states_keep_their_auto_traits() {
     let _ = |view: &mut Leadership, token: Token| {
         values! { [Send + Sync]:
             view.elected(),

@@ -63,7 +63,7 @@
 //! # After an error
 //! Close the connection and open a new one, because nodes retransmit every message that matters. [`CodecError`]
 //! documents what happens to the buffer for each variant. A [`Framed`] returns `None` once after an error, even if the
-//! connection still works.
+//! connection still works. With datagrams, keep the socket: an error discards only the rest of its datagram.
 //!
 //! [postcard]: https://postcard.jamesmunns.com/wire-format
 //! [`Framed`]: tokio_util::codec::Framed
@@ -227,8 +227,7 @@ impl<M: Wire> Decoder for MessageCodec<M> {
     }
 
     fn decode_eof(&mut self, src: &mut BytesMut) -> Result<Option<M>, CodecError> {
-        let decoded = self.decode(src)?;
-        frame::at_end(decoded, src)
+        frame::at_end(self.decode(src), src)
     }
 }
 

@@ -14,6 +14,8 @@ use crate::error::debug_as_display;
 ///   next call reads the next frame.
 /// - After [`FrameTooLong`](Self::FrameTooLong) and [`NotHello`](Self::NotHello) the start of the next frame is
 ///   unknown. The buffer stays as it is, and every further call returns the same error.
+/// - An error of `decode_eof` empties the buffer, whatever the variant. A bad datagram therefore costs one error, and
+///   `UdpFramed` continues with the next one.
 #[non_exhaustive]
 pub enum CodecError {
     /// The connection failed.

@@ -59,16 +59,24 @@ impl Drop for RawFrame<'_> {
     }
 }
 
-/// Finishes decoding at the end of the stream. If the stream ended inside a frame, this is an error, and the incomplete
-/// frame is dropped: the next call finds nothing.
-pub(super) fn at_end<T>(decoded: Option<T>, src: &mut BytesMut) -> Result<Option<T>, CodecError> {
-    if decoded.is_some() || src.is_empty() {
-        return Ok(decoded);
-    }
-    let have = src.len();
-    let need = LEN_BYTES + announced(src).unwrap_or(0);
+/// Finishes decoding at the end of a stream or a datagram, which must not end inside a frame.
+///
+/// An error discards the rest, so that the next call finds nothing. `UdpFramed` reads the next datagram only after `Ok(None)`, and
+/// would otherwise repeat the error forever.
+pub(super) fn at_end<T>(
+    decoded: Result<Option<T>, CodecError>,
+    src: &mut BytesMut,
+) -> Result<Option<T>, CodecError> {
+    let error = match decoded {
+        Ok(None) if !src.is_empty() => CodecError::Truncated {
+            have: src.len(),
+            need: LEN_BYTES + announced(src).unwrap_or(0),
+        },
+        Ok(decoded) => return Ok(decoded),
+        Err(error) => error,
+    };
     src.clear();
-    Err(CodecError::Truncated { have, need })
+    Err(error)
 }
 
 /// Appends one frame, whose body is `head` and then what `body` writes. After an error `dst` is as long as before.

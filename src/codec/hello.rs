@@ -411,8 +411,7 @@ impl<I: Id + DeserializeOwned> Decoder for HelloCodec<I> {
     }
 
     fn decode_eof(&mut self, src: &mut BytesMut) -> Result<Option<Hello<I>>, CodecError> {
-        let decoded = self.decode(src)?;
-        frame::at_end(decoded, src)
+        frame::at_end(self.decode(src), src)
     }
 }
 

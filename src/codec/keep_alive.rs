@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::codec::{Decoder, Encoder};
 
 use super::hello::Agreement;
-use super::{CodecError, KEEP_ALIVE, MessageCodec, Wire};
+use super::{CodecError, KEEP_ALIVE, MessageCodec, Wire, frame};
 use crate::message::{Message, Payload, Queueing};
 
 /// An item on a connection between two nodes: a message, or a keep-alive.
@@ -119,11 +119,7 @@ impl<M: Wire> Decoder for FrameCodec<M> {
     }
 
     fn decode_eof(&mut self, src: &mut BytesMut) -> Result<Option<Frame<M>>, CodecError> {
-        if let Some(frame) = self.decode(src)? {
-            return Ok(Some(frame));
-        }
-        let message = self.messages.decode_eof(src)?;
-        Ok(message.map(Frame::Message))
+        frame::at_end(self.decode(src), src)
     }
 }
 

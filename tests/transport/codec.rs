@@ -11,7 +11,7 @@ use proptest::option;
 use proptest::prelude::*;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use streamraft::codec::{CodecError, Hello, HelloCodec, MessageCodec, WIRE_VERSION};
+use streamraft::codec::{CodecError, FrameCodec, Hello, HelloCodec, MessageCodec, WIRE_VERSION};
 use streamraft::groups::{Attachment, LinkHeartbeat, LinkMessage};
 use streamraft::{
     ClusterTag, Id, LogPosition, Membership, MembershipVersion, Message, MessageKind, NodeId,
@@ -357,7 +357,6 @@ fn a_frame_over_the_length_limit_is_refused_without_allocating() {
                 assert!(
                     matches!(error, CodecError::FrameTooLong { len, max: 65_536 } if len > 65_536)
                 );
-                assert!(codec.decode_eof(&mut src).is_err());
             }
         });
         assert_eq!((memory.count_total, &src[..]), (0, bytes));
@@ -663,6 +662,36 @@ fn random_bytes_do_no_harm() {
             survives(MessageCodec::<Message<u64>>::new(), bytes, 65_536);
             survives(HelloCodec::<NodeId>::new(), bytes, 1024);
         }
+    });
+}
+
+/// Decodes as `UdpFramed` does, which reads the next datagram only after `Ok(None)`.
+fn reaches_the_end<D: Decoder<Error = CodecError>>(mut codec: D, datagram: &[u8]) {
+    let (mut src, mut errors) = (BytesMut::from(datagram), 0);
+    for _ in 0..=datagram.len() {
+        match codec.decode_eof(&mut src) {
+            Ok(None) => return assert!(errors <= 1 && src.is_empty(), "{errors} errors"),
+            result => errors += usize::from(result.is_err()),
+        }
+    }
+    panic!("{datagram:02x?} never ends");
+}
+
+#[test]
+fn every_decoder_reaches_the_end_of_any_datagram_with_at_most_one_error() {
+    let bytes = || vec(prop_oneof![0..8_u8, any::<u8>()], 0..40);
+    let parts = prop_oneof![
+        bytes(),
+        bytes().prop_map(|bytes| framed(&bytes).to_vec()),
+        Just(encoded(&heartbeat()).to_vec()),
+        Just(golden_bytes("hello")),
+        Just(vec![0; 4]),
+    ];
+    for_any(256, vec(parts, 0..5), |parts| {
+        let datagram = parts.concat();
+        reaches_the_end(MessageCodec::<Message>::new(), &datagram);
+        reaches_the_end(FrameCodec::<Message>::new(MessageCodec::new()), &datagram);
+        reaches_the_end(HelloCodec::<NodeId>::new(), &datagram);
     });
 }
 

@@ -267,11 +267,12 @@ where
     found
 }
 
-/// After an error that hides the start of the next frame, the codec consumes nothing, and the error stays.
+/// After an error that hides the start of the next frame, `decode` consumes nothing, and the error stays until the end.
 fn check_final<C: Decoder<Error = CodecError>>(codec: &mut C, src: &mut BytesMut) {
     let before = src.clone();
-    assert!(codec.decode(src).is_err() && codec.decode_eof(src).is_err());
+    assert!(codec.decode(src).is_err());
     assert_eq!(*src, before);
+    assert!(codec.decode_eof(src).is_err() && src.is_empty());
 }
 
 /// Decodes, and checks how much memory that takes.

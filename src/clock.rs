@@ -4,10 +4,12 @@
 pub(crate) mod script;
 
 use std::hash::{BuildHasher, RandomState};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
+use tokio::runtime::Handle;
 use tokio::time::Sleep;
 
 use crate::config::Config;
@@ -71,6 +73,8 @@ pub(crate) struct Alarm {
     waker: Option<Waker>,
     /// Created at the first deadline, since a node can be created outside a runtime.
     timer: Option<Pin<Box<Timer>>>,
+    /// The runtime was built without a timer.
+    is_disabled: bool,
 }
 
 #[pin_project::pin_project]
@@ -98,6 +102,19 @@ impl Alarm {
         }
     }
 
+    /// Whether [`poll`](Self::poll) works here. It panics outside a runtime, and in a runtime without `enable_time`.
+    pub(crate) fn is_available(&mut self) -> bool {
+        if self.timer.is_some() {
+            return true;
+        }
+        if self.is_disabled || Handle::try_current().is_err() {
+            return false;
+        }
+        // tokio offers no other way to find out.
+        self.is_disabled = catch_unwind(|| drop(tokio::time::sleep(Duration::ZERO))).is_err();
+        !self.is_disabled
+    }
+
     /// Ready when the timer has fired, which may be before `at`: a deadline that moves later does not move the timer. A spurious
     /// poll costs less than a reset at every heartbeat.
     pub(crate) fn poll(&mut self, at: Instant, cx: &mut Context<'_>) -> Poll<()> {
@@ -123,5 +140,26 @@ impl Alarm {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let timer = self.timer.as_ref()?;
         Some(timer.sleep.deadline().into_std())
+    }
+}
+
+/// A timer for code that also runs without tokio's timer, such as a transport under another executor. It has no state that a panic
+/// could break.
+#[derive(Debug, Default)]
+pub(crate) struct OptionalAlarm(AssertUnwindSafe<Alarm>);
+
+impl OptionalAlarm {
+    /// Ready from `at` on. `None`: there is no timer.
+    pub(crate) fn poll(&mut self, at: Instant, cx: &mut Context<'_>) -> Option<Poll<()>> {
+        if !self.0.is_available() {
+            return None;
+        }
+        // The clock comes first, because a task that has used up tokio's budget finds its timer pending even after the deadline.
+        while now() < at {
+            if self.0.0.poll(at, cx).is_pending() {
+                return Some(Poll::Pending);
+            }
+        }
+        Some(Poll::Ready(()))
     }
 }

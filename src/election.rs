@@ -11,12 +11,14 @@
 //! | How is a cluster founded, and how are clusters and disks told apart? | `founding.rs` |
 //! | What does a leader do? | `lead.rs`, `transfer.rs`, `drain.rs`, `lag.rs`, `reconfigure.rs` |
 //! | What leaves the node, and when must it be called again? | `outbox.rs`, `timer.rs` |
+//! | What does the operator learn? | `diagnostics.rs`, `step_down.rs` |
 //!
 //! A function is `#[cold]` if no heartbeat round calls it. The compiler then keeps its code apart, and a round takes 6% fewer
 //! instructions.
 
 mod campaign;
 pub(crate) mod delay_history;
+mod diagnostics;
 mod drain;
 mod follow;
 mod founding;
@@ -52,6 +54,7 @@ use crate::state::{NodeState, NodeType, Request, Stats};
 
 use campaign::Campaign;
 use delay_history::DelayHistory;
+use diagnostics::Diagnostics;
 use drain::Then;
 use lead::Lead;
 use outbox::Outbox;
@@ -134,7 +137,7 @@ pub struct Election<I = NodeId> {
     change_allowed: bool,
     stopped: bool,
     /// `None` until something is counted.
-    stats: Option<Box<Stats>>,
+    stats: Option<Box<Diagnostics>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -286,9 +289,12 @@ impl<I: Id> Election<I> {
         if self.leads() {
             self.check_quorum(now);
             self.check_lease(now);
-        } else if self.withhold_until < Some(now) && self.rank.is_some() {
-            // After a pause, a message may be handled before the late timer, and would reset it.
-            self.note_late_timer(now);
+        } else {
+            if self.withhold_until < Some(now) && self.rank.is_some() {
+                // After a pause, a message may be handled before the late timer, and would reset it.
+                self.note_late_timer(now);
+            }
+            self.expire_warnings(now);
         }
         match input {
             Inbound::FromNode(from, ref message) => {
@@ -324,6 +330,7 @@ impl<I: Id> Election<I> {
     /// Handles all deadlines that have passed by `now`. Does nothing if there are none.
     pub fn handle_timeout(&mut self, now: Instant) {
         let now = self.timestamp(now);
+        self.expire_warnings(now);
         self.check_lease(now);
         if !self.leads() {
             self.note_late_timer(now);
@@ -386,7 +393,7 @@ impl<I: Id> Election<I> {
     /// Returns the number of dropped messages, by reason.
     #[must_use]
     pub fn stats(&self) -> &Stats {
-        self.stats.as_deref().unwrap_or(&Stats::NONE)
+        self.stats.as_ref().map_or(&Stats::NONE, |it| &it.stats)
     }
 
     /// Returns this node's id.

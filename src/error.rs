@@ -20,7 +20,7 @@ macro_rules! debug_as_display {
 }
 pub(crate) use debug_as_display;
 
-/// The reason why a command was rejected. A rejected command has no effect on the node.
+/// The reason why a command was rejected, or why a node has stopped. A rejected command has no effect on the node.
 ///
 /// Messages from other nodes never cause an error while the node is running. An invalid message is discarded and
 /// counted in [`Stats`](crate::Stats).
@@ -77,6 +77,9 @@ pub enum Error {
     LastTerm,
     /// A command that refers to the voters was sent to a replica that uses a register instead of a static peer list.
     NoList,
+    /// The node has stopped because the stream of its transport ended. Only [`Adapter::outcome`](crate::transport::Adapter::outcome)
+    /// and [`Over::outcome`](crate::Over::outcome) return this error.
+    TransportEnded,
 }
 
 impl fmt::Display for Error {
@@ -125,6 +128,9 @@ impl fmt::Display for Error {
             Self::NoList => f.write_str(
                 "this replica uses a register instead of a peer list: the leader adds and removes replicas \
                  automatically",
+            ),
+            Self::TransportEnded => f.write_str(
+                "the node has stopped because its transport ended: restart the node with a new transport",
             ),
         }
     }

@@ -18,6 +18,7 @@
 
 mod attachments;
 mod group;
+mod leaderless;
 mod leadership;
 mod link;
 mod links;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::config::{Config, ConfigError, Settings};
+use crate::drop_log::DropLog;
 use crate::election::{Cause, CommonSettings, Election, Start};
 use crate::error::Error;
 use crate::id::Id;
@@ -114,6 +116,8 @@ pub struct Elections<K, I> {
     cause: Option<Cause>,
     is_stopped: bool,
     stats: Stats,
+    /// One log for all groups.
+    drops: DropLog,
 }
 
 /// An output, with the key of its group.
@@ -179,6 +183,7 @@ impl<K: Id, I: Id> Elections<K, I> {
             cause: None,
             is_stopped: false,
             stats: Stats::default(),
+            drops: DropLog::default(),
         })
     }
 

@@ -155,6 +155,7 @@ mod config;
 mod contract;
 #[cfg(feature = "__rustls")]
 mod crypto;
+mod drop_log;
 mod election;
 mod error;
 mod flag;
@@ -167,6 +168,8 @@ mod membership;
 mod message;
 mod no_leader;
 mod node;
+mod notices;
+mod outage_log;
 mod over;
 #[cfg(all(feature = "process", target_os = "linux"))]
 mod program;

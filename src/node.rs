@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::id::{Id, NodeId};
 use crate::leadership::{Leadership, LeadershipTracker};
 use crate::message::{Command, Inbound, Message, MsgRouter};
+use crate::outage_log::OutageLog;
 use crate::over::{Node, Over};
 use crate::sink_state::{SinkState, log_rejected, warn_if_no_drain};
 use crate::state::{NodeState, Stats};
@@ -50,6 +51,8 @@ use crate::store::{Durable, VoteStore};
 ///   quorum has responded for `leadership_timeout`. [`is_leader`](Self::is_leader) returns `false` once the lease has
 ///   expired, even if the node is not polled, unless the node is the only voter.
 /// - **Invalid messages** from other nodes never stop a node. They are discarded and counted in [`stats`](Self::stats).
+/// - **Logging.** A node warns if it has no leader or keeps dropping a peer's messages, and names the
+///   [cause](crate::guide::troubleshooting). Install a `tracing` subscriber to see that.
 /// - **Wakeups.** Every input, through the sink or a method, wakes the task that last polled the stream.
 /// - **Closing.** [`stop`](Self::stop), [`Command::Stop`] and closing the sink all stop the node. A leader lets its job
 ///   [drain](Config::drain_timeout), yields a follower state, hands over to its best successor, and then the stream ends. A
@@ -67,6 +70,8 @@ pub struct TinyRaft<I = NodeId> {
     alarm: Alarm,
     tracker: LeadershipTracker<I>,
     sink: SinkState,
+    /// `None`: the owner of this node explains why there is no leader.
+    outage: Option<OutageLog>,
     /// The stream has returned `None`.
     has_ended: bool,
 }
@@ -77,12 +82,14 @@ impl<I: Id> TinyRaft<I> {
     /// # Errors
     /// Returns an error for the first invalid setting. See [`Config`].
     pub fn new(config: Config<I>) -> Result<Self, ConfigError> {
+        let outage = Some(OutageLog::new(&config));
         let election = Election::new(seeded(config), now())?;
         Ok(Self {
             alarm: Alarm::default(),
             tracker: LeadershipTracker::new(election.lease_span(), election.drain_timeout(), None),
             election,
             sink: SinkState::default(),
+            outage,
             has_ended: false,
         })
     }
@@ -154,6 +161,12 @@ impl<I: Id> TinyRaft<I> {
     #[cfg(all(feature = "tcp", feature = "file"))]
     pub(crate) fn explain_failure(&self) -> Option<crate::no_leader::NoLeader> {
         self.election.explain_failure()
+    }
+
+    /// For an owner that knows more about why there is no leader, and logs that itself.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn leave_outages_to_owner(&mut self) {
+        self.outage = None;
     }
 
     /// How long this node waits for its owner's work before it hands over.
@@ -290,6 +303,19 @@ impl<I: Id> TinyRaft<I> {
         }
     }
 
+    /// Logs why there is no leader, or that there is one again. Returns when the next line is due.
+    #[cold]
+    fn log_outage(&mut self) -> Option<Instant> {
+        let (outage, now) = (self.outage.as_mut()?, now());
+        if let Some(leader) = self.election.state().leader() {
+            let seconds = (now - outage.end()?).as_secs_f32();
+            tracing::info!("there is a leader again after {seconds:.0}s: {leader:?}");
+            return None;
+        }
+        let explain = || self.election.explain_failure();
+        Some(outage.update(now, now, self.election.is_candidate(), explain))
+    }
+
     /// For inputs that only a stopped node refuses. The caller of a method knows that it stopped the node.
     fn put_or_ignore(&mut self, input: Inbound<I>) {
         let _ = self.put(input);
@@ -338,7 +364,16 @@ impl<I: Id> Stream for TinyRaft<I> {
                 this.alarm = Alarm::default();
                 return Poll::Ready(None);
             }
-            match deadline {
+            let mut wake_at = deadline;
+            let was_leaderless = this.outage.as_ref().is_some_and(OutageLog::is_open);
+            if was_leaderless || this.election.state().leader().is_none() {
+                // A node that waits to be added has no deadline of its own, and so runs without tokio's timer.
+                let next_line = this
+                    .log_outage()
+                    .filter(|_| deadline.is_some() || this.alarm.is_available());
+                wake_at = wake_at.into_iter().chain(next_line).min();
+            }
+            match wake_at {
                 None => return Poll::Pending,
                 Some(at) => ready!(this.alarm.poll(at, cx)),
             }

@@ -15,6 +15,8 @@ use pin_project::{pin_project, pinned_drop};
 pub(crate) use crate::contract::{Node, NodeMessage};
 use crate::error::Error;
 use crate::message::{Inbound, MsgRouter};
+use crate::transport::closing::{CLOSE, CloseTimeout, LAST_MESSAGES};
+use crate::transport::monitor::{ENDED, Monitor, RECEIVE_FAILED, SEND_FAILED};
 use crate::transport::outgoing::{Outgoing, ROUNDS};
 
 /// A node together with its transport. Poll this value to run the election.
@@ -71,9 +73,11 @@ use crate::transport::outgoing::{Outgoing, ROUNDS};
 ///     usable after an error, which a `sink::unfold` does not; see [`transport`](crate::transport).
 ///   - [`OverError::Node`]: the node's store failed. The node's documentation says whether it can continue.
 ///   - [`OverError::Ended`]: the transport's stream has ended, so the node stops.
+///
+///   A transport's stream that yields nothing but errors is read with pauses of up to 128 ms.
 /// - **Stopping.** Stop the node or close this sink, and keep polling. The stream yields the final state, sends the
-///   final messages, and ends with `None`. A transport that accepts nothing can delay the end, so use a timeout.
-///   The transport is left open; close it through [`transport_mut`](Self::transport_mut).
+///   final messages, and ends with `None`. If the transport does not take them within 5 s, they are abandoned with a
+///   warning. The transport is left open for [`close_transport`](Self::close_transport).
 /// - **Dropping** this value stops the node. A leader hands over to its best successor, even if its task panics or
 ///   is cancelled. Its lease ends immediately, which [`Leadership`](crate::Leadership) reflects but an earlier
 ///   [`NodeState`](crate::NodeState) does not. Dropping never blocks, so if the store is still saving or the
@@ -95,6 +99,8 @@ pub struct Over<N: Node, T: Sink<(N::Id, N::Message)>> {
     // The transport's stream has ended.
     is_deaf: bool,
     progress: Progress,
+    monitor: Monitor,
+    close_timeout: CloseTimeout,
 }
 
 #[pinned_drop]
@@ -138,7 +144,45 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
             held: None,
             is_deaf: false,
             progress: Progress::Running,
+            monitor: Monitor::default(),
+            close_timeout: CloseTimeout::default(),
         }
+    }
+
+    /// Returns a future that tells whether the end of the transport has stopped the node. Call this method before
+    /// [`run`](Self::run), and await the future after it, so that the process exits with an error and its supervisor
+    /// restarts it.
+    ///
+    /// The future does not borrow this value, and dropping it has no effect. It resolves to `Ok` when this stream ends or
+    /// is dropped.
+    ///
+    /// # Errors
+    /// Resolves to [`Error::TransportEnded`] as soon as the transport's stream ends while the node is running or draining.
+    pub fn outcome(&self) -> impl Future<Output = Result<(), Error>> + Send + use<N, T> {
+        self.monitor.outcome()
+    }
+
+    /// Closes the transport after this stream has ended, which tells the peers that the node has gone.
+    ///
+    /// The final messages and the close may take 5 s together. After that, this method logs a warning and returns `Ok`. A
+    /// `Mesh` keeps its own limit, and without tokio's timer there is none. This method is cancel safe.
+    ///
+    /// # Errors
+    /// Returns the error of the transport's close.
+    pub async fn close_transport(&mut self) -> Result<(), T::Error>
+    where
+        Self: Unpin,
+    {
+        poll_fn(|cx| Pin::new(&mut *self).poll_close_transport(cx)).await
+    }
+
+    fn poll_close_transport(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), T::Error>> {
+        let this = self.project();
+        let closed = (this.close_timeout).poll(cx, CLOSE, |cx| this.transport.poll_close(cx));
+        closed.map(|closed| closed.unwrap_or(Ok(())))
     }
 
     /// Returns a reference to the node.
@@ -162,8 +206,8 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
         &self.transport
     }
 
-    /// Returns a mutable reference to the transport, for adding or removing a peer, or for closing the transport after
-    /// the node has stopped. Items taken directly from its stream do not reach the node.
+    /// Returns a mutable reference to the transport, for example to add or remove a peer.
+    /// Items taken directly from its stream do not reach the node.
     pub const fn transport_mut(&mut self) -> &mut T {
         &mut self.transport
     }
@@ -206,8 +250,9 @@ where
 {
     /// Runs the node until `shutdown` resolves, then hands over if the node is the leader, and returns.
     ///
-    /// Observe the node's states through a view such as [`Leadership`](crate::Leadership). Transport errors are logged,
-    /// and the node continues.
+    /// Observe the node's states through a view such as [`Leadership`](crate::Leadership). Transport errors are logged
+    /// as an [`Adapter`](crate::transport::Adapter) does, and the node continues. If the transport ends, the node stops and
+    /// this method returns `Ok`, so use [`outcome`](Self::outcome) to tell that from a requested stop.
     ///
     /// This method is not cancel safe: dropping the future drops the node.
     ///
@@ -229,21 +274,48 @@ where
                     failure = None; // the node has recovered from it
                     this.as_mut().get_pin_mut().begin_stop(cx);
                 }
-                this.as_mut().poll_next(cx)
+                this.as_mut().poll_state(cx)
             });
             match item.await {
                 Some(Ok(_)) => failure = None,
-                Some(Err(OverError::Node(error))) => failure = Some(error),
-                Some(Err(error)) => tracing::warn!("{error}"),
+                Some(Err(error)) => failure = Some(error),
                 None => break,
             }
         }
         // Tells the peers that this node has gone.
-        let closed = poll_fn(|cx| this.as_mut().project().transport.poll_close(cx));
+        let closed = poll_fn(|cx| this.as_mut().poll_close_transport(cx));
         if let Err(error) = closed.await {
             tracing::debug!("failed to close the transport: {error}");
         }
         failure.map_or(Ok(()), Err)
+    }
+
+    /// The next state, or the failure of the store. An error of the transport is only logged, because the node repeats what still
+    /// matters.
+    pub(crate) fn poll_state(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Shown<N>>>
+    where
+        R: fmt::Display,
+        T::Error: fmt::Display,
+    {
+        for _ in 0..ROUNDS {
+            let item = ready!(self.as_mut().poll_next(cx));
+            let monitor = self.as_mut().project().monitor;
+            match item {
+                None => return Poll::Ready(None),
+                Some(Ok(state)) => return Poll::Ready(Some(Ok(state))),
+                Some(Err(OverError::Node(error))) => return Poll::Ready(Some(Err(error))),
+                Some(Err(OverError::Receive(error))) => monitor.warn(RECEIVE_FAILED, &error),
+                Some(Err(OverError::Send(error))) => monitor.warn(SEND_FAILED, &error),
+                Some(Err(OverError::Ended)) => {}
+            }
+        }
+        // A flood of errors must not hide the stop signal.
+        self.project().outgoing.burst = false;
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 
     /// One round. `Ready(None)`: something was done, and there is nothing to show for it.
@@ -268,7 +340,9 @@ where
         }
         if self.progress == Progress::Draining {
             if sent.is_ready() {
-                *self.project().progress = Progress::Ended;
+                let this = self.project();
+                *this.progress = Progress::Ended;
+                this.monitor.on_stopped();
                 return Poll::Ready(None);
             }
             return received.map(|received| received.err().map(Err));
@@ -291,7 +365,13 @@ where
     /// Moves all waiting messages into the transport, and flushes it unless the node has more to send. Ready: no message waits.
     fn poll_send(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), T::Error>> {
         let this = self.project();
-        let sent = this.outgoing.poll_send(this.transport, cx);
+        let sent = if *this.progress == Progress::Draining {
+            let send = |cx: &mut Context<'_>| this.outgoing.poll_send(this.transport, cx);
+            let sent = this.close_timeout.poll(cx, LAST_MESSAGES, send);
+            sent.map(|sent| sent.unwrap_or(Ok(())))
+        } else {
+            this.outgoing.poll_send(this.transport, cx)
+        };
         if matches!(sent, Poll::Ready(Err(_))) {
             tracing::debug!("the transport failed to send");
         }
@@ -304,7 +384,11 @@ where
         if *this.is_deaf {
             return Poll::Pending;
         }
-        Poll::Ready(match ready!(this.transport.poll_next(cx)) {
+        ready!(this.monitor.poll_may_receive(cx));
+        let polled = this.transport.poll_next(cx);
+        this.monitor
+            .on_received(matches!(polled, Poll::Ready(Some(Err(_)))));
+        Poll::Ready(match ready!(polled) {
             Some(Ok((from, message))) => {
                 // Only a stopped node refuses a message, and it needs none.
                 if let Poll::Ready(Ok(())) = this.node.as_mut().poll_ready(cx) {
@@ -318,7 +402,7 @@ where
                 if *this.progress == Progress::Draining {
                     return Poll::Ready(Ok(()));
                 }
-                tracing::warn!("the transport has ended, so the node stops");
+                this.monitor.on_ended();
                 let _ = this.node.poll_close(cx);
                 Err(OverError::Ended)
             }
@@ -457,9 +541,9 @@ impl<F, R, W> OverError<F, R, W> {
     const fn failure(&self) -> &'static str {
         match self {
             Self::Node(_) => "the node's store failed",
-            Self::Receive(_) => "the transport reported an error",
-            Self::Send(_) => "the transport failed to send",
-            Self::Ended => "the transport has ended, so the node stops",
+            Self::Receive(_) => RECEIVE_FAILED,
+            Self::Send(_) => SEND_FAILED,
+            Self::Ended => ENDED,
         }
     }
 }

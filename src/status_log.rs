@@ -8,24 +8,16 @@ use crate::clock::{Alarm, now};
 use crate::id::{Id, NodeId};
 use crate::membership::SharedMembership;
 use crate::no_leader::NoLeader;
-use crate::state::NodeState;
-
-/// How long a node may be without a leader before the first warning. A healthy election is over by then.
-const DEFAULT_GRACE: Duration = Duration::from_millis(1_500);
-
-/// The longest pause between two lines.
-const MAX_PAUSE: Duration = Duration::from_secs(300);
+use crate::outage_log::{DEFAULT_GRACE, OutageLog};
+use crate::state::{NodeState, NodeType};
 
 #[derive(Debug)]
 pub(crate) struct StatusLog<I = NodeId> {
-    /// The time without a leader before the first warning.
-    grace: Duration,
     /// The leader and its term, as logged last.
     leader: Option<(I, u64)>,
     /// The membership whose voters were logged last.
     membership: Option<SharedMembership<I>>,
-    /// Since when the node has had no leader, and when the next warning is due.
-    leaderless: Option<(Instant, Instant)>,
+    outage: OutageLog,
     alarm: Alarm,
 }
 
@@ -38,25 +30,22 @@ impl<I: Id> Default for StatusLog<I> {
 impl<I: Id> StatusLog<I> {
     pub(crate) fn with_grace(grace: Duration) -> Self {
         Self {
-            grace,
             leader: None,
             membership: None,
-            leaderless: None,
+            outage: OutageLog::with_grace(grace),
             alarm: Alarm::default(),
         }
     }
 
     #[cfg(all(feature = "tcp", feature = "file"))]
     pub(crate) fn grace(&self) -> Duration {
-        self.grace
+        self.outage.grace()
     }
 
     /// There is a sign of a leader that this node does not hear. It counts until then.
     #[cfg(all(feature = "tcp", feature = "file"))]
     pub(crate) fn postpone_warning(&mut self, until: Instant) {
-        if let Some((_, due)) = &mut self.leaderless {
-            *due = until.max(*due);
-        }
+        self.outage.postpone(until);
     }
 
     /// Calls [`update`](Self::update), and wakes the task of `cx` for the next line.
@@ -81,25 +70,18 @@ impl<I: Id> StatusLog<I> {
     ) -> Option<Instant> {
         self.log_voters(state.hard_state().membership());
         if let Some(leader) = state.leader() {
-            self.leaderless = None;
+            if self.outage.end().is_some() {
+                // After a warning, the operator needs to see the recovery, even if the same leader returns.
+                self.leader = None;
+            }
             self.log_leader(leader, state.term(), me);
             return None;
         }
         if self.leader.take_if(|(logged, _)| logged == me).is_some() {
             tracing::info!("this replica no longer leads");
         }
-        let now = now();
-        let (since, due) = self.leaderless.get_or_insert((now, now + self.grace));
-        if *due <= now {
-            let time = now - *since;
-            let seconds = time.as_secs_f32();
-            let reason = explain().unwrap_or(NoLeader::WaitingForOthers);
-            tracing::warn!("no leader for {seconds:.0}s: {reason}");
-            // After a warning, the operator needs to see the recovery, even if the same leader returns.
-            self.leader = None;
-            *due = now + MAX_PAUSE.min(time * 4);
-        }
-        Some(*due)
+        let (now, is_candidate) = (now(), state.node_type() == NodeType::Candidate);
+        Some(self.outage.update(now, now, is_candidate, explain))
     }
 
     /// Logs who has gained or lost a vote, and why.
@@ -151,14 +133,16 @@ mod tests {
     use crate::state::HardState;
 
     #[tokio::test(start_paused = true)]
-    async fn the_same_leader_is_named_again_only_after_a_warning() {
+    async fn only_an_outage_with_a_warning_needs_a_line_about_its_end() {
         let (mut log, mut cx) = (StatusLog::default(), Context::from_waker(Waker::noop()));
         let without = NodeState::new(HardState::new(7, None, Membership::initial([1, 2])));
         log.log_leader(&2, 7, &1);
         log.poll(&without, &1, &mut cx, || None);
-        assert_eq!(log.leader, Some((2, 7)));
+        assert_eq!(log.outage.end(), None);
+        log.poll(&without, &1, &mut cx, || None);
         tokio::time::advance(DEFAULT_GRACE).await;
         log.poll(&without, &1, &mut cx, || None);
-        assert_eq!(log.leader, None);
+        assert_eq!(log.leader, Some((2, 7)));
+        assert!(log.outage.end().is_some());
     }
 }

@@ -20,10 +20,12 @@
 mod adapter;
 mod backlog;
 mod both;
+pub(crate) mod closing;
 mod keyed_queue;
 pub(crate) mod lossy;
 #[cfg(feature = "tcp")]
 mod mesh;
+pub(crate) mod monitor;
 pub(crate) mod outgoing;
 pub(crate) mod queue;
 mod router;

@@ -141,6 +141,10 @@ impl<I: Id> Election<I> {
         }
     }
 
+    pub(crate) fn is_candidate(&self) -> bool {
+        self.ballot().is_some()
+    }
+
     /// Whether this node campaigns in place of the last leader, or was that leader itself. Most likely, it leads soon.
     #[cfg(feature = "raft")]
     pub(crate) fn is_taking_over(&self) -> bool {
@@ -150,6 +154,7 @@ impl<I: Id> Election<I> {
     /// Asks all voters that have not granted yet.
     pub(super) fn request_votes(&mut self, now: Timestamp) {
         if !self.has_failed
+            && !self.settings.has_groups
             && self.would_found()
             && let Some(reason) = self.explain_failure()
         {

@@ -122,7 +122,8 @@ impl<I: Id> Election<I> {
         let is_founded = message.cluster_id != 0 && message.membership_version.number > 1;
         match (self.membership().is_founded(), is_founded) {
             (true, true) => {
-                if is_worth_telling(self.stats().foreign_cluster) && !self.is_blank() {
+                let is_news = is_worth_telling(self.stats().foreign_cluster);
+                if is_news && !self.is_blank() && !self.settings.has_groups {
                     tracing::warn!(
                         node = ?self.settings.me, ?from, ours = self.membership().cluster_id, theirs = message.cluster_id,
                         before = self.stats().foreign_cluster,
@@ -174,7 +175,7 @@ impl<I: Id> Election<I> {
         if self.leads() && message.term <= self.term() {
             // `receive_newer_term` traces the other cases.
             let reason = format_args!("{from:?} belongs to an older cluster");
-            self.trace_loss(self.term(), self.pause(), reason);
+            self.trace_loss(now, self.term(), self.pause(), reason);
         }
         if membership.has_vote(&self.settings.me, self.disk()) {
             if message.term > self.term() {
@@ -273,7 +274,7 @@ impl<I: Id> Election<I> {
         let sent = lead.sent_at(sent_micros);
         let newest = peer.extra().lost_disk.max(peer.progress.acked);
         if is_current && sent <= lead.last_sent && Some(sent) > newest {
-            let before = self.stats.as_ref().map_or(0, |stats| stats.other_disks);
+            let before = self.stats.as_ref().map_or(0, |it| it.stats.other_disks);
             if is_worth_telling(before) {
                 tracing::warn!(
                     node = ?self.settings.me, voter = ?peer.id, before,
@@ -308,7 +309,10 @@ impl<I: Id> Election<I> {
             peer.update_extra(|extra| extra.lost_disk = Some(now));
         }
         if self.membership().is_founded() {
-            if let Some(reason) = self.explain_lost_quorum().filter(|_| !self.has_warned) {
+            if let Some(reason) = self
+                .explain_lost_quorum()
+                .filter(|_| !self.has_warned && !self.settings.has_groups)
+            {
                 tracing::warn!(node = ?self.settings.me, "no leader: {reason}");
                 self.has_warned = true;
             }

@@ -183,7 +183,7 @@ impl<I: Id> Election<I> {
             if self.become_candidate(now, true) {
                 let reason =
                     format_args!("the lease expired, so this node is starting a new election");
-                self.trace_loss(term, pause, reason);
+                self.trace_loss(now, term, pause, reason);
             }
         }
     }
@@ -212,7 +212,7 @@ impl<I: Id> Election<I> {
                 .pause()
                 .filter(|pause| nanos(*pause) >= self.settings.leadership_timeout / 2);
             let reason = format_args!("no response from a quorum for {timeout:?}");
-            self.trace_loss(self.term(), pause, reason);
+            self.trace_loss(now, self.term(), pause, reason);
             self.reset(now);
         }
     }

@@ -8,6 +8,7 @@ use super::timer::Timer;
 use super::timestamp::Timestamp;
 use super::{Election, Role};
 use crate::config::{MAX_TERM, MAX_TERM_JUMP};
+use crate::drop_log::Dropped;
 use crate::id::Id;
 use crate::membership::SharedMembership;
 use crate::message::{Message, MessageKind};
@@ -40,7 +41,7 @@ impl<I: Id> Election<I> {
         let led = self.led();
         self.receive(now, from, message);
         if let Some(led) = led {
-            self.trace_deposed(led, from);
+            self.trace_deposed(now, led, from);
         }
     }
 
@@ -51,7 +52,7 @@ impl<I: Id> Election<I> {
         }
         let index = match self.admit(now, from, message) {
             Ok(index) => index,
-            Err(reason) => return self.reject(from, reason),
+            Err(reason) => return self.reject(now, from, message, reason),
         };
         let is_newly_confirmed = self.confirm_membership(index, message);
         let term = message.term;
@@ -71,7 +72,7 @@ impl<I: Id> Election<I> {
             _ => self.receive_for_election(now, index, message),
         };
         if let Err(reason) = done {
-            self.reject(from, reason);
+            self.reject(now, from, message, reason);
         }
         if is_newly_confirmed {
             self.advance_membership(now);
@@ -289,7 +290,7 @@ impl<I: Id> Election<I> {
             }
             return Ok(());
         }
-        if is_worth_telling(self.stats().conflicting) {
+        if is_worth_telling(self.stats().conflicting) && !self.settings.has_groups {
             tracing::warn!(
                 node = ?self.settings.me, ?from, membership_version = %membership.version,
                 ours = ?self.membership().voters, theirs = ?membership.voters, before = self.stats().conflicting,
@@ -325,9 +326,9 @@ impl<I: Id> Election<I> {
     }
 
     #[cold]
-    fn reject(&mut self, from: &I, reason: Rejection) {
+    fn reject(&mut self, now: Timestamp, from: &I, message: &Message<I>, reason: Rejection) {
         tracing::debug!(node = ?self.settings.me, ?from, ?reason, "message dropped");
-        let stats = self.stats.get_or_insert_default();
+        let stats = self.stats_mut();
         let count = match reason {
             Rejection::ForeignCluster => &mut stats.foreign_cluster,
             Rejection::Stranger => &mut stats.strangers,
@@ -338,8 +339,40 @@ impl<I: Id> Election<I> {
             Rejection::Stale => &mut stats.stale,
         };
         *count = count.saturating_add(1);
-        if reason == Rejection::Unsupported {
-            trace_unsupported(&self.settings.me, from, *count);
+        let count = *count;
+        if reason == Rejection::Unsupported && !self.settings.has_groups {
+            trace_unsupported(&self.settings.me, from, count);
+        }
+        if let Some(reason) = self.explain_rejection(from, message, reason) {
+            self.log_dropped(now, from, reason);
+        }
+    }
+
+    /// What the operator must hear if such messages keep coming. `None`: they are harmless, or a more detailed warning covers them.
+    fn explain_rejection(
+        &self,
+        from: &I,
+        message: &Message<I>,
+        reason: Rejection,
+    ) -> Option<Dropped> {
+        // Thousands of groups would each log the detailed warning, so they leave it to their common summary.
+        let of_group = |reason| self.settings.has_groups.then_some(reason);
+        match reason {
+            Rejection::ForeignCluster if message.cluster != self.settings.cluster => {
+                Some(Dropped::OtherClusterName)
+            }
+            Rejection::ForeignCluster => of_group(Dropped::OtherCluster),
+            // A listed node is a stranger while only one of the two has joined the cluster.
+            Rejection::Stranger => self
+                .index_of(from)
+                .is_none()
+                .then_some(Dropped::UnknownSender),
+            Rejection::OtherDisk => of_group(Dropped::OtherDisk),
+            Rejection::Malformed if *from == self.settings.me => Some(Dropped::OwnId),
+            Rejection::Malformed => Some(Dropped::Malformed),
+            Rejection::Unsupported => Some(Dropped::Unsupported),
+            Rejection::Conflicting => of_group(Dropped::OtherPeerList),
+            Rejection::Stale => None,
         }
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::Election;
+use super::timestamp::Timestamp;
 use crate::id::Id;
 
 /// The leadership that a node had before it took a message.
@@ -24,24 +25,30 @@ impl<I: Id> Election<I> {
     }
 
     /// A message from this node may have ended the leadership.
-    pub(super) fn trace_deposed(&self, led: Led<I>, from: &I) {
+    pub(super) fn trace_deposed(&mut self, now: Timestamp, led: Led<I>, from: &I) {
         if self.leads() {
             return;
         }
         let term = led.term;
         if let Some(to) = led.transferring_to {
-            self.trace_step_down(term, true, format_args!("handed over to {to:?}"));
+            self.trace_step_down(now, term, true, format_args!("handed over to {to:?}"));
         } else if !self.membership().contains(&self.settings.me) {
-            self.trace_step_down(term, false, format_args!("removed from the cluster"));
+            self.trace_step_down(now, term, false, format_args!("removed from the cluster"));
         } else {
-            self.trace_loss(term, led.pause, format_args!("{from:?} has a newer term"));
+            self.trace_loss(
+                now,
+                term,
+                led.pause,
+                format_args!("{from:?} has a newer term"),
+            );
         }
     }
 
     /// Logs an involuntary loss of leadership. If the owner was stalled, the line names the stall, because neither the
     /// other nodes nor the network are at fault.
     pub(super) fn trace_loss(
-        &self,
+        &mut self,
+        now: Timestamp,
         term: u64,
         pause: Option<Duration>,
         reason: fmt::Arguments<'_>,
@@ -49,21 +56,28 @@ impl<I: Id> Election<I> {
         match pause {
             Some(pause) => {
                 let reason = format_args!("this node stalled for {pause:?}");
-                self.trace_step_down(term, false, reason);
+                self.trace_step_down(now, term, false, reason);
             }
-            None => self.trace_step_down(term, false, reason),
+            None => self.trace_step_down(now, term, false, reason),
         }
     }
 
-    /// Traces one line per leadership. With many groups, thousands can end at once, so each has only a `DEBUG` line.
-    pub(super) fn trace_step_down(&self, term: u64, is_planned: bool, reason: fmt::Arguments<'_>) {
-        let node = &self.settings.me;
-        if self.settings.has_groups {
-            tracing::debug!(?node, term, "stepped down: {reason}");
-        } else if is_planned {
-            tracing::info!(?node, term, "stepped down: {reason}");
+    /// Traces one line per leadership. With many groups, thousands can end at once, so each has only a `DEBUG` line. So
+    /// does a leadership that ends too soon after many others.
+    pub(super) fn trace_step_down(
+        &mut self,
+        now: Timestamp,
+        term: u64,
+        is_planned: bool,
+        reason: fmt::Arguments<'_>,
+    ) {
+        let has_groups = self.settings.has_groups;
+        if is_planned && !has_groups {
+            tracing::info!(node = ?self.settings.me, term, "stepped down: {reason}");
+        } else if !has_groups && let Ok(omitted) = self.allow_warning(now) {
+            tracing::warn!(node = ?self.settings.me, term, omitted, "stepped down: {reason}");
         } else {
-            tracing::warn!(?node, term, "stepped down: {reason}");
+            tracing::debug!(node = ?self.settings.me, term, "stepped down: {reason}");
         }
     }
 }

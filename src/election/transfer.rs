@@ -179,7 +179,7 @@ impl<I: Id> Election<I> {
                 )
             })
             .map(|(index, _)| index);
-        self.trace_step_down(self.term(), true, format_args!("resigned"));
+        self.trace_step_down(now, self.term(), true, format_args!("resigned"));
         self.reset(now);
         if let Some(peer) = best.and_then(|index| self.peers.get_mut(index)) {
             self.outbox.request(peer, Request::TimeoutNow);

@@ -11,6 +11,7 @@ use std::task::{Context, Poll, ready};
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 
+use super::leaderless::Leaderless;
 use super::{Elections, Output};
 use crate::clock::{self, Alarm, now, seeded};
 use crate::config::{Config, ConfigError};
@@ -18,6 +19,7 @@ use crate::error::Error;
 use crate::id::{Id, NodeId};
 use crate::leadership::{Leadership, LeadershipTracker};
 use crate::message::{Command, Inbound, Message, MsgRouter};
+use crate::outage_log::OutageLog;
 use crate::over::{Node, Over};
 use crate::sink_state::log_rejected;
 use crate::state::{HardState, NodeState, Stats};
@@ -58,6 +60,8 @@ use crate::stop_on::StopOn;
 ///   one shared heartbeat and one response can be pending per peer. A newer message replaces an older one.
 /// - **Settings.** All groups share the node id, the cluster name, the durations, `max_clock_drift` and `can_lead`.
 ///   Each group has its own members, priority and [restored](Config::restore) state.
+/// - **Logging.** All groups share their warnings. One line counts the groups that have no leader, and names the
+///   [cause](crate::guide::troubleshooting) for one of them.
 /// - **Wakeups.** Every input, whether through the sink or a method, wakes the task that last polled the stream.
 /// - **Closing.** Calling [`stop`](Self::stop) or closing the sink stops all groups: leaders hand over, and then the
 ///   stream ends. [`Command::Stop`] stops a single group, and removes it once its last message has been emitted.
@@ -72,6 +76,7 @@ pub struct Groups<K, I = NodeId> {
     must_end: Arc<AtomicBool>,
     /// The group whose state was emitted last, until the owner polls again.
     unconfirmed: Option<K>,
+    leaderless: Leaderless<K>,
     /// The stream has returned `None`.
     has_ended: bool,
 }
@@ -91,6 +96,7 @@ impl<K: Id, I: Id> Groups<K, I> {
             trackers: HashMap::new(),
             must_end: Arc::default(),
             unconfirmed: None,
+            leaderless: Leaderless::new(OutageLog::new(config)),
             has_ended: false,
         })
     }
@@ -101,7 +107,11 @@ impl<K: Id, I: Id> Groups<K, I> {
     /// Returns an error if a setting is invalid or differs from the shared one, if the key is already in use, or if the
     /// node was stopped. The group is then not added.
     pub fn insert(&mut self, key: K, config: Config<I>) -> Result<(), ConfigError> {
-        let result = self.elections.insert(now(), key, seeded(config));
+        let now = now();
+        let result = self.elections.insert(now, key.clone(), seeded(config));
+        if result.is_ok() {
+            self.leaderless.set(now, &key, false);
+        }
         self.on_input();
         result
     }
@@ -332,12 +342,14 @@ impl<K: Id, I: Id> Stream for Groups<K, I> {
                 this.elections.handle_timeout(now);
                 this.update_views();
             }
+            let next_line = this.leaderless.update(now, &this.elections);
             if let Some(output) = this.elections.poll_output() {
                 if let MsgRouter::ToSelf((key, state)) = &output {
                     if let Some(tracker) = this.trackers.get_mut(key) {
                         tracker.emit(state);
                     }
                     this.unconfirmed = Some(key.clone());
+                    this.leaderless.set(now, key, state.leader().is_some());
                 }
                 return Poll::Ready(Some(output));
             }
@@ -352,7 +364,10 @@ impl<K: Id, I: Id> Stream for Groups<K, I> {
                 // One call handles a limited number of deadlines. There may be more.
                 continue;
             }
-            match this.elections.poll_timeout() {
+            // Groups that wait to be added have no deadline of their own, and so run without tokio's timer.
+            let deadline = this.elections.poll_timeout();
+            let next_line = next_line.filter(|_| deadline.is_some() || this.alarm.is_available());
+            match deadline.into_iter().chain(next_line).min() {
                 None => return Poll::Pending,
                 Some(at) => ready!(this.alarm.poll(at, cx)),
             }

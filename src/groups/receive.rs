@@ -5,6 +5,7 @@ use std::time::Instant;
 use super::Elections;
 use super::group::AttachmentState;
 use super::link::{Contact, End, Link, Responder};
+use crate::drop_log::Dropped;
 use crate::id::Id;
 use crate::message::{Attachment, Inbound, LinkHeartbeat, LinkMessage, Message, MessageKind};
 
@@ -20,6 +21,8 @@ enum Rejection {
 
 impl<K: Id, I: Id> Elections<K, I> {
     pub(super) fn receive(&mut self, now: Instant, key: &K, from: &I, message: Message<I>) {
+        self.drops.expire(|| now);
+        let is_same_cluster = message.cluster == self.common.cluster;
         if let Err(reason) = self.dispatch(now, key, from, message) {
             tracing::debug!(node = ?self.common.me, ?key, ?from, ?reason, "message discarded");
             let count = match reason {
@@ -30,6 +33,17 @@ impl<K: Id, I: Id> Elections<K, I> {
                 Rejection::Stale => &mut self.stats.stale,
             };
             *count = count.saturating_add(1);
+            // The key of a link message means nothing.
+            let (reason, group) = match reason {
+                _ if !is_same_cluster => (Dropped::OtherClusterName, None),
+                Rejection::UnknownGroup => (Dropped::UnknownGroup, Some(key as _)),
+                Rejection::Stranger if *from == self.common.me => (Dropped::OwnId, None),
+                Rejection::Stranger => (Dropped::UnknownSender, None),
+                Rejection::ForeignCluster => (Dropped::OtherCluster, Some(key as _)),
+                // Lost messages cause these too, and the link recovers by itself.
+                Rejection::Malformed | Rejection::Stale => return,
+            };
+            self.drops.add(now, reason, from, group);
         }
     }
 
@@ -103,8 +117,14 @@ impl<K: Id, I: Id> Elections<K, I> {
         let is_response = matches!(message.kind, MessageKind::HeartbeatResponse { .. });
         let group = self.group_index(key)?;
         let input = Inbound::FromNode(from.clone(), message);
-        // Only a stopped election refuses a message, and it needs none.
-        self.call(group, now, |election| election.handle(now, input));
+        let dropped = self.call(group, now, |election| {
+            // Only a stopped election refuses a message, and it needs none.
+            let _ = election.handle(now, input);
+            election.take_dropped()
+        });
+        if let Some(reason) = dropped.flatten() {
+            self.drops.add(now, reason, from, Some(key));
+        }
         if is_response {
             self.offer_attachment(group, now, from);
         }

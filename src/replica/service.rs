@@ -5,7 +5,7 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_core::Stream;
@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::id::NodeId;
 use crate::leadership::{Jobs, Leadership};
 use crate::message::Command;
-use crate::over::{Over, OverError};
+use crate::over::Over;
 use crate::state::NodeState;
 
 /// A node together with its connections.
@@ -174,14 +174,7 @@ where
     T: Sink<(N::Id, N::Message), Error: fmt::Display>,
     R: fmt::Display,
 {
-    loop {
-        match ready!(Pin::new(&mut *node).poll_next(cx)) {
-            None => return Poll::Ready(None),
-            Some(Ok(state)) => return Poll::Ready(Some(Ok(state))),
-            Some(Err(OverError::Node(error))) => return Poll::Ready(Some(Err(error))),
-            Some(Err(error)) => tracing::warn!("{error}"),
-        }
-    }
+    Pin::new(node).poll_state(cx)
 }
 
 /// The span that names the service in the log. It has the level `ERROR`, so that every filter that shows one of its lines shows it too.

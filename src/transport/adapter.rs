@@ -9,8 +9,11 @@ use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 use pin_project::pin_project;
 
+use super::closing::{CLOSE, CloseTimeout, LAST_MESSAGES};
+use super::monitor::{Monitor, RECEIVE_FAILED, SEND_FAILED};
 use super::outgoing::{Outgoing, ROUNDS};
 use crate::contract::AsNode;
+use crate::error::Error;
 use crate::flag::Flag;
 use crate::message::{Inbound, MsgRouter};
 
@@ -41,16 +44,20 @@ use crate::message::{Inbound, MsgRouter};
 ///   upstream with `inspect`.
 /// - **Backpressure** from the transport does not stop the node's timers, because `poll_ready` and `poll_flush`
 ///   never wait for the transport. Messages that it cannot accept wait in a bounded queue per peer.
-/// - **Errors.** Neither half ever fails. A transport error is logged at `WARN`, and the node retransmits what
-///   still matters. To act on such errors, call `inspect_err` on the transport before you wrap it. The transport's sink
-///   must stay usable after an error, which a `sink::unfold` does not; see [`transport`](crate::transport).
+/// - **Errors.** Neither half ever fails, and the node retransmits what still matters. The first transport error is
+///   logged at `WARN`, later lines count the repeats, and a last line follows a minute after the last error. To act on
+///   such errors, call `inspect_err` on the transport before you wrap it. A stream that yields nothing but errors is
+///   read with pauses of up to 128 ms. The transport's sink must stay usable after an error, which a `sink::unfold`
+///   does not; see [`transport`](crate::transport).
 /// - **Wakeups.** Polling either half sends the queued messages. When a full transport has room again, it wakes the
 ///   task that polled last.
 /// - **Fairness.** After 64 consecutive items, a half wakes its task and returns `Pending` once, so a flood in one
 ///   direction starves neither the other `forward` nor other tasks.
 /// - **Closing.** `forward` closes the sink when the node has stopped, which sends the final messages, closes the
-///   transport, and then ends the stream. A custom transport that accepts nothing can delay the close, so use a
-///   timeout. The stream also ends if the transport's stream does, and `forward` then stops the node.
+///   transport, and then ends the stream. If that takes more than 5 s, the adapter logs a warning and gives up. A `Mesh`
+///   keeps its own limit, and without tokio's timer there is none.
+/// - **A transport that ends** also ends this stream, and `forward` then stops the node. Both `forward`s return `Ok`,
+///   so use [`outcome`](Self::outcome) to tell this from a requested stop.
 /// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point.
 #[pin_project]
 #[must_use = "streams and sinks do nothing unless polled"]
@@ -72,6 +79,8 @@ pub struct Adapter<N: AsNode, T> {
     receiver: Option<Waker>,
     // A `forward` that fails does not close its sink. Without this flag, the other `forward` would feed the failed node forever.
     has_node_failed: Option<Arc<Flag>>,
+    monitor: Monitor,
+    close_timeout: CloseTimeout,
 }
 
 /// ```text
@@ -107,10 +116,6 @@ impl Budget {
     }
 }
 
-fn log_send_error(error: &dyn fmt::Display) {
-    tracing::warn!("the transport failed to send: {error}");
-}
-
 impl<N: AsNode, T> Adapter<N, T> {
     /// Wraps a transport for the given node. The node does not stay borrowed.
     pub fn new<R>(node: &N, transport: T) -> Self
@@ -128,7 +133,38 @@ impl<N: AsNode, T> Adapter<N, T> {
             has_ended: false,
             receiver: None,
             has_node_failed: node.failure_flag(),
+            monitor: Monitor::default(),
+            close_timeout: CloseTimeout::default(),
         }
+    }
+
+    /// Returns a future that tells whether the end of the transport has stopped the node. Call this method before `split`,
+    /// and await the future after the `forward`s, so that the process exits with an error and its supervisor restarts it:
+    ///
+    /// ```
+    /// use futures::{channel::mpsc, prelude::*};
+    /// use streamraft::transport::{Adapter, Both};
+    /// use streamraft::{Config, Error, Message, TinyRaft};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (publisher, _broker) = mpsc::unbounded::<(u64, Message<u64>)>();
+    /// let subscriber = stream::empty::<std::io::Result<(u64, Message<u64>)>>(); // the broker has closed it
+    /// let node = TinyRaft::new(Config::with_id(1, [1, 2, 3])?)?.stop_on(future::pending::<()>());
+    /// let peers = Adapter::new(&node, Both::new(subscriber, publisher));
+    /// let outcome = peers.outcome();
+    /// let ((to_peers, from_peers), (to_node, from_node)) = (peers.split(), node.split());
+    /// tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
+    /// assert_eq!(outcome.await, Err(Error::TransportEnded));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The future does not borrow the adapter, and dropping it has no effect. It resolves to `Ok` when the adapter is
+    /// closed or dropped.
+    ///
+    /// # Errors
+    /// Resolves to [`Error::TransportEnded`] as soon as the transport's stream ends while the node is running or draining.
+    pub fn outcome(&self) -> impl Future<Output = Result<(), Error>> + Send + use<N, T> {
+        self.monitor.outcome()
     }
 
     /// Returns a reference to the transport.
@@ -166,7 +202,7 @@ where
         // This loop ends, because each error discards at least one message.
         while let Err(error) = ready!(this.outgoing.poll_send(this.transport.as_mut(), cx)) {
             *this.is_ready = false;
-            log_send_error(&error);
+            this.monitor.warn(SEND_FAILED, &error);
         }
         Poll::Ready(())
     }
@@ -196,7 +232,13 @@ where
         }
         while !*this.is_deaf && *this.progress != Progress::Closed {
             ready!(this.receive_budget.poll_proceed(cx));
-            let Poll::Ready(item) = this.transport.as_mut().poll_next(cx) else {
+            if this.monitor.poll_may_receive(cx).is_pending() {
+                break;
+            }
+            let polled = this.transport.as_mut().poll_next(cx);
+            this.monitor
+                .on_received(matches!(polled, Poll::Ready(Some(Err(_)))));
+            let Poll::Ready(item) = polled else {
                 this.receive_budget.spent = 0;
                 break;
             };
@@ -208,10 +250,10 @@ where
                 }
                 // The node has ended. Reading goes on, because a peer may not read until it can write.
                 Some(Ok(_)) => {}
-                Some(Err(error)) => tracing::warn!("{error}"),
+                Some(Err(error)) => this.monitor.warn(RECEIVE_FAILED, &error),
                 None => {
                     if is_open {
-                        tracing::warn!("the transport has ended");
+                        this.monitor.on_ended();
                     }
                     *this.is_deaf = true;
                 }
@@ -273,7 +315,7 @@ where
             let this = self.project();
             match this.transport.poll_ready(cx) {
                 Poll::Ready(Ok(())) => *this.is_ready = true,
-                Poll::Ready(Err(error)) => log_send_error(&error),
+                Poll::Ready(Err(error)) => this.monitor.warn(SEND_FAILED, &error),
                 Poll::Pending => {}
             }
         }
@@ -296,7 +338,7 @@ where
         if !std::mem::take(this.is_ready) {
             this.outgoing.put(to, message);
         } else if let Err(error) = this.outgoing.start_send(this.transport, (to, message)) {
-            log_send_error(&error);
+            this.monitor.warn(SEND_FAILED, &error);
         }
         Ok(())
     }
@@ -308,19 +350,25 @@ where
         Poll::Ready(Ok(()))
     }
 
-    /// Sends the queued messages, closes the transport, and ends the stream.
-    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
-        if matches!(self.progress, Progress::Open | Progress::Draining) {
-            *self.as_mut().project().progress = Progress::Draining;
-            ready!(self.as_mut().poll_send_and_flush(cx));
-            *self.as_mut().project().progress = Progress::Closing;
+    /// Sends the queued messages, closes the transport, and ends the stream. Gives up after 5 s.
+    fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
+        let mut this = self.project();
+        if matches!(this.progress, Progress::Open | Progress::Draining) {
+            (*this.progress, this.outgoing.burst) = (Progress::Draining, false);
+            while let Some(Err(error)) = ready!(this.close_timeout.poll(cx, LAST_MESSAGES, |cx| {
+                this.outgoing.poll_send(this.transport.as_mut(), cx)
+            })) {
+                this.monitor.warn(SEND_FAILED, &error);
+            }
+            *this.progress = Progress::Closing;
         }
-        let this = self.project();
         if *this.progress == Progress::Closing {
-            if let Err(error) = ready!(this.transport.poll_close(cx)) {
-                tracing::warn!("the transport failed to close: {error}");
+            let close = |cx: &mut Context<'_>| this.transport.poll_close(cx);
+            if let Some(Err(error)) = ready!(this.close_timeout.poll(cx, CLOSE, close)) {
+                this.monitor.warn("the transport failed to close", &error);
             }
             *this.progress = Progress::Closed;
+            this.monitor.on_stopped();
             if let Some(receiver) = this.receiver.take() {
                 receiver.wake();
             }

@@ -11,6 +11,7 @@ use futures_sink::Sink;
 use pin_project::pin_project;
 
 use super::backlog::Backlog;
+use super::closing::{CloseTimeout, LAST_MESSAGES};
 use super::queue::Queue;
 use crate::id::Id;
 use crate::message::{Message, MsgRouter, Payload};
@@ -57,8 +58,8 @@ use crate::message::{Message, MsgRouter, Payload};
 /// - **Wakeups.** `poll_ready` and `poll_flush` send as much as the inner sink accepts, and never return `Pending`.
 ///   When the inner sink has room again, it wakes the task that polled last, so with `forward` each message is sent
 ///   as early as possible.
-/// - **Closing** sends and flushes all queued messages, then closes the inner sink. A peer that does not read can
-///   block this forever, so use a timeout. Later messages are dropped.
+/// - **Closing** sends and flushes all queued messages, then closes the inner sink. If a peer does not read for
+///   5 s, the close logs a warning and gives up, provided that tokio's timer is available. Later messages are dropped.
 /// - **Cancel safety.** `send` and `feed` never wait. A cancelled `close` can be called again. Dropping this sink
 ///   discards the queued messages.
 #[pin_project]
@@ -68,6 +69,7 @@ pub struct Lossy<S, M: Payload = Message> {
     sink: S,
     backlog: Backlog<Queue<M>>,
     progress: Closing,
+    close_timeout: CloseTimeout,
 }
 
 /// The progress of closing. A sink must not get a message after its `poll_close` was called.
@@ -118,6 +120,7 @@ impl<S: Sink<M>, M: Payload> Lossy<S, M> {
             sink,
             backlog: Backlog::default(),
             progress: Closing::No,
+            close_timeout: CloseTimeout::default(),
         }
     }
 
@@ -191,8 +194,11 @@ impl<I: Id, S: Sink<M>, M: Payload> Sink<MsgRouter<I, M>> for Lossy<S, M> {
         self.poll_without_delay(cx)
     }
 
-    fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.poll_closed(cx)
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        let mut timeout = mem::take(self.as_mut().project().close_timeout);
+        let closed = timeout.poll(cx, LAST_MESSAGES, |cx| self.as_mut().poll_closed(cx));
+        *self.project().close_timeout = timeout;
+        closed.map(|closed| closed.unwrap_or(Ok(())))
     }
 }
 

@@ -24,7 +24,6 @@ mod handle;
 mod handshake;
 #[cfg(feature = "__rustls")]
 mod key;
-mod notices;
 #[cfg(feature = "__rustls")]
 mod peek;
 mod peer;
@@ -78,11 +77,11 @@ use crate::clock::{Alarm, now};
 use crate::codec::{Hello, Wire};
 use crate::id::{Id, NodeId};
 use crate::message::{Message, Payload};
+use crate::notices::Notices;
 use accept::MeshAcceptor;
 use builder::MeshSettings;
 use context::MeshContext;
 use handle::Inbox;
-use notices::Notices;
 use peers::{MeshItem, MeshPeers};
 use sockets::Sockets;
 
@@ -528,6 +527,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
                 until
             }
         };
+        super::closing::claim_own_deadline();
         while this.peers.poll_close(cx).is_pending() && now() < until {
             ready!(this.alarm.poll(until, cx));
         }

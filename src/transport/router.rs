@@ -27,6 +27,7 @@ pub use connections::Connections;
 #[cfg(feature = "codec")]
 pub use error::ConnectionError;
 
+use super::closing::{CloseTimeout, LAST_MESSAGES};
 use super::lossy::Lossy;
 use super::turns::poll_in_turn;
 use crate::id::Id;
@@ -106,8 +107,8 @@ use crate::message::{Message, MsgRouter, Payload};
 /// - **Wakeups.** `poll_ready`, `poll_flush` and `poll_failed` send as much as each sink accepts. The first two never
 ///   return `Pending`. When a full sink has room again, it wakes the task that last polled the router, so poll a router
 ///   from only one task.
-/// - **Closing** sends and flushes the queued messages, and closes all sinks concurrently. A peer that does not read
-///   can block this forever, so use a timeout; the other peers are closed in the meantime. Later messages count as
+/// - **Closing** sends and flushes the queued messages, and closes all sinks concurrently. If a peer does not read
+///   for 5 s, the close logs a warning and gives up, provided that tokio's timer is available. Later messages count as
 ///   unroutable. To send to a peer again, insert it again.
 /// - **Cancel safety.** `send`, `feed` and `flush` never wait. `failed` and `close` can be cancelled and called again.
 ///   Dropping the router discards the queued messages.
@@ -123,6 +124,7 @@ pub struct Router<I, S: Sink<M>, M: Payload = Message<I>> {
     unroutable: u64,
     /// The task that waits in `poll_failed`.
     watcher: Option<Waker>,
+    close_timeout: CloseTimeout,
 }
 
 impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
@@ -135,6 +137,7 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
             last_failed: None,
             unroutable: 0,
             watcher: None,
+            close_timeout: CloseTimeout::default(),
         }
     }
 
@@ -328,8 +331,15 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Sink<MsgRouter<I, M>> for Router<I, 
     }
 
     fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        let closed = self.get_mut().poll_sinks(|sink| sink.poll_closed(cx));
-        closed.map(Ok)
+        let this = self.get_mut();
+        let mut timeout = std::mem::take(&mut this.close_timeout);
+        let close = |cx: &mut Context<'_>| this.poll_sinks(|sink| sink.poll_closed(cx));
+        let closed = timeout.poll(cx, LAST_MESSAGES, close);
+        // Peers can be inserted after a close, and the next close then gets the full time.
+        if closed.is_pending() {
+            this.close_timeout = timeout;
+        }
+        closed.map(|_| Ok(()))
     }
 }
 

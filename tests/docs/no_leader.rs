@@ -2,6 +2,23 @@
 
 use crate::{quoted, read};
 
+/// The heading of the reasons that are not about a missing leader.
+const TRANSPORT: &str = "# Dropped messages and transport errors";
+
+#[test]
+fn each_reason_for_dropping_messages_has_a_row() {
+    let (source, page) = (
+        read("src/drop_log.rs"),
+        read("src/guide/troubleshooting.md"),
+    );
+    let reasons = source.split('"').filter(|it| it.starts_with("dropping "));
+    let reasons: Vec<&str> = reasons.collect();
+    assert_eq!(reasons.len(), page.matches("\n| `dropping ").count());
+    for reason in reasons {
+        assert!(page.contains(&format!("\n| `{reason}` |")), "{reason}");
+    }
+}
+
 #[test]
 fn each_reason_has_one_row_and_each_row_one_reason() {
     // The compiler makes sure that each variant has an arm with its text.
@@ -9,6 +26,7 @@ fn each_reason_has_one_row_and_each_row_one_reason() {
     assert!(!source.contains("_ =>"));
     let arms: Vec<&str> = source.split("Self::").skip(1).collect();
     let page = read("src/guide/troubleshooting.md");
+    let (page, _) = page.split_once(TRANSPORT).expect("the section");
     let rows = page.lines().filter(|line| line.starts_with("| `"));
     let rows: Vec<&str> = rows.filter_map(|row| quoted(row).next()).collect();
     // A row shows the beginning of a text, with a placeholder such as `<id>` for each value.

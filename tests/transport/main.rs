@@ -2,10 +2,12 @@
 
 mod adapter;
 mod both;
+mod closing;
 mod codec;
 mod connections;
 mod contract;
 mod durable;
+mod explanations;
 mod mesh;
 mod over;
 mod payloads;

@@ -6,9 +6,9 @@ use std::time::Instant;
 use rand::rngs::Xoshiro256PlusPlus;
 
 use super::builder::MeshSettings;
-use super::notices::Notices;
 use super::sockets::Sockets;
 use super::stats::MeshStats;
+use crate::notices::Notices;
 
 pub(super) struct MeshContext<'a, I> {
     pub(super) now: Instant,

@@ -7,10 +7,11 @@ use futures::channel::oneshot;
 use futures::prelude::*;
 use futures::stream::FusedStream;
 use streamraft::transport::Adapter;
-use streamraft::{Inbound, MsgRouter, Over, OverError, StopOn};
+use streamraft::{Error, Inbound, MsgRouter, Over, OverError, StopOn};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
+use tracing::instrument::WithSubscriber;
 
 use super::kinds::{Id, Kind, Message, State};
 
@@ -24,6 +25,8 @@ pub(super) enum Driver {
     BareForward,
     Select,
     Over,
+    /// `Over::run`, which shows no states, and so is not in `ALL`.
+    Run,
 }
 
 pub(super) trait Transport<I, M>:
@@ -41,8 +44,8 @@ pub(super) type AnyTransport<K> = Box<dyn Transport<Id<K>, Message<K>>>;
 
 /// A node that is being driven.
 pub(super) struct Running {
-    /// Ends after the node.
-    pub(super) task: JoinHandle<()>,
+    /// Ends after the node, with the error of its outcome.
+    pub(super) task: JoinHandle<Option<Error>>,
     /// The fencing token in the last state that the node's stream has returned.
     pub(super) token: watch::Receiver<Option<u64>>,
     pub(super) stop: Option<oneshot::Sender<()>>,
@@ -97,14 +100,16 @@ impl Driver {
             token: sender,
             interruption,
         };
-        let task = match self {
+        let program = match self {
             Self::Forward | Self::ForwardInTwoTasks => {
-                tokio::spawn(forward::<K>(self, node, transport, owner, stopped))
+                forward::<K>(self, node, transport, owner, stopped).boxed()
             }
-            Self::BareForward => tokio::spawn(bare_forward::<K>(node, transport, owner, stopped)),
-            Self::Select => tokio::spawn(select::<K>(node, transport, owner, stopped)),
-            Self::Over => tokio::spawn(over::<K>(node, transport, owner, stopped)),
+            Self::BareForward => bare_forward::<K>(node, transport, owner, stopped).boxed(),
+            Self::Select => select::<K>(node, transport, owner, stopped).boxed(),
+            Self::Over => over::<K>(node, transport, owner, stopped).boxed(),
+            Self::Run => run::<K>(node, transport, stopped).boxed(),
         };
+        let task = tokio::spawn(program.with_current_subscriber());
         Running {
             task,
             token,
@@ -119,10 +124,11 @@ async fn forward<K: Kind>(
     transport: AnyTransport<K>,
     owner: Owner,
     stop: oneshot::Receiver<()>,
-) {
+) -> Option<Error> {
     let node = StopOn::new(node, stop);
     let _handle = node.handle();
-    let (to_peers, from_peers) = Adapter::new(&node, transport).split();
+    let peers = Adapter::new(&node, transport);
+    let (outcome, (to_peers, from_peers)) = (peers.outcome(), peers.split());
     let (to_node, from_node) = node.split();
     let mut incoming = from_peers.forward(to_node).boxed();
     if driver == Driver::ForwardInTwoTasks {
@@ -131,6 +137,7 @@ async fn forward<K: Kind>(
     let outputs = from_node.inspect_ok(|item| owner.see_output::<K>(item));
     let both = future::try_join(outputs.forward(to_peers), incoming);
     owner.interrupt(both).await.unwrap();
+    outcome.await.err()
 }
 
 async fn bare_forward<K: Kind>(
@@ -138,8 +145,9 @@ async fn bare_forward<K: Kind>(
     transport: AnyTransport<K>,
     owner: Owner,
     mut stop: oneshot::Receiver<()>,
-) {
-    let (to_peers, mut from_peers) = Adapter::new(&node, transport).split();
+) -> Option<Error> {
+    let peers = Adapter::new(&node, transport);
+    let (outcome, (to_peers, mut from_peers)) = (peers.outcome(), peers.split());
     let (to_node, from_node) = node.split();
     // Like `stream::select`, but ends with the transport.
     let inputs = stream::poll_fn(move |cx| {
@@ -154,6 +162,7 @@ async fn bare_forward<K: Kind>(
     let outputs = outputs.inspect_ok(|item| owner.see_output::<K>(item));
     let both = future::try_join(outputs.forward(to_peers), inputs.forward(to_node).map(Ok));
     let _ = owner.interrupt(both).await.unwrap();
+    outcome.await.err()
 }
 
 async fn select<K: Kind>(
@@ -161,7 +170,7 @@ async fn select<K: Kind>(
     transport: AnyTransport<K>,
     owner: Owner,
     stop: oneshot::Receiver<()>,
-) {
+) -> Option<Error> {
     let mut peers = Adapter::new(&node, transport);
     let mut stop = stop.into_stream();
     loop {
@@ -182,6 +191,7 @@ async fn select<K: Kind>(
     }
     peers.close().await.unwrap();
     assert!(peers.next().await.is_none() && peers.is_terminated() && node.is_terminated());
+    peers.outcome().await.err()
 }
 
 async fn over<K: Kind>(
@@ -189,7 +199,7 @@ async fn over<K: Kind>(
     transport: AnyTransport<K>,
     owner: Owner,
     stop: oneshot::Receiver<()>,
-) {
+) -> Option<Error> {
     let mut over = Over::new(node, transport);
     let mut stop = stop.into_stream();
     loop {
@@ -205,5 +215,17 @@ async fn over<K: Kind>(
         }
     }
     assert!(over.next().await.is_none() && over.is_terminated());
-    over.transport_mut().close().await.unwrap();
+    over.close_transport().await.unwrap();
+    over.outcome().await.err()
+}
+
+async fn run<K: Kind>(
+    node: K::Node,
+    transport: AnyTransport<K>,
+    stop: oneshot::Receiver<()>,
+) -> Option<Error> {
+    let over = Over::new(node, transport);
+    let outcome = over.outcome();
+    over.run(stop).await.unwrap();
+    outcome.await.err()
 }

@@ -25,6 +25,8 @@ pub(super) type Output<K> =
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
+pub(super) const STRANGER: u64 = 7_070_707;
+
 pub(super) trait Kind: Sized + 'static {
     type Node: Node<
             Message: Wire<Key: Send> + Clone + Send + Unpin,
@@ -47,8 +49,14 @@ pub(super) trait Kind: Sized + 'static {
     /// Whether a leader that loses all its followers keeps its lease.
     const LEADS_ALONE: bool = false;
 
+    /// Whether the log has a line for each new leader.
+    const ANNOUNCES_LEADERS: bool = false;
+
     /// How long it takes until the nodes have done everything once, and so have reached their peak of memory.
     const WARM_UP: Duration = Duration::ZERO;
+
+    /// An id that no node has, and that contains `STRANGER`.
+    fn stranger(of: &Id<Self>, number: u64) -> Id<Self>;
 
     /// The three nodes of a new cluster.
     fn cluster() -> [(Id<Self>, Self::Node); 3];
@@ -87,6 +95,10 @@ impl Kind for Plain {
     type Node = TinyRaft<u64>;
     type Name = u64;
 
+    fn stranger(_: &u64, number: u64) -> u64 {
+        STRANGER * 1_000_000 + number
+    }
+
     fn cluster() -> [(u64, Self::Node); 3] {
         three(|config| TinyRaft::new(config).unwrap())
     }
@@ -117,6 +129,10 @@ pub(super) struct WithStore;
 impl Kind for WithStore {
     type Node = Durable<TinyRaft<u64>, MemoryStore<u64>>;
     type Name = u64;
+
+    fn stranger(_: &u64, number: u64) -> u64 {
+        STRANGER * 1_000_000 + number
+    }
 
     fn cluster() -> [(u64, Self::Node); 3] {
         three(|config| {
@@ -181,7 +197,14 @@ impl Kind for WithRegister {
 
     const NOTICE: Duration = Duration::from_millis(250);
     const LEADS_ALONE: bool = true;
+    const ANNOUNCES_LEADERS: bool = true;
     const WARM_UP: Duration = Duration::from_secs(30);
+
+    fn stranger(of: &ReplicaId, number: u64) -> ReplicaId {
+        let mut stranger = of.clone();
+        stranger.address = format!("{STRANGER}:{number}").into();
+        stranger
+    }
 
     fn cluster() -> [(ReplicaId, RegisterNode); 3] {
         let register = LastValue(Row::new(Vec::new()));
@@ -222,6 +245,10 @@ impl Kind for Grouped {
 
     const DRAIN_TIMEOUT: Duration = Duration::ZERO;
 
+    fn stranger(_: &u64, number: u64) -> u64 {
+        STRANGER * 1_000_000 + number
+    }
+
     fn cluster() -> [(u64, Self::Node); 3] {
         three(|config| {
             let config = config.drain_timeout(Self::DRAIN_TIMEOUT);
@@ -257,6 +284,12 @@ pub(super) struct WithLog;
 impl Kind for WithLog {
     type Node = Raft<MemoryLog<u64>, u64>;
     type Name = u64;
+
+    const ANNOUNCES_LEADERS: bool = true;
+
+    fn stranger(_: &u64, number: u64) -> u64 {
+        STRANGER * 1_000_000 + number
+    }
 
     fn cluster() -> [(u64, Self::Node); 3] {
         three(|config| Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap())

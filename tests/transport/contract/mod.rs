@@ -5,6 +5,7 @@
 mod alone;
 mod driven;
 mod drivers;
+mod faults;
 mod kinds;
 mod network;
 mod stopping;
@@ -17,10 +18,11 @@ fn run<T>(check: impl Future<Output = T>) -> T {
 }
 
 macro_rules! checklist {
-    ($module:ident, $kind:ident) => {
+    ($module:ident, $kind:ident, $number:literal) => {
         checklist!(
             $module,
             $kind,
+            $number,
             alone: [
                 input_and_the_timer_wake_only_the_task_that_polled_last,
                 send_and_close_complete_at_their_first_poll,
@@ -43,11 +45,11 @@ macro_rules! checklist {
             ]
         );
     };
-    ($module:ident, $kind:ident, alone: [$($alone:ident),*], driven: [$($driven:ident),*]) => {
+    ($module:ident, $kind:ident, $number:literal, alone: [$($alone:ident),*], driven: [$($driven:ident),*]) => {
         mod $module {
             use super::drivers::Driver;
             use super::kinds::$kind;
-            use super::{alone, driven, run};
+            use super::{alone, driven, faults, run};
 
             $(#[test]
             fn $alone() {
@@ -61,6 +63,23 @@ macro_rules! checklist {
                     run(driven::$driven::<$kind>(driver));
                 }
             })*
+
+            #[test]
+            fn a_faulty_transport_is_survived_and_explained_in_a_short_log() {
+                for seed in support::seeds::seeds(faults::CASES) {
+                    run(faults::survives_and_explains::<$kind>(seed, $number));
+                }
+            }
+
+            #[test]
+            fn a_stop_ends_although_the_transport_hangs() {
+                run(faults::a_stop_ends_although_the_transport_hangs::<$kind>());
+            }
+
+            #[test]
+            fn the_program_learns_that_its_transport_has_ended() {
+                run(faults::the_program_learns_that_its_transport_has_ended::<$kind>());
+            }
 
             #[test]
             fn memory_is_bounded_while_the_transport_is_full() {
@@ -95,8 +114,8 @@ stopping! {
     a_drain_that_ends_with_the_input_logs_a_warning: Plain, WithStore, WithRegister, WithLog;
 }
 
-checklist!(plain, Plain);
-checklist!(durable, WithStore);
-checklist!(register, WithRegister);
-checklist!(groups, Grouped);
-checklist!(log, WithLog);
+checklist!(plain, Plain, 0);
+checklist!(durable, WithStore, 1);
+checklist!(register, WithRegister, 2);
+checklist!(groups, Grouped, 3);
+checklist!(log, WithLog, 4);

@@ -71,6 +71,7 @@ impl RegisterNode {
         match message {
             RegisterMessage::Election(message) => {
                 self.sink.on_message();
+                self.check_sender(&from, &message);
                 // This message may bring a successor, which must not cut off a scheduled run that has begun since the last poll.
                 if !self.is_job_fit {
                     self.update_job_fitness();

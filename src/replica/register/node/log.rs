@@ -7,7 +7,9 @@ use tracing::Span;
 
 use super::{Client, Election, RegisterNode, ReplicaId};
 use crate::clock::now;
+use crate::drop_log::{DropLog, Dropped};
 use crate::no_leader::NoLeader;
+use crate::register_election::Message;
 use crate::register_election::record::Rank;
 use crate::replica::config::promise::{promise_for_latency, removal_budget};
 use crate::replica::register::open::MAX_FOLLOWERS;
@@ -42,6 +44,7 @@ struct LateRemoval {
 #[derive(Default)]
 pub(super) struct NodeLog {
     status: StatusLog,
+    drops: DropLog,
     /// The span of the first poll. `Over` polls a leader once more when it is dropped, which happens outside the span that names the service.
     span: Option<Span>,
     /// How many shares this replica owns, and when to log that number.
@@ -77,12 +80,25 @@ impl RegisterNode {
             .get_or_insert_with(Span::current)
             .clone()
             .entered();
+        self.log.drops.expire(now);
         self.warn_of_outage();
         self.warn_of_late_removal();
         self.explain_unheard_leader();
         let (election, client) = (&self.election, &self.client);
         let explain = || Some(explain(&self.me, election, client));
         self.log.status.update(&self.state, &self.me.id, explain)
+    }
+
+    /// Any replica may join, so a transport that reports the wrong senders shows only in these two kinds of messages.
+    pub(super) fn check_sender(&mut self, from: &ReplicaId, message: &Message<ReplicaId>) {
+        let reason = match message {
+            _ if *from == self.me => Dropped::OwnId,
+            Message::Heartbeat { entry, .. } if entry.record.leader.as_ref() != Some(from) => {
+                Dropped::OtherLeader
+            }
+            _ => return,
+        };
+        self.log.drops.add(now(), reason, from, None);
     }
 
     fn warn_of_outage(&mut self) {

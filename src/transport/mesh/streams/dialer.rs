@@ -19,11 +19,11 @@ use super::{PeerSocket, erase};
 use crate::clock::{now, seed};
 use crate::flag::Flag;
 use crate::id::Id;
+use crate::notices::Notices;
 use crate::transport::mesh::addr::PeerAddr;
 use crate::transport::mesh::builder::{
     DEFAULT_HANDSHAKE_TIMEOUT, DEFAULT_MAX_BACKOFF, DEFAULT_MIN_BACKOFF, MAX_TIMEOUT, MIN_TIMEOUT,
 };
-use crate::transport::mesh::notices::Notices;
 use crate::transport::mesh::sockets::Sockets;
 use crate::transport::turns::poll_in_turn;
 use peer::{DialContext, DialedPeer};

@@ -12,9 +12,9 @@ use tokio::time::{Sleep, sleep};
 
 use crate::clock::now;
 use crate::id::Id;
+use crate::notices::Notices;
 use crate::transport::mesh::addr::PeerAddr;
 use crate::transport::mesh::backoff::Backoff;
-use crate::transport::mesh::notices::Notices;
 use crate::transport::mesh::route::Route;
 use crate::transport::mesh::sockets::{Opening, Sockets};
 use crate::transport::mesh::streams::{Handshake, PeerSocket};

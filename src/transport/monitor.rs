@@ -1,0 +1,117 @@
+//! What every driver does about a transport that fails or ends: it keeps the log short, keeps a broken stream from using a whole
+//! core, and tells the program.
+
+use std::fmt;
+use std::panic::AssertUnwindSafe;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+use crate::clock::{OptionalAlarm, now};
+use crate::error::Error;
+use crate::notices::Notices;
+
+/// After this many errors with neither a message nor a `Pending` between them, reading pauses. A socket under a flood of garbage
+/// never gets there, because tokio's budget makes it pending after 128 reads.
+const ERRORS_PER_PAUSE: u32 = 256;
+
+/// The pause doubles from 1 ms up to this, which then delays the recovery.
+const MAX_PAUSE: Duration = Duration::from_millis(128);
+
+pub(crate) const SEND_FAILED: &str = "the transport failed to send";
+pub(crate) const RECEIVE_FAILED: &str = "the transport reported an error";
+pub(crate) const ENDED: &str = "the transport has ended, so the node stops";
+
+#[derive(Debug, Default)]
+pub(crate) struct Monitor {
+    notices: Notices,
+    errors_in_a_row: u32,
+    /// The end of the pause that follows this many errors.
+    pause: Option<(u32, Instant)>,
+    alarm: OptionalAlarm,
+    /// `Some` once the transport has ended or was closed. Sending cannot be left half done by a panic.
+    outcome: AssertUnwindSafe<watch::Sender<Option<Result<(), Error>>>>,
+}
+
+impl Monitor {
+    #[cold]
+    pub(crate) fn warn(&mut self, topic: &'static str, error: &dyn fmt::Display) {
+        self.notices.warn_of(topic, error, now());
+    }
+
+    /// Ready if the transport's stream may be polled. Also logs the errors that have ended, which so needs no timer.
+    #[inline]
+    pub(crate) fn poll_may_receive(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.errors_in_a_row == 0 && self.notices.is_empty() {
+            return Poll::Ready(());
+        }
+        self.poll_after_errors(cx)
+    }
+
+    #[cold]
+    fn poll_after_errors(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let errors = self.errors_in_a_row;
+        if errors == 0 {
+            self.pause = None;
+            self.notices.expire(now());
+        } else if errors.is_multiple_of(ERRORS_PER_PAUSE) {
+            let is_new = self.pause.take_if(|it| it.0 != errors).is_some() || self.pause.is_none();
+            let millis = 2_u64.saturating_pow(errors / ERRORS_PER_PAUSE - 1);
+            let pause = Duration::from_millis(millis).min(MAX_PAUSE);
+            let (_, until) = *self.pause.get_or_insert_with(|| (errors, now() + pause));
+            // Without a timer, other tasks at least get a turn.
+            ready!(
+                self.alarm
+                    .poll(until, cx)
+                    .unwrap_or_else(|| yield_if(is_new, cx))
+            );
+            self.notices.expire(now());
+        }
+        Poll::Ready(())
+    }
+
+    /// Records whether the transport's stream has just returned an error.
+    #[inline]
+    pub(crate) fn on_received(&mut self, is_error: bool) {
+        self.errors_in_a_row = if is_error {
+            self.errors_in_a_row.wrapping_add(1)
+        } else {
+            0
+        };
+    }
+
+    /// The transport's stream has ended while the node was running.
+    #[cold]
+    pub(crate) fn on_ended(&mut self) {
+        tracing::warn!("{ENDED}");
+        self.decide(Err(Error::TransportEnded));
+    }
+
+    /// The node has stopped, and its last messages have left.
+    pub(crate) fn on_stopped(&mut self) {
+        self.decide(Ok(()));
+    }
+
+    fn decide(&mut self, outcome: Result<(), Error>) {
+        self.outcome.send_modify(|it| {
+            it.get_or_insert(outcome);
+        });
+    }
+
+    pub(crate) fn outcome(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let mut outcome = self.outcome.subscribe();
+        async move {
+            let decided = outcome.wait_for(Option::is_some).await;
+            decided.ok().and_then(|it| it.clone()).unwrap_or(Ok(()))
+        }
+    }
+}
+
+fn yield_if(condition: bool, cx: &Context<'_>) -> Poll<()> {
+    if condition {
+        cx.waker().wake_by_ref();
+        return Poll::Pending;
+    }
+    Poll::Ready(())
+}

@@ -1,0 +1,150 @@
+//! What a bare node logs about dropped messages and a missing leader. `contract` checks it over faulty transports.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use streamraft::groups::Groups;
+use streamraft::{ClusterTag, Config, MembershipVersion, Message, MessageKind, TinyRaft};
+use streamraft::{Replica, ReplicaConfig};
+use support::traces::listen;
+use support::{PATIENCE, closed_port::ClosedPort, folder::Folder, until_async};
+use tokio::time::{advance, sleep, timeout};
+use tracing::Level;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn message<I>(term: u64, kind: MessageKind<I>) -> Message<I> {
+    let message = Message::new(term, MembershipVersion::default(), kind);
+    message.with_cluster(ClusterTag::new(""))
+}
+
+fn config() -> Config<u64> {
+    Config::with_id(1, [1, 2, 3]).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reason_for_dropping_is_logged_with_the_sender_only_if_it_persists() {
+    let order = message(1, MessageKind::TimeoutNow);
+    let foreign = order.clone().with_cluster(ClusterTag::new("bills"));
+    let forged = message(u64::MAX, MessageKind::TimeoutNow);
+    let cases = [
+        (9, order.clone(), "from an unknown sender"),
+        (1, order, "that carry this node's own id"),
+        (2, foreign, "with another cluster name"),
+        (2, forged, "that no correct node sends"),
+        (2, message(0, MessageKind::Unknown), "of an unknown kind"),
+    ];
+    for (from, message, reason) in cases {
+        let (log, _guard) = listen(Level::WARN);
+        let mut node = TinyRaft::new(config()).unwrap();
+        let mut groups = Groups::new(&config()).unwrap();
+        (0..100).for_each(|key| groups.insert(key, config()).unwrap());
+        let mut receive = async |tenths| {
+            for _ in 0..tenths {
+                node.on_receive(from, message.clone());
+                (0..100).for_each(|key| groups.on_receive(from, (key, message.clone())));
+                advance(SECOND / 10).await;
+            }
+        };
+        receive(20).await;
+        advance(60 * SECOND).await;
+        receive(20).await;
+        assert_eq!(log.lines(), [""; 0]);
+        receive(20).await;
+        let line = format!("dropping messages {reason}: the latest came from {from}");
+        let counts = [":", " in the group 0:"].map(|end| log.count(&format!("{line}{end}")));
+        assert_eq!(counts, [1, 1], "{:#?}", log.lines());
+        assert!(log.lines().len() <= 4, "{:#?}", log.lines());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_id_of_an_unknown_sender_is_escaped_and_shortened() {
+    #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    struct Raw(String);
+
+    impl std::fmt::Debug for Raw {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str(&self.0)
+        }
+    }
+
+    let (log, _guard) = listen(Level::WARN);
+    let me = Raw("a".into());
+    let mut node = TinyRaft::new(Config::with_id(me.clone(), [me]).unwrap()).unwrap();
+    for _ in 0..5 {
+        let sender = Raw("b\nforged".repeat(1_000));
+        node.on_receive(sender, message(1, MessageKind::TimeoutNow));
+        advance(SECOND).await;
+    }
+    let [line] = &log.lines()[..] else {
+        panic!("{:#?}", log.lines());
+    };
+    assert!(line.contains(r"b\nforged") && line.len() < 400, "{line}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unknown_group_is_logged_unless_each_is_unknown_only_briefly() {
+    let (log, _guard) = listen(Level::WARN);
+    let mut groups = Groups::new(&config()).unwrap();
+    for tenth in 0..800 {
+        assert!(tenth > 600 || log.lines().is_empty(), "{:#?}", log.lines());
+        let key = (tenth / 10).min(60);
+        groups.on_receive(2, (key, message(1, MessageKind::TimeoutNow)));
+        advance(SECOND / 10).await;
+    }
+    let line = "for an unknown group: the latest came from 2 in the group 60";
+    assert!(log.count(line) > 0, "{:#?}", log.lines());
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_groups_without_a_leader_share_one_line() {
+    let (log, _guard) = listen(Level::INFO);
+    let mut groups = Groups::new(&config()).unwrap();
+    (0..200).for_each(|key| groups.insert(key, config()).unwrap());
+    groups
+        .insert(200, Config::with_id(1, [1]).unwrap())
+        .unwrap();
+    groups.remove(&0);
+    let _ = timeout(5 * SECOND, groups.count()).await;
+    let [line] = &log.lines()[..] else {
+        panic!("{:#?}", log.lines());
+    };
+    assert!(line.contains("in 199 of 200 groups, such as "), "{line}");
+    assert!(line.contains("no answer from 2, 3"), "{line}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_warns_only_after_the_time_that_its_elections_need() {
+    for (config, quiet) in [
+        (config().election_timeout(10 * SECOND), 19 * SECOND),
+        (Config::join(4), SECOND),
+    ] {
+        let (log, _guard) = listen(Level::WARN);
+        let mut node = TinyRaft::new(config).unwrap();
+        let _ = timeout(quiet, node.by_ref().count()).await;
+        assert_eq!(log.lines(), [""; 0]);
+        let _ = timeout(3 * SECOND, node.count()).await;
+        assert_eq!(log.count("no leader for"), 1, "{:#?}", log.lines());
+    }
+}
+
+#[tokio::test]
+async fn a_replica_does_not_repeat_what_the_node_inside_it_would_say() {
+    let ((log, _guard), folder) = (listen(Level::WARN), Folder::new());
+    let port = ClosedPort::take();
+    let peers = ["a=127.0.0.1:7000".into(), format!("b={}", port.address())];
+    let config = ReplicaConfig::new("orders", peers, &*folder);
+    let replica = Replica::new(config.id("a").listen("127.0.0.1:0")).unwrap();
+    let stop = async {
+        until_async(PATIENCE, async || log.count("no leader for") > 0).await;
+        sleep(SECOND).await;
+    };
+    replica
+        .run(std::future::pending::<()>(), stop)
+        .await
+        .unwrap();
+    // The second regular warning comes after 7 s.
+    let early = (1..7).map(|seconds| log.count(&format!("no leader for {seconds}s")));
+    assert!(early.sum::<usize>() <= 1, "{:#?}", log.lines());
+}

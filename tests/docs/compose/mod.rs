@@ -3,6 +3,8 @@
 mod embed;
 mod grow;
 mod health;
+#[cfg(unix)]
+mod json;
 #[cfg_attr(not(unix), allow(dead_code, reason = "its test needs signals"))]
 mod mesh;
 #[cfg(unix)]
@@ -20,6 +22,8 @@ mod select;
 mod service;
 #[cfg_attr(not(unix), allow(dead_code, reason = "its test needs signals"))]
 mod sockets;
+#[cfg(unix)]
+mod udp;
 
 #[cfg(unix)]
 use std::error::Error;
@@ -73,6 +77,8 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     for name in [
         "mesh",
         "sockets",
+        "json",
+        "udp",
         "service",
         "grow",
         "health",
@@ -89,7 +95,7 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
 
 #[test]
 fn the_programs_with_forward_are_short_and_convert_no_errors() {
-    for (name, limit) in [("mesh", 15), ("sockets", 26), ("register_sockets", 34)] {
+    for (name, limit) in [("mesh", 15), ("sockets", 27), ("register_sockets", 34)] {
         let program = program(name);
         assert!(program.lines().count() <= limit, "{name}");
         assert!(!program.contains("map_err") && !program.contains("err_into"));

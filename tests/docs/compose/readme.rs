@@ -5,8 +5,10 @@ use streamraft::{Config, MsgRouter, Replica, TinyRaft};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
+    tracing_subscriber::fmt().init(); // the log says whom this node is waiting for
     let (me, nodes): (SocketAddr, _) = (env::var("ME")?.parse()?, env::var("NODES")?);
-    let nodes: Vec<_> = nodes.split(',').map(str::parse).collect::<Result<_, _>>()?;
+    let nodes = nodes.split(',').map(|node| node.trim().parse());
+    let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
     let node = TinyRaft::new(Config::with_id(me, nodes.clone())?.cluster("orders"))?;
     let node = node.stop_on(Replica::stop_signal()); // SIGTERM or Ctrl-C
     let peers = nodes.iter().map(|&id| (id, id)); // (id, address) pairs
@@ -29,4 +31,24 @@ async fn main() -> Result<(), Box<dyn Error>> {
 #[test]
 fn three_processes_fail_over() {
     super::processes::fail_over(module_path!(), "three_processes_fail_over", main);
+}
+
+#[test]
+fn the_first_process_says_whom_it_waits_for_and_accepts_spaces_in_the_list() {
+    use support::{harness::Harness, program::own_test, reserved_port::ReservedPort};
+
+    if env::var("STREAMRAFT_TEST_NODE").is_ok() {
+        return main().expect("the node runs");
+    }
+    let ports = [(); 3].map(|()| ReservedPort::new().expect("a free port"));
+    let mut nodes = ports.each_ref().map(ReservedPort::address);
+    nodes.sort();
+    let [me, others @ ..] = nodes.map(|node| node.to_string());
+    let (others, mut harness) = (others.join(", "), Harness::default());
+    let test = "the_first_process_says_whom_it_waits_for_and_accepts_spaces_in_the_list";
+    let mut command = own_test(module_path!(), test);
+    command.envs([("NODES", &format!("{me}, {others}")), ("ME", &me)]);
+    let _process = harness.start(command.env("STREAMRAFT_TEST_NODE", "yes"));
+    let waits = format!("no answer from {others}");
+    harness.find(&waits, |line| line.text.contains(&waits).then_some(()));
 }

@@ -1,4 +1,4 @@
-use futures::prelude::*;
+use futures::{prelude::*, stream::FusedStream};
 use std::{error::Error, pin::pin, time::Duration};
 use streamraft::transport::{Adapter, Mesh};
 use streamraft::{MsgRouter, TinyRaft, store::Durable, store::FileStore};
@@ -12,17 +12,20 @@ async fn serve(mut node: Node, mesh: Mesh, stop: impl Future) -> Result<(), Box<
     loop {
         tokio::select! {
             item = node.try_next() => {
-                let Some(item) = item? else { return Ok(peers.close().await?) };
+                let Some(item) = item? else { break };
                 if let MsgRouter::ToSelf(state) = &item { println!("{state:?}") }
                 peers.send(item).await?; // a slow peer cannot block this
             }
-            Some(input) = peers.next() => {
-                let _ = node.send(input?).await; // fails only if the node has stopped
-            }
+            input = peers.next(), if !peers.is_terminated() => match input {
+                Some(input) => _ = node.send(input?).await, // fails only if the node has stopped
+                None => node.close().await?, // the transport has ended, so stop the node
+            },
             Some(_) = stop.next() => node.stop(), // hands over if leader, then ends the stream
             _ = tick.tick() => if node.is_leader() { println!("token {}", node.state().term()) },
         }
     }
+    peers.close().await?; // sends the last messages
+    Ok(peers.outcome().await?) // an error if the transport has ended
 }
 // end of the snippet
 

@@ -7,7 +7,8 @@ use streamraft::{Command, Config, Replica, TinyRaft, store::FileStore};
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init();
     let (me, nodes): (SocketAddr, _) = (env::var("ME")?.parse()?, env::var("NODES")?);
-    let nodes: Vec<_> = nodes.split(',').map(str::parse).collect::<Result<_, _>>()?;
+    let nodes = nodes.split(',').map(|node| node.trim().parse());
+    let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
     let (store, saved) = FileStore::open(format!("{}.vote", me.port()), me, "orders")?;
     let config = Config::with_id(me, nodes.clone())?.cluster("orders");
     let config = config.restore(saved).drain_timeout(Duration::from_secs(20));

@@ -18,11 +18,12 @@ async fn run(me: SocketAddr, nodes: &[SocketAddr]) -> Result<(), Box<dyn Error +
     let dialed = Dialer::new(|_, socket| greet(socket)).peers(peers);
     let transport = Router::from_connections(stream::select(accepted, dialed));
     let node = node.stop_on(streamraft::Replica::stop_signal());
-    let (to_peers, from_peers) = Adapter::new(&node, transport).split();
+    let peers = Adapter::new(&node, transport);
+    let (outcome, (to_peers, from_peers)) = (peers.outcome(), peers.split());
     let (to_node, from_node) = node.split();
     let from_node = from_node.inspect_ok(|item| println!("{item:?}"));
     tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
-    Ok(())
+    Ok(outcome.await?) // an error if the transport has ended
 }
 // end of the snippet
 

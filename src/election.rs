@@ -11,14 +11,13 @@
 //! | How is a cluster founded, and how are clusters and disks told apart? | `founding.rs` |
 //! | What does a leader do? | `lead.rs`, `transfer.rs`, `drain.rs`, `lag.rs`, `reconfigure.rs` |
 //! | What leaves the node, and when must it be called again? | `outbox.rs`, `timer.rs` |
-//! | What does the operator learn? | `diagnostics.rs`, `step_down.rs` |
+//! | What does the operator learn? | `warnings.rs`, `step_down.rs` |
 //!
 //! A function is `#[cold]` if no heartbeat round calls it. The compiler then keeps its code apart, and a round takes 6% fewer
 //! instructions.
 
 mod campaign;
 pub(crate) mod delay_history;
-mod diagnostics;
 mod drain;
 mod follow;
 mod founding;
@@ -41,6 +40,7 @@ mod timer;
 pub(crate) mod timestamp;
 mod transfer;
 mod vote;
+mod warnings;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -54,7 +54,6 @@ use crate::state::{NodeState, NodeType, Request, Stats};
 
 use campaign::Campaign;
 use delay_history::DelayHistory;
-use diagnostics::Diagnostics;
 use drain::Then;
 use lead::Lead;
 use outbox::Outbox;
@@ -71,6 +70,7 @@ pub(crate) use settings::{CommonSettings, Start};
 use succession::Rng;
 use timer::{Timer, Timers};
 use timestamp::{Nanos, Timestamp};
+use warnings::Warnings;
 
 /// The election state machine of one node, without a clock, I/O or `async`.
 ///
@@ -137,7 +137,8 @@ pub struct Election<I = NodeId> {
     change_allowed: bool,
     stopped: bool,
     /// `None` until something is counted.
-    stats: Option<Box<Diagnostics>>,
+    stats: Option<Box<Stats>>,
+    warnings: Warnings,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -195,6 +196,7 @@ impl<I: Id> Election<I> {
             change_allowed: true,
             stopped: false,
             stats: None,
+            warnings: Warnings::default(),
             settings,
         };
         let membership = Arc::clone(election.membership());
@@ -289,13 +291,11 @@ impl<I: Id> Election<I> {
         if self.leads() {
             self.check_quorum(now);
             self.check_lease(now);
-        } else {
-            if self.withhold_until < Some(now) && self.rank.is_some() {
-                // After a pause, a message may be handled before the late timer, and would reset it.
-                self.note_late_timer(now);
-            }
-            self.expire_warnings(now);
+        } else if self.withhold_until < Some(now) && self.rank.is_some() {
+            // After a pause, a message may be handled before the late timer, and would reset it.
+            self.note_late_timer(now);
         }
+        self.expire_warnings(now);
         match input {
             Inbound::FromNode(from, ref message) => {
                 if message.term > self.term() {
@@ -393,7 +393,7 @@ impl<I: Id> Election<I> {
     /// Returns the number of dropped messages, by reason.
     #[must_use]
     pub fn stats(&self) -> &Stats {
-        self.stats.as_ref().map_or(&Stats::NONE, |it| &it.stats)
+        self.stats.as_deref().unwrap_or(&Stats::NONE)
     }
 
     /// Returns this node's id.

@@ -274,7 +274,7 @@ impl<I: Id> Election<I> {
         let sent = lead.sent_at(sent_micros);
         let newest = peer.extra().lost_disk.max(peer.progress.acked);
         if is_current && sent <= lead.last_sent && Some(sent) > newest {
-            let before = self.stats.as_ref().map_or(0, |it| it.stats.other_disks);
+            let before = self.stats.as_ref().map_or(0, |stats| stats.other_disks);
             if is_worth_telling(before) {
                 tracing::warn!(
                     node = ?self.settings.me, voter = ?peer.id, before,

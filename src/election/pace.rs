@@ -149,7 +149,7 @@ impl<I: Id> Election<I> {
         if is_step && extra > pace.wanted {
             let news = cause.filter(|_| cause > pace.cause && !has_groups);
             pace.cause = pace.cause.max(cause);
-            if let Some(cause) = news.filter(|_| self.allow_warning(now).is_ok()) {
+            if let Some(cause) = news.filter(|_| self.allow_warning(now).is_some()) {
                 cause.trace(&self.settings.me);
             }
             self.want(extra);

@@ -328,7 +328,7 @@ impl<I: Id> Election<I> {
     #[cold]
     fn reject(&mut self, now: Timestamp, from: &I, message: &Message<I>, reason: Rejection) {
         tracing::debug!(node = ?self.settings.me, ?from, ?reason, "message dropped");
-        let stats = self.stats_mut();
+        let stats = self.stats.get_or_insert_default();
         let count = match reason {
             Rejection::ForeignCluster => &mut stats.foreign_cluster,
             Rejection::Stranger => &mut stats.strangers,

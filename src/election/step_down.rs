@@ -74,7 +74,8 @@ impl<I: Id> Election<I> {
         let has_groups = self.settings.has_groups;
         if is_planned && !has_groups {
             tracing::info!(node = ?self.settings.me, term, "stepped down: {reason}");
-        } else if !has_groups && let Ok(omitted) = self.allow_warning(now) {
+        } else if !has_groups && let Some(omitted) = self.allow_warning(now) {
+            let omitted = (omitted > 0).then_some(omitted);
             tracing::warn!(node = ?self.settings.me, term, omitted, "stepped down: {reason}");
         } else {
             tracing::debug!(node = ?self.settings.me, term, "stepped down: {reason}");

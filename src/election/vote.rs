@@ -225,7 +225,7 @@ impl<I: Id> Election<I> {
     }
 
     fn count_withheld(&mut self) {
-        let stats = self.stats_mut();
+        let stats = self.stats.get_or_insert_default();
         stats.withheld = stats.withheld.saturating_add(1);
     }
 }

@@ -107,10 +107,10 @@ impl<K: Id, I: Id> Groups<K, I> {
     /// Returns an error if a setting is invalid or differs from the shared one, if the key is already in use, or if the
     /// node was stopped. The group is then not added.
     pub fn insert(&mut self, key: K, config: Config<I>) -> Result<(), ConfigError> {
-        let now = now();
-        let result = self.elections.insert(now, key.clone(), seeded(config));
+        let (now, new) = (now(), key.clone());
+        let result = self.elections.insert(now, key, seeded(config));
         if result.is_ok() {
-            self.leaderless.set(now, &key, false);
+            self.leaderless.set(now, &new, false);
         }
         self.on_input();
         result

@@ -15,12 +15,13 @@ use streamraft::{Election, HardState};
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
 /// Fields that no rule reads after a node's start, within the bounds of a run.
-const NEVER: [(&str, &str); 14] = [
+const NEVER: [(&str, &str); 15] = [
     // Constant for a node's whole life, or read only at its start.
     ("Election", "settings"),
     ("Election", "stats"),
     // Whether a line was logged.
     ("Election", "has_warned"),
+    ("Election", "warnings"),
     ("Pace", "cause"),
     // No run lasts until a lease gets shorter.
     ("Pace", "calm_at"),

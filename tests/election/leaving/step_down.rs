@@ -90,5 +90,6 @@ async fn a_leader_without_a_quorum_logs_its_step_down_once() {
     let lines = traced.lines();
     let reason = "stepped down: no response from a quorum for 1s";
     assert_eq!(traced.count(reason), 1, "{lines:#?}");
-    assert_eq!(lines.len(), 1, "{lines:#?}");
+    let explanations = traced.count("s: no answer from 2, 3");
+    assert_eq!((lines.len(), explanations), (3, 2), "{lines:#?}");
 }

@@ -1,0 +1,80 @@
+//! What an election remembers about its warnings, so that it does not flood the log. No rule reads any of it.
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+
+use super::Election;
+use super::timestamp::Timestamp;
+use crate::drop_log::{DropLog, Dropped};
+use crate::id::Id;
+use crate::notices::LineBudget;
+
+/// `None` until there is trouble. All values are equal, so that the log does not tell two elections apart.
+#[derive(Clone, Default)]
+pub(super) struct Warnings(Option<Box<Trouble>>);
+
+#[derive(Clone, Default)]
+struct Trouble {
+    drops: DropLog,
+    /// The reason for dropping the last message of a group. All groups share one log, which takes it from here.
+    of_group: Option<Dropped>,
+    /// On a bad network, a leadership can end every few seconds.
+    budget: LineBudget,
+    /// How many warnings the budget has refused since the last one.
+    omitted: u64,
+}
+
+impl<I: Id> Election<I> {
+    pub(super) fn log_dropped(&mut self, now: Timestamp, from: &I, reason: Dropped) {
+        let trouble = self.warnings.0.get_or_insert_default();
+        if self.settings.has_groups {
+            trouble.of_group = Some(reason);
+        } else {
+            let now = now.instant(self.settings.origin);
+            trouble.drops.add(now, reason, from, None);
+        }
+    }
+
+    /// Why this group has dropped its last message, if an operator can fix that.
+    #[cfg(feature = "groups")]
+    pub(crate) fn take_dropped(&mut self) -> Option<Dropped> {
+        self.warnings.0.take()?.of_group
+    }
+
+    /// Logs the problems that have ended. It needs no timer, because every input and timeout calls it.
+    #[inline]
+    pub(super) fn expire_warnings(&mut self, now: Timestamp) {
+        if let Some(trouble) = &mut self.warnings.0 {
+            trouble.drops.expire(|| now.instant(self.settings.origin));
+        }
+    }
+
+    /// Asks for a warning about an unstable leadership. If it is allowed, returns how many were omitted before it.
+    pub(super) fn allow_warning(&mut self, now: Timestamp) -> Option<u64> {
+        let trouble = self.warnings.0.get_or_insert_default();
+        let now = now.instant(self.settings.origin);
+        if trouble.budget.take(now).is_err() {
+            trouble.omitted += 1;
+            return None;
+        }
+        Some(std::mem::take(&mut trouble.omitted))
+    }
+}
+
+impl PartialEq for Warnings {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Warnings {}
+
+impl Hash for Warnings {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
+impl fmt::Debug for Warnings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Warnings")
+    }
+}

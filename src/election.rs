@@ -11,6 +11,7 @@
 //! | How is a cluster founded, and how are clusters and disks told apart? | `founding.rs` |
 //! | What does a leader do? | `lead.rs`, `transfer.rs`, `drain.rs`, `lag.rs`, `reconfigure.rs` |
 //! | What leaves the node, and when must it be called again? | `outbox.rs`, `timer.rs` |
+//! | What does the operator learn? | `warnings.rs`, `step_down.rs` |
 //!
 //! A function is `#[cold]` if no heartbeat round calls it. The compiler then keeps its code apart, and a round takes 6% fewer
 //! instructions.
@@ -39,6 +40,7 @@ mod timer;
 pub(crate) mod timestamp;
 mod transfer;
 mod vote;
+mod warnings;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -68,6 +70,7 @@ pub(crate) use settings::{CommonSettings, Start};
 use succession::Rng;
 use timer::{Timer, Timers};
 use timestamp::{Nanos, Timestamp};
+use warnings::Warnings;
 
 /// The election state machine of one node, without a clock, I/O or `async`.
 ///
@@ -135,6 +138,7 @@ pub struct Election<I = NodeId> {
     stopped: bool,
     /// `None` until something is counted.
     stats: Option<Box<Stats>>,
+    warnings: Warnings,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -192,6 +196,7 @@ impl<I: Id> Election<I> {
             change_allowed: true,
             stopped: false,
             stats: None,
+            warnings: Warnings::default(),
             settings,
         };
         let membership = Arc::clone(election.membership());
@@ -290,6 +295,7 @@ impl<I: Id> Election<I> {
             // After a pause, a message may be handled before the late timer, and would reset it.
             self.note_late_timer(now);
         }
+        self.expire_warnings(now);
         match input {
             Inbound::FromNode(from, ref message) => {
                 if message.term > self.term() {
@@ -324,6 +330,7 @@ impl<I: Id> Election<I> {
     /// Handles all deadlines that have passed by `now`. Does nothing if there are none.
     pub fn handle_timeout(&mut self, now: Instant) {
         let now = self.timestamp(now);
+        self.expire_warnings(now);
         self.check_lease(now);
         if !self.leads() {
             self.note_late_timer(now);

@@ -93,6 +93,11 @@ pub trait AsNode {
 
     /// Raised when the node has failed, if its sink cannot report that.
     fn failure_flag(&self) -> Option<Arc<Flag>>;
+
+    /// Raised when the owner has asked the node to stop.
+    fn stop_flag(&self) -> Option<Arc<Flag>> {
+        None
+    }
 }
 
 impl<N: Node> AsNode for N {

@@ -33,7 +33,6 @@ impl Flag {
         self.is_raised.load(Ordering::Acquire) && self.is_raised.swap(false, Ordering::AcqRel)
     }
 
-    #[cfg(feature = "raft")]
     pub(crate) fn is_raised(&self) -> bool {
         self.is_raised.load(Ordering::Acquire)
     }

@@ -63,8 +63,7 @@ impl LineBudget {
     }
 }
 
-/// The problems that have begun and not ended. Those of known peers are limited by the number of peers, and all others share a
-/// [`LineBudget`].
+/// The problems that have begun and not ended. Each known peer can have a few, and all others share a [`LineBudget`].
 #[derive(Clone, Debug)]
 pub(crate) struct Notices<I = ()> {
     /// By peer, and by topic or text.
@@ -122,13 +121,23 @@ impl<I: Id> Notices<I> {
     }
 
     /// Traces a problem, unless it is known already. Without a peer, it is that of someone who has dialled this node.
-    pub(crate) fn warn(&mut self, peer: Option<&I>, problem: String, now: Instant) {
-        let key = (peer.cloned(), Cow::Owned(problem));
+    pub(crate) fn warn(&mut self, peer: Option<&I>, problem: &str, now: Instant) {
+        let key = (peer.cloned(), Cow::Owned(escaped(&problem, usize::MAX)));
         if let Some(notice) = self.open.get_mut(&key) {
             return notice.repeat(now);
         }
         let (peer, problem) = &key;
         if let Some(peer) = peer {
+            let is_own = |key: &(Option<I>, _)| key.0.as_ref() == Some(peer);
+            if self.open.keys().filter(|key| is_own(key)).count() >= MAX_TEXTS {
+                // The text changes at every dial, so this is a repeat. If one of the others ended, it would make room for a new line.
+                let known = self.open.iter_mut().filter(|(key, _)| is_own(key));
+                known.for_each(|(_, notice)| notice.repeat(now));
+                if self.budget.take_above(LineBudget::RESERVE, now) {
+                    tracing::warn!(?peer, "{problem}");
+                }
+                return;
+            }
             tracing::warn!(?peer, "{problem}");
         } else if self.has_room() && self.budget.take(now).is_ok() {
             tracing::warn!("{problem}");
@@ -246,8 +255,8 @@ mod tests {
         let mut notices = Notices::<u64>::new(SECOND);
         for second in 0..100 {
             let now = start + Duration::from_secs(second);
-            notices.warn(Some(&1), "a wrong name".into(), now);
-            notices.warn(None, "a wrong name".into(), now);
+            notices.warn(Some(&1), "a wrong name", now);
+            notices.warn(None, "a wrong name", now);
             notices.expire(now);
         }
         let counts: Vec<_> = notices.open.values().map(|notice| notice.count).collect();
@@ -265,7 +274,7 @@ mod tests {
     fn strangers_cannot_fill_the_memory() {
         let (start, mut notices) = (Instant::now(), Notices::<u64>::new(QUIET));
         for number in 0..1000 {
-            notices.warn(None, format!("cluster {number}"), start + QUIET * number);
+            notices.warn(None, &format!("cluster {number}"), start + QUIET * number);
         }
         assert_eq!(notices.open.len(), MOST_OF_STRANGERS);
     }

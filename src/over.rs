@@ -98,6 +98,8 @@ pub struct Over<N: Node, T: Sink<(N::Id, N::Message)>> {
     held: Option<Shown<N>>,
     // The transport's stream has ended.
     is_deaf: bool,
+    // The `shutdown` of `run` has resolved.
+    is_stop_requested: bool,
     progress: Progress,
     monitor: Monitor,
     close_timeout: CloseTimeout,
@@ -143,6 +145,7 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
             shown: None,
             held: None,
             is_deaf: false,
+            is_stop_requested: false,
             progress: Progress::Running,
             monitor: Monitor::default(),
             close_timeout: CloseTimeout::default(),
@@ -157,7 +160,7 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
     /// is dropped.
     ///
     /// # Errors
-    /// Resolves to [`Error::TransportEnded`] as soon as the transport's stream ends while the node is running or draining.
+    /// Resolves to [`Error::TransportEnded`] as soon as the transport's stream ends, unless the node was already asked to stop.
     pub fn outcome(&self) -> impl Future<Output = Result<(), Error>> + Send + use<N, T> {
         self.monitor.outcome()
     }
@@ -266,11 +269,11 @@ where
         T::Error: fmt::Display,
     {
         let (mut this, mut shutdown) = (pin!(self), pin!(shutdown));
-        let (mut is_stopped, mut failure) = (false, None);
+        let mut failure = None;
         loop {
             let item = poll_fn(|cx| {
-                if !is_stopped && shutdown.as_mut().poll(cx).is_ready() {
-                    is_stopped = true;
+                if !this.is_stop_requested && shutdown.as_mut().poll(cx).is_ready() {
+                    *this.as_mut().project().is_stop_requested = true;
                     failure = None; // the node has recovered from it
                     this.as_mut().get_pin_mut().begin_stop(cx);
                 }
@@ -370,7 +373,11 @@ where
             let sent = this.close_timeout.poll(cx, LAST_MESSAGES, send);
             sent.map(|sent| sent.unwrap_or(Ok(())))
         } else {
-            this.outgoing.poll_send(this.transport, cx)
+            let sent = this.outgoing.poll_send(this.transport, cx);
+            if sent.is_pending() {
+                this.outgoing.report_wait(this.monitor);
+            }
+            sent
         };
         if matches!(sent, Poll::Ready(Err(_))) {
             tracing::debug!("the transport failed to send");
@@ -402,7 +409,8 @@ where
                 if *this.progress == Progress::Draining {
                     return Poll::Ready(Ok(()));
                 }
-                this.monitor.on_ended();
+                this.monitor
+                    .on_ended(*this.is_stop_requested || this.node.is_stopping());
                 let _ = this.node.poll_close(cx);
                 Err(OverError::Ended)
             }

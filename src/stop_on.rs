@@ -76,6 +76,8 @@ pub struct StopOn<N: Node, F> {
     waker: Waker,
     // Raised when the store has failed for good.
     has_failed: Arc<Flag>,
+    // Raised by the signal, or by a `Stop` through a handle.
+    is_stop_requested: Arc<Flag>,
     // The node has refused the input that the sink is about to get.
     is_refusing: bool,
     has_ended: bool,
@@ -104,6 +106,7 @@ impl<N: Node, F: Future> StopOn<N, F> {
             waker: Waker::from(Arc::clone(&has_news)),
             has_news,
             has_failed: Arc::default(),
+            is_stop_requested: Arc::default(),
             is_refusing: false,
             has_ended: false,
         }
@@ -127,6 +130,7 @@ impl<N: Node, F: Future> StopOn<N, F> {
                 self.as_mut().take_command(cx);
             }
             self.as_mut().project().node.begin_stop(cx);
+            self.is_stop_requested.raise();
         }
         self.take_command(cx);
     }
@@ -136,7 +140,11 @@ impl<N: Node, F: Future> StopOn<N, F> {
         if let Poll::Ready(ready) = this.node.as_mut().poll_ready(cx)
             && let Poll::Ready(((command, reply), _)) = this.requests.poll_recv(cx)
         {
-            let answer = ready.and_then(|()| this.node.start_send(Inbound::FromSelf(command)));
+            let node = this.node.as_mut();
+            let answer = ready.and_then(|()| node.start_send(Inbound::FromSelf(command)));
+            if this.node.is_stopping() {
+                this.is_stop_requested.raise();
+            }
             // If the caller has gone, the node's own log line reports a rejection.
             let _ = reply.send(answer);
             this.has_news.raise();
@@ -267,6 +275,10 @@ impl<N: Node, F> AsNode for StopOn<N, F> {
 
     fn failure_flag(&self) -> Option<Arc<Flag>> {
         Some(Arc::clone(&self.has_failed))
+    }
+
+    fn stop_flag(&self) -> Option<Arc<Flag>> {
+        Some(Arc::clone(&self.is_stop_requested))
     }
 }
 

@@ -79,6 +79,7 @@ pub struct Adapter<N: AsNode, T> {
     receiver: Option<Waker>,
     // A `forward` that fails does not close its sink. Without this flag, the other `forward` would feed the failed node forever.
     has_node_failed: Option<Arc<Flag>>,
+    is_stop_requested: Option<Arc<Flag>>,
     monitor: Monitor,
     close_timeout: CloseTimeout,
 }
@@ -133,6 +134,7 @@ impl<N: AsNode, T> Adapter<N, T> {
             has_ended: false,
             receiver: None,
             has_node_failed: node.failure_flag(),
+            is_stop_requested: node.stop_flag(),
             monitor: Monitor::default(),
             close_timeout: CloseTimeout::default(),
         }
@@ -162,7 +164,8 @@ impl<N: AsNode, T> Adapter<N, T> {
     /// closed or dropped.
     ///
     /// # Errors
-    /// Resolves to [`Error::TransportEnded`] as soon as the transport's stream ends while the node is running or draining.
+    /// Resolves to [`Error::TransportEnded`] as soon as the transport's stream ends, unless a [`StopOn`](crate::StopOn) was
+    /// already asked to stop. The adapter cannot see that request on a plain node, so there it also fails during the drain.
     pub fn outcome(&self) -> impl Future<Output = Result<(), Error>> + Send + use<N, T> {
         self.monitor.outcome()
     }
@@ -200,11 +203,15 @@ where
     fn poll_send(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let mut this = self.project();
         // This loop ends, because each error discards at least one message.
-        while let Err(error) = ready!(this.outgoing.poll_send(this.transport.as_mut(), cx)) {
+        while let Poll::Ready(sent) = this.outgoing.poll_send(this.transport.as_mut(), cx) {
+            let Err(error) = sent else {
+                return Poll::Ready(());
+            };
             *this.is_ready = false;
             this.monitor.warn(SEND_FAILED, &error);
         }
-        Poll::Ready(())
+        this.outgoing.report_wait(this.monitor);
+        Poll::Pending
     }
 
     /// Moves the waiting messages into the transport, and flushes it. Ready: both are done.
@@ -253,7 +260,8 @@ where
                 Some(Err(error)) => this.monitor.warn(RECEIVE_FAILED, &error),
                 None => {
                     if is_open {
-                        this.monitor.on_ended();
+                        let stop = this.is_stop_requested.as_deref();
+                        this.monitor.on_ended(stop.is_some_and(Flag::is_raised));
                     }
                     *this.is_deaf = true;
                 }

@@ -527,9 +527,12 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
                 until
             }
         };
-        super::closing::claim_own_deadline();
         while this.peers.poll_close(cx).is_pending() && now() < until {
-            ready!(this.alarm.poll(until, cx));
+            if this.alarm.poll(until, cx).is_pending() {
+                // Only while pending: after this close, the transport around the mesh may still hang.
+                super::closing::claim_own_deadline();
+                return Poll::Pending;
+            }
         }
         this.peers.clear();
         this.state = MeshState::Closed;

@@ -12,12 +12,18 @@ use crate::clock::{OptionalAlarm, now};
 use crate::error::Error;
 use crate::notices::Notices;
 
-/// After this many errors with neither a message nor a `Pending` between them, reading pauses. A socket under a flood of garbage
-/// never gets there, because tokio's budget makes it pending after 128 reads.
+/// A stream counts as broken after this many errors with neither a message nor a `Pending` between them. A backlog of garbage must
+/// not get there: more garbage arrives during a pause, so the pauses would grow, and a socket would drop the peers' messages too.
+const MAX_GARBAGE: u32 = 16_384;
+
+/// Reading a broken stream pauses after each this many errors.
 const ERRORS_PER_PAUSE: u32 = 256;
 
 /// The pause doubles from 1 ms up to this, which then delays the recovery.
 const MAX_PAUSE: Duration = Duration::from_millis(128);
+
+/// A transport that accepts no message for this long gets a warning.
+const MAX_SEND_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) const SEND_FAILED: &str = "the transport failed to send";
 pub(crate) const RECEIVE_FAILED: &str = "the transport reported an error";
@@ -40,6 +46,17 @@ impl Monitor {
         self.notices.warn_of(topic, error, now());
     }
 
+    /// Messages wait, and the transport has accepted none since this time. It needs no timer, because the node keeps sending.
+    #[cold]
+    pub(crate) fn on_blocked(&mut self, since: &mut Option<Instant>) {
+        let now = now();
+        if now >= *since.get_or_insert(now) + MAX_SEND_TIME {
+            let topic = "the transport is not accepting messages";
+            let detail = format_args!("a send has hung for over {MAX_SEND_TIME:?}");
+            self.notices.warn_of(topic, &detail, now);
+        }
+    }
+
     /// Ready if the transport's stream may be polled. Also logs the errors that have ended, which so needs no timer.
     #[inline]
     pub(crate) fn poll_may_receive(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -51,7 +68,7 @@ impl Monitor {
 
     #[cold]
     fn poll_after_errors(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let errors = self.errors_in_a_row;
+        let errors = self.errors_in_a_row.saturating_sub(MAX_GARBAGE);
         if errors == 0 {
             self.pause = None;
             self.notices.expire(now());
@@ -81,11 +98,14 @@ impl Monitor {
         };
     }
 
-    /// The transport's stream has ended while the node was running.
+    /// The transport's stream has ended while the node was running or draining.
     #[cold]
-    pub(crate) fn on_ended(&mut self) {
+    pub(crate) fn on_ended(&mut self, is_stop_requested: bool) {
         tracing::warn!("{ENDED}");
-        self.decide(Err(Error::TransportEnded));
+        // When a whole deployment stops, the peers or the broker may be gone first. That is no reason for a restart.
+        if !is_stop_requested {
+            self.decide(Err(Error::TransportEnded));
+        }
     }
 
     /// The node has stopped, and its last messages have left.

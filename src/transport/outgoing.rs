@@ -2,11 +2,13 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use futures_sink::Sink;
 
 use super::backlog::{Backlog, SendQueue};
 use super::keyed_queue::KeyedQueue;
+use super::monitor::Monitor;
 use super::queue::Queue;
 use crate::id::Id;
 use crate::message::Payload;
@@ -29,6 +31,8 @@ struct PeerQueues<I, M: Payload> {
     waiting: KeyedQueue<I, Queue<M>>,
     /// Empty queues, at most one per peer. They keep their memory for the next messages.
     spare: Vec<Queue<M>>,
+    /// When the transport first refused the message that leaves next.
+    blocked_since: Option<Instant>,
 }
 
 impl<I: Id, M: Payload> Outgoing<I, M> {
@@ -42,7 +46,7 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
     /// Adds a message to the queue of its peer.
     pub(crate) fn put(&mut self, to: I, message: M) {
         self.burst = true;
-        let PeerQueues { waiting, spare } = &mut self.backlog.queue;
+        let PeerQueues { waiting, spare, .. } = &mut self.backlog.queue;
         if let Some(queue) = waiting.get_mut(&to) {
             queue.put(message);
         } else {
@@ -70,6 +74,13 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
     ) -> Poll<Result<(), T::Error>> {
         self.backlog.poll_send(transport, cx, !self.burst)
     }
+
+    /// Call this after `poll_send` was pending, so that a send that hangs is logged.
+    pub(crate) fn report_wait(&mut self, monitor: &mut Monitor) {
+        if !self.backlog.queue.is_empty() {
+            monitor.on_blocked(&mut self.backlog.queue.blocked_since);
+        }
+    }
 }
 
 impl<I: Id, M: Payload> SendQueue for PeerQueues<I, M> {
@@ -81,6 +92,7 @@ impl<I: Id, M: Payload> SendQueue for PeerQueues<I, M> {
 
     fn take(&mut self) -> Option<(I, M)> {
         let (to, mut queue) = self.waiting.pop()?;
+        self.blocked_since = None;
         let message = queue.take();
         if queue.is_empty() {
             self.spare.push(queue);
@@ -96,6 +108,7 @@ impl<I, M: Payload> Default for PeerQueues<I, M> {
         Self {
             waiting: KeyedQueue::default(),
             spare: Vec::new(),
+            blocked_since: None,
         }
     }
 }

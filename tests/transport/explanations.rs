@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{StreamExt, future, sink, stream};
 use streamraft::groups::Groups;
+use streamraft::transport::{Adapter, Both, Dialer, sink_fn};
 use streamraft::{ClusterTag, Config, MembershipVersion, Message, MessageKind, TinyRaft};
 use streamraft::{Replica, ReplicaConfig};
 use support::traces::listen;
 use support::{PATIENCE, closed_port::ClosedPort, folder::Folder, until_async};
-use tokio::time::{advance, sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 use tracing::Level;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -127,6 +128,61 @@ async fn a_node_warns_only_after_the_time_that_its_elections_need() {
         let _ = timeout(3 * SECOND, node.count()).await;
         assert_eq!(log.count("no leader for"), 1, "{:#?}", log.lines());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_of_garbage_does_not_delay_the_message_behind_it() {
+    let (broker, mut subscriber) = tokio::sync::mpsc::unbounded_channel();
+    (0..10_000).for_each(|_| broker.send(Err("garbage")).unwrap());
+    let good = (2, message(1, MessageKind::TimeoutNow));
+    broker.send(Ok(good)).unwrap();
+    let received = stream::poll_fn(|cx| subscriber.poll_recv(cx));
+    let node = TinyRaft::new(config()).unwrap();
+    let mut adapter = Adapter::new(&node, Both::new(received, sink::drain()));
+    let since = Instant::now();
+    assert!(adapter.next().await.is_some());
+    assert_eq!(since.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_send_that_hangs_is_logged_but_one_that_is_only_slow_is_not() {
+    for (send_time, is_logged) in [(SECOND, false), (3_600 * SECOND, true)] {
+        for is_over in [false, true] {
+            let (log, _guard) = listen(Level::WARN);
+            let publish = sink_fn(async |_: (u64, Message<u64>)| {
+                sleep(send_time).await;
+                Ok::<_, String>(())
+            });
+            let received = stream::pending::<Result<(u64, Message<u64>), String>>();
+            let transport = Both::new(received, publish);
+            let node = TinyRaft::new(config()).unwrap();
+            if is_over {
+                let run = node.over(transport).run(future::pending::<()>());
+                let _ = timeout(10 * SECOND, run).await;
+            } else {
+                let peers = Adapter::new(&node, transport);
+                let _ = timeout(10 * SECOND, node.map(Ok).forward(peers)).await;
+            }
+            let lines = log.count("the transport is not accepting messages");
+            assert_eq!(lines, usize::from(is_logged), "{:#?}", log.lines());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handshake_errors_that_all_differ_neither_flood_nor_forge_the_log() {
+    let (log, _guard) = listen(Level::WARN);
+    let mut request = 0;
+    let handshake = |_: u64, _| {
+        request += 1;
+        future::err::<(u64, ()), _>(format!("request {request} was denied\nforged"))
+    };
+    let connect = |_| future::ok(tokio::io::duplex(64).0);
+    let dialer = Dialer::with_connector(connect, handshake).peers([(2, "127.0.0.1:1")]);
+    let _ = timeout(3_600 * SECOND, dialer.count()).await;
+    let lines = log.lines();
+    assert!((4..40).contains(&lines.len()), "{}", lines.len());
+    assert_eq!(log.count(r"was denied\nforged"), lines.len());
 }
 
 #[tokio::test]

@@ -390,6 +390,10 @@ impl Node for RegisterNode {
         Some(&self.state)
     }
 
+    fn is_stopping(&self) -> bool {
+        !self.sink.is_open()
+    }
+
     fn begin_stop(mut self: Pin<&mut Self>, _: &mut Context<'_>) {
         if self.sink.is_open() {
             self.stop();

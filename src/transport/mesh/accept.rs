@@ -126,7 +126,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshAcceptor<I, M> {
             Poll::Ready(Err(error)) => {
                 if error.needs_owner() {
                     let problem = format!("refused a node that dialed this one: {error}");
-                    mesh.notices.warn(None, problem, mesh.now);
+                    mesh.notices.warn(None, &problem, mesh.now);
                 } else {
                     tracing::debug!(%error, "refused a connection");
                 }

@@ -307,14 +307,14 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
                 let problem = format!(
                     "{found:?} answers at {addr}, which is configured as the address of this peer"
                 );
-                mesh.notices.warn(Some(&self.id), problem, mesh.now);
+                mesh.notices.warn(Some(&self.id), &problem, mesh.now);
                 mesh.stats.wrong_id += 1;
             }
             Err(error) => {
                 mesh.stats.count_refusal(&error, true);
                 if error.needs_owner() || error.peer_has_tls().is_some() {
                     let problem = format!("cannot connect with this peer at {addr}: {error}");
-                    mesh.notices.warn(Some(&self.id), problem, mesh.now);
+                    mesh.notices.warn(Some(&self.id), &problem, mesh.now);
                     return Poll::Pending;
                 }
                 // Traced once and not at every dial, because a peer can be down for a long time.
@@ -373,7 +373,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
                  max_frame_len on every node",
                 self.id
             );
-            mesh.notices.warn(None, problem, mesh.now);
+            mesh.notices.warn(None, &problem, mesh.now);
         }
         slot.connection = Some(connection);
         mesh.stats.connected += 1;

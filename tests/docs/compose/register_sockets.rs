@@ -21,8 +21,9 @@ async fn run(register_url: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
     let dialer = dialed.handle();
     let connections = stream::select(Acceptor::new(listener, greet), dialed);
     let node = node.stop_on(Replica::stop_signal());
-    let (to_peers, from_peers) = Adapter::new(&node, Router::from_connections(connections)).split();
-    let (to_node, from_node) = node.split();
+    let peers = Adapter::new(&node, Router::from_connections(connections));
+    let outcome = peers.outcome();
+    let ((to_peers, from_peers), (to_node, from_node)) = (peers.split(), node.split());
     let from_node = from_node.inspect_ok(|item| {
         if let MsgRouter::ToNode(_, RegisterMessage::Contacts(contacts)) = item {
             dialer.set_peers(contacts.peers.clone());
@@ -30,7 +31,7 @@ async fn run(register_url: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
     });
     let (outgoing, incoming) = (from_node.forward(to_peers), from_peers.forward(to_node));
     tokio::try_join!(outgoing, incoming, job.map(Ok))?;
-    Ok(())
+    Ok(outcome.await?) // an error if the transport has ended
 }
 // end of the snippet
 

@@ -170,7 +170,7 @@ impl<'a, I: Id, C> DialedPeer<'a, I, C> {
             }
             Err(error) => format!("the handshake with this peer at {addr} failed: {error}"),
         };
-        context.notices.warn(Some(id), problem, now());
+        context.notices.warn(Some(id), &problem, now());
         self.retry_later(context);
         None
     }

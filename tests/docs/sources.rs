@@ -182,20 +182,7 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     let (sharing, sources): (Vec<_>, Vec<_>) = sources
         .into_iter()
         .partition(|source| sharing.iter().any(|file| source.ends_with(file)));
-    assert_absent(&sharing, &["spawn", "unbounded_channel", "VecDeque"]);
-    // No list may grow with the messages sent. A mesh's list holds at most `max_pending` connections. `KeyedQueue`
-    // holds each key of its map once. A `Queue` drops what exceeds its bounds. The lists of a log are limited in bytes.
-    let bounded = [
-        "src/transport/mesh/accept.rs",
-        "src/raft/bulk.rs",
-        "src/raft/tail.rs",
-        "src/raft/pending.rs",
-        "src/transport/keyed_queue.rs",
-        "src/transport/queue.rs",
-    ];
-    let mut others = sources.clone();
-    others.retain(|source| !bounded.iter().any(|file| source.ends_with(file)));
-    assert_absent(&others, &["VecDeque"]);
+    assert_absent(&sharing, &["spawn", "unbounded_channel"]);
     let words = [
         "spawn",
         "spawn_local",

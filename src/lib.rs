@@ -1,4 +1,5 @@
-//! Leader election for tokio services. Run several replicas of your service, and this crate runs your job on one of them at a time.
+//! Leader election and replicated state for tokio. Run several replicas of your service, and this crate runs your job on one of them at a time,
+//! or keeps [a state of your own type](guide::replicated_log) that every replica can write and read.
 //!
 //! The replicas elect their leader through a *register*, which is a small record in a store such as Kubernetes, Postgres or S3, or among themselves
 //! with Raft. The leader holds a *lease*, which tells it when to stop, and a *fencing token*, which lets a database reject a former leader.

@@ -1,9 +1,11 @@
 //! Members as processes: starts, kills, pauses and restarts them, and reads their output. Dropping a `Crew` kills its members.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use example_support::process::{self, Output, Process};
@@ -129,6 +131,24 @@ impl Crew {
         Ok(process::signal(pid, signal)?)
     }
 
+    /// Pauses a member while it is not writing to the file in this folder. A member that was paused with the file's lock would block
+    /// all other writers. A real database ends such a session after a timeout.
+    pub(crate) fn pause(&self, id: &str, folder: &Path) -> Result<(), Failure> {
+        let file = File::options()
+            .create(true)
+            .append(true)
+            .open(file_in(folder))?;
+        file.lock()?; // until the end of this function
+        self.signal(id, "STOP")?;
+        let pid = self.children.get(id).ok_or("no such process")?.id();
+        // The signal takes a moment to reach all threads. Until then, a thread that waits for the lock could still get it.
+        let end = Instant::now() + PATIENCE;
+        while has_running_thread(pid) && Instant::now() < end {
+            thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
+    }
+
     /// How often a member was started.
     pub(crate) fn life(&self, id: &str) -> usize {
         self.lives.get(id).copied().unwrap_or(0)
@@ -198,6 +218,16 @@ impl Crew {
             })
         })
     }
+}
+
+/// Whether a thread of this process is neither stopped nor dead. Always `false` on a system without Linux's `/proc`.
+fn has_running_thread(pid: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
+    threads.flatten().flatten().any(|thread| {
+        let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+        let state = status.split_once("State:\t").map(|(_, state)| state);
+        state.is_some_and(|state| state.starts_with(['R', 'S', 'D']))
+    })
 }
 
 fn left(end: Instant) -> Duration {

@@ -43,7 +43,7 @@ pub(crate) fn run() -> Result<(), Failure> {
     crew.listen_for(Duration::from_millis(500));
 
     if cfg!(unix) {
-        stop_and_wake(&mut crew, &second, token)?;
+        stop_and_wake(&mut crew, &folder, &second, token)?;
         crew.listen_for(Duration::from_millis(500));
     }
     for id in ids {
@@ -53,9 +53,9 @@ pub(crate) fn run() -> Result<(), Failure> {
 }
 
 /// Pauses the leader until another node leads, resumes it, and shows that its late write is refused.
-fn stop_and_wake(crew: &mut Crew, leader: &str, token: u64) -> Result<(), Failure> {
+fn stop_and_wake(crew: &mut Crew, folder: &Path, leader: &str, token: u64) -> Result<(), Failure> {
     println!("{leader} is paused, and does not notice that time passes");
-    crew.signal(leader, "STOP")?;
+    crew.pause(leader, folder)?;
     let (next, newer) = crew.leader(token)?;
     println!("{next} leads with token {newer} and writes");
     let before = crew.heard().len();

@@ -160,7 +160,7 @@ fn check(test: &str, shared: Shared) -> Result<(), Failure> {
                 continue;
             }
             0 => {
-                crew.signal(&leader, "STOP")?;
+                crew.pause(&leader, &folder)?;
                 crew.leader(token)?;
                 crew.signal(&leader, "CONT")?;
             }

@@ -121,7 +121,7 @@ impl Trial {
     /// old token.
     fn stop_leader(&mut self) -> Result<(), Failure> {
         let (leader, token) = (self.leader.clone(), self.token);
-        self.crew.signal(&leader, "STOP")?;
+        self.crew.pause(&leader, &self.folder)?;
         self.progress(true)?;
         let before = self.crew.heard().len();
         self.crew.signal(&leader, "CONT")?;

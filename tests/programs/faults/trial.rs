@@ -93,7 +93,7 @@ impl Trial {
                 Undo::Start(vec![victim])
             }
             Kind::Stop => {
-                self.crew.signal(&victim.to_string(), "STOP")?;
+                self.crew.pause(&victim.to_string(), &self.folder)?;
                 self.away.insert(victim);
                 Undo::Continue(victim)
             }

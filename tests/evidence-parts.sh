@@ -3,7 +3,7 @@
 #
 #   part NAME KIND SUMMARY [PATH ..]   declares a part, whose function is part_NAME
 #
-# With `--changed`, a "shared" part always runs, because it reuses the build of `cargo test`. Its bounds are medium if one of its paths
+# With `--changed`, a "shared" part always runs, because it reuses the build of `cargo test` and `tests/long`. Its bounds are medium if one of its paths
 # has changed, and otherwise quick. An "own" part needs minutes for its own build, so it runs only if one of its paths has changed.
 
 names=()
@@ -28,7 +28,7 @@ with_seeds() { # MEDIUM FULL COMMAND ..
   esac
 }
 
-# For tests that have no smaller bounds than those of `cargo test`. Below the full level, this only checks that the filter matches.
+# For tests that have no smaller bounds than their usual ones. Below the full level, this only checks that the filter matches.
 if_full() { # CARGO'S OPTION .. -- FILTER [OPTION ..]
   if is full; then tests/run "$@" --nocapture; else cargo test --quiet "$@" --list | grep -c ': test$'; fi
 }
@@ -57,7 +57,7 @@ part_services() { with_seeds 40 10000 run --test services -- random_services --n
 
 # A compiler bug has once kept replicas from leading, but only with optimization. The cores are generic, so the test program compiles them.
 part optimized own 'whole services, compiled as for production' 'src/register_election*' src/election/timestamp.rs
-part_optimized() { tests/run --config profile.dev.package.streamraft-tests.opt-level=3 --test services; }
+part_optimized() { STREAMRAFT_SEEDS=6 tests/run --config profile.dev.package.streamraft-tests.opt-level=3 --test services; }
 
 part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/raft*' 'src/replicated*'
 part_logs() {
@@ -67,12 +67,29 @@ part_logs() {
   if is quick; then if_full --test log -- linear::simulated --ignored; else run --test log -- linear::simulated --ignored; fi
 }
 
-part models shared 'the model checks; full: two CPU-hours' "${core[@]}" 'src/raft/replication*' tests/model
-part_models() {
-  if is full; then tests/model/large; else STREAMRAFT_MODEL=start tests/run --test model -- --include-ignored; fi
-  # `cargo test` runs the others.
-  if is medium; then tests/run --test model -- --ignored --nocapture; fi
+# `tests/long` runs the smallest searches of all models.
+model() { # FILTER OR --skip=FILTER ..
+  if is full; then tests/model/large "$@"; else STREAMRAFT_MODEL=start tests/run --test model -- --include-ignored "$@"; fi
+  if is medium; then tests/run --test model -- --ignored --nocapture "$@"; fi
 }
+# What the models share, and what all but the register's model contain.
+search=(tests/model/{Cargo.toml,main.rs,run.rs})
+election=("${search[@]}" tests/model/{clocks,post,tables,view}.rs 'src/config*' 'src/election*' 'src/membership*' 'src/message*' 'src/state*')
+
+part model-election shared 'the model check of one election; full: all four models take two CPU-hours' "${election[@]}" \
+  tests/model ':!tests/model/groups*' ':!tests/model/log*' ':!tests/model/register*'
+part_model_election() { model --skip=groups:: --skip=log:: --skip=register::; }
+
+part model-groups shared 'the model check of groups' "${election[@]}" 'src/groups*' 'tests/model/groups*' tests/model/{judge,letters,node}.rs
+part_model_groups() { model groups::; }
+
+part model-log shared 'the model check of the replicated log' "${election[@]}" 'tests/model/log*' 'src/raft/replication*' \
+  src/raft/{entry,limits,message,pace,sizes,tail,terms}.rs
+part_model_log() { model log::; }
+
+part model-register shared 'the model check of elections through a register' "${search[@]}" 'src/register_election*' 'tests/model/register*' \
+  'src/election/delay_history*' 'src/election/lag*' 'src/election/timestamp*'
+part_model_register() { model register::; }
 
 part seeds shared 'all other randomized tests, with more seeds'
 part_seeds() {

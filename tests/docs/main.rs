@@ -8,7 +8,6 @@ mod paper;
 mod proof;
 mod readme;
 mod recipes;
-mod row_locks;
 mod settings;
 mod snippets;
 mod sources;

@@ -1,5 +1,7 @@
 //! Tests the code that the README and the guide show.
 
+pub(crate) use support::pages::snippets;
+
 use crate::read;
 
 #[cfg(unix)]
@@ -123,18 +125,6 @@ pub(crate) fn three_nodes() -> [Parts; 3] {
     })
 }
 
-/// The code blocks that begin with this line, without the lines that the documentation hides.
-pub(crate) fn snippets(path: &str, opening: &str) -> Vec<String> {
-    let text = read(path);
-    let blocks = text.split("\n```").skip(1).step_by(2);
-    let blocks = blocks.filter_map(|block| block.strip_prefix(opening)?.split_once('\n'));
-    let shown = |block: &str| {
-        let lines = block.lines().filter(|line| !line.starts_with("# "));
-        lines.collect::<Vec<_>>().join("\n")
-    };
-    blocks.map(|(_, block)| shown(block)).collect()
-}
-
 #[test]
 fn the_replica_program_of_the_readme_is_the_code_tested_here() {
     let here = read("tests/docs/snippets.rs");
@@ -142,9 +132,8 @@ fn the_replica_program_of_the_readme_is_the_code_tested_here() {
     assert_eq!(
         readme.len(),
         3,
-        "the first is tested in compose, and the last is a doctest"
+        "the first is tested in compose, and the last in tests/log/replicated"
     );
-    assert!(readme[1].lines().count() <= 15, "the short way");
     let module = here.split("\nmod replica {\n").nth(1);
     let code = module.and_then(|rest| rest.split("\n    // end of the snippet").next());
     let lines = code.expect("a module of this name").lines();

@@ -78,11 +78,12 @@ fn has_word_matches_only_whole_words() {
 }
 
 #[test]
-fn the_election_core_uses_no_clock_os_randomness_io_or_async() {
+fn the_cores_use_no_clock_os_randomness_io_or_async() {
     let mut sources = module("src/election");
     sources.extend(module("src/membership"));
     sources.extend(["message", "state", "error"].map(|name| root().join(format!("src/{name}.rs"))));
     sources.extend(module("src/register_election"));
+    sources.extend(module("src/raft/replication"));
     assert!(sources.len() > 15, "{sources:?}");
     let words = [
         "Instant::now",

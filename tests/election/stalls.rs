@@ -158,6 +158,7 @@ const KINDS: [(&str, Start); 4] = [
 ];
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn failover_is_fast_again_15_seconds_after_a_single_stall() {
     for (name, start) in KINDS {
         for victim in VICTIMS {
@@ -173,6 +174,7 @@ fn failover_is_fast_again_15_seconds_after_a_single_stall() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_new_leader_does_not_prolong_the_lease_that_it_inherits_from_a_single_stall() {
     for (name, start) in KINDS {
         for crash_after in [1_000, 5_000, 11_000] {
@@ -190,6 +192,7 @@ fn a_new_leader_does_not_prolong_the_lease_that_it_inherits_from_a_single_stall(
 /// When only the leader stalls, each stall hits another replica, which must know of the stalls before. With a peer list, the job can
 /// move to each of the three nodes before it stays.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn repeated_stalls_soon_stop_restarting_the_job() {
     let kinds = [
         ("register", REGISTER, 2),

@@ -45,6 +45,7 @@ impl Ca {
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_tls_cluster_replaces_its_leader_and_refuses_an_impostor() {
     let (folder, ca) = (Folder::new(), Ca::new());
     let pem = ca.0.pem();

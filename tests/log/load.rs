@@ -121,7 +121,7 @@ async fn a_client_does_not_block_its_thread_while_another_command_runs() {
     let (_, applying) = node.state_machine((), move |(), command| {
         if command == b"slow" {
             IS_RUNNING.notify_one();
-            if finished.recv_timeout(Duration::from_secs(20)).is_err() {
+            if finished.recv_timeout(support::PATIENCE).is_err() {
                 return "the client was blocked";
             }
         }

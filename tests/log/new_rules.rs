@@ -251,6 +251,7 @@ async fn only_old_formats_are_stored_until_new_rules_are_allowed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn replicas_switch_together_under_random_faults() {
     for seed in seeds(8) {
         random_update(&mut StdRng::seed_from_u64(seed)).await;

@@ -244,6 +244,8 @@ pub(crate) struct Group {
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) failures: Vec<(u64, LogStoreError)>,
     pub(crate) ended: Vec<u64>,
+    /// The stores of the nodes that have ended.
+    pub(crate) stores: BTreeMap<u64, Troubled>,
     /// This node receives no messages.
     pub(crate) deaf: Option<u64>,
     pub(crate) slow: Option<SlowLink>,
@@ -294,7 +296,8 @@ impl Group {
                         }
                         Some(_) => {}
                         None => {
-                            self.nodes.remove(&id);
+                            let ended = self.nodes.remove(&id).unwrap();
+                            self.stores.insert(id, ended.into_store());
                             self.ended.push(id);
                         }
                     }

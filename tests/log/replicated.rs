@@ -5,6 +5,10 @@ mod clients;
 mod nodes;
 mod upgrades;
 
+#[cfg(unix)]
+#[rustfmt::skip] // It begins with the README's program, word for word.
+mod readme;
+
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -140,6 +144,7 @@ async fn every_node_takes_writes_and_its_reads_see_the_writes_of_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn more_callers_than_fit_into_a_node_wait_their_turn() {
     let (mut group, _, [_, bank, _]) = three::<Bank>(LogLimits::default()).await;
     let writes = join_all((0..3_000).map(|_| bank.write(deposit(1))));
@@ -329,6 +334,32 @@ async fn a_stopping_node_answers_the_writes_that_it_has_accepted() {
         assert_eq!(group.until(writes).await.map(|all| all.len()), Ok(20));
         group.until(bank.ended()).await;
         assert_eq!(group.until(banks[2].read(Bank::total)).await, Ok(20));
+    }
+}
+
+/// A disk that is slower than the election timeout can leave the cluster without a leader for longer than a stopping node waits.
+#[tokio::test(start_paused = true)]
+async fn a_rolling_restart_fails_no_accepted_write() {
+    for (flush_time, first) in [1, 30, 100].into_iter().zip([0, 1, 2]) {
+        let (mut group, ids, mut banks) = three::<Bank>(LogLimits::default()).await;
+        for node in group.nodes.values() {
+            node.store().trouble.borrow_mut().flush_time = ms(flush_time);
+        }
+        for (round, at) in (1..=3).zip((0..3).cycle().skip(first)) {
+            let bank = banks[at].clone();
+            group.until(bank.caught_up()).await.unwrap();
+            // Without a coop budget, the first poll hands all writes to the node.
+            let writes = try_join_all((0..25).map(|_| bank.write(deposit(1))));
+            let mut writes = pin!(tokio::task::unconstrained(writes));
+            assert!(futures::poll!(&mut writes).is_pending());
+            group.nodes.get_mut(&ids[at]).unwrap().stop();
+            let answers = group.until(writes).await.unwrap();
+            assert_eq!(answers.into_iter().max(), Some(round * 25));
+            group.until(bank.ended()).await;
+            let store = group.stores.remove(&ids[at]).unwrap();
+            banks[at] = restart(&mut group, ids[at], store);
+        }
+        assert_eq!(group.until(banks[0].read(Bank::total)).await, Ok(75));
     }
 }
 

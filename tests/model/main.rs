@@ -2,7 +2,7 @@
 //! every order of events within bounds.
 //!
 //! ```text
-//! cargo test --test model                        # quick tests, small bounds
+//! cargo test --test model                        # quick tests, small bounds: part of tests/long
 //! cargo test --test model -- --include-ignored   # all tests, small bounds: after a change to a core
 //! tests/model/large                              # large bounds: for releases
 //! ```

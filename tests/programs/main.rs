@@ -1,37 +1,32 @@
-//! Runs the examples and other real processes as a user does.
+//! Runs the examples and other real processes as a user does. This is the second level of tests: it takes minutes, and some
+//! tests need root or a server. Plain `cargo test` leaves it out. `tests/long` runs it, and so does `cargo test --test programs`.
 #![cfg(unix)]
-#![expect(
-    clippy::duplicate_mod,
-    reason = "the examples of transports share files"
-)]
 
 mod certs;
+mod disk;
 mod faults;
 mod fences;
+mod frozen_writer;
 mod groups;
 mod job;
 mod kv;
+mod linear;
 mod manifests;
 mod member;
 #[cfg(target_os = "linux")]
 mod once;
 mod processes;
-mod registers;
-#[path = "../released/0d6ee5b.rs"]
-mod released_0d6ee5b;
-#[path = "../released/3335a9c.rs"]
-mod released_3335a9c;
-#[path = "../released/591148c.rs"]
-mod released_591148c;
-#[path = "../released/aa73668.rs"]
-mod released_aa73668;
 mod replicas;
 mod routing;
+mod row_locks;
 mod schedule;
 mod settings;
 mod shares;
 mod singleton;
 mod skips;
-mod stored;
 mod transports;
-mod typed_settings;
+mod vote_disks;
+
+fn ms(millis: u64) -> std::time::Duration {
+    std::time::Duration::from_millis(millis)
+}

@@ -1,4 +1,4 @@
-//! Replicas of a service: their settings, their job under deployments, and the example `service` as processes.
+//! Replicas of a service: their job under deployments, and the example `service` as processes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use futures::future::{join_all, pending};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use streamraft::raft::{DiskLog, LogLimits, Raft, RaftMessage};
-use streamraft::{Member, ReplicaConfig, ReplicaError, ReplicaHandle, Token};
+use streamraft::{Member, ReplicaConfig, ReplicaHandle, Token};
 use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
@@ -21,104 +21,6 @@ use support::reserved_port::ReservedPort;
 use support::{PATIENCE, until_async};
 
 const ROUND: Duration = Duration::from_millis(20);
-
-fn variables(changes: &[(&str, &str)]) -> Result<Member, ReplicaError> {
-    let mut all = BTreeMap::from([
-        ("ORDERS_PEERS", "orders-0.orders:7000, orders-1.orders:7000"),
-        ("ORDERS_DATA_DIR", "/"),
-        ("POD_NAME", "orders-0"),
-    ]);
-    all.extend(changes.iter().copied());
-    let get = |name: &str| all.get(name).map(ToString::to_string);
-    Member::new(ReplicaConfig::from_variables("ORDERS", get)?)
-}
-
-/// Changed variables, and what the error must contain.
-type Mistake<'a> = (&'a [(&'a str, &'a str)], &'a [&'a str]);
-
-#[test]
-fn config_errors_name_the_variable_the_value_and_the_fix() {
-    let folder = Folder::new();
-    let data = folder.to_str().expect("a plain path");
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let taken = taken.local_addr().expect("an address").to_string();
-    let file = folder.join("file");
-    std::fs::write(&file, "").expect("an empty file");
-    let file = file.to_str().expect("a plain path");
-    let cases: [Mistake; 15] = [
-        (
-            &[("ORDERS_PEERS", " ")],
-            &["ORDERS_PEERS", "not set", "HOST:PORT"],
-        ),
-        (&[("ORDERS_PEERS", ",")], &["ORDERS_PEERS", "empty"]),
-        (
-            &[("ORDERS_PEERS", "orders-0")],
-            &["ORDERS_PEERS", "\"orders-0\"", "HOST:PORT"],
-        ),
-        (
-            &[("ORDERS_PEERS", "a:127.0.0.1:7000")],
-            &["ORDERS_PEERS", "\"a:127.0.0.1\"", "ID=HOST:PORT"],
-        ),
-        (
-            &[("ORDERS_PEERS", "a=http://10.0.0.1:7000")],
-            &["ORDERS_PEERS", "\"http://10.0.0.1\"", "ID=HOST:PORT"],
-        ),
-        (
-            &[("ORDERS_PEERS", "a:1,a:2")],
-            &["ORDERS_PEERS", "the id a", "ID=HOST:PORT"],
-        ),
-        (
-            &[("ORDERS_DATA_DIR", "")],
-            &["ORDERS_DATA_DIR", "not set", "directory"],
-        ),
-        (
-            &[("ORDERS_DATA_DIR", file)],
-            &["ORDERS_DATA_DIR", file, "create it"],
-        ),
-        (
-            &[("ORDERS_DATA_DIR", data), ("POD_NAME", "bills-7")],
-            &["ORDERS_PEERS", "bills-7", "ORDERS_ID"],
-        ),
-        (
-            &[("ORDERS_DATA_DIR", data), ("ORDERS_TLS_DIR", "/nowhere")],
-            &[
-                "ORDERS_TLS_DIR",
-                "/nowhere",
-                "the directory must contain ca.crt",
-            ],
-        ),
-        (
-            &[("ORDERS_ID", "a b")],
-            &["ORDERS_ID", "\"a b\"", "no white space"],
-        ),
-        (
-            &[("ORDERS_ID", "../a")],
-            &["ORDERS_ID", "\"../a\"", "file name"],
-        ),
-        (
-            &[("ORDERS_DRAIN_TIMEOUT", "soon")],
-            &["ORDERS_DRAIN_TIMEOUT", "soon", "20s"],
-        ),
-        (
-            &[("ORDERS_CAN_LEAD", "maybe")],
-            &["ORDERS_CAN_LEAD", "maybe", "true or false"],
-        ),
-        (
-            &[("ORDERS_DATA_DIR", data), ("ORDERS_LISTEN", &taken)],
-            &[&taken, "in use"],
-        ),
-    ];
-    for (changes, parts) in cases {
-        let Err(error) = variables(changes) else {
-            panic!("{changes:?} is accepted");
-        };
-        let text = error.to_string();
-        assert_eq!(text, format!("{error:?}"), "what `main` prints");
-        for part in parts {
-            assert!(text.contains(part), "{text:?} lacks {part:?}");
-        }
-    }
-}
 
 /// The work of all replicas: the replica, its token, and whether a round begins or ends.
 type Ledger = RefCell<Vec<(usize, Token, bool)>>;

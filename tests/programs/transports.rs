@@ -1,13 +1,10 @@
 //! Runs the examples of other transports as a user does: as processes whose exit status shows the result. NATS runs
 //! with a real server if one is installed. `examples/nats/run` installs it, this test does not.
 
-/// The examples have their own unit tests. As a target with `test = true`, cargo would not build them as programs.
+/// The unit test of this example waits for seconds on the real clock, so it belongs on the second level.
 #[expect(dead_code, reason = "the program runs as a process")]
 #[path = "../../examples/transports/quic.rs"]
 mod quic;
-#[expect(dead_code, reason = "the program runs as a process")]
-#[path = "../../examples/transports/websocket.rs"]
-mod websocket;
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;

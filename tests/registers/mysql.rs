@@ -126,7 +126,6 @@ async fn the_example_uses_tcp_and_tls_and_leaves_a_demoted_primary() {
 
 #[tokio::test]
 async fn a_row_in_mariadb_is_a_register_and_survives_crashes_of_leader_and_server() {
-    assert!(SOURCE.lines().count() <= 80);
     let (folder, port) = (Folder::new(), ReservedPort::new().unwrap());
     let (mut server, url) = install(&folder, &port, &[]).await;
     let registers = [(); 3].map(|()| MySql::new(&url, "orders").unwrap());

@@ -37,7 +37,7 @@ fn check(plan: &Plan) -> Ledger {
 #[test]
 fn random_services_are_safe_live_and_honest() {
     let units = on_all_cores(
-        6,
+        2,
         |seed| check(&Plan::random(seed)).units(),
         |sum, it| *sum += it,
     );

@@ -143,6 +143,7 @@ fn a_schedule_resumes_after_a_write_was_committed_without_an_answer() {
 
 /// Case 25.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_run_that_has_finished_during_a_long_outage_is_not_repeated() {
     let features = Features {
         schedule: QUICK,
@@ -157,6 +158,7 @@ fn a_run_that_has_finished_during_a_long_outage_is_not_repeated() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_job_that_heeds_the_notice_is_not_cancelled_and_restarts_whenever_the_outage_ends() {
     let features = Features {
         job: QUICK,
@@ -213,6 +215,36 @@ fn quick_job() -> Features {
     Features {
         job: QUICK,
         ..Features::default()
+    }
+}
+
+#[test]
+fn a_rolling_update_changes_the_leader_once() {
+    let plan = plan(quick_job(), &[(5, Event::Update(SETTINGS, true))]);
+    let ledger = check(&Plan {
+        replicas: 3,
+        ..plan
+    });
+    let starts = ledger.job_starts_after("Update");
+    assert_eq!(starts.len(), 1, "{starts:?}\n{}", ledger.history());
+}
+
+/// The outage ends after the first warning of each replica, and before the second one is due.
+#[test]
+fn without_a_register_every_replica_says_that_nobody_leads() {
+    let outage = Event::Outage(Outage::Refuses, 30 * SECOND);
+    let plan = plan(quick_job(), &[(1, outage)]);
+    let history = check(&Plan {
+        replicas: 3,
+        ..plan
+    })
+    .history();
+    let warnings = history.lines().filter(|it| it.contains("no leader for"));
+    let warnings: Vec<&str> = warnings.collect();
+    assert_eq!(warnings.len(), 3, "{history}");
+    for process in [" p1 ", " p2 ", " p3 "] {
+        let explains = |it: &&str| it.contains(process) && it.contains("s: the register: ");
+        assert!(warnings.iter().any(explains), "{process}\n{history}");
     }
 }
 

@@ -11,7 +11,7 @@ pub fn when_free<T>(open: impl Fn() -> Result<T, DiskLogError>) -> Result<T, Dis
     let start = Instant::now();
     loop {
         match open() {
-            Err(DiskLogError::Locked { .. }) if start.elapsed() < Duration::from_secs(30) => {
+            Err(DiskLogError::Locked { .. }) if start.elapsed() < crate::PATIENCE => {
                 thread::sleep(Duration::from_millis(1));
             }
             opened => return opened,

@@ -11,6 +11,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+pub mod clock;
 pub mod closed_port;
 pub mod cores;
 pub mod fleet;
@@ -19,6 +20,7 @@ pub mod harness;
 pub mod http;
 pub mod kubernetes;
 pub mod objects;
+pub mod pages;
 pub mod postgres;
 pub mod prerequisites;
 pub mod program;

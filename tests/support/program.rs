@@ -1,4 +1,4 @@
-//! Programs of the examples. `cargo test` builds them, but `cargo test --test ..` does not, or does not update them.
+//! Programs of the examples. `cargo test` does not build them as programs, so a test that needs one builds it.
 
 use std::env::consts::EXE_SUFFIX;
 use std::fs;

@@ -204,6 +204,7 @@ async fn shares_drain_on_the_signal_and_warn_if_the_node_is_dropped_instead() {
 /// Both backends. A peer list of one keeps its lease on any host, and so does a register's only replica.
 #[tokio::test]
 async fn one_stop_forwarded_into_a_replica_lets_the_job_drain() {
+    support::clock::ignore_stalls();
     let folder = Folder::new();
     let peers = ReplicaConfig::new("orders", ["a=127.0.0.1:1"], &*folder).id("a");
     let register = ReplicaConfig::named("orders");

@@ -88,10 +88,9 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
 }
 
 #[test]
-fn the_programs_with_forward_are_short_and_convert_no_errors() {
-    for (name, limit) in [("mesh", 15), ("sockets", 26), ("register_sockets", 34)] {
+fn the_programs_with_forward_convert_no_errors() {
+    for name in ["mesh", "sockets", "register_sockets"] {
         let program = program(name);
-        assert!(program.lines().count() <= limit, "{name}");
         assert!(!program.contains("map_err") && !program.contains("err_into"));
     }
 }

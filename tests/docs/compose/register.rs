@@ -84,12 +84,14 @@ fn wait_for_two_standbys(file: &std::path::Path) {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn over_a_mesh_a_killed_a_frozen_and_a_stopped_leader_are_replaced() {
     let test = "over_a_mesh_a_killed_a_frozen_and_a_stopped_leader_are_replaced";
     fail_over(test, [register_mesh::run; 2], &["KILL", "STOP", "TERM"]);
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn over_own_sockets_a_killed_a_frozen_and_a_stopped_leader_are_replaced() {
     let test = "over_own_sockets_a_killed_a_frozen_and_a_stopped_leader_are_replaced";
     fail_over(
@@ -100,12 +102,14 @@ fn over_own_sockets_a_killed_a_frozen_and_a_stopped_leader_are_replaced() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn replicas_follow_and_replace_a_register_node() {
     let test = "replicas_follow_and_replace_a_register_node";
     fail_over(test, [register_mesh::run, replica::run], &["STOP"]);
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn register_nodes_follow_and_replace_a_replica() {
     let test = "register_nodes_follow_and_replace_a_replica";
     fail_over(test, [replica::run, register_mesh::run], &["STOP"]);

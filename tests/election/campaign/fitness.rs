@@ -103,6 +103,7 @@ fn a_node_that_never_leads_gives_the_others_a_quorum() -> Result<(), Failed> {
 
 /// A health check that changes its result every second.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn flapping_health_checks_change_the_leader_at_most_once_a_minute() -> Result<(), Failed> {
     for flapping in [&[1][..], &[1, 2], &[1, 2, 3]] {
         let (mut cluster, _) = settled(nodes(1..=3), 7)?;

@@ -60,6 +60,7 @@ impl Sink<Letter> for Sockets<'_> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn groups_settle_although_their_elections_use_up_the_processor() {
     let sockets = RefCell::default();
     let mut nodes = [0, 1, 2].map(|id| {

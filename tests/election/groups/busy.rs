@@ -97,6 +97,7 @@ impl Busy {
 
 /// Campaigns once started late, ran out of time and started again, so the groups never got a leader.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn three_hundred_groups_on_a_busy_processor_are_all_led() {
     for micros in [50, 200] {
         let mut busy = Busy::new(300, Duration::from_micros(micros));

@@ -125,6 +125,7 @@ async fn a_quick_restart_deposes_no_leader_on_other_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_silent_link_recovers_without_a_leader_change() {
     for silence in [ms(150), ELECTION, 3 * ELECTION, 20 * ELECTION] {
         let mut world = at_rest().await;
@@ -145,6 +146,7 @@ async fn a_silent_link_recovers_without_a_leader_change() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_one_way_link_failure_deposes_no_group_leader() {
     for cut in [(1, 2), (2, 1)] {
         let mut world = at_rest().await;

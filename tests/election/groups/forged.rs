@@ -255,6 +255,7 @@ impl Forger {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn groups_recover_from_forged_link_messages() {
     for_any(20, vec(step(), 1..150), |steps| {
         let mut forger = Forger::new();
@@ -274,6 +275,7 @@ fn groups_recover_from_forged_link_messages() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn memory_stays_bounded_under_forged_messages() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;

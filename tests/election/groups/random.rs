@@ -30,6 +30,7 @@ fn no_random_fault_breaks_an_invariant_of_any_group() {
 /// The answer to a repeated request for votes can confirm the membership before any heartbeat is acked. The group must not come to
 /// rest then, because the cluster is not founded yet.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_group_becomes_quiescent_only_after_its_cluster_is_founded() {
     let conditions = Conditions::good().delay(ms(0), ms(30)).duplication(1_000);
     let cluster = Cluster::groups([1_u64, 2], 4)

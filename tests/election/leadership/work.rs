@@ -215,8 +215,9 @@ async fn no_round_begins_after_the_lease_even_if_the_work_blocks_its_thread() {
     let mut job = pin!(leadership.each(async |mut term| {
         while term.tick(ms(1)).await {
             rounds.set(rounds.get() + 1);
-            // Nobody extends the lease of less than 100 ms meanwhile.
+            // Nobody extends the lease meanwhile. It is shorter than 100 ms, unless stalls of the host have lengthened it.
             thread::sleep(ms(300));
+            support::until(|| !leadership.is_leader());
             assert!(rounds.get() < 2, "the work goes on after its leadership");
         }
     }));
@@ -229,6 +230,13 @@ async fn no_round_begins_after_the_lease_even_if_the_work_blocks_its_thread() {
 
 /// Limit for every wait. Nothing takes that long, however busy the machine is.
 const PATIENCE: Duration = Duration::from_secs(120);
+
+/// A single voter whose lease outlasts any stall of the host.
+fn patient(drain_timeout: Duration) -> TinyRaft<u64> {
+    let config = Config::with_id(1, [1]).expect("good settings");
+    let config = config.election_timeout(PATIENCE).lease_duration(PATIENCE);
+    TinyRaft::new(config.bootstrap().drain_timeout(drain_timeout)).expect("good settings")
+}
 
 /// Blocks its thread until the work should finish.
 fn block(term: &Term<u64>) {
@@ -271,8 +279,7 @@ async fn the_next_run_waits_for_the_blocking_work_of_the_last_one() {
 
 #[tokio::test]
 async fn a_planned_handover_waits_for_blocking_work() {
-    let config = Config::with_id(1_u64, [1]).expect("good settings");
-    let mut node = TinyRaft::new(config.drain_timeout(PATIENCE)).expect("good settings");
+    let mut node = patient(PATIENCE);
     let leadership = node.leadership();
     let (has_begun, has_finished) = (AtomicBool::new(false), Arc::new(AtomicBool::new(false)));
     let job = leadership.each(async |term| {
@@ -300,7 +307,7 @@ async fn a_planned_handover_waits_for_blocking_work() {
 
 /// Runs this work while a node leads, and returns when it has returned.
 async fn once(work: impl AsyncFn(Term<u64>)) {
-    let mut node = alone();
+    let mut node = patient(Duration::ZERO);
     let is_done = Cell::new(false);
     let job = node.leadership();
     let job = job.each(async |term| {

@@ -126,6 +126,7 @@ fn far<P: Protocol<Id = u64>>(nodes: Builder<P>, delay: u64) {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_far_leader_stays_and_is_replaced_after_half_a_second_and_five_round_trips() {
     for delay in [50, 100, 250, 500, 1_000] {
         far(Cluster::elections(1..=3), delay);

@@ -126,6 +126,7 @@ fn neither_secrets_nor_standbys_count_after_a_leader_of_an_earlier_release() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_change_of_the_leader_costs_a_dozen_reads_however_many_follow() {
     let mut world = World::new(24, 0);
     for end in [World::kill, World::kill_with_proof, World::stop] {

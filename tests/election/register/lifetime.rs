@@ -15,6 +15,7 @@ impl Replica {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn the_job_and_all_shares_outlast_four_minutes_without_the_register() {
     let mut world = World::with_lifetime(5, 10, ms(MINUTES));
     world.run(30_000);
@@ -298,6 +299,7 @@ fn a_standby_either_abstains_or_takes_over_but_never_both() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn followers_do_not_all_write_at_once_when_the_lease_ends_in_an_outage() {
     let mut world = World::with_lifetime(12, 0, ms(LIFETIME));
     world.is_away = true;

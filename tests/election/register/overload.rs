@@ -29,6 +29,7 @@ fn overloaded() -> World {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn work_restarts_at_most_twice_while_the_host_keeps_stalling_and_spreads_out_afterwards() {
     for first in 1..=3 {
         let mut world = World::new(3, 6);

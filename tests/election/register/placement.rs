@@ -41,6 +41,7 @@ fn roll(replicas: u8, gap: u64, starts_first: bool) -> (f64, usize) {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_rolling_update_that_starts_new_replicas_first_moves_each_share_once() {
     for (replicas, gap) in [(3, 3_000), (3, 15_000), (6, 7_000)] {
         assert_eq!(roll(replicas, gap, true), (1.0, 1), "{replicas}, {gap}");
@@ -48,6 +49,7 @@ fn a_rolling_update_that_starts_new_replicas_first_moves_each_share_once() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_rolling_update_that_stops_old_replicas_first_moves_a_share_less_than_twice_on_average() {
     for (replicas, gap) in [(3, 15_000), (6, 3_000)] {
         let (average, _) = roll(replicas, gap, false);
@@ -109,6 +111,7 @@ impl Failures {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_broken_replica_is_probed_with_one_share_at_growing_intervals_and_gets_its_part_back() {
     for leads in [false, true] {
         let mut world = World::new(3, 12);
@@ -132,6 +135,7 @@ fn a_broken_replica_is_probed_with_one_share_at_growing_intervals_and_gets_its_p
 
 /// For example, the database of the work is down.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn if_work_fails_on_all_replicas_each_share_keeps_an_owner_and_the_balance_returns() {
     let mut world = World::new(3, 12);
     let mut failures: [Failures; 3] = Default::default();

@@ -7,7 +7,7 @@ use crate::cluster::ms;
 use support::cores::run_random;
 
 /// The number of seeds in a plain `cargo test`.
-const FEW: u64 = 15;
+const FEW: u64 = 5;
 
 /// One to five machines. In some runs, a rolling update is under way, and each machine has settings of its own.
 pub(crate) fn cluster(seed: u64) -> Builder<impl Protocol<Id = u64>> {

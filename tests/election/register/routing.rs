@@ -138,6 +138,7 @@ fn a_new_leader_sends_only_what_has_changed() {
 
 /// The addresses are almost as long as the handshake allows.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_table_that_exceeds_a_frame_arrives_in_parts_and_at_a_limited_rate() {
     let mut world = World::new(0, 0);
     world.scheme = "x".repeat(900);

@@ -109,6 +109,7 @@ fn a_newcomer_gets_all_shares_at_once_if_nobody_else_can_do_the_work() {
 
 /// For the metrics. The time counts from the last report of the old owner, which is at most a heartbeat too long.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn leaders_count_each_move_once_and_the_time_without_an_owner() {
     let mut world = World::new(4, 20);
     assert_eq!(world.counted, (0, ms(0)), "the first owners");
@@ -295,6 +296,7 @@ fn a_replica_that_keeps_crashing_moves_few_shares() {
 
 /// The most shares that a service can have. While nothing moves, no order lists them.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn many_shares_cost_little_while_nothing_moves() {
     let mut world = World::new(20, 10_000);
     assert!(world.is_even(10_000), "{:?}", world.loads());

@@ -87,6 +87,7 @@ async fn crash_standby(latency: u64, promise: &str) -> (bool, Vec<String>) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn the_log_names_the_cause_and_a_promise_that_is_long_enough() {
     for (latency, promise, remedy) in [
         (100, "500ms", None),

@@ -22,6 +22,7 @@ fn throttled(replicas: u8, phase: u64) -> World {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_rolling_update_moves_the_job_once() {
     for replicas in [1, 2, 3, 5] {
         for (shift, phase) in (0..).zip([0, 400, 900, 5_000, 9_300]) {
@@ -53,6 +54,7 @@ fn a_rolling_update_moves_the_job_once() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_handover_takes_one_write_and_at_most_one_interval() {
     for phase in (0..10_000).step_by(130) {
         let mut world = throttled(3, phase);

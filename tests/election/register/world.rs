@@ -17,6 +17,22 @@ pub(crate) enum Event {
     Operation(u8, u64, Action<u8>),
 }
 
+/// The shares on which a replica has a lease, with their tokens, and the end of the earliest lease.
+type Held = (Vec<(u32, u64)>, Option<Instant>);
+
+fn held(replica: &Election<u8>, now: Instant) -> Held {
+    let (mut shares, mut earliest) = (Vec::new(), None);
+    for (number, token, end, _) in replica.shares() {
+        if now < end {
+            shares.push((number, token));
+            if earliest.is_none_or(|other| end < other) {
+                earliest = Some(end);
+            }
+        }
+    }
+    (shares, earliest)
+}
+
 pub(crate) struct World {
     pub(crate) start: Instant,
     pub(crate) now: Duration,
@@ -67,6 +83,8 @@ pub(crate) struct World {
     /// The owner of each share, with its token, and since when there is none.
     pub(crate) owners: BTreeMap<u32, (u8, u64)>,
     gaps: BTreeMap<u32, Duration>,
+    /// The shares of each replica at the last look, in this call of `run`.
+    seen: BTreeMap<u8, Held>,
     /// The replicas on which each share has started, once for each token.
     pub(crate) starts: BTreeMap<u32, Vec<u8>>,
     /// How often a share has got another owner, and the longest time without one.
@@ -129,6 +147,7 @@ impl World {
             is_unseen: shares > 1_000,
             owners: BTreeMap::new(),
             gaps: BTreeMap::new(),
+            seen: BTreeMap::new(),
             moves: 0,
             longest_gap: Duration::ZERO,
             counted: (0, Duration::ZERO),
@@ -211,6 +230,8 @@ impl World {
     }
 
     pub(crate) fn run(&mut self, millis: u64) {
+        // The test may have changed any replica since the last run.
+        self.seen.clear();
         let end = self.now + ms(millis);
         loop {
             let wakes = self.replicas.iter().filter_map(|(id, replica)| {
@@ -380,7 +401,33 @@ impl World {
         if self.replicas[&id].is_done() {
             self.replicas.remove(&id);
         }
-        self.look();
+        if self.is_unseen || self.has_same_owners(id) {
+            self.measure_gaps();
+        } else {
+            self.look();
+        }
+    }
+
+    /// Whether no share has changed or expired since the last look. `id` is the only replica that has run since the last call.
+    fn has_same_owners(&mut self, id: u8) -> bool {
+        let now = self.start + self.now;
+        let (Some(replica), Some(seen)) = (self.replicas.get(&id), self.seen.get_mut(&id)) else {
+            return false;
+        };
+        let before = std::mem::replace(seen, held(replica, now));
+        let is_same = before.0 == seen.0;
+        is_same
+            && self
+                .seen
+                .values()
+                .all(|it| it.1.is_none_or(|end| now < end))
+    }
+
+    /// A gap counts even if it has not ended yet.
+    fn measure_gaps(&mut self) {
+        if let Some(since) = self.gaps.values().min().filter(|_| !self.is_unseen) {
+            self.longest_gap = self.longest_gap.max(self.now - *since);
+        }
     }
 
     /// Records the owner of each share, and checks that no share has two.
@@ -390,8 +437,10 @@ impl World {
         }
         let now = self.start + self.now;
         let mut owners = BTreeMap::new();
-        for (id, replica) in self.originals() {
-            for (number, token, _, _) in replica.shares().filter(|(_, _, end, _)| now < *end) {
+        let seen = self.originals().map(|(id, it)| (*id, held(it, now)));
+        self.seen = seen.collect();
+        for (id, (shares, _)) in &self.seen {
+            for &(number, token) in shares {
                 let before = owners.insert(number, (*id, token));
                 assert_eq!(before, None, "the share {number} has two owners");
             }
@@ -400,9 +449,7 @@ impl World {
         for number in lost.into_iter().filter(|it| !owners.contains_key(it)) {
             self.gaps.entry(number).or_insert(self.now);
         }
-        // A gap counts even if it has not ended yet.
-        let oldest = self.gaps.values().min().map(|since| self.now - *since);
-        self.longest_gap = self.longest_gap.max(oldest.unwrap_or_default());
+        self.measure_gaps();
         for (number, owner) in owners {
             let before = self.owners.insert(number, owner);
             self.gaps.remove(&number);

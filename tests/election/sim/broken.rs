@@ -73,11 +73,13 @@ impl Protocol for Forgetful {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_forgotten_vote_is_found_and_the_seed_replays_it() {
     let faults = Faults::none().crashes().cuts();
     let cluster = Cluster::of([1, 2, 3, 4, 5], Forgetful::new);
     let cluster = cluster.faults(faults).shrinking(100);
-    let failure = cluster.check(0..2_000).unwrap_err();
+    // The first seed that fails today. If a change of the simulator moves it, the search goes on.
+    let failure = cluster.check(37..2_000).unwrap_err();
     println!("{failure}");
     let again = cluster.run(failure.seed()).unwrap_err();
     assert_eq!(again, failure, "the seed says it all");

@@ -7,6 +7,7 @@ use own_log::{NothingIsLost, OwnLog};
 use streamraft::sim::{Boot, Cluster};
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn the_examples_log_loses_nothing() {
     own_log::main().unwrap();
 }

@@ -13,6 +13,7 @@ fn takeover(voters: &[u64], latency: Duration, lease: Duration, seed: u64) -> Du
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_witness_delays_a_takeover_by_at_most_three_operations() {
     const RUNS: u32 = 6;
     for (latency, lease) in [(2, 600), (30, 600), (200, 1_000)] {
@@ -30,6 +31,7 @@ fn a_witness_delays_a_takeover_by_at_most_three_operations() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn either_replica_leads_alone_without_interruption() {
     for (latency, lease) in [(2, 600), (30, 600), (200, 1_000)] {
         run(async {
@@ -104,6 +106,7 @@ fn a_register_unavailable_at_the_start_gets_its_vote_later() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_deleted_or_restored_register_has_no_vote_until_both_replicas_run() {
     run(async {
         let mut pair = Cluster::pair(ms(5));

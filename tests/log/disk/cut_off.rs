@@ -70,7 +70,7 @@ async fn answer(node: &mut Node) -> (Option<u64>, Option<u64>) {
             }
         }
     };
-    let answer = timeout(Duration::from_secs(30), answer).await;
+    let answer = timeout(support::PATIENCE, answer).await;
     answer.expect("it answers")
 }
 

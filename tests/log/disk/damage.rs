@@ -107,6 +107,7 @@ fn a_log_file_truncated_at_any_point_is_refused() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_flipped_bit_is_detected_or_harmless() {
     each_damage(|bytes, at| bytes[at] ^= 1 << (at % 8), false);
 }
@@ -296,6 +297,7 @@ fn places_of(bytes: &[u8], needle: &[u8]) -> Vec<usize> {
 
 /// The page is no longer in the database's cache, and the disk has damaged it in the meantime.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn an_entry_damaged_while_the_store_is_open_is_not_returned() {
     let folder = NodeFolder::new();
     let mut store = Store::open(&folder);

@@ -95,7 +95,6 @@ impl History {
     }
 
     /// Replaces an answer by a more exact one.
-    #[cfg(unix)]
     pub(crate) fn correct(&mut self, number: Number, ret: Ret) {
         self.ops[number].1 = Some(ret);
     }

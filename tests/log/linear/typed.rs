@@ -16,7 +16,11 @@ use support::seeds::{number, seeds};
 
 use world::{Event, Events, World};
 
-const SEEDS: u64 = 8;
+/// The number of seeds in a plain `cargo test`.
+const FEW: u64 = 2;
+
+/// This many seeds reach every kind of event. `tests/long` runs them.
+const COVERING: u64 = 8;
 
 #[test]
 fn writes_and_reads_on_random_nodes_are_linearizable() {
@@ -25,12 +29,14 @@ fn writes_and_reads_on_random_nodes_are_linearizable() {
             *sum.entry(*event).or_default() += count;
         }
     };
-    let events = on_all_cores(SEEDS, |seed| World::run(seed).events, add);
+    let events = on_all_cores(FEW, |seed| World::run(seed).events, add);
     println!("evidence | linearizability, typed state | {events:?}");
     if number("STREAMRAFT_SEED").is_some()
-        || number("STREAMRAFT_SEEDS").is_some_and(|it| it < SEEDS)
+        || number("STREAMRAFT_SEEDS").is_none_or(|it| it < COVERING)
     {
-        return println!("skipped the check of the coverage, which needs the default seeds");
+        return println!(
+            "skipped the check of the coverage, which needs the first {COVERING} seeds"
+        );
     }
     for event in Event::ALL {
         assert!(events.contains_key(event), "no run had {event:?}");

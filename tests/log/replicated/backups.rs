@@ -14,6 +14,7 @@ fn cluster_id(node: &Running) -> u32 {
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_restored_cluster_has_the_backup_a_new_id_and_higher_terms() {
     if !support::program::in_own_process(256) {
         return;

@@ -92,6 +92,7 @@ async fn callers_that_give_up_early_do_not_keep_the_client_at_a_silent_address()
     if !support::program::in_own_process(256) {
         return;
     }
+    support::clock::ignore_stalls();
     let folder = Folder::new();
     let node = Running::new(serving(&alone(&folder)).serve_queries());
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

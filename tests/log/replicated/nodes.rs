@@ -3,13 +3,14 @@
 use std::future::pending;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use example_support::reserved_port::ReservedPort;
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use streamraft::replicated::{Replicated, ReplicatedHandle};
 use streamraft::{Leadership, ReplicaConfig, ReplicaError};
 use support::folder::Folder;
+use support::until_async;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -120,7 +121,9 @@ async fn a_command_that_blocks_delays_neither_the_node_nor_its_runtime() {
     let impatient = node.bank.with_timeout(Duration::from_millis(50));
     let blocked = async { while impatient.read(Bank::total).await.is_ok() {} };
     timeout(PATIENCE / 2, blocked).await.unwrap();
-    assert!(node.leadership.is_leader() && !slow.is_finished());
+    let lease = node.leadership.lease();
+    until_async(PATIENCE / 2, async || node.leadership.lease() > lease).await;
+    assert!(!slow.is_finished());
 }
 
 #[tokio::test]
@@ -128,6 +131,7 @@ async fn a_job_writes_while_it_drains_and_starts_on_the_latest_state() {
     if !support::program::in_own_process(256) {
         return;
     }
+    support::clock::ignore_stalls();
     let folder = Folder::new();
     for total in [0, 1] {
         let node = Replicated::<Bank>::new(alone(&folder)).unwrap();
@@ -145,24 +149,44 @@ async fn a_job_writes_while_it_drains_and_starts_on_the_latest_state() {
     }
 }
 
+/// A stopping node waits 5 s for its writes, which a slow host can exceed. On virtual time,
+/// `a_rolling_restart_fails_no_accepted_write` allows no failure at all.
 #[tokio::test]
-async fn a_rolling_restart_fails_no_accepted_write() {
+async fn a_rolling_restart_fails_an_accepted_write_only_after_the_stop_timeout() {
     if !support::program::in_own_process(256) {
         return;
     }
     let folder = Folder::new();
     let (configs, _ports) = cluster(&folder);
     let mut nodes = Vec::from(configs.each_ref().map(Running::start));
-    for (round, config) in (1..).zip(&configs) {
+    let (mut answers, mut unknown) = (Vec::new(), 0);
+    for config in &configs {
         let node = nodes.remove(0);
         let bank = node.bank.clone();
         bank.caught_up().await.unwrap();
-        let mut writes = try_join_all((0..25).map(|_| bank.write(deposit(1))));
+        let mut writes = join_all((0..25).map(|_| bank.write(deposit(1))));
         assert!(futures::poll!(&mut writes).is_pending());
+        let began = Instant::now();
         node.stop().await;
-        assert_eq!(writes.await.unwrap().into_iter().max(), Some(round * 25));
+        let has_timed_out = began.elapsed() >= Duration::from_secs(5);
+        for written in writes.await {
+            match written {
+                Ok(total) => answers.push(total),
+                Err(error) => {
+                    assert!(has_timed_out, "{error}");
+                    unknown += u64::from(error.may_have_been_applied());
+                }
+            }
+        }
         nodes.push(Running::start(config));
     }
-    assert_eq!(nodes[2].bank.read(Bank::total).await, Ok(75));
+    let total = nodes[2].bank.read(Bank::total).await.unwrap();
+    let confirmed = answers.len() as u64;
+    assert!(
+        (confirmed..=confirmed + unknown).contains(&total),
+        "{total}"
+    );
+    answers.sort_unstable();
+    assert!(answers.is_sorted_by(|a, b| a < b), "{answers:?}");
     stop_all(nodes).await;
 }

@@ -1,10 +1,6 @@
 //! The example `kv` as real processes: its demonstration of kills, and its errors for mistakes on the command line and
 //! over HTTP.
 
-/// The example has its own unit tests. As a target with `test = true`, cargo would not build it as a program.
-#[expect(dead_code, reason = "the program runs as a process")]
-#[path = "../../../examples/kv/main.rs"]
-mod example;
 mod http;
 mod node;
 

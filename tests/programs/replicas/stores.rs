@@ -2,10 +2,21 @@
 
 mod schedules;
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fs;
+use std::future::pending;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use streamraft::register_election::ReplicaId;
+use streamraft::{Replica, ReplicaConfig};
+use support::PATIENCE;
+use support::folder::Folder;
 use support::store::{Fault, Store};
 use support::traces::listen;
-
-use super::*;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::Level;
 
 fn config() -> ReplicaConfig {
     ReplicaConfig::new::<&str>("orders", [], "")

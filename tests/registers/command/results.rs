@@ -149,7 +149,6 @@ fn the_failures_of_an_earlier_release_fail_the_check() {
 }
 
 #[test]
-#[ignore = "takes more than a minute"]
 fn a_kept_program_recovers_by_running_for_a_minute() {
     let shell = Shell::initialized();
     let _replica = shell.start(

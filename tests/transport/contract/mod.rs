@@ -64,7 +64,13 @@ macro_rules! checklist {
 
             #[test]
             fn memory_is_bounded_while_the_transport_is_full() {
-                for driver in Driver::ALL {
+                driven::memory_is_bounded_while_the_transport_is_full::<$kind>(Driver::ALL[0]);
+            }
+
+            #[test]
+            #[ignore = "second level: `tests/long` runs it"]
+            fn memory_is_bounded_with_the_other_drivers() {
+                for driver in Driver::ALL.into_iter().skip(1) {
                     driven::memory_is_bounded_while_the_transport_is_full::<$kind>(driver);
                 }
             }

@@ -25,6 +25,9 @@ const WORK: Duration = Duration::from_secs(5);
 /// Far below a lease, so only a handover is that fast.
 const HANDOVER: Duration = Duration::from_millis(50);
 
+/// After this time, a new leader has started its job, and knows the followers that can succeed it.
+const SETTLING: Duration = Duration::from_secs(2);
+
 type Signal = oneshot::Receiver<()>;
 type Transport<K> = Port<Id<K>, Message<K>>;
 
@@ -70,7 +73,10 @@ impl<K: Kind> Cluster<K> {
             }
         });
         let cluster = Self(members.collect());
-        sleep(MINUTE).await;
+        let elected = cluster.0.iter().map(|it| it.leadership.elected().boxed());
+        let elected = timeout(MINUTE, future::select_all(elected));
+        drop(elected.await.expect("a leader"));
+        sleep(SETTLING).await;
         cluster
     }
 

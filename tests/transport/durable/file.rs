@@ -1,9 +1,8 @@
 //! The file store: what survives a crash, and which files are refused.
 
-use std::fs::{self, File};
-use std::io::ErrorKind;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 use std::time::Duration;
 use std::{env, thread};
 
@@ -31,7 +30,7 @@ fn open_at_once(path: &Path) -> Opened {
 
 /// Opens a file that no other store has open. Retries while a dropped store is finishing its last write.
 fn open(path: &Path) -> Opened {
-    let end = Instant::now() + Duration::from_secs(10);
+    let end = Instant::now() + support::PATIENCE;
     loop {
         match open_at_once(path) {
             Err(FileStoreError::Locked { .. }) if Instant::now() < end => thread::yield_now(),
@@ -309,7 +308,8 @@ fn a_dropped_store_can_be_reopened_while_other_threads_start_processes() {
     let folder = folder_for("forking");
     let starter = thread::spawn(|| {
         for _ in 0..50 {
-            assert!(Command::new("true").status().unwrap().success());
+            let status = std::process::Command::new("true").status();
+            assert!(status.unwrap().success());
         }
     });
     while !starter.is_finished() {
@@ -405,27 +405,10 @@ fn a_save_without_a_running_tokio_runtime_is_an_error() {
     assert_eq!(saved_in(&folder), Some(vote(7, Some(2))));
 }
 
-// --- tests that need another process or a mounted disk ---
+// --- a test that needs another process ---
 
 /// Marks a child process of a test. The value is the folder that the child must use.
 const CHILD: &str = "STREAMRAFT_DURABLE_TEST";
-
-/// Runs one test of this program in another process, after these shell commands.
-fn again(test: &str, before: &str, folder: &Path) -> Output {
-    let mut command = own_test(module_path!(), test);
-    if !before.is_empty() {
-        // A separate mount namespace: its mounts disappear with the process.
-        let own = std::mem::replace(&mut command, Command::new("unshare"));
-        command.args(["-rm", "sh", "-c", &format!("{before} exec \"$0\" \"$@\"")]);
-        command.arg(own.get_program()).args(own.get_args());
-    }
-    command.env(CHILD, folder).output().unwrap()
-}
-
-/// Whether this system lets a test mount a disk.
-fn may_mount() -> bool {
-    support::can_unshare("-rm mount -t tmpfs tmpfs /tmp")
-}
 
 fn assert_passed(output: &Output) {
     let text = String::from_utf8_lossy(&output.stdout);
@@ -446,61 +429,6 @@ fn a_second_process_on_one_file_is_an_error() {
     let folder = with_vote("process", &vote(7, Some(2)));
     let _first = open(&file(&folder)).unwrap();
     let test = "a_second_process_on_one_file_is_an_error";
-    assert_passed(&again(test, "", &folder));
-}
-
-#[test]
-fn a_full_disk_stops_the_node_and_keeps_the_old_vote() {
-    let test = "a_full_disk_stops_the_node_and_keeps_the_old_vote";
-    let Some(folder) = env::var_os(CHILD) else {
-        let folder = folder_for("full");
-        let mount = format!("mount -t tmpfs -o size=64k tmpfs '{}' &&", folder.display());
-        if may_mount() {
-            assert_passed(&again(test, &mount, &folder));
-        }
-        return;
-    };
-    let folder = PathBuf::from(folder);
-    let (mut store, _) = open(&file(&folder)).unwrap();
-    save(&mut store, &vote(1, Some(1))).unwrap();
-    let fill = fs::write(folder.join("other"), vec![0; 128 * 1024]).unwrap_err();
-    assert_eq!(fill.kind(), ErrorKind::StorageFull);
-
-    let script = Arc::new(Mutex::new(Script {
-        items: VecDeque::from([message(1), state(2), message(2)]),
-        ..Script::default()
-    }));
-    let state = state_of(vote(1, Some(1)));
-    let mut node = Durable::new(Actor { script, state }, store);
-    let mut next = || tokio_test::block_on(node.next());
-    assert!(matches!(next(), Some(Ok(MsgRouter::ToNode(..)))));
-    let Some(Err(error)) = next() else {
-        panic!("a full disk does not fail");
-    };
-    assert_says(&error, &file(&folder), "free up disk space");
-    assert!(next().is_none());
-    drop(node);
-    assert_eq!(saved_in(&folder), Some(vote(1, Some(1))));
-
-    fs::remove_file(folder.join("other")).unwrap();
-    let (mut store, _) = open(&file(&folder)).unwrap();
-    save(&mut store, &vote(2, None)).unwrap();
-}
-
-#[test]
-fn a_read_only_folder_is_an_error() {
-    let test = "a_read_only_folder_is_an_error";
-    let Some(folder) = env::var_os(CHILD) else {
-        let folder = with_vote("read-only", &vote(7, Some(2)));
-        let path = folder.display();
-        let mount = format!("mount --bind -o ro '{path}' '{path}' &&");
-        if may_mount() {
-            assert_passed(&again(test, &mount, &folder));
-        }
-        return;
-    };
-    let path = Path::new(&folder).join("a.vote");
-    assert!(File::create(&path).is_err(), "the folder can be written");
-    let error = open(&path).unwrap_err();
-    assert_says(&error, &path, "give this process write access");
+    let mut child = own_test(module_path!(), test);
+    assert_passed(&child.env(CHILD, &*folder).output().unwrap());
 }

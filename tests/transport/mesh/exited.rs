@@ -167,6 +167,7 @@ async fn an_exited_leader_is_replaced_before_its_lease_ends() {
 /// The documentation of `no_proxies` states this limit: with proxies, leases can overlap, but each term still has one
 /// leader.
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn terms_have_one_leader_even_if_a_proxy_drops_connections() {
     let mut net = Net::of([1, 2, 3].map(|id| builder(id).no_proxies()));
     let proxies = Proxy::between(&mut net).await;
@@ -182,7 +183,7 @@ async fn terms_have_one_leader_even_if_a_proxy_drops_connections() {
         }
     };
     for _ in 0..30 {
-        let began = Instant::now();
+        let began = tokio::time::Instant::now();
         Proxy::cut_off(&proxies, net.leader().unwrap());
         // Leaves time for another election, and for heartbeats over the new connections.
         net.until("a leader", |net| {

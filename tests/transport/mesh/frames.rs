@@ -88,7 +88,8 @@ async fn idle_peers_stay_connected_and_unresponsive_peers_do_not() {
 async fn a_mesh_that_was_not_polled_reports_no_silent_peer() {
     let mut net = Net::of([1, 2].map(|id| builder(id).idle_timeout(SHORT)));
     net.until("a connection", Net::is_settled).await;
-    std::thread::sleep(SHORT * 2);
+    // The time passes without a turn of the runtime, as if the thread were blocked.
+    let _ = tokio::time::advance(SHORT * 2).now_or_never();
     net.pass(0, 1, 1).await;
     net.pass(1, 0, 1).await;
     assert!(net.0.iter().all(|site| site.errors.is_empty()));

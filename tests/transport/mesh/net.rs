@@ -20,10 +20,12 @@ pub(crate) use tokio::net::{TcpListener, TcpSocket, TcpStream};
 pub(crate) use tokio::time::timeout;
 pub(crate) use tokio_util::codec::{Encoder, Framed};
 
+use support::clock::ignore_stalls;
+
 /// The limit of every wait. Nothing takes that long, even on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Short enough for a test to wait for it, long enough for a handshake on a busy machine.
+/// Short enough for a test to wait for it. A handshake still fits, because the clock of a [`Net`] does not count stalls of the host.
 pub(crate) const SHORT: Duration = Duration::from_millis(300);
 
 /// The election timeout of a cluster that loses its leader.
@@ -128,7 +130,7 @@ impl Site {
     }
 }
 
-/// Several sites, polled by one task.
+/// Several sites, polled by one task. From their first poll on, tokio's clock [ignores stalls](ignore_stalls).
 pub(crate) struct Net(pub(crate) Vec<Site>);
 
 impl Net {
@@ -192,6 +194,7 @@ impl Net {
 
     /// Polls all sites until `other` is done.
     pub(crate) async fn during<T>(&mut self, what: &str, other: impl Future<Output = T>) -> T {
+        ignore_stalls();
         let mut other = pin!(other);
         let both = poll_fn(|cx| {
             if let Poll::Ready(done) = other.as_mut().poll(cx) {
@@ -212,6 +215,7 @@ impl Net {
 
     /// Polls all sites until a condition is true.
     pub(crate) async fn until(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) {
+        ignore_stalls();
         let all = poll_fn(|cx| {
             while !is_so(self) {
                 let mut polls = self.0.iter_mut().map(|site| site.poll(cx));

@@ -93,6 +93,7 @@ async fn messages_of_many_groups_go_over_one_connection() {
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn an_ordered_payload_keeps_its_order_and_its_queue_limit() {
     let (mut here, mut there) = two::<Append, Append>();
     for index in 0..1_100 {

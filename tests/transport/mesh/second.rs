@@ -298,6 +298,7 @@ async fn watch(nodes: &[Running], span: Duration) -> (Duration, Vec<u64>) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn forgotten_connections_are_replaced_before_the_lease_ends() {
     for (kind, start) in KINDS {
         let network = Network::default();
@@ -345,6 +346,7 @@ async fn a_leader_is_replaced_although_its_followers_have_lost_their_connection(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_healthy_peer_is_never_dialled_twice_and_a_slow_or_dead_one_is_dialled_rarely() {
     for (kind, start) in KINDS {
         let network = Network::default();
@@ -379,6 +381,7 @@ async fn a_healthy_peer_is_never_dialled_twice_and_a_slow_or_dead_one_is_dialled
 /// A node of another cluster has a reused address or a wrong peer list. It must not take part, and nobody may lose a
 /// connection because of it.
 #[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_replica_of_another_cluster_with_the_same_names_disturbs_nobody() {
     for (kind, start) in KINDS {
         // The stray node is the leader, then a follower.

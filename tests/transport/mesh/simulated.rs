@@ -227,6 +227,7 @@ impl<'a> World<'a> {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn partitions_delays_and_crashes_leave_one_leader_per_term() {
     let (seed, _repeat) = one_seed(7);
     // A seed always gives the same run.

@@ -154,6 +154,7 @@ async fn strangers_are_accepted_up_to_the_limit() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn ten_thousand_connections_leave_leader_and_memory_as_they_were() {
     const BATCH: usize = 100;
     if !support::program::in_own_process(256) {

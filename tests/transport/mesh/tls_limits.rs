@@ -145,6 +145,7 @@ fn client_hello(ca: &Ca) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn stalled_tls_handshakes_depose_no_leader_and_take_bounded_memory() {
     const BATCH: usize = 50;
     if !support::program::in_own_process(256) {

@@ -8,7 +8,7 @@ use streamraft::transport::{Mesh, MeshBuilder, MeshError};
 use super::*;
 
 /// The limit of every wait. Nothing takes that long on a working machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 type Member = Over<TinyRaft<u64>, Mesh<u64>>;
 
@@ -55,6 +55,7 @@ async fn leader(members: &mut BTreeMap<u64, Member>) -> Result<u64, Fault> {
 
 #[tokio::test]
 async fn a_lost_connection_is_not_an_error_by_default() {
+    support::clock::ignore_stalls();
     let mut members = members([1, 2, 3], |_, builder| builder);
     let first = leader(&mut members).await.unwrap();
     members.remove(&first);
@@ -66,6 +67,7 @@ async fn a_lost_connection_is_not_an_error_by_default() {
 
 #[tokio::test]
 async fn report_transient_reports_lost_connections() {
+    support::clock::ignore_stalls();
     let mut members = members([1, 2, 3], |_, builder| builder.report_transient(true));
     let first = leader(&mut members).await.unwrap();
     members.remove(&first);

@@ -1,12 +1,11 @@
 //! The SQL of the guide on a real Postgres.
-#![cfg(unix)]
 
 use std::time::Duration;
 
+use support::pages::snippets;
 use support::postgres::Server;
+use support::sample::sample;
 use tokio_postgres::{Client, NoTls};
-
-use crate::snippets::snippets;
 
 async fn connect(server: &Server) -> Client {
     let address = format!("host={} user=test dbname=postgres", server.folder.display());
@@ -46,8 +45,8 @@ async fn the_query_names_the_leader(database: &Client) {
     let query = query.trim_end_matches(';');
     let table = "streamraft_registers (name, value) as (values ('orders', $1::bytea))";
     let query = format!("with {table} select ({query}) ->> 'id'");
-    for value in [crate::read("tests/data/store/record.json"), String::new()] {
-        let row = database.query_one(&query, &[&value.as_bytes()]).await;
+    for value in [sample("store/record.json"), Vec::new()] {
+        let row = database.query_one(&query, &[&value]).await;
         let leader: Option<String> = row.unwrap().get(0);
         assert_eq!(leader.is_none(), value.is_empty());
     }

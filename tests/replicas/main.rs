@@ -1,0 +1,18 @@
+//! Whole replicas in this process, and the programs and data of earlier releases. `tests/programs` runs replicas as processes.
+#![cfg(unix)]
+
+mod mistakes;
+mod peer_settings;
+mod registers;
+#[path = "../released/0d6ee5b.rs"]
+mod released_0d6ee5b;
+#[path = "../released/3335a9c.rs"]
+mod released_3335a9c;
+#[path = "../released/591148c.rs"]
+mod released_591148c;
+#[path = "../released/aa73668.rs"]
+mod released_aa73668;
+mod stored;
+mod strangers;
+mod typed_settings;
+mod with_register;

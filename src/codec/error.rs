@@ -92,7 +92,8 @@ impl fmt::Display for CodecError {
             ),
             Self::Truncated { have, need } => write!(
                 f,
-                "the stream ended after {have} of {need} bytes of a frame: the peer or the network closed the connection"
+                "the stream ended after {have} of {need} bytes of a frame: the peer or the network closed the connection, or a \
+                 datagram is not a message"
             ),
             Self::Version { found } => write!(
                 f,

@@ -241,8 +241,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
         if has_rival && self.addr.is_some() {
             let problem =
                 "two nodes have this id: stop one of them, or give their clusters different names";
-            mesh.notices
-                .warn(Some(&self.id), problem.to_owned(), mesh.now);
+            mesh.notices.warn(Some(&self.id), problem, mesh.now);
         }
     }
 

@@ -279,11 +279,9 @@ impl<T> Receiver<T> {
         requests
     }
 
-    /// The number of requests that are admitted or waiting.
+    /// The number of admitted requests.
     pub(crate) fn len(&self) -> usize {
-        let state = self.shared.lock();
-        let waiting = state.budgets.iter().map(|budget| budget.waiting.len());
-        state.admitted.len() + waiting.sum::<usize>()
+        self.shared.lock().admitted.len()
     }
 
     /// Drops the waiting requests and all future ones. The admitted ones can still be received.
@@ -367,7 +365,7 @@ mod tests {
         for _ in 0..10_000 {
             drop(sender.send('x', 1));
         }
-        assert_eq!(queue.len(), 2);
+        assert!(queue.shared.lock().budgets[0].waiting.is_empty());
         assert_eq!(node.enter(|cx, _| queue.take_admitted(cx)), ['a', 'c']);
     }
 
@@ -378,7 +376,7 @@ mod tests {
             drop(sender.send('x', 1));
         }
         let next = sender.send('a', 1);
-        assert_eq!(queue.len(), MAX_ADMITTED + 1);
+        assert_eq!(queue.len(), MAX_ADMITTED);
         let _held = receive(&mut node, &mut queue);
         assert!(next.is_admitted());
     }

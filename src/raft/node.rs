@@ -394,6 +394,10 @@ impl<S: LogStore<I> + Unpin, I: Id> Node for Raft<S, I> {
         Some(self.state())
     }
 
+    fn is_stopping(&self) -> bool {
+        !self.sink.is_open()
+    }
+
     fn begin_stop(mut self: Pin<&mut Self>, _: &mut Context<'_>) {
         if self.sink.is_open() {
             warn_if_no_drain(self.is_working(), self.core.election().drain_timeout());

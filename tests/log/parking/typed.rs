@@ -81,9 +81,29 @@ async fn no_future_or_stream_of_a_typed_handle_blocks_anyone() {
     check(VIRTUAL, rows).await;
 }
 
+/// A backup waits for a thread, so it needs the real clock. Only the node's first election is skipped over.
+#[derive(Clone)]
+struct InRealTime(Handle);
+
+impl World for InRealTime {
+    const HAS_COMMANDS: bool = true;
+
+    async fn start(tasks: &mut Tasks) -> Self {
+        tokio::time::pause();
+        let list = Handle::start(tasks).await;
+        list.work().await;
+        tokio::time::resume();
+        Self(list)
+    }
+
+    async fn work(&self) {
+        self.0.work().await;
+    }
+}
+
 #[tokio::test]
 async fn a_backup_blocks_nobody() {
-    let backup = row("backup", 2, |list: Handle| async move {
+    let backup = row("backup", 2, |InRealTime(list)| async move {
         let folder = Folder::new();
         list.backup(folder.join("backup")).await.unwrap();
     });

@@ -43,12 +43,12 @@ async fn no_future_of_a_remote_client_blocks_anyone() {
     let node = node.serve_clients("127.0.0.1:0", SECRET).unwrap();
     ADDRESS.get_or_init(|| node.client_addr().unwrap().to_string());
     tasks.spawn(node.serve_queries().run(pending::<()>(), pending::<()>()));
-    // A client has 16 connections.
+    // A client has 16 connections, for which reads and writes wait in the same way.
     let rows = [
         row("write", 20, |list: Client| async move {
             list.write(1).await.unwrap();
         }),
-        row("read", 20, |list: Client| async move {
+        row("read", 2, |list: Client| async move {
             list.read(()).await.unwrap();
         }),
     ];

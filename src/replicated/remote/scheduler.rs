@@ -1,8 +1,8 @@
 //! Limits how many calls of a client run at once, without letting a parked caller block the others.
 //!
 //! A running call occupies a connection, and the client has no task that could finish it. If only its own caller polled it, a parked
-//! `buffered` stream could keep all connections forever. So the scheduler owns the calls, and a caller that waits for its turn polls the
-//! running calls too. The result of a parked caller is kept until that caller is polled again.
+//! `buffered` stream could keep all connections forever. So the scheduler owns the calls, and a waiting caller that sees no progress
+//! polls the running calls too. The result of a parked caller is kept until that caller is polled again.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -15,8 +15,8 @@ use std::time::Duration;
 use atomic_waker::AtomicWaker;
 use tokio::time::{Instant, sleep_until};
 
-/// Only one waiting caller is woken to help, because waking thousands for each response would be slow. That one may be parked too, so
-/// the others check after a delay that doubles between these bounds.
+/// A waiting caller checks for progress after a delay that doubles between these bounds. Helping at once would cost a fifth of the reads
+/// per second, because the helper competes with the callers.
 const FIRST_CHECK: Duration = Duration::from_millis(10);
 const MAX_CHECK: Duration = Duration::from_millis(500);
 
@@ -24,7 +24,8 @@ const MAX_CHECK: Duration = Duration::from_millis(500);
 pub(super) struct Scheduler<R> {
     limit: usize,
     calls: Mutex<Calls<R>>,
-    /// The waiting caller that was polled last.
+    /// The helping caller that was polled last. Waking thousands for each response would be slow. If this one is parked too, another
+    /// one takes its place at its next check.
     helper: Arc<AtomicWaker>,
 }
 
@@ -32,6 +33,8 @@ struct Calls<R> {
     running: BTreeMap<u64, Arc<Call<R>>>,
     waiting: BTreeMap<u64, Arc<Call<R>>>,
     last_id: u64,
+    /// How many calls have made room for a waiting one.
+    ended: u64,
 }
 
 struct Call<R> {
@@ -75,6 +78,7 @@ impl<R> Scheduler<R> {
             running: BTreeMap::new(),
             waiting: BTreeMap::new(),
             last_id: 0,
+            ended: 0,
         };
         Self {
             limit,
@@ -91,23 +95,11 @@ impl<R> Scheduler<R> {
     ) -> Option<R> {
         let caller = self.enqueue(Box::pin(future));
         let call = &*caller.call;
-        let mut delay = FIRST_CHECK;
-        let mut check = pin!(sleep_until(deadline.min(Instant::now() + delay)));
+        if !self.turn(call, deadline).await {
+            return None;
+        }
         poll_fn(|cx| {
             call.signal.caller.register(cx.waker());
-            if lock(&self.calls).waiting.contains_key(&call.id) {
-                self.help(cx);
-                while check.as_mut().poll(cx).is_ready() {
-                    if check.deadline() >= deadline {
-                        let withdrawn = lock(&self.calls).waiting.remove(&call.id);
-                        return withdrawn.map_or(Poll::Pending, |_| Poll::Ready(None));
-                    }
-                    delay = MAX_CHECK.min(delay * 2);
-                    check.as_mut().reset(deadline.min(Instant::now() + delay));
-                }
-                // The start of this call wakes its caller.
-                return Poll::Pending;
-            }
             self.step(call);
             let mut stage = lock(&call.stage);
             match std::mem::replace(&mut *stage, Stage::Gone) {
@@ -117,6 +109,36 @@ impl<R> Scheduler<R> {
                     Poll::Pending
                 }
             }
+        })
+        .await
+    }
+
+    /// Waits until the call has started. Returns `false` if the deadline comes first, and the call then never starts.
+    async fn turn(&self, call: &Call<R>, deadline: Instant) -> bool {
+        let (mut delay, mut last_ended, mut is_helping) = (FIRST_CHECK, None, false);
+        let mut check = pin!(sleep_until(deadline.min(Instant::now() + delay)));
+        poll_fn(|cx| {
+            // The start of the call wakes its caller.
+            call.signal.caller.register(cx.waker());
+            let calls = lock(&self.calls);
+            let (is_waiting, ended) = (calls.waiting.contains_key(&call.id), calls.ended);
+            drop(calls);
+            if !is_waiting {
+                return Poll::Ready(true);
+            }
+            last_ended.get_or_insert(ended);
+            while check.as_mut().poll(cx).is_ready() {
+                if check.deadline() >= deadline {
+                    return Poll::Ready(lock(&self.calls).waiting.remove(&call.id).is_none());
+                }
+                is_helping |= last_ended.replace(ended) == Some(ended);
+                delay = MAX_CHECK.min(delay * 2);
+                check.as_mut().reset(deadline.min(Instant::now() + delay));
+            }
+            if is_helping {
+                self.help(cx);
+            }
+            Poll::Pending
         })
         .await
     }
@@ -180,6 +202,7 @@ impl<R> Scheduler<R> {
         if calls.running.remove(&id).is_some()
             && let Some((id, next)) = calls.waiting.pop_first()
         {
+            calls.ended += 1;
             calls.running.insert(id, Arc::clone(&next));
             drop(calls);
             next.signal.wake_by_ref();
@@ -206,19 +229,19 @@ impl<R> Drop for Caller<'_, R> {
 mod tests {
     use futures::future::join_all;
     use futures::poll;
-    use tokio::time::sleep;
+    use tokio::time::{sleep, timeout};
 
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
 
     /// A call that takes one second, and returns when it has ended.
-    async fn call(scheduler: &Scheduler<Instant>, timeout: Duration) -> Option<Instant> {
+    async fn call(scheduler: &Scheduler<Instant>, limit: Duration) -> Option<Instant> {
         let future = async {
             sleep(SECOND).await;
             Instant::now()
         };
-        scheduler.run(Instant::now() + timeout, future).await
+        scheduler.run(Instant::now() + limit, future).await
     }
 
     #[tokio::test(start_paused = true)]
@@ -236,9 +259,9 @@ mod tests {
         assert!(poll!(&mut first).is_pending());
         let other = Arc::clone(&scheduler);
         let active = tokio::spawn(async move { call(&other, 60 * SECOND).await });
-        sleep(SECOND - FIRST_CHECK).await;
+        sleep(SECOND - 5 * FIRST_CHECK).await;
         let mut helper = pin!(call(&scheduler, 60 * SECOND));
-        assert!(poll!(&mut helper).is_pending());
+        assert!(timeout(2 * FIRST_CHECK, &mut helper).await.is_err());
         assert!(active.await.unwrap().unwrap() <= began + 2 * SECOND + MAX_CHECK);
         assert!(first.await < helper.await);
     }

@@ -348,7 +348,7 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// What the operator must hear if such messages keep coming. `None`: they are harmless, or a more detailed warning covers them.
+    /// Returns the reason to log if such messages keep coming. `None`: they are harmless, or a more detailed warning covers them.
     fn explain_rejection(
         &self,
         from: &I,
@@ -362,7 +362,7 @@ impl<I: Id> Election<I> {
                 Some(Dropped::OtherClusterName)
             }
             Rejection::ForeignCluster => of_group(Dropped::OtherCluster),
-            // A listed node is a stranger while only one of the two has joined the cluster.
+            // A listed node is rejected as unknown while only one of the two has joined the cluster.
             Rejection::Stranger => self
                 .index_of(from)
                 .is_none()

@@ -1,4 +1,4 @@
-//! What an election remembers about its warnings, so that it does not flood the log. No rule reads any of it.
+//! The state that keeps an election's warnings from flooding the log. No protocol rule reads it.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};

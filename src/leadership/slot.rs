@@ -11,7 +11,7 @@ use super::Token;
 pub(super) struct Slot<S> {
     /// Holds the state while requests may begin.
     pub(super) entry: watch::Sender<Option<Arc<Entry<S>>>>,
-    /// What a job gets. Unlike a request, a job may still begin to use the state during a handover.
+    /// Holds the state for jobs. Unlike a request, a job may still begin to use the state during a handover.
     pub(super) offer: watch::Sender<Offer<S>>,
     /// The time between two periodic saves. `None`: there are none.
     pub(super) interval: watch::Sender<Option<Duration>>,

@@ -1,4 +1,4 @@
-//! What every driver does about a transport that fails or ends: it keeps the log short, keeps a broken stream from using a whole
+//! Handles a transport that fails or ends, for every driver: it keeps the log short, keeps a broken stream from using a whole
 //! core, and tells the program.
 
 use std::fmt;

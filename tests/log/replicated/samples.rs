@@ -1,4 +1,4 @@
-//! What 0.1.4 has stored and sent for a typed state is still understood. `tests/data/README.md` describes the samples.
+//! The typed data and messages of 0.1.4 can still be read. `tests/data/README.md` describes the samples.
 //!
 //! Stored data only has to open, also for a release whose types lack the default fields. Digests and the clients' protocol must stay
 //! equal, because the nodes and clients of two releases run side by side.

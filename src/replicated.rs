@@ -10,12 +10,15 @@
 //! | run a node on your own store or transport | [`Raft::replicate`](crate::raft::Raft::replicate) |
 //! | write, read, watch and back up the state on any node | [`ReplicatedHandle`] |
 //! | write and read from another process | [`RemoteClient`], and [`Queryable`] for reads |
+//! | test a state machine, or a request handler | [`Replicated::check`], [`ReplicatedHandle::in_memory`] |
 
 mod answer;
 mod backend;
 mod backup;
+mod check;
 mod error;
 mod handle;
+mod in_memory;
 mod machine;
 mod node;
 mod remote;

@@ -137,3 +137,33 @@ async fn main() -> Result<(), Box<dyn Error>> {
     ran?;
     Ok(served?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_nodes_apply_the_commands_alike() {
+        let transfer = |amount| Command::Transfer {
+            from: "alice".into(),
+            to: "bob".into(),
+            amount,
+        };
+        let deposit = Command::Deposit {
+            to: "alice".into(),
+            amount: 100,
+        };
+        let answers = Replicated::<Bank>::check([deposit, transfer(30), transfer(71)]).unwrap();
+        assert_eq!(answers, [Ok(100), Ok(30), Err("insufficient funds".into())]);
+    }
+
+    #[tokio::test]
+    async fn an_overdraft_is_a_conflict_and_changes_nothing() {
+        let bank = State(ReplicatedHandle::<Bank>::in_memory().await.unwrap());
+        deposit(bank.clone(), Path(("alice".into(), 100))).await;
+        let (status, _) = transfer(bank.clone(), Path(("alice".into(), "bob".into(), 101))).await;
+        assert_eq!(status, StatusCode::CONFLICT);
+        let response = balance(bank, Path("alice".into())).await;
+        assert_eq!(response, (StatusCode::OK, "100\n".into()));
+    }
+}

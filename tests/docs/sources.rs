@@ -163,6 +163,8 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     sources.retain(|source| !source.ends_with("src/store/memory.rs"));
     // Disks, host name lookups and a leader's work can block. Only this file gives them threads.
     sources.retain(|source| !source.ends_with("src/blocking.rs"));
+    // Users' tests get a node in one line. It is a task, because a thread would not follow their paused time.
+    sources.retain(|source| !source.ends_with("src/replicated/in_memory.rs"));
     // The command is no part of the library.
     sources.retain(|source| !source.starts_with(root().join("src/bin")));
     // These start processes, not tasks.

@@ -4,6 +4,7 @@ mod backups;
 mod clients;
 mod nodes;
 mod samples;
+mod testing;
 mod upgrades;
 
 #[cfg(unix)]

@@ -25,7 +25,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(900);
 
 /// A token bucket that allows 16 lines at once, and 15 more per hour.
 ///
-/// A node has four: for its transport, for dropped messages, for the time without a leader, and for lost leaderships. So even a
+/// A node has up to five: for its transport, dropped messages, the time without a leader, lost leaderships, and failovers. So even a
 /// problem that comes and goes keeps its log below 200 lines an hour.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LineBudget {

@@ -94,7 +94,7 @@ pub enum Message<I> {
     OwnersAck(Box<OwnersAck>),
     /// From the leader to a replica that has asked: the owners that have changed.
     Owners(Box<OwnersUpdate>),
-    /// From a stopping standby that its leader has not removed in time: the sender will never take over.
+    /// From a stopping replica that its leader may still count as a standby: the sender will never take over.
     Abstain,
     /// From the leader: the scheduled runs that it has finished, but has not recorded in the register yet. The text is opaque.
     Finished(Arc<str>),

@@ -69,8 +69,9 @@ pub struct Election<I> {
     /// Goes into the records in which this replica leads, so that others on its host can prove that it has exited.
     exit_proof: Option<String>,
     machine: Option<u64>,
-    /// When this replica last began to replace a leader that had not handed over. `None`: its last takeover followed a handover.
-    failover_at: Option<Timestamp>,
+    /// When this replica last began to replace a leader that had not handed over, and that leader if the record named one.
+    /// `None`: its last takeover followed a handover.
+    failover: Option<(Timestamp, Option<I>)>,
     /// Counts the calls that can change anything.
     revision: u64,
     called_at: Option<Timestamp>,
@@ -124,7 +125,7 @@ impl<I: Id> Election<I> {
             linger: Linger::default(),
             exit_proof: None,
             machine: None,
-            failover_at: None,
+            failover: None,
             revision: 0,
             called_at: None,
             outbox: BTreeMap::new(),
@@ -421,6 +422,7 @@ impl<I: Id> Election<I> {
         }
         self.advance_shares(now);
         self.advance_routing(now);
+        self.abstain_on_leaving();
     }
 
     /// The next instant at which this replica may have something to do. One that changes nothing only costs a call.

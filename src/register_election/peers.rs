@@ -16,7 +16,7 @@ pub(super) const RTT_SAMPLES: u64 = 16;
 /// How many heartbeats a leader remembers. Answers to older ones are ignored.
 const MAX_HEARTBEATS: usize = 80;
 
-/// A leader forgets a peer that misses this many heartbeats, unless the peer is a standby. This also limits the round-trip time.
+/// A leader forgets a peer that misses this many heartbeats, unless the peer may be a standby. This also limits the round-trip time.
 const FORGET_AFTER: u64 = 30;
 
 /// A heartbeat, sent to all peers at once.
@@ -254,12 +254,11 @@ impl<I: Id> Peers<I> {
         now: Timestamp,
         settings: &Settings,
         promise: Nanos,
-        standbys: &[I],
+        may_be_standby: impl Fn(&I) -> bool,
     ) -> u64 {
         let round = self.last_heartbeat().round + 1;
-        self.by_id.retain(|id, peer| {
-            standbys.contains(id) || round <= peer.answered.round + FORGET_AFTER
-        });
+        self.by_id
+            .retain(|id, peer| may_be_standby(id) || round <= peer.answered.round + FORGET_AFTER);
         self.heartbeats.insert(
             0,
             Heartbeat {
@@ -360,6 +359,14 @@ impl<I: Id> Peers<I> {
             it.answering_since.is_some() && !self.is_silent(it, round, settings, is_leaving)
         });
         answering.map(|(id, _)| id)
+    }
+
+    /// Whether the lease cannot be extended beyond this standby's last promise, because it has stopped answering and may still take over.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(super) fn is_missing(&self, id: &I, settings: &Settings) -> bool {
+        let round = self.last_heartbeat().round;
+        self.get(id)
+            .is_none_or(|it| !it.is_dead && self.is_silent(it, round, settings, false))
     }
 
     pub(super) fn get(&self, id: &I) -> Option<&Peer> {

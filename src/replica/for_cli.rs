@@ -8,6 +8,7 @@ mod inspector;
 mod journal;
 #[cfg(all(feature = "cli", target_os = "linux"))]
 mod remote;
+mod restarts;
 
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ pub(super) use journal::JournalLink;
 pub use journal::{JobDescription, JobState, Journal, RunResult};
 #[cfg(all(feature = "cli", target_os = "linux"))]
 pub use remote::Remote;
+pub use restarts::Restarts;
 
 /// The version of this crate.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -21,6 +21,8 @@ const LONG: u64 = 600 * MS;
 struct Bounds {
     name: &'static str,
     replicas: u8,
+    /// How many of them can be standbys.
+    standbys: usize,
     faults: u8,
     /// The first fault happens within this time. Until then, everything repeats with each heartbeat and each renewal.
     first: u64,
@@ -75,6 +77,7 @@ impl Model for Bounds {
             let is_operation = matches!(event, Event::Operation(..));
             let fits = |fault: &&Fault| {
                 [Fault::Delete, Fault::LoseRegister].contains(fault) == is_operation
+                    && (world.history.is_empty() || !matches!(fault, Fault::Replace(_)))
             };
             actions.extend(self.begins.iter().filter(fits).copied().map(Some));
             if self.begins.is_empty() || !world.history.is_empty() {
@@ -136,6 +139,7 @@ fn two() -> Bounds {
     Bounds {
         name: "register-two",
         replicas: 2,
+        standbys: 3,
         faults: 2,
         first: if is_large() { 700 * MS } else { 100 * MS },
         next: if is_large() { 4 * LONG } else { LONG },
@@ -346,6 +350,22 @@ fn leases_do_not_overlap_if_replicas_come_and_go_while_the_leader_lacks_the_regi
             ..two()
         });
     }
+}
+
+/// Cases 3 and 7. One of the two writes that replace a standby takes effect without an answer, so its standbys must count.
+#[test]
+fn a_standby_is_replaced_safely_and_without_a_pause_while_a_write_is_unanswered() {
+    check(Bounds {
+        name: "register-replacement",
+        replicas: 3,
+        standbys: 1,
+        faults: if is_large() { 3 } else { 2 },
+        first: if is_large() { 100 * MS } else { 20 * MS },
+        next: if is_large() { LONG } else { LONG / 4 },
+        rates: &[100],
+        begins: &[Fault::Replace(1), Fault::Replace(2)],
+        ..two()
+    });
 }
 
 #[test]

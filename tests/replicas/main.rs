@@ -1,6 +1,7 @@
 //! Whole replicas in this process, and the programs and data of earlier releases. `tests/programs` runs replicas as processes.
 #![cfg(unix)]
 
+mod incidents;
 mod mistakes;
 mod peer_settings;
 mod registers;
@@ -14,6 +15,7 @@ mod released_591148c;
 mod released_aa73668;
 #[path = "../released/c45527e.rs"]
 mod released_c45527e;
+mod service;
 mod stored;
 mod strangers;
 mod typed_settings;

@@ -118,10 +118,15 @@ impl Job {
         run: impl AsyncFn(&mut Term) -> Result<Option<u8>, Failure>,
         stop: impl Future,
     ) -> Result<u8, Failure> {
+        let mut restarts = __cli::Restarts::default();
         let job = replica.leadership().try_each(async |mut term| {
             while term.tick(Duration::from_secs(1)).await {
                 let began = Instant::now();
-                if let Some(code @ 1..) = run(&mut term).await? {
+                let Some(code) = run(&mut term).await? else {
+                    continue;
+                };
+                restarts.on_exit(code, began.elapsed());
+                if code != 0 {
                     return Err(self.failure(code, began));
                 }
             }

@@ -48,11 +48,25 @@ impl<I: Id> Election<I> {
 
     /// When this leader replaced one that had not handed over, and whose last work is therefore unknown.
     pub(crate) fn failover_at(&self) -> Option<Instant> {
-        Some(
-            self.failover_at
-                .filter(|_| self.leads())?
-                .instant(self.origin),
-        )
+        let (at, _) = self.failover.as_ref().filter(|_| self.leads())?;
+        Some(at.instant(self.origin))
+    }
+
+    /// The leader that was replaced at [`failover_at`](Self::failover_at). `None`: the record named none, as at the first start.
+    pub(crate) fn failed_leader(&self) -> Option<&I> {
+        let (_, leader) = self.failover.as_ref().filter(|_| self.leads())?;
+        leader.as_ref().filter(|it| **it != self.me)
+    }
+
+    /// On the leader: a standby of the record or of the pending write, whose silence ends the lease.
+    pub(crate) fn missing_standby(&self) -> Option<&I> {
+        let record = self.record().filter(|_| self.leads())?;
+        let pending = self.register.pending_write().into_iter();
+        let mut standbys = record
+            .members
+            .iter()
+            .chain(pending.flat_map(|it| &it.members));
+        standbys.find(|id| self.peers.is_missing(id, &self.settings))
     }
 
     /// Grows with each call that can change anything.

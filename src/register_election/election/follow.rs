@@ -128,7 +128,7 @@ impl<I: Id> Election<I> {
                 .inherit(now, &self.settings, last.promise, last.at);
         }
         let has_handed_over = record.is_free || self.follower.is_released(record);
-        self.failover_at = (!has_handed_over).then_some(now);
+        self.failover = (!has_handed_over).then(|| (now, record.leader.clone()));
         // The standbys of an expired record are probably gone, and those of a 0.1.1 leader cannot connect with this replica.
         let inherits = right != Right::RecordExpired && !self.secrets.are_missing();
         let standbys = record
@@ -139,6 +139,21 @@ impl<I: Id> Election<I> {
         // A stopping replica only frees the record, so that the next start need not wait.
         let leader = (!self.shutdown.is_requested()).then(|| self.me.clone());
         self.write(now, token, leader, standbys.cloned().collect());
+    }
+
+    /// Tells the leader that this stopping replica will never take over, although it is no standby as far as it knows. The leader's
+    /// unanswered write may be adding or removing it, and the leader would then lose its lease at this replica's exit (case 7).
+    pub(super) fn abstain_on_leaving(&mut self) {
+        // A pending write may be a takeover, which can still arrive. A leader without secrets does not know the message.
+        let may_abstain = self.settings.can_lead
+            && self.has_left()
+            && !self.leads()
+            && self.register.pending_write().is_none()
+            && !self.secrets().is_empty();
+        if may_abstain && let Some(leader) = self.leader().cloned() {
+            self.settings.can_lead = false;
+            self.send(leader, Message::Abstain);
+        }
     }
 
     /// While no heartbeat arrives, greets the leader, its standbys and its successors. One of them may lead by now.

@@ -105,9 +105,13 @@ impl<I: Id> Election<I> {
         successor: Option<&(I, Peer)>,
     ) {
         let promise = self.adaptive_lease.next_promise(now, &self.settings);
+        let pending = self.register.pending_write();
+        let may_be_standby = |id: &I| {
+            value.record.members.contains(id) || pending.is_some_and(|it| it.members.contains(id))
+        };
         let round = self
             .peers
-            .begin_round(now, &self.settings, promise, &value.record.members);
+            .begin_round(now, &self.settings, promise, may_be_standby);
         let entry = Arc::new(VersionedRecord {
             version: value.version.clone(),
             record: Record {
@@ -214,6 +218,11 @@ impl<I: Id> Election<I> {
         mut standbys: Vec<I>,
         has_successor: bool,
     ) {
+        // A standby can leave at any moment of an outage, and the write that removes it then stays pending. If that write also named a
+        // replacement, the lease would depend on one more replica until the register is back. So the removal is stored first (case 3).
+        if record.members.iter().any(|id| !standbys.contains(id)) {
+            standbys.retain(|id| record.members.contains(id));
+        }
         // A new standby may take over when its promise ends, so that promise must cover the lease that already runs (case 3).
         standbys.retain(|id| {
             let covers = |end| {

@@ -278,6 +278,74 @@ fn standbys_that_stop_during_an_outage_do_not_pause_the_job() {
     }
 }
 
+/// Cases 3 and 7. The first write of the outage either fails, or takes effect without an answer.
+#[test]
+fn clean_stops_during_an_outage_do_not_pause_the_job_in_any_order() {
+    for (spare_stops_at, loses_answers) in (0..4).flat_map(|at| [(at, false), (at, true)]) {
+        let mut world = World::with_lifetime(5, 0, ms(MINUTES));
+        let (mut order, spare) = standbys_and_spare(&world);
+        order.insert(spare_stops_at, spare);
+        (world.cut_off, world.loses_answers) = ([world.leader()].into(), loses_answers);
+        for id in order {
+            world.stop(id);
+            world.run(100);
+            world.is_read_only = true;
+            world.run(4_500);
+        }
+        assert_eq!(world.replicas.len(), 1);
+        (world.is_read_only, world.cut_off) = (false, [].into());
+        world.run(2_000);
+        let found = (world.leases.len(), world.longest_without_leader);
+        assert_eq!(found, (1, ms(0)), "{spare_stops_at} {loses_answers}");
+    }
+}
+
+fn standbys_and_spare(world: &World) -> (Vec<u8>, u8) {
+    let record = &world.value.as_ref().expect("it has a leader").record;
+    let is_spare = |id: &u8| record.leader != Some(*id) && !record.members.contains(id);
+    let spare = world.replicas.keys().copied().find(is_spare);
+    (record.members.clone(), spare.expect("it has five replicas"))
+}
+
+/// Case 3.
+#[test]
+fn a_replacement_becomes_a_standby_only_after_the_removal_is_stored() {
+    for crashes in [false, true] {
+        let mut world = World::with_lifetime(5, 0, ms(MINUTES));
+        let (standbys, spare) = standbys_and_spare(&world);
+        world.is_away = true;
+        world.stop(standbys[0]);
+        world.run(5_000);
+        if crashes {
+            world.kill(spare);
+        }
+        world.run(5_000);
+        world.is_away = false;
+        world.run(1_000);
+        let found = (world.leases.len(), world.longest_without_leader);
+        assert_eq!(found, (1, ms(0)));
+        let members = &world.value.as_ref().unwrap().record.members;
+        assert_eq!(members.contains(&spare), !crashes);
+    }
+}
+
+/// Case 7. The outage begins between the write that admits the newcomer and the one that adds it.
+#[test]
+fn a_replica_that_stops_while_an_unanswered_write_adds_it_does_not_pause_the_job() {
+    for (shares, loses_answers) in [(0, false), (0, true), (4, false), (4, true)] {
+        let mut world = World::with_lifetime(1, shares, ms(MINUTES));
+        let newcomer = world.start(shares);
+        world.run(700);
+        (world.cut_off, world.loses_answers) = ([1].into(), loses_answers);
+        world.run(2_000);
+        world.stop(newcomer);
+        world.run(10_000);
+        assert_eq!(world.replicas.len(), 1);
+        let found = (world.leases.len(), world.longest_without_leader);
+        assert_eq!(found, (1, ms(0)), "{shares} {loses_answers}");
+    }
+}
+
 /// Case 7. The leader falls silent at each moment of the standby's shutdown.
 #[test]
 fn a_standby_either_abstains_or_takes_over_but_never_both() {

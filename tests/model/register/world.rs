@@ -48,6 +48,8 @@ pub(super) enum Fault {
     StopUnremoved,
     /// The leader loses the register, its standby crashes, a newcomer starts, and time passes until the leader is about to release.
     Strand,
+    /// A standby is told to stop, and the leader loses the register as in `LoseRegister`, at this one of its next writes.
+    Replace(u8),
     /// The leader reports a finished run that the register lacks.
     Finish,
     /// Another replica starts, with a copy of the register and the highest priority.
@@ -88,6 +90,8 @@ pub(super) struct World {
     /// The replica that has brought each value of the watermark. `None`: nobody raises a watermark.
     watermarks: Option<BTreeMap<u64, usize>>,
     is_deleted: bool,
+    /// No fault so far is a reason for the leader to lose its lease.
+    must_keep_lease: bool,
     /// The replicas that have said that they will never take over.
     abstained: Vec<usize>,
     /// The replicas that have heard of a finished run.
@@ -120,6 +124,7 @@ impl World {
             lifetime: Duration::from_secs(bounds.lifetime),
             drain_timeout: Duration::ZERO,
             shares: bounds.shares,
+            members: bounds.standbys,
             hold: Duration::from_secs(1),
             ..Settings::default()
         };
@@ -154,6 +159,7 @@ impl World {
             owners: BTreeMap::new(),
             watermarks: bounds.has_watermark.then(BTreeMap::new),
             is_deleted: false,
+            must_keep_lease: false,
             abstained: Vec::new(),
             informed: Vec::new(),
             broken: None,
@@ -171,7 +177,7 @@ impl World {
         }
         world.run(1_500 * MS);
         let standbys = world.value.as_ref().map(|it| it.record.members.len());
-        assert_eq!(standbys, Some(count - 1), "{world:?}");
+        assert_eq!(standbys, Some(bounds.standbys.min(count - 1)), "{world:?}");
         assert_eq!(world.owners.len(), bounds.shares as usize, "{world:?}");
         world
     }
@@ -280,8 +286,16 @@ impl World {
         }
         let outputs: Vec<_> = std::iter::from_fn(|| replica.poll_output()).collect();
         let from = u8::try_from(id).expect("few replicas");
+        let led = replica.record().filter(|_| replica.leads());
+        let standbys = led.map(|it| it.members.clone()).unwrap_or_default();
         for output in outputs {
             match &output {
+                Output::Operate(_, Action::Swap(_, record))
+                    if standbys.iter().any(|it| !record.members.contains(it))
+                        && record.members.iter().any(|it| !standbys.contains(it)) =>
+                {
+                    self.broken = Some(format!("{id} removes and adds a standby in one write"));
+                }
                 Output::Send(_, Message::Abstain) => self.abstained.push(id),
                 Output::Operate(_, Action::Swap(_, record))
                     if self.abstained.contains(&id)
@@ -358,6 +372,9 @@ impl World {
             .any(|id| self.has_copy(*id))
         {
             self.broken = Some("a replica with a copy is a standby".into());
+        }
+        if self.must_keep_lease && leases != [self.leased] {
+            self.broken = Some(format!("the lease has ended at {}", self.now));
         }
         if leases.len() > 1 {
             self.broken = Some(format!("two leases at {}: {leases:?}", self.now));
@@ -445,6 +462,26 @@ impl World {
         id
     }
 
+    /// Runs until the leader's write with this number has taken effect, and lets the leader lose the register before the answer.
+    fn lose_register_at_write(&mut self, leader: usize, mut number: u8) {
+        let until = self.now + LONG;
+        while let Some((at, event)) = self.next().filter(|(at, _)| *at <= until) {
+            if let Event::Operation(id, _, action @ Action::Swap(..)) = &event
+                && *id == leader
+            {
+                number -= 1;
+                if number == 0 {
+                    self.remove(&event);
+                    (self.now, self.without_register) = (at, Some(leader));
+                    self.operate(action.clone());
+                    return;
+                }
+            }
+            self.take(at, event);
+        }
+        (self.broken).get_or_insert("the standby was not replaced in two writes".into());
+    }
+
     pub(super) fn fail(&mut self, at: u64, event: Event, fault: Fault) {
         self.steps += 1;
         self.history.push((self.steps, fault));
@@ -453,6 +490,17 @@ impl World {
         let (Event::Wake(id) | Event::Input(id, _) | Event::Operation(id, ..)) = event;
         let leader = self.leased.1;
         let standby = usize::from(leader == 0);
+        // Until a write adds it, a replica that is no standby may even crash.
+        let is_spare = self
+            .history
+            .first()
+            .is_some_and(|it| it.1 == Fault::Replace(1))
+            && self.replicas[leader]
+                .as_ref()
+                .and_then(Election::record)
+                .is_some_and(|it| it.members.iter().all(|it| usize::from(*it) != id));
+        self.must_keep_lease &=
+            id != leader && (fault == Fault::Stop || fault == Fault::Crash && is_spare);
         match fault {
             Fault::Lose => self.remove(&event),
             Fault::Delay(time) => {
@@ -495,6 +543,13 @@ impl World {
                 (self.without_register, self.replicas[standby]) = (Some(leader), None);
                 self.start();
                 self.run(at + 6_200 * MS);
+            }
+            Fault::Replace(write) => {
+                let record = &self.value.as_ref().expect("it has a leader").record;
+                let standby = record.members[0].into();
+                self.must_keep_lease = true;
+                self.call(standby, Some(Input::Stop));
+                self.lose_register_at_write(leader, write);
             }
             Fault::Finish => {
                 let message = Message::Finished(format!("{MARK}={FINISHED}:,").into());

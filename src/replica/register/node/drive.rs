@@ -171,6 +171,7 @@ impl RegisterNode {
     }
 
     fn on_outcome(&mut self, number: u64, outcome: Outcome<ReplicaId>) {
+        self.check_for_deletion(&outcome);
         self.election.set_date(now(), date_token());
         let random = u128::from(seed()) << 64 | u128::from(seed());
         self.election.set_next_secret(random);

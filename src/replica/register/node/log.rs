@@ -9,8 +9,9 @@ use super::{Client, Election, RegisterNode, ReplicaId};
 use crate::clock::now;
 use crate::drop_log::{DropLog, Dropped};
 use crate::no_leader::NoLeader;
-use crate::register_election::Message;
+use crate::notices::LineBudget;
 use crate::register_election::record::Rank;
+use crate::register_election::{Message, Outcome};
 use crate::replica::config::promise::{promise_for_latency, removal_budget};
 use crate::replica::register::open::MAX_FOLLOWERS;
 use crate::status_log::StatusLog;
@@ -57,6 +58,14 @@ pub(super) struct NodeLog {
     /// The end of the lease at the last poll.
     lease: Option<Instant>,
     late_removal: Option<LateRemoval>,
+    /// The last failover that was checked for a warning.
+    failover_at: Option<Instant>,
+    /// The last record whose deletion this replica has noticed. A leader reads the loss twice before it has put its record back.
+    deleted: Option<Rank>,
+    /// That deletion has not been logged yet.
+    is_deletion_new: bool,
+    /// Limits the warnings about failovers, deletions and missing standbys.
+    incidents: LineBudget,
     /// When to log that a stopping replica is waiting for the register.
     pub(super) slow_stop_at: Option<Instant>,
 }
@@ -83,6 +92,8 @@ impl RegisterNode {
         self.log.drops.expire(now);
         self.warn_of_outage();
         self.warn_of_late_removal();
+        self.warn_of_failover();
+        self.warn_of_deletion();
         self.explain_unheard_leader();
         let (election, client) = (&self.election, &self.client);
         let explain = || Some(explain(&self.me, election, client));
@@ -101,9 +112,54 @@ impl RegisterNode {
         self.log.drops.add(now(), reason, from, None);
     }
 
+    /// Call this before the election learns the outcome, because a follower then forgets the record that it knew.
+    pub(super) fn check_for_deletion(&mut self, outcome: &Outcome<ReplicaId>) {
+        let Outcome::Read(found) = outcome else {
+            return;
+        };
+        // Another replica may have read the loss first, and has then written a record without a token.
+        let is_blank =
+            (found.as_ref()).is_none_or(|it| it.record.token == 0 && it.record.holder().is_none());
+        if let Some(known) = self.election.record().filter(|it| is_blank && it.token > 0) {
+            self.log.is_deletion_new |=
+                self.log.deleted.replace(known.rank()) != Some(known.rank());
+        }
+    }
+
+    fn warn_of_deletion(&mut self) {
+        if std::mem::take(&mut self.log.is_deletion_new) && self.log.incidents.take(now()).is_ok() {
+            tracing::warn!(
+                "the register's value was deleted or emptied while this replica was running: the replicas recreate it, but find out \
+                 what removed it, because that can stop the job or produce two leaders"
+            );
+        }
+    }
+
+    /// A leader that has crashed logs nothing, so its successor is the only witness.
+    fn warn_of_failover(&mut self) {
+        let (election, log) = (&self.election, &mut self.log);
+        let Some((at, leader)) = election.failover_at().zip(election.failed_leader()) else {
+            return;
+        };
+        if log.failover_at.replace(at) != Some(at) && log.incidents.take(now()).is_ok() {
+            let cause = match election.has_exited(leader) {
+                true => "exited without a handover: check its log for a crash",
+                false => {
+                    "stopped answering without a handover: check whether it has crashed, stalled or lost its network"
+                }
+            };
+            tracing::warn!("this replica has taken over from {leader}, which {cause}");
+        }
+    }
+
     fn warn_of_outage(&mut self) {
+        // Without a standby's answers, the lease ends long before the outage's deadline. `warn_of_late_removal` reports that.
+        let has_all_standbys = || self.election.missing_standby().is_none();
         let Some(deadline) = self.election.outage_deadline() else {
-            if self.log.outage_at.take().is_some() && self.state.lease.is_none() {
+            if self.log.outage_at.take().is_some()
+                && self.state.lease.is_none()
+                && has_all_standbys()
+            {
                 tracing::warn!(
                     "the job has stopped on this replica, because the lease expired during an outage of the register"
                 );
@@ -111,7 +167,7 @@ impl RegisterNode {
             return;
         };
         let time = now();
-        if *self.log.outage_at.get_or_insert(time) <= time {
+        if *self.log.outage_at.get_or_insert(time) <= time && has_all_standbys() {
             let seconds = (deadline - time).as_secs();
             tracing::warn!(
                 "the register is unavailable: the job stops in {seconds}s unless the register recovers or a standby \
@@ -121,30 +177,41 @@ impl RegisterNode {
         }
     }
 
-    /// Explains a lease that expired because the register was slow to remove a crashed standby. The line is logged when that write has
-    /// succeeded, because the remedy depends on its duration.
+    /// Explains a lease that expired because the register did not remove a crashed standby in time. The line is logged when that write has
+    /// failed or succeeded, because the remedy depends on its outcome and its duration.
     fn warn_of_late_removal(&mut self) {
         let (election, time) = (&self.election, now());
         let lease = std::mem::replace(&mut self.log.lease, self.state.lease);
-        let is_healthy = election.leads() && !self.client.is_failing();
-        let Some(record) = election.record().filter(|_| is_healthy) else {
+        let Some(record) = election.record().filter(|_| election.leads()) else {
             self.log.late_removal = None;
             return;
         };
-        let is_silent = |standby: &&ReplicaId| election.followers().all(|it| it != *standby);
         if let Some(expired_at) = lease.filter(|end| *end <= time && self.state.lease.is_none()) {
-            let standby = record.members.iter().find(is_silent);
-            self.log.late_removal = standby.map(|standby| LateRemoval {
+            self.log.late_removal = election.missing_standby().map(|standby| LateRemoval {
                 standby: standby.clone(),
                 expired_at,
                 promise: election.promise(),
             });
         }
-        let is_over = |it: &mut LateRemoval| {
-            self.state.lease.is_some() || !record.members.contains(&it.standby)
-        };
+        if self.client.is_failing() {
+            let removal = self.log.late_removal.take();
+            if let Some(removal) = removal.filter(|_| self.state.lease.is_none())
+                && self.log.incidents.take(time).is_ok()
+            {
+                tracing::warn!(
+                    "the job has stopped on this replica, because the standby {} stopped answering during an outage of the register: \
+                     the job resumes when that standby or the register is back",
+                    removal.standby
+                );
+            }
+            return;
+        }
+        // The standby may be one that only the pending write names.
+        let is_listed =
+            |id: &ReplicaId| record.members.contains(id) || election.missing_standby() == Some(id);
+        let is_over = |it: &mut LateRemoval| self.state.lease.is_some() || !is_listed(&it.standby);
         let removal = self.log.late_removal.take_if(is_over);
-        let Some(removal) = removal.filter(|it| !record.members.contains(&it.standby)) else {
+        let Some(removal) = removal.filter(|it| !is_listed(&it.standby)) else {
             return;
         };
         let took = removal_budget(removal.promise) + (time - removal.expired_at);

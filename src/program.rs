@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tokio::time::timeout_at;
+use tokio::time::{sleep_until, timeout_at};
 
 use crate::id::Id;
 use crate::leadership::Term;
@@ -34,9 +34,6 @@ const TOKEN: &str = "STREAMRAFT_TOKEN";
 
 /// Half the default `drain_timeout` of a replica.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
-
-/// The minimum time that the previous leader's guard gets. Its lease can end early: in a handover, or if its replica is killed.
-const MIN_WAIT: Duration = Duration::from_millis(500);
 
 /// The exit code for work that was cut off, as in the `timeout` command.
 const CUT_OFF: i32 = 124;
@@ -87,9 +84,18 @@ pub struct Program {
 
 impl Program {
     /// Call this first in `main`. The guard is another process of your own executable, in which this call never returns.
+    ///
+    /// A new leader waits for the previous leader's program to exit. After this call, a [`Schedule`](crate::Schedule) with
+    /// `at_most_once` or `max_attempts` waits, too, before it records a run, so that a handover during that wait loses nothing.
     pub fn init() {
         guard::take_over();
         CAN_GUARD.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether this process may run programs.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn is_initialized() -> bool {
+        CAN_GUARD.load(Ordering::Relaxed)
     }
 
     /// Checks that this process can guard a program. [`run`](Self::run) does the same, but only on the leader, so call this at startup.
@@ -159,6 +165,7 @@ impl Program {
     /// Lets a batch job run on during a planned handover, so that the next leader need not repeat it.
     ///
     /// The stop signal is delayed until only the grace period is left of the replica's drain timeout, and by at least half of that timeout.
+    /// The program of an `at_most_once` run starts even if the handover has just begun, because no other leader would run it.
     pub fn finish_before_handover(mut self) -> Self {
         self.may_finish = true;
         self
@@ -214,13 +221,17 @@ impl Program {
             let text = format!("{} is no stop signal: use 1 to 31", self.signal);
             return Err(io::Error::new(ErrorKind::Unsupported, text));
         }
-        let (began, promise) = term.began();
-        let _ = timeout_at(began + promise.max(MIN_WAIT), term.ending()).await;
+        // A handover can begin while the register stores the claim of an at-most-once run. The next leader would skip that run.
+        let must_start = term.take_only_chance() && self.may_finish;
+        match (term.programs_from(), must_start) {
+            (start, true) => sleep_until(start).await,
+            (start, false) => drop(timeout_at(start, term.ending()).await),
+        }
         let (notice, jobs) = (self.notice(), Arc::clone(term.jobs()));
         if notice.is_some_and(|it| jobs.expires_within(it)) {
             jobs.await_end_of_outage().await;
         }
-        if term.is_ending() {
+        if term.is_ending() && !(must_start && term.lease().is_some()) {
             return Ok(None);
         }
         // On a thread, the guard learns of the lease even if the caller is busy. A handover and the next run wait for that thread.
@@ -230,6 +241,7 @@ impl Program {
         if status.is_none() && notice.is_some() && !term.is_ending() {
             jobs.await_end_of_outage().await;
             if !term.is_ending() {
+                term.on_program_expired();
                 let text =
                     "the program was stopped for an outage of the register, which is now over";
                 return Err(io::Error::new(ErrorKind::Interrupted, text));
@@ -294,7 +306,10 @@ impl Program {
                     .store(true, Ordering::Relaxed);
                 return cut_off;
             }
-            Some(Report::Stopped) if outcome.has_timed_out => return cut_off,
+            Some(Report::Stopped) if outcome.has_timed_out => {
+                term.on_program_timed_out();
+                return cut_off;
+            }
             Some(Report::Exited(status)) => return Ok(Some(ExitStatus::from_raw(status))),
             _ if term.is_ending() || outcome.is_expiring => return Ok(None),
             Some(Report::Stopped) => (ErrorKind::Other, "has received a signal".to_owned()),

@@ -48,6 +48,22 @@ pub(super) const RECOVERY: Duration = Duration::from_secs(60);
 pub(super) struct Run {
     #[cfg(all(feature = "process", target_os = "linux"))]
     pub(super) began: Option<Instant>,
+    /// When the previous leader's program has certainly exited. It is fixed once, because a later stall lengthens the promise, and
+    /// would hold back a scheduled run that has already been claimed.
+    #[cfg(all(feature = "process", target_os = "linux"))]
+    pub(super) programs_from: std::sync::OnceLock<Instant>,
+    /// The current attempt is an at-most-once run, and has not started a program yet.
+    #[cfg(any(
+        all(feature = "tcp", feature = "file"),
+        all(feature = "process", target_os = "linux")
+    ))]
+    pub(super) is_only_chance: AtomicBool,
+    /// The current attempt of a schedule, or its program, has exceeded its timeout.
+    #[cfg(any(
+        all(feature = "tcp", feature = "file"),
+        all(feature = "process", target_os = "linux")
+    ))]
+    pub(super) has_timed_out: AtomicBool,
     pub(super) was_told_to_finish: AtomicBool,
     /// The work was told that an outage of the register is about to end the lease.
     pub(super) has_had_notice: AtomicBool,

@@ -196,13 +196,6 @@ impl<I: Id> Term<I> {
         (token == self.token && !is_abandoned).then_some(end)
     }
 
-    /// When this run began, and how long the others now wait for a silent leader.
-    #[cfg(all(feature = "process", target_os = "linux"))]
-    pub(crate) fn began(&self) -> (Instant, Duration) {
-        let promise = Duration::from_millis(self.states.borrow().lease_ms.into());
-        (self.run.began.unwrap_or_else(Instant::now), promise)
-    }
-
     /// How long a planned handover waits for the work. `None`: the node is not a replica.
     #[cfg(any(
         all(feature = "tcp", feature = "file"),
@@ -307,6 +300,34 @@ impl<I: Id> Term<I> {
     }
 }
 
+/// For a [`Program`](crate::Program).
+#[cfg(all(feature = "process", target_os = "linux"))]
+impl<I: Id> Term<I> {
+    /// When a program may start: a promise after this run began, so that the previous leader's guard has had time to kill its own.
+    pub(crate) fn programs_from(&self) -> Instant {
+        // The previous lease can end early: in a handover, or if its replica is killed.
+        const MIN_WAIT: Duration = Duration::from_millis(500);
+        *self.run.programs_from.get_or_init(|| {
+            let promise = Duration::from_millis(self.states.borrow().lease_ms.into());
+            self.run.began.unwrap_or_else(Instant::now) + promise.max(MIN_WAIT)
+        })
+    }
+
+    /// Whether this is the first program of a scheduled run that nobody will repeat.
+    pub(crate) fn take_only_chance(&self) -> bool {
+        self.run.is_only_chance.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn on_program_timed_out(&self) {
+        self.run.has_timed_out.store(true, Ordering::Relaxed);
+    }
+
+    /// Tells a schedule that its attempt was stopped for an outage of the register.
+    pub(crate) fn on_program_expired(&self) {
+        (self.run.has_had_notice).fetch_or(self.run.is_scheduled(), Ordering::Relaxed);
+    }
+}
+
 /// For a job that runs the user's work several times under one token.
 #[cfg(all(feature = "tcp", feature = "file"))]
 impl<I: Id> Term<I> {
@@ -314,6 +335,21 @@ impl<I: Id> Term<I> {
     pub(crate) fn mark_scheduled(&self) {
         self.run.is_scheduled.store(true, Ordering::Relaxed);
         self.report_itself();
+    }
+
+    /// Begins the next attempt of a schedule.
+    pub(crate) fn begin_attempt(&self, is_only_chance: bool) {
+        (self.run.is_only_chance).store(is_only_chance, Ordering::Relaxed);
+        self.run.has_timed_out.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.run.has_timed_out.load(Ordering::Relaxed)
+    }
+
+    /// Whether the work was told of an outage of the register since the last call.
+    pub(crate) fn take_outage_notice(&self) -> bool {
+        self.run.has_had_notice.swap(false, Ordering::Relaxed)
     }
 
     /// Waits until the replica's drain timeout has passed since this work was told to finish.
@@ -339,7 +375,7 @@ impl<I: Id> Term<I> {
     }
 
     /// Waits like [`ending`](Self::ending), without ending the round or counting as a notice to the work.
-    pub(super) async fn watch_ending(&self) {
+    pub(crate) async fn watch_ending(&self) {
         let (is_scheduled, mut states) = (self.run.is_scheduled(), self.states.clone());
         await_ending(self.token, is_scheduled, &self.lease, &mut states).await;
     }
@@ -363,6 +399,7 @@ impl<I: Id> Term<I> {
         let limit = limit.unwrap_or(FOREVER).min(FOREVER);
         let overdue = async {
             tokio::time::sleep(limit).await;
+            self.run.has_timed_out.store(true, Ordering::Relaxed);
             limit
         };
         let mut work = Box::pin(async { work.await.0.err().map(super::jobs::Failure::Error) });

@@ -20,6 +20,8 @@ pub(crate) struct Moment {
     pub(crate) is_own: bool,
     /// No new run may begin, because the token is about to end.
     pub(crate) is_ending: bool,
+    /// The work could not start for this long, so no run is claimed or begun.
+    pub(crate) delay: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +63,8 @@ pub(crate) enum Sequel {
     RetryIn(u64),
     /// The next time is due before the pause ends, and replaces this one.
     Replaced,
-    NextLeader,
+    /// The attempt was stopped for a handover or an outage, and does not count.
+    Excused,
     /// The run is not repeated. It has had this many attempts.
     Lost(u32),
 }
@@ -245,10 +248,7 @@ impl Timetable {
             // The last leader has finished the run after all.
         } else if run.token != now.token || now.is_ending || !is_in_time {
             // The attempt was counted, and never began.
-            let is_this = |it: Attempts| (it.time, it.count) == (run.time, run.number());
-            if self.plan.attempts.is_some_and(is_this) {
-                self.plan.attempts = run.earlier;
-            }
+            self.uncount(run);
         } else if self.unsaved().is_some() {
             self.claim = Some(run);
             return Some(Step::Save);
@@ -256,6 +256,25 @@ impl Timetable {
             return Some(self.begin(run));
         }
         None
+    }
+
+    /// Takes this attempt back, if it was counted in advance. Returns whether it was.
+    fn uncount(&mut self, run: Run) -> bool {
+        let is_this = |it: Attempts| (it.time, it.count) == (run.time, run.number());
+        let was_counted = self.plan.attempts.is_some_and(is_this);
+        if was_counted {
+            self.plan.attempts = run.earlier;
+        }
+        was_counted
+    }
+
+    /// A handover or an outage is about to cut the running attempt off. Returns the request that takes its count back, which cannot
+    /// wait for the result, because this leader then has no lease. If the attempt fails by its own fault after all, it counts again.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn on_stop_announced(&mut self) -> Option<(Progress, bool)> {
+        let run = self.running.filter(|_| !self.policy.is_at_most_once)?;
+        let (progress, _) = self.uncount(run).then(|| self.request())??;
+        Some((progress, true))
     }
 
     /// A pause is not caught up on: the schedule resumes with the calendar's first time from now on.
@@ -360,6 +379,9 @@ impl Timetable {
         first: u64,
         changed_at: u64,
     ) -> Step {
+        if now.delay > 0 {
+            return Step::Retry(now.date.saturating_add(now.delay));
+        }
         let policy = self.policy;
         let attempted = self.plan.attempts.map(|it| it.time);
         let time = policy.choose(calendar, (first, now.date), attempted);
@@ -444,16 +466,16 @@ impl Timetable {
         Sequel::Lost(run.number())
     }
 
-    /// `is_ending`: the work was told to finish, so the error is not its fault.
-    pub(crate) fn on_failed(&mut self, date: u64, is_ending: bool) -> Sequel {
+    /// `is_excused`: the work was told to stop for a handover or an outage, so the error is not its fault.
+    pub(crate) fn on_failed(&mut self, date: u64, is_excused: bool) -> Sequel {
         let Some(run) = self.running.take() else {
             return Sequel::Lost(0);
         };
-        if is_ending && !self.policy.is_at_most_once {
+        if is_excused && !self.policy.is_at_most_once {
             self.plan.attempts = run.earlier;
-            return Sequel::NextLeader;
+            return Sequel::Excused;
         }
-        self.failures = self.failures.saturating_add(u32::from(!is_ending));
+        self.failures = self.failures.saturating_add(u32::from(!is_excused));
         let attempts = run.attempts(date, self.policy.pause(run.number()));
         if self.policy.is_at_most_once || attempts.count >= self.policy.max_attempts {
             self.leave(run);

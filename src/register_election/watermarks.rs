@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::progress::{
-    COMPLETED, Entry, MAX_WATERMARKS, Plan, Progress, decode_list, encode_list, is_name,
+    Attempts, COMPLETED, Entry, MAX_WATERMARKS, Plan, Progress, decode_list, encode_list, is_name,
 };
 use super::record::Record;
 use crate::id::Id;
@@ -21,7 +21,7 @@ struct Watermark {
 }
 
 impl Watermark {
-    /// Whether this progress records a run that is over, and that the register lacks. The start of a schedule does not, and neither
+    /// Whether this progress records a run or an attempt that is over, and that the register lacks. The start of a schedule does not, and neither
     /// does the claim that precedes an at-most-once run: if another leader stored those, it would skip a time that never ran.
     fn is_new_result(&self, name: &str, progress: Progress) -> bool {
         if name == COMPLETED {
@@ -29,6 +29,21 @@ impl Watermark {
         }
         let is_over = |plan: Plan| plan.attempts.is_none_or(|it| it.time > progress.mark);
         (1..progress.mark).contains(&self.seen.mark) && progress.plan.is_some_and(is_over)
+            || self.is_refund(progress)
+    }
+
+    /// Whether this progress takes back an attempt that the register has counted, and changes nothing else that a leader acts on.
+    /// The claim of an at-most-once run is not such an attempt, because the watermark is already past its time.
+    fn is_refund(&self, progress: Progress) -> bool {
+        let Some((stored, plan)) = self.seen.plan.zip(progress.plan) else {
+            return false;
+        };
+        let is_taken_back = |counted: Attempts| {
+            let is_fewer = |it: Attempts| it.time == counted.time && it.count < counted.count;
+            counted.time > progress.mark && plan.attempts.is_none_or(is_fewer)
+        };
+        (progress.mark, plan.due) == (self.seen.mark, stored.due)
+            && stored.attempts.is_some_and(is_taken_back)
     }
 
     fn observe(&mut self, found: Progress, is_own: bool) {
@@ -188,7 +203,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::register_election::progress::Attempts;
 
     #[test]
     fn a_start_that_was_never_stored_does_not_replace_an_older_watermark() {

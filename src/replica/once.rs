@@ -18,7 +18,8 @@ const MAX_CLOCK_SKEW: u64 = 60 * TOKENS_PER_SECOND;
 
 impl Replica {
     /// Runs the replica until the job has completed on any replica, and returns the job's status. Returns `None` if
-    /// `shutdown` resolves first.
+    /// `shutdown` resolves before that. If the job has completed on this replica, its status is returned even if the register
+    /// could not store it before the shutdown.
     ///
     /// `work` runs as in [`try_each`](crate::Leadership::try_each). It returns `Some(status)` when it has completed,
     /// and `None` if it stopped early for a handover. The status is published through the register to all replicas that
@@ -95,9 +96,14 @@ impl Replica {
         self.run(job, stop).await?;
         let value = watermark.get();
         let value = value.filter(|value| at_start.get().is_some_and(|past| value > past));
-        let status = value.map(|value| value.to_le_bytes()[0]);
-        if status.is_some() && completed.is_none() {
-            tracing::info!(status, "another replica has completed the job");
+        let status = value.or(completed).map(|value| value.to_le_bytes()[0]);
+        match (value, completed) {
+            (Some(_), None) => tracing::info!(status, "another replica has completed the job"),
+            (None, Some(_)) => tracing::warn!(
+                status,
+                "the job has completed, but the register has not recorded that: another replica may run it again"
+            ),
+            _ => {}
         }
         Ok(status)
     }

@@ -101,8 +101,9 @@ impl Schedule {
     /// Gives up on a time after this many attempts, logs a warning, and waits for the next time. The default is no limit, and 0 counts as 1.
     ///
     /// The count is stored in the register, so it holds across leaders, and also stops a run that crashes the process. If the
-    /// leader dies during an attempt that it began on time, that attempt is not counted, so each crash can add one. An error that the
-    /// work returns because of a [handover](Term::ending) is not counted either.
+    /// leader dies during an attempt that it began on time, that attempt is not counted, so each crash can add one. An attempt that is
+    /// stopped or cut off by a [handover](Term::ending) or an [outage of the register](Term::expiring) is not counted either, unless it
+    /// has exceeded its [timeout](Self::timeout).
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.runner.timetable.policy.max_attempts = attempts.max(1);
         self

@@ -15,6 +15,7 @@ mod released_591148c;
 mod released_aa73668;
 #[path = "../released/c45527e.rs"]
 mod released_c45527e;
+mod run_chances;
 mod service;
 mod stored;
 mod strangers;

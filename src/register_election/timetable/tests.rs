@@ -47,6 +47,7 @@ impl Leader {
             stored,
             is_own: false,
             is_ending: false,
+            delay: 0,
         };
         let (timetable, writes) = (Timetable::new(policy), 0);
         Self {
@@ -477,7 +478,7 @@ fn handovers_use_up_no_attempts() {
             assert_eq!(leader.at(second, &calendar), Run(100 * S));
             assert_eq!(
                 leader.timetable.on_failed(second * S, true),
-                Sequel::NextLeader
+                Sequel::Excused
             );
         } else {
             // The handover begins while the attempt is being counted.

@@ -133,9 +133,10 @@ impl Log {
     }
 }
 
-pub(super) fn failure(time: u64, error: &(dyn Error + 'static), sequel: Sequel) {
+pub(super) fn failure(time: u64, error: &(dyn Error + 'static), sequel: Sequel, is_ending: bool) {
     let sequel = match sequel {
-        Sequel::NextLeader => "the next leader will retry it".to_owned(),
+        Sequel::Excused if is_ending => "the next leader will retry it".to_owned(),
+        Sequel::Excused => "retrying after the outage of the register".to_owned(),
         Sequel::RetryIn(pause) => {
             let pause = format_duration(Duration::from_millis(pause));
             format!("retrying in {pause}")

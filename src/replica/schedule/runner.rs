@@ -6,11 +6,12 @@ use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, FutureExt, select};
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Sources;
 use super::log::{self, CutOff, Log};
+use super::{Sources, millis};
 use crate::leadership::{BRIEF_RUN, InProgress, Outcome, Term};
 
 use crate::register_election::timetable::{Moment, Step, Timetable};
@@ -28,6 +29,13 @@ const NODE_REACTION: Duration = Duration::from_millis(250);
 /// The limits of the wait before a run is reported as too long. It lasts one period at first, and doubles after each warning.
 const MIN_PATIENCE: Duration = Duration::from_secs(1);
 const MAX_PATIENCE: Duration = Duration::from_secs(24 * 3_600);
+
+/// An attempt stops counting this long before an outage of the register cuts it off, so that heartbeats can still tell the standbys.
+/// Any earlier, a run that overloads its host before it crashes could pass for the victim of an outage.
+const OUTAGE_NOTICE: Duration = Duration::from_secs(2);
+
+/// How often a run that has stopped for an outage of the register checks whether that outage is over.
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The error of a scheduled run that must not be repeated, whatever the schedule's options say.
 #[derive(Debug)]
@@ -49,9 +57,27 @@ pub(super) struct Runner {
     log: Log,
     /// The last attempt was so short that the next one hardly delays a failing job.
     is_brief: bool,
+    /// The last attempt has stopped for an outage of the register. Until that is over, each retry would be told to stop at once.
+    awaits_register: bool,
 }
 
 impl Runner {
+    /// For how long the work could not start. A run that is claimed before then would be lost if the leadership ended in between.
+    fn delay(&mut self, term: &Term) -> Duration {
+        self.awaits_register &= term.jobs().expires_within(Duration::MAX);
+        if self.awaits_register {
+            return OUTAGE_CHECK_INTERVAL;
+        }
+        #[cfg(all(feature = "process", target_os = "linux"))]
+        if crate::program::Program::is_initialized() {
+            let (policy, start) = (self.timetable.policy, term.programs_from());
+            if policy.is_at_most_once || policy.max_attempts < u32::MAX {
+                return start.saturating_duration_since(Instant::now());
+            }
+        }
+        Duration::ZERO
+    }
+
     /// Waits until a run may begin, and returns its time. `None`: the leadership ends.
     pub(super) async fn next_run<'a>(
         &mut self,
@@ -72,6 +98,7 @@ impl Runner {
                 stored: seen.progress,
                 is_own: seen.is_own,
                 is_ending: is_ending || is_blocked,
+                delay: millis(self.delay(term)),
             };
             // After the lease has ended, the watermark may already come from the next leader, and must not start a run here.
             if sources.leadership.token() != Some(term.token()) {
@@ -138,27 +165,25 @@ impl Runner {
         let period = self.timetable.time_after_run().map(|next| next - time);
         let period = period.map_or(MAX_PATIENCE, Duration::from_millis);
         let (began, calendar) = (Instant::now(), |after| sources.next(after));
-        let timetable = &mut self.timetable;
+        let (timetable, awaits_register) = (&mut self.timetable, &mut self.awaits_register);
         let attempt = async {
             let is_lost = timetable.policy.is_at_most_once;
+            term.begin_attempt(is_lost);
             let cut_off = CutOff { time, is_lost };
-            let watch = async {
-                loop {
-                    let asked_at = Instant::now();
-                    timetable.watch_calendar(sources.date(), &calendar);
-                    sleep(check_interval(asked_at.elapsed())).await;
-                }
-            };
+            let watch = watch_attempt(timetable, sources, term);
             let work = term.catch(Some(&sources.watermark.name), self.timeout, work);
             let error = beside(work, watch).await;
             std::mem::forget(cut_off);
             timetable.watch_calendar(sources.date(), &calendar);
+            let (is_ending, is_expiring) = (term.is_ending(), term.take_outage_notice());
             if let Some(error) = error {
+                let is_excused = (is_ending || is_expiring) && !term.has_timed_out();
+                *awaits_register = is_expiring;
                 let sequel = match error.is::<NoRetry>() {
                     true => timetable.on_failed_for_good(),
-                    false => timetable.on_failed(sources.date(), term.is_ending()),
+                    false => timetable.on_failed(sources.date(), is_excused),
                 };
-                log::failure(time, &*error, sequel);
+                log::failure(time, &*error, sequel, is_ending);
                 if timetable.take_move() {
                     sources.wants_move.send_replace(true);
                 }
@@ -170,6 +195,28 @@ impl Runner {
         };
         beside(attempt, warn_of_overrun(time, period)).await;
         self.is_brief = began.elapsed() < BRIEF_RUN;
+    }
+}
+
+/// Follows the calendar during an attempt, and takes the attempt's count back when a handover or an outage is about to cut it off.
+async fn watch_attempt(timetable: &mut Timetable, sources: &Sources, term: &Term) -> Infallible {
+    let stop = async {
+        let expiry = term.jobs().await_expiry(OUTAGE_NOTICE);
+        select(pin!(term.watch_ending()), pin!(expiry)).await;
+    };
+    let mut stop = pin!(stop.fuse());
+    loop {
+        let asked_at = Instant::now();
+        timetable.watch_calendar(sources.date(), &|after| sources.next(after));
+        let stopped = timeout(check_interval(asked_at.elapsed()), &mut stop).await;
+        // If the lease has ended without notice, the attempt may have stalled this process, so it still counts.
+        if stopped.is_ok()
+            && term.lease().is_some()
+            && let Some(wanted) = timetable.on_stop_announced()
+        {
+            // This future is dropped when the work ends, so the request must not wait for the next poll.
+            unconstrained(sources.watermark.save(wanted)).await;
+        }
     }
 }
 

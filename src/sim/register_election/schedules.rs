@@ -140,6 +140,7 @@ impl Schedule {
                 stored,
                 is_own,
                 is_ending: election.is_draining(),
+                delay: 0,
             };
             self.step(now, moment);
             if let Some(wanted) = self.timetable.request() {

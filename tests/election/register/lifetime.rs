@@ -341,6 +341,8 @@ fn a_replica_that_stops_while_an_unanswered_write_adds_it_does_not_pause_the_job
         world.stop(newcomer);
         world.run(10_000);
         assert_eq!(world.replicas.len(), 1);
+        world.cut_off.clear();
+        world.run(2_000);
         let found = (world.leases.len(), world.longest_without_leader);
         assert_eq!(found, (1, ms(0)), "{shares} {loses_answers}");
     }

@@ -329,6 +329,8 @@ impl World {
                 _ => unreachable!("no other output"),
             }
         }
+        // A replica that kept answering after its stop would hide the cost of its exit.
+        self.replicas[id].take_if(|it| self.must_keep_lease && it.is_done());
         self.judge();
         self.judge_shares();
         self.judge_watermark(id);

@@ -381,7 +381,7 @@ impl<I: Id> Term<I> {
     }
 
     /// Suppresses the warning that the job was cancelled.
-    pub(super) fn report_itself(&self) {
+    pub(crate) fn report_itself(&self) {
         self.run.is_accounted_for.store(true, Ordering::Relaxed);
     }
 

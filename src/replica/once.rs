@@ -79,6 +79,8 @@ impl Replica {
                 let value = past.saturating_add(1).max(date_token() << 8);
                 completed = Some(value | u64::from(status));
             }
+            // The work is over, so a stop or an outage from here on cancels nothing.
+            term.report_itself();
             watermark.raise(completed.unwrap_or(0)).await;
             term.ending().await;
             Ok(())

@@ -187,6 +187,7 @@ fn a_completed_job_returns_its_status_although_the_register_never_stored_it() {
             sleep(secs(30)).await;
             assert_eq!(returned.take(), Some(Some(status)));
             service.assert_logged("the register has not recorded that", 1);
+            service.assert_logged("cancelled", 0);
         });
     }
 }

@@ -18,7 +18,8 @@ const MAX_CLOCK_SKEW: u64 = 60 * TOKENS_PER_SECOND;
 
 impl Replica {
     /// Runs the replica until the job has completed on any replica, and returns the job's status. Returns `None` if
-    /// `shutdown` resolves first.
+    /// `shutdown` resolves before that. If the job has completed on this replica, its status is returned even if the register
+    /// could not store it before the shutdown.
     ///
     /// `work` runs as in [`try_each`](crate::Leadership::try_each). It returns `Some(status)` when it has completed,
     /// and `None` if it stopped early for a handover. The status is published through the register to all replicas that
@@ -78,6 +79,8 @@ impl Replica {
                 let value = past.saturating_add(1).max(date_token() << 8);
                 completed = Some(value | u64::from(status));
             }
+            // The work is over, so a stop or an outage from here on cancels nothing.
+            term.report_itself();
             watermark.raise(completed.unwrap_or(0)).await;
             term.ending().await;
             Ok(())
@@ -95,9 +98,14 @@ impl Replica {
         self.run(job, stop).await?;
         let value = watermark.get();
         let value = value.filter(|value| at_start.get().is_some_and(|past| value > past));
-        let status = value.map(|value| value.to_le_bytes()[0]);
-        if status.is_some() && completed.is_none() {
-            tracing::info!(status, "another replica has completed the job");
+        let status = value.or(completed).map(|value| value.to_le_bytes()[0]);
+        match (value, completed) {
+            (Some(_), None) => tracing::info!(status, "another replica has completed the job"),
+            (None, Some(_)) => tracing::warn!(
+                status,
+                "the job has completed, but the register has not recorded that: another replica may run it again"
+            ),
+            _ => {}
         }
         Ok(status)
     }

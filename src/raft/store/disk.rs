@@ -145,8 +145,9 @@ impl<I: Id + Serialize + DeserializeOwned> DiskLog<I> {
     /// never created, because a node whose volume is not mounted would then look like a new node.
     ///
     /// # Errors
-    /// The error names the file and the fix. The directory is left unchanged, except that files left over from a crash
-    /// may have been removed.
+    /// The error names the file and the fix. A failure loses no intact data, but it can change the files: the database rewrites
+    /// its header in `log` before the owner is checked, and it discards a damaged newest commit before the damage is reported. To
+    /// examine a damaged log, copy the directory before you open it.
     pub fn open(
         folder: impl AsRef<Path>,
         node_id: &I,

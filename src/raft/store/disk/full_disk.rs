@@ -31,7 +31,9 @@ pub(super) struct BlockedWrite {
 #[derive(Clone, Debug)]
 pub(super) struct FullDiskWaiter {
     reports: mpsc::Sender<BlockedWrite>,
-    /// Only a flush may wait: it has a thread of its own, and the store polls for its reports.
+    /// A write waits only during a flush, because only then does the store poll for reports. The thread for reads can write too: to make
+    /// room in its cache, the database writes out pages that the last commit left there. During a flush, such a write waits like any other.
+    /// At other times it fails, and the database ignores the error and keeps the page in memory.
     is_flushing: Arc<AtomicBool>,
     /// The file of an incomplete snapshot, and whether it was given up during this flush.
     part: PathBuf,

@@ -26,6 +26,7 @@ use crate::raft::{Batch, Recovered};
 use crate::state::{HardState, stored};
 
 /// A little less than 32 KiB. The database rounds the size of a piece up to a power of two, so a full piece wastes nothing.
+/// An entry is never split, so a piece with one long entry can waste half of its page.
 pub(super) const PIECE: usize = (32 << 10) - 64;
 
 const VERSION: u8 = 1;

@@ -1,9 +1,9 @@
 //! A state that the log keeps equal on all nodes, with its sessions and snapshots.
 
 mod compare;
-mod probe;
 mod shape;
 mod snapshot;
+mod trace;
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -83,8 +83,17 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// - **Snapshots store fields and variants by position.** You can rename them, and append variants. A node refuses a
     ///   snapshot, and names the cause, if a stored field or variant has moved, a field was added or removed, or an integer
     ///   has gained or lost its sign. It cannot detect every other edit, nor moves in a snapshot from before 0.1.4.
-    /// - **A state that postcard cannot restore,** such as one with a `serde_json::Value`, is stored with its field names instead.
-    ///   It then follows [the rules for typed state](crate::guide::replicated_log#change-the-types).
+    /// - **A state that postcard does not restore unchanged** is stored with its field names instead, for example while it has a
+    ///   `serde_json::Value` or a field that `skip_serializing_if` omits. Each snapshot chooses its format, so an edit of such a type must
+    ///   also follow [the rules for typed state](crate::guide::replicated_log#change-the-types). A release that lacks one of the stored
+    ///   fields refuses such a snapshot, even if the field has its default.
+    /// - **If neither format restores the same state,** the type is assumed to normalize values when it loads them, and is stored by
+    ///   position. But the snapshot fails if postcard cannot decode the state, serde has skipped a field, or the type reads other fields
+    ///   or variants than it writes. The node logs the cause and keeps its log, or stops if this is the initial state.
+    /// - **Untagged variants with the same content count as the same state,** such as two structs with equal fields, or `5_u8` and
+    ///   `5_u64`. They are restored as the first variant that fits, so give them a tag.
+    /// - **Each snapshot is decoded as a check.** If postcard misreads your type, your `Deserialize` sees the
+    ///   misread data, so let it return an error instead of panicking.
     /// - **To be able to change the state's type later,** start with an enum that has one variant, and add a variant
     ///   for each new version. A state of any other type cannot be turned into an enum later.
     /// - **The node stops if the future ends first,** which happens if an entry or a snapshot is unreadable, `run`

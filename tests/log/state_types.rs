@@ -1,5 +1,7 @@
 //! The type of a state: edits between two releases, and types that no snapshot can hold.
 
+mod any_value;
+
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
@@ -39,10 +41,18 @@ fn limits() -> LogLimits {
 
 /// The snapshot that a node takes of this state.
 async fn snapshot(state: impl State) -> Bytes {
+    try_snapshot(state).await.unwrap()
+}
+
+/// The snapshot, or the error with which a node refuses to start with this state.
+async fn try_snapshot(state: impl State) -> Result<Bytes, String> {
     let mut group = Group::new(1, limits());
     let node = group.nodes.get_mut(&1).unwrap();
     tokio::spawn(node.state_machine(Some(state), |_, _| "").1);
     group.run(ms(100)).await;
+    if let Some((_, error)) = group.failures.pop() {
+        return Err(error.to_string());
+    }
     let client = group.client(1);
     let mut session = group.until(client.session()).await.unwrap();
     for _ in 0..2 {
@@ -52,7 +62,7 @@ async fn snapshot(state: impl State) -> Bytes {
     group.run(ms(1_000)).await;
     let mut store = group.nodes.remove(&1).unwrap().into_store();
     let read = std::future::poll_fn(|cx| store.poll_read_snapshot(cx, 0, 1 << 20));
-    read.await.unwrap()
+    Ok(read.await.unwrap())
 }
 
 /// The state that a node restores, or the error with which it stops.
@@ -194,4 +204,109 @@ async fn a_state_with_a_json_value_gets_snapshots_that_keep_their_format() {
     let stored = snapshot(state.clone()).await;
     assert_sample("store/state_machine_self_describing.hex", &stored);
     assert_eq!(restore(stored).await, Ok(state));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_inserted_variant_is_told_from_an_alias_in_each_enum() {
+    types! {
+        enum Door { Open, Closed }
+        enum Aliased { #[serde(alias = "Open")] Ajar, Closed }
+        enum Inserted { Ajar, Open, Closed }
+    }
+    let stored = (Door::Closed, vec![Door::Open]);
+    let aliased: (Aliased, Vec<Aliased>) = opened(stored.clone()).await;
+    assert_eq!(aliased, (Aliased::Closed, vec![Aliased::Ajar]));
+    assert_refused::<(Aliased, Vec<Inserted>)>(stored.clone(), "`state.1[_]::Open` has moved")
+        .await;
+    assert_refused::<(Inserted, Vec<Door>)>(stored, "`state.0::Closed` has moved").await;
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+fn sorted_set<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<u64>, D::Error> {
+    std::collections::BTreeSet::deserialize(from).map(Vec::from_iter)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_keeps_its_positions_unless_only_names_restore_it() {
+    types! {
+        struct Shop { #[serde(default, skip_serializing_if = "is_zero")] refunds: u64, orders: Vec<u64> }
+        struct Cached { #[serde(skip_deserializing, skip_serializing_if = "is_zero")] cache: u64, total: u64 }
+        enum Shifted { #[serde(skip)] Local, First, Second }
+    }
+    async fn format<T: State + PartialEq>(state: T) -> u8 {
+        let stored = snapshot(state.clone()).await;
+        assert_eq!(restore(stored.clone()).await, Ok(state));
+        stored[0]
+    }
+    let shop = |refunds| Shop {
+        refunds,
+        orders: vec![2, 7, 9],
+    };
+    assert_eq!(format(shop(1)).await, 1);
+    assert_eq!(format(shop(0)).await, 2);
+    assert_eq!(format(Cached { cache: 0, total: 3 }).await, 1);
+    assert_eq!(format(Shifted::First).await, 2);
+    assert!(try_snapshot(Shifted::Local).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_type_that_normalizes_gets_snapshots_unless_it_is_also_misread() {
+    types! {
+        struct Unique(#[serde(deserialize_with = "sorted_set")] Vec<u64>);
+        struct Sparse { #[serde(default, skip_serializing_if = "is_zero")] refunds: u64, orders: Unique }
+        enum Shifted { #[serde(skip)] Local, First, Second }
+        enum Retired { #[serde(skip_deserializing)] Old, New }
+    }
+    let twice = || Unique(vec![7, 7]);
+    let stored = snapshot(twice()).await;
+    assert_eq!((stored[0], restore(stored).await), (1, Ok(Unique(vec![7]))));
+
+    let (refunds, orders) = (0, twice());
+    let error = try_snapshot(Sparse { refunds, orders }).await.unwrap_err();
+    assert!(error.contains("skipped the field `refunds`"), "{error}");
+    let error = try_snapshot((twice(), Shifted::First)).await.unwrap_err();
+    assert!(error.contains("`state.1::First` has moved"), "{error}");
+    let error = try_snapshot(Retired::Old).await.unwrap_err();
+    assert!(error.contains("`state::New` has moved"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_contradiction_that_changes_no_value_gets_no_description() {
+    types! {
+        #[serde(from = "Sorted")]
+        struct Crossed { debit: u64, credit: u64 }
+    }
+    impl From<Sorted> for Crossed {
+        fn from(Sorted { credit, debit }: Sorted) -> Self {
+            Self { debit, credit }
+        }
+    }
+    // With a description, 0.1.4 would refuse the snapshot.
+    let equal = Crossed {
+        debit: 4,
+        credit: 4,
+    };
+    let stored = snapshot(equal).await;
+    let (_, rest) = postcard::take_from_bytes::<(Option<Account>, Bytes)>(&stored[1..]).unwrap();
+    assert_eq!((stored[0], rest), (1, &[][..]));
+    let (debit, credit) = (1, 2);
+    let crossed = Crossed { debit, credit };
+    assert_eq!(opened::<Crossed>(crossed.clone()).await, crossed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_with_names_is_refused_by_a_type_that_would_drop_a_field() {
+    type Tags = std::collections::HashSet<u64>;
+    types! {
+        struct New { #[serde(default, skip_serializing_if = "is_zero")] limit: u64, fee: u64, tags: Tags }
+        struct Old { tags: Tags }
+        struct WithoutLimit { fee: u64, tags: Tags }
+    }
+    let (limit, fee, tags) = (0, 1, Tags::from_iter(0..50));
+    let state = New { limit, fee, tags };
+    assert_eq!(opened::<WithoutLimit>(state.clone()).await.tags, state.tags);
+    assert_refused::<Old>(state, "`fee`").await;
 }

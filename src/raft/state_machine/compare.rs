@@ -1,47 +1,65 @@
-//! Decides whether a type would misread a value that was stored with a given shape.
+//! Decides whether a type has misread a value that was stored with a given shape.
 //!
-//! Only evidence counts. An unknown name may have been renamed, and whatever a probe cannot reach is accepted.
+//! Only evidence counts. An unknown name may have been renamed, and whatever the trace has not reached is accepted.
 
 use serde::de::DeserializeOwned;
 
-use super::probe::{Expected, Names, probe};
 use super::shape::{Content, Node, Shape, Step};
+use super::trace::{Expected, Names, Trace};
 
 /// Deeper parts are not compared, which bounds the stack.
 const MAX_DEPTH: usize = 64;
 
+/// Compares the stored shape with the trace of decoding `bytes` as a `T`. `restored` is the shape of the result, unless decoding failed.
+///
 /// Returns the first struct whose number of fields has changed. That can be harmless, but it explains a state that fails to decode.
 ///
 /// # Errors
-/// Names the field or variant that `T` would misread.
-pub(super) fn compare<T: DeserializeOwned>(shape: &Shape<'_>) -> Result<Option<String>, String> {
+/// Names the field or variant that `T` has misread.
+pub(super) fn compare<T: DeserializeOwned>(
+    stored: &Shape<'_>,
+    bytes: &[u8],
+    trace: &Trace,
+    restored: Option<&Shape<'_>>,
+) -> Result<Option<String>, String> {
     let mut comparison = Comparison {
-        unvisited: shape.0.iter().map(Some).collect(),
-        probe: probe::<T>,
-        path: Vec::new(),
+        unvisited: stored.0.iter().map(Some).collect(),
+        trace,
+        restored,
+        has_variant: &|part, index| Trace::has_variant::<T>(bytes, part, index),
+        depth: 0,
         edit: None,
     };
-    comparison.visit(0, "state")?;
+    let root = restored.and_then(|shape| shape.0.first());
+    comparison.visit(0, 0, root, "state")?;
     Ok(comparison.edit)
 }
 
 struct Comparison<'a> {
     /// Each node is taken out when it is visited, in case a stored shape is no tree.
     unvisited: Vec<Option<&'a Node<'a>>>,
-    probe: fn(&[Step<'_>]) -> Expected,
-    /// The way to the current node, with today's names.
-    path: Vec<Step<'a>>,
+    trace: &'a Trace,
+    restored: Option<&'a Shape<'a>>,
+    has_variant: &'a dyn Fn(usize, u32) -> bool,
+    depth: usize,
     edit: Option<String>,
 }
 
 impl<'a> Comparison<'a> {
-    fn visit(&mut self, node: usize, place: &str) -> Result<(), String> {
+    /// Visits one place, which is a node of the stored shape, a part of the trace, and possibly a node of the restored shape.
+    fn visit(
+        &mut self,
+        node: usize,
+        part: usize,
+        restored: Option<&'a Node<'a>>,
+        place: &str,
+    ) -> Result<(), String> {
         let node = self.unvisited.get_mut(node).and_then(Option::take);
-        let Some(node) = node.filter(|_| self.path.len() < MAX_DEPTH) else {
+        let Some(node) = node.filter(|_| self.depth < MAX_DEPTH) else {
             return Ok(());
         };
-        let expected = (self.probe)(&self.path);
-        match (&expected, node.content) {
+        let (part, expected) = self.trace.expected(part);
+        match (expected, node.content) {
             (Expected::Signed, Content::Unsigned) | (Expected::Unsigned, Content::Signed) => {
                 return Err(format!(
                     "`{place}` has changed between a signed and an unsigned integer"
@@ -51,28 +69,42 @@ impl<'a> Comparison<'a> {
             _ => {}
         }
         for (at, &(step, child)) in node.children.iter().enumerate() {
-            let (step, place) = match (step, &expected) {
+            let (slot, place) = match (step, expected) {
                 (Step::Field(name), Expected::Fields(names)) => {
-                    let renamed = names.get(at).filter(|_| names.len() == node.children.len());
-                    let Some(today) = names.iter().find(|it| **it == name).or(renamed) else {
+                    let (stored, read) = (node.children.len(), self.trace.len(part));
+                    // With aliases, the position of a name is not that of its field.
+                    let has_no_aliases = names.len() == read || names.len() == stored;
+                    let named = names.iter().position(|it| *it == name);
+                    let unmoved = Some(at).filter(|_| stored == read || stored == names.len());
+                    let Some(slot) = named.filter(|_| has_no_aliases).or(unmoved) else {
                         continue;
                     };
-                    (Step::Field(today), format!("{place}.{name}"))
+                    (slot, format!("{place}.{name}"))
                 }
                 (Step::Variant(index, name), Expected::Variants(names)) => {
-                    if self.has_variant_moved(index, name, names) {
+                    if self.has_variant_moved(part, restored, (index, name), names) {
                         return Err(format!("the variant `{place}::{name}` has moved"));
                     }
-                    (step, format!("{place}::{name}"))
+                    (index as usize, format!("{place}::{name}"))
                 }
-                (Step::Field(_) | Step::Variant(..), _) => continue,
-                (Step::Item { index, .. }, _) => (step, format!("{place}.{index}")),
-                (Step::Element | Step::Key | Step::Value, _) => (step, format!("{place}[_]")),
-                (Step::Some, _) => (step, place.to_owned()),
+                (Step::Item { index, len }, Expected::Items(read)) if len == read => {
+                    (index, format!("{place}.{index}"))
+                }
+                (Step::Element, Expected::Elements) | (Step::Key, Expected::Entries) => {
+                    (0, format!("{place}[_]"))
+                }
+                (Step::Value, Expected::Entries) => (1, format!("{place}[_]")),
+                (Step::Some, Expected::Optional) => (0, place.to_owned()),
+                _ => continue,
             };
-            self.path.push(step);
-            self.visit(child, &place)?;
-            self.path.pop();
+            let Some(part) = self.trace.child(part, slot) else {
+                continue;
+            };
+            let restored = restored.and_then(|node| counterpart(node, step, slot));
+            let restored = restored.and_then(|(_, node)| self.restored?.0.get(node));
+            self.depth += 1;
+            self.visit(child, part, restored, &place)?;
+            self.depth -= 1;
         }
         Ok(())
     }
@@ -105,20 +137,40 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    fn has_variant_moved(&self, index: u32, name: &str, names: Names) -> bool {
+    fn has_variant_moved(
+        &self,
+        part: usize,
+        restored: Option<&Node<'_>>,
+        (index, name): (u32, &str),
+        names: Names,
+    ) -> bool {
         let Some(position) = names.iter().position(|it| *it == name) else {
             return false;
         };
-        let exists = |index: usize| {
-            let step = Step::Variant(u32::try_from(index).unwrap_or(u32::MAX), "");
-            (self.probe)(&[&self.path[..], &[step]].concat()) != Expected::NoVariant
-        };
+        let step = Step::Variant(index, name);
+        let today = restored.and_then(|node| counterpart(node, step, 0));
+        let is_edited = self.restored.is_none() || today.is_some_and(|(it, _)| it != step);
+        let exists = |index| (self.has_variant)(part, u32::try_from(index).unwrap_or(u32::MAX));
         match position.checked_sub(index as usize) {
             None => true,
             Some(0) => false,
             // Aliases explain the shift only if the enum has that many fewer variants than names. With `#[serde(other)]`, every index
             // exists, so the number of variants is unknown.
-            Some(shift) => exists(names.len() - shift) && !exists(names.len()),
+            Some(shift) => is_edited && exists(names.len() - shift) && !exists(names.len()),
         }
     }
+}
+
+/// The child of a restored node that was read from the bytes of a stored step. `slot` is the position at which a field was read.
+fn counterpart<'a>(node: &Node<'a>, stored: Step<'_>, slot: usize) -> Option<(Step<'a>, usize)> {
+    let found = node
+        .children
+        .iter()
+        .find(|(step, _)| match (*step, stored) {
+            (Step::Variant(index, _), Step::Variant(stored, _)) => index == stored,
+            (step, stored) => step == stored,
+        });
+    let is_field = matches!(stored, Step::Field(_));
+    let renamed = node.children.get(slot).filter(|_| is_field);
+    found.or(renamed).copied()
 }

@@ -49,22 +49,25 @@ pub(super) enum Content {
 }
 
 impl Shape<'static> {
-    pub(super) fn of<T: Serialize>(value: &T) -> Self {
+    /// Returns the shape of a value, and the names of the fields that serde has skipped in it.
+    pub(super) fn of<T: Serialize>(value: &T) -> (Self, Vec<&'static str>) {
         let mut tree = Tree {
             nodes: vec![Node::default()],
             origins: vec![Origin::default()],
+            skipped: Vec::new(),
         };
         // A value that fails to serialize is in no snapshot.
         let content = value.serialize(Recorder::new(&mut tree, 0));
         tree.nodes[0].content = content.unwrap_or_default();
-        Self(tree.nodes)
+        (Self(tree.nodes), tree.skipped)
     }
 }
 
-/// A shape under construction. Both lists have the same length.
+/// A shape under construction. Each node has one origin.
 struct Tree {
     nodes: Vec<Node<'static>>,
     origins: Vec<Origin>,
+    skipped: Vec<&'static str>,
 }
 
 #[derive(Default)]
@@ -133,6 +136,12 @@ impl<'a> Recorder<'a> {
         let (index, len) = self.items;
         self.items.0 += 1;
         self.part(Step::Item { index, len }, value)
+    }
+
+    fn skip(&mut self, name: &'static str) {
+        if !self.tree.skipped.contains(&name) {
+            self.tree.skipped.push(name);
+        }
     }
 
     /// For a value that starts with a length or a tag.
@@ -237,9 +246,9 @@ impl Serializer for Recorder<'_> {
     }
 }
 
-/// Values that consist of parts. `$record` is the method of the recorder that takes a part.
+/// Values that consist of parts. `$record` is the method of the recorder that takes a part. Structs also have a method `$skip`.
 macro_rules! parts {
-    ($($trait:ident { $($method:ident($($name:ident)?) => $record:ident($($step:expr)?)),* })*) => {$(
+    ($($trait:ident { $($method:ident($($name:ident)?) => $record:ident($($step:expr)?)),* $(; $skip:ident)? })*) => {$(
         impl ser::$trait for Recorder<'_> {
             type Ok = Content;
             type Error = Error;
@@ -247,6 +256,11 @@ macro_rules! parts {
             $(fn $method<T: Serialize + ?Sized>(&mut self, $($name: &'static str,)? value: &T) -> Result<(), Error> {
                 self.$record($($step,)? value)
             })*
+
+            $(fn $skip(&mut self, name: &'static str) -> Result<(), Error> {
+                self.skip(name);
+                Ok(())
+            })?
 
             fn end(self) -> Result<Content, Error> {
                 Ok(self.content)
@@ -261,6 +275,6 @@ parts! {
     SerializeTuple { serialize_element() => item() }
     SerializeTupleStruct { serialize_field() => item() }
     SerializeTupleVariant { serialize_field() => item() }
-    SerializeStruct { serialize_field(name) => part(Step::Field(name)) }
-    SerializeStructVariant { serialize_field(name) => part(Step::Field(name)) }
+    SerializeStruct { serialize_field(name) => part(Step::Field(name)); skip_field }
+    SerializeStructVariant { serialize_field(name) => part(Step::Field(name)); skip_field }
 }

@@ -10,14 +10,22 @@
 //!
 //! Releases before 0.1.4 write no description, and ignore everything after the sessions.
 //!
-//! A state that postcard cannot restore, such as one with a `serde_json::Value`, is stored as [`SELF_DESCRIBING`], the sessions, and a
-//! [document](crate::raft::document). Releases before 0.1.4 take no snapshot of such a state, and cannot read this form.
+//! A state that postcard does not restore with the same digest, such as one with a `serde_json::Value` or a skipped field, is stored as
+//! [`SELF_DESCRIBING`], the sessions, and a [document](crate::raft::document). Releases before 0.1.4 cannot read this form. The document
+//! lists no default fields, because finding them shows the type data that was never stored. Those that 0.1.4 has listed still count.
+//! If the restored state encodes to other bytes, as a hash map does, its digest follows the document. 0.1.4 takes those eight bytes for
+//! the id of a default field that does not occur.
+
+use std::any::type_name;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::compare::compare;
 use super::shape::Shape;
+use super::trace::Trace;
+use crate::raft::digest::digest;
 use crate::raft::document;
 use crate::raft::session::{SessionLimits, Sessions};
 
@@ -55,42 +63,139 @@ impl<'a> Description<'a> {
     }
 }
 
-/// A snapshot replaces the log, so this checks that it can be restored. Serde can write some types that postcard cannot read, such as
-/// those with `skip_serializing_if`.
+/// A snapshot replaces the log, so this checks that it restores the same state. Postcard can write some types that it cannot read, or
+/// reads as another value, such as those with `skip_serializing_if`.
 pub(super) fn encode<T>(state: &T, sessions: &Sessions) -> Result<Vec<u8>, String>
 where
     T: Serialize + DeserializeOwned,
 {
-    encode_by_position(state, sessions).or_else(|reason| {
-        let head = postcard::to_extend(&sessions.encode(), vec![SELF_DESCRIBING]);
-        let parts = head.ok().zip(document::encode(state).ok());
-        parts
-            .map(|(head, state)| [head, state].concat())
-            .ok_or(reason)
+    let sessions = sessions.encode();
+    let (shape, skipped) = Shape::of(state);
+    let by_position = match attempt(|| encode_by_position(state, &sessions, shape, &skipped)) {
+        Ok(Positional::Same(snapshot)) => return Ok(snapshot),
+        Ok(Positional::Changed(snapshot)) => Ok(snapshot),
+        Err(reason) => Err(reason),
+    };
+    let named = match attempt(|| encode_with_names(state, &sessions)) {
+        Ok(snapshot) => return Ok(snapshot),
+        Err(reason) => reason,
+    };
+    let by_position = match skipped.first() {
+        Some(field) => Err(format!("serde has skipped the field `{field}`")),
+        // The type may normalize a value when it loads it, which is no fault.
+        None => by_position,
+    };
+    by_position.map_err(|reason| {
+        format!(
+            "the state cannot be stored by position ({reason}), nor with field names ({named}): change the serde attributes of `{}`, so \
+             that it reads back what it writes",
+            type_name::<T>()
+        )
     })
 }
 
-fn encode_by_position<T>(state: &T, sessions: &Sessions) -> Result<Vec<u8>, String>
+/// A type can panic on a format that does not suit it, and still work with the other format.
+fn attempt<T>(encode: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(encode)).unwrap_or_else(|_| Err("its type panics".to_owned()))
+}
+
+/// A snapshot by position that can be decoded.
+enum Positional {
+    Same(Vec<u8>),
+    /// The restored state has another digest, but nothing shows that the type has misread it.
+    Changed(Vec<u8>),
+}
+
+fn encode_by_position<T>(
+    state: &T,
+    sessions: &[u8],
+    shape: Shape<'_>,
+    skipped: &[&'static str],
+) -> Result<Positional, String>
 where
     T: Serialize + DeserializeOwned,
 {
-    let failed = |error| format!("the state cannot be encoded: {error}");
+    let (mut snapshot, state_len) = write_by_position(state, sessions)?;
+    let content = snapshot.get(1..).unwrap_or_default();
+    let (trace, restored) = read_back::<T>(content, state_len, skipped)?;
+    let contradicts = |reason| format!("its type is read differently than it is written: {reason}");
+    let expected = digest(state);
+    if digest(&restored) == expected {
+        match compare::<T>(&shape, content, &trace, Some(&shape)) {
+            Ok(_) => _ = Description::V1 { state_len, shape }.append_to(&mut snapshot),
+            // Every state that cannot be digested has the digest 0, so that digest proves nothing.
+            Err(reason) if expected == 0 => return Err(contradicts(reason)),
+            // With a description that contradicts the type, this very release would refuse its own snapshot.
+            Err(reason) => tracing::warn!(
+                "edits of the state's type are not checked, because {}",
+                contradicts(reason)
+            ),
+        }
+        return Ok(Positional::Same(snapshot));
+    }
+    // The bytes of a field or variant with `skip_deserializing` are read as the next one. That looks like a renaming, but unlike a
+    // normalized state, the result contradicts its own type or cannot be stored again.
+    let (changed, skipped) = Shape::of(&restored);
+    for shape in [&shape, &changed] {
+        compare::<T>(shape, content, &trace, Some(&changed)).map_err(contradicts)?;
+    }
+    let (again, len) = write_by_position(&restored, sessions).map_err(contradicts)?;
+    drop(restored);
+    read_back::<T>(again.get(1..).unwrap_or_default(), len, &skipped).map_err(contradicts)?;
+    Description::V1 { state_len, shape }.append_to(&mut snapshot);
+    Ok(Positional::Changed(snapshot))
+}
+
+/// Returns a snapshot without a description, and the length of the state in it.
+fn write_by_position<T: Serialize>(state: &T, sessions: &[u8]) -> Result<(Vec<u8>, usize), String> {
+    let failed = |error| format!("postcard cannot encode it: {error}");
     let snapshot = postcard::to_extend(state, vec![FORMAT]).map_err(failed)?;
     let state_len = snapshot.len() - 1;
-    let mut snapshot = postcard::to_extend(&sessions.encode(), snapshot).map_err(failed)?;
-    let restored = decode::<T>(&snapshot, sessions.limits());
-    restored.map_err(|error| format!("postcard cannot restore the state's type: {error}"))?;
+    let snapshot = postcard::to_extend(sessions, snapshot).map_err(failed)?;
+    Ok((snapshot, state_len))
+}
 
-    // With a description that contradicts the type, this very release would refuse its own snapshot.
-    let shape = Shape::of(state);
-    match compare::<T>(&shape) {
-        Ok(_) => _ = Description::V1 { state_len, shape }.append_to(&mut snapshot),
-        Err(reason) => tracing::warn!(
-            "the state's type is read differently than it is written, so its snapshots may be misread, and edits of the type are not \
-             checked: {reason}"
-        ),
+/// Decodes the state with the sessions after it, as a restore does, because a type can behave differently at the end of its input.
+fn read_back<T: DeserializeOwned>(
+    content: &[u8],
+    state_len: usize,
+    skipped: &[&'static str],
+) -> Result<(Trace, T), String> {
+    let (trace, decoded) = Trace::decode::<T>(content, skipped);
+    let (restored, rest) =
+        decoded.map_err(|error| format!("postcard cannot restore the state's type: {error}"))?;
+    if content.len() - rest.len() != state_len {
+        return Err("postcard reads a different number of bytes than it has written".to_owned());
+    }
+    Ok((trace, restored))
+}
+
+fn encode_with_names<T>(state: &T, sessions: &[u8]) -> Result<Vec<u8>, String>
+where
+    T: Serialize + DeserializeOwned,
+{
+    let body = document::to_bytes(state)?;
+    let restored = document::from_bytes::<T>(&body);
+    let restored = restored.map_err(|error| format!("it cannot be decoded again: {error}"))?;
+    let expected = digest(state);
+    if digest(&restored) != expected {
+        return Err("it changes when it is decoded again".to_owned());
+    }
+    let head = postcard::to_extend(sessions, vec![SELF_DESCRIBING]);
+    let mut snapshot = head.map_err(|error| error.to_string())?;
+    snapshot.extend_from_slice(&body);
+    if document::to_bytes(&restored)? != body {
+        snapshot.extend(expected.to_le_bytes());
     }
     Ok(snapshot)
+}
+
+/// A document that encodes differently after it was decoded is searched for lost fields, which shows the type altered data. If the stored
+/// digest matches, nothing was lost.
+fn decode_with_names<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let state = document::from_bytes::<T>(bytes).ok();
+    let state = state.filter(|state| bytes.ends_with(&digest(state).to_le_bytes()));
+    state.map_or_else(|| document::decode(bytes), Ok)
 }
 
 pub(super) fn decode<T: Serialize + DeserializeOwned>(
@@ -101,21 +206,24 @@ pub(super) fn decode<T: Serialize + DeserializeOwned>(
         && let Ok((sessions, state)) = postcard::take_from_bytes::<&[u8]>(content)
         && let Ok(sessions) = Sessions::decode(limits, sessions)
     {
-        let state = document::decode(state);
+        let state = decode_with_names(state);
         let state = state.map_err(|error| format!("the state cannot be decoded: {error}"))?;
         return Ok((state, sessions));
     }
     let Some((&FORMAT, content)) = snapshot.split_first() else {
         return Err("it was written by another program or by a newer release".to_owned());
     };
-    let parts = postcard::take_from_bytes::<T>(content).and_then(|(state, rest)| {
+    let (trace, decoded) = Trace::decode::<T>(content, &[]);
+    let parts = decoded.and_then(|(state, rest)| {
         let (sessions, trailer) = postcard::take_from_bytes::<&[u8]>(rest)?;
         Ok((state, content.len() - rest.len(), sessions, trailer))
     });
     // Without a trailer, the snapshot ends with an answer, which could look like a description.
     let mut is_aligned = matches!(parts, Ok((.., [])));
     if !is_aligned && let Some(Description::V1 { state_len, shape }) = Description::find(content) {
-        let edit = compare::<T>(&shape).map_err(|reason| misread(&reason))?;
+        let restored = parts.as_ref().ok().map(|(state, ..)| Shape::of(state).0);
+        let edit = compare::<T>(&shape, content, &trace, restored.as_ref());
+        let edit = edit.map_err(|reason| misread(&reason))?;
         is_aligned = matches!(parts, Ok((_, len, ..)) if len == state_len);
         if !is_aligned && let Some(edit) = edit {
             return Err(misread(&edit));

@@ -121,6 +121,7 @@ const HIGHEST_MAX_FRAME_LEN: usize = 1 << 30;
 /// Encoding leaves the buffer unchanged if it returns one of these errors:
 /// - [`CodecError::NotSendable`]: the message is [`MessageKind::Unknown`](crate::MessageKind::Unknown) or
 ///   [`Disconnected`](crate::MessageKind::Disconnected), or does not serialize.
+/// - [`CodecError::UnusableId`]: the message contains an id that the peer could not read.
 /// - [`CodecError::FrameTooLong`]: the message is longer than the limit.
 ///
 /// Decoding returns [`CodecError::FrameTooLong`], [`CodecError::Version`] and [`CodecError::Malformed`]. If the stream

@@ -9,6 +9,15 @@ use std::sync::Arc;
 ///
 /// This trait has a blanket implementation for every type with these bounds. Ids are cloned often, so cloning should be
 /// cheap. Their order breaks ties between otherwise equal nodes, so it must be the same on every node.
+///
+/// # Stored and sent ids
+/// The stores, the codecs and the mesh of this crate encode ids with [postcard](https://docs.rs/postcard), which stores no names of fields
+/// or variants. They refuse an id that does not read back equal, with an error that names its type. Strings, integers, and types that
+/// derive `Serialize` and `Deserialize` without attributes always work. Avoid `untagged`, `tag`, `flatten`, `skip` and
+/// `skip_serializing_if`.
+///
+/// A store checks its node's id when it is opened, and the other ids before it saves them. A node whose store refuses an id stops, and
+/// its stored data stays intact.
 pub trait Id: Clone + Eq + Ord + Hash + fmt::Debug + Send + Sync + Unpin + 'static {}
 
 impl<T: Clone + Eq + Ord + Hash + fmt::Debug + Send + Sync + Unpin + 'static> Id for T {}

@@ -164,6 +164,8 @@ mod flag;
 pub mod groups;
 pub mod guide;
 mod id;
+#[cfg(any(feature = "codec", feature = "file", feature = "raft-redb"))]
+mod id_check;
 mod leadership;
 mod membership;
 mod message;

@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use crate::clock::{Alarm, now, seed};
 use crate::config::Config;
 use crate::id::{Id, NodeId};
+use crate::id_check::{check_id, check_state};
 use crate::message::Message;
 use crate::register::Register;
 use crate::register::probe::{self, BoxError, Probe};
@@ -193,7 +194,14 @@ async fn operate<R: Register, I: Id + Serialize + DeserializeOwned>(
     }
 }
 
-fn encode<I: Serialize>(cluster: &str, content: &Content<I>) -> Result<Vec<u8>, BoxError> {
+fn encode<I>(cluster: &str, content: &Content<I>) -> Result<Vec<u8>, BoxError>
+where
+    I: Id + Serialize + DeserializeOwned,
+{
+    check_state(&content.hard_state)?;
+    if let Some((leader, _)) = &content.promised {
+        check_id(leader)?;
+    }
     Ok(postcard::to_extend(&(cluster, content), vec![FORM])?)
 }
 

@@ -79,6 +79,17 @@ pub enum CodecError {
     },
     /// The peer has this node's own id. The node dialled itself, or two nodes have the same id.
     OwnId,
+    /// An id in a hello or a message does not [read back equal](crate::Id#stored-and-sent-ids). Nothing was written.
+    UnusableId {
+        /// The id, its type and the fix.
+        reason: String,
+    },
+}
+
+impl CodecError {
+    pub(super) fn unusable_id(reason: String) -> Self {
+        Self::UnusableId { reason }
+    }
 }
 
 impl fmt::Display for CodecError {
@@ -124,6 +135,7 @@ impl fmt::Display for CodecError {
                 message_type(found),
                 message_type(expected)
             ),
+            Self::UnusableId { reason } => f.write_str(reason),
             Self::OwnId => f.write_str(
                 "the peer has this node's own id: the node dialled itself, or two nodes have the same id",
             ),

@@ -18,6 +18,7 @@ use super::frame::{self, LEN_BYTES, RawFrame, Reader};
 use super::wire::Wire;
 use super::{MessageCodec, WIRE_VERSION};
 use crate::id::{Id, NodeId};
+use crate::id_check::check_id;
 use crate::message::Message;
 
 /// The first bytes of a hello. A message begins with its version instead, which is never `f5`: no major version will be 15. Text
@@ -179,7 +180,7 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
     /// - The peer is not a node of this major version: [`CodecError::NotHello`], [`CodecError::Malformed`],
     ///   [`CodecError::Version`].
     /// - The connection breaks or ends: [`CodecError::Io`], [`CodecError::Truncated`].
-    /// - This hello itself cannot be sent: [`CodecError::FrameTooLong`], [`CodecError::NotSendable`].
+    /// - This hello itself cannot be sent: [`CodecError::FrameTooLong`], [`CodecError::UnusableId`].
     ///
     /// # Cancel safety
     /// This method is not cancel safe. Dropping the future closes the connection, possibly after part of the hello was
@@ -243,6 +244,7 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
         M: Wire,
         T: AsyncRead + AsyncWrite + Unpin,
     {
+        check_id(&self.node_id).map_err(CodecError::unusable_id)?;
         let hello = self.clone().carrying::<M>();
         let mut framed = Framed::new(socket, HelloCodec::new());
         poll_fn(|cx| Pin::new(&mut framed).poll_ready(cx)).await?;

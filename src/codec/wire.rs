@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use super::CodecError;
 use super::frame::{Reader, Writer};
 use crate::id::Id;
+use crate::id_check::{check_id, check_membership};
 use crate::membership::{Membership, MembershipVersion, SharedMembership};
 use crate::message::{ClusterTag, Contacts, Message, MessageKind, Payload};
 
@@ -108,10 +109,11 @@ const HEARTBEAT: u8 = 4;
 ///
 /// Nodes of an older version pass on a membership without the new field. So the field must keep its default value until all
 /// members know it, or two memberships with the same version would differ.
-fn write_membership<I: Serialize>(
+fn write_membership<I: Id + Serialize + DeserializeOwned>(
     membership: &Membership<I>,
     to: &mut Writer<'_>,
 ) -> Result<(), CodecError> {
+    check_membership(membership).map_err(CodecError::unusable_id)?;
     let Membership {
         version,
         voters,
@@ -194,6 +196,17 @@ impl<I: Id + Serialize + DeserializeOwned> Wire for Message<I> {
             } => {
                 write_heartbeat(round, succession, lease_ms, to);
                 Ok(())
+            }
+            MessageKind::PreVoteResponse {
+                leader: Some(ref leader),
+                ..
+            }
+            | MessageKind::VoteResponse {
+                leader: Some(ref leader),
+                ..
+            } => {
+                check_id(leader).map_err(CodecError::unusable_id)?;
+                to.value(&self.kind)
             }
             _ => to.value(&self.kind),
         }

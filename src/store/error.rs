@@ -92,6 +92,13 @@ pub enum FileStoreError {
         /// The vote file.
         path: PathBuf,
     },
+    /// The id of this node or of another one does not [read back equal](crate::Id#stored-and-sent-ids). Nothing was written.
+    UnusableId {
+        /// The vote file.
+        path: PathBuf,
+        /// The id, its type and the fix.
+        reason: String,
+    },
     /// The store was polled outside a tokio runtime. Nothing was written.
     NoRuntime {
         /// The vote file.
@@ -114,6 +121,7 @@ impl FileStoreError {
             | Self::ForeignNode { path, .. }
             | Self::NotRestored { path, .. }
             | Self::NotWritable { path }
+            | Self::UnusableId { path, .. }
             | Self::NoRuntime { path } => path,
         }
     }
@@ -184,6 +192,7 @@ impl fmt::Display for FileStoreError {
             Self::NotWritable { .. } => f.write_str(
                 "the node's id cannot be serialized: use an id type that postcard can serialize",
             ),
+            Self::UnusableId { reason, .. } => f.write_str(reason),
             Self::NoRuntime { .. } => {
                 f.write_str("the node was polled outside a tokio runtime: poll it from within a runtime")
             }

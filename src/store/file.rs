@@ -18,6 +18,7 @@ use super::lock::FileLock;
 use super::{FileStoreError, VoteStore, record};
 use crate::blocking::{Answer, Worker};
 use crate::id::{Id, NodeId};
+use crate::id_check::{StateCheck, check_id, check_state};
 use crate::state::HardState;
 
 /// A [`VoteStore`] backed by a file.
@@ -66,6 +67,7 @@ pub struct FileStore<I = NodeId> {
     file: Arc<VoteFile>,
     cluster: String,
     node_id: I,
+    check_ids: StateCheck<I>,
     /// The last state that is known to be in the file.
     saved: Option<HardState<I>>,
     /// The last write failed, so the file may have a newer state than `saved`.
@@ -98,7 +100,12 @@ impl<I: Id + Serialize + DeserializeOwned> FileStore<I> {
         node_id: I,
         cluster: impl Into<String>,
     ) -> Result<(Self, Option<HardState<I>>), FileStoreError> {
-        let file = VoteFile::open(path.as_ref())?;
+        let path = path.as_ref();
+        check_id(&node_id).map_err(|reason| FileStoreError::UnusableId {
+            path: path.to_owned(),
+            reason,
+        })?;
+        let file = VoteFile::open(path)?;
         let cluster = cluster.into();
         let mut saved = None;
         if let Some(bytes) = file.read()? {
@@ -116,6 +123,7 @@ impl<I: Id + Serialize + DeserializeOwned> FileStore<I> {
             file: Arc::new(file),
             cluster,
             node_id,
+            check_ids: check_state,
             saved: saved.clone(),
             is_in_doubt: false,
             write: None,
@@ -162,6 +170,10 @@ impl<I: Id + Serialize> FileStore<I> {
                 given: state.term,
             });
         }
+        (self.check_ids)(state).map_err(|reason| FileStoreError::UnusableId {
+            path: path(),
+            reason,
+        })?;
         let bytes = self.file.encode(&self.cluster, &self.node_id, state)?;
         Handle::try_current().map_err(|_| FileStoreError::NoRuntime { path: path() })?;
         let file = Arc::clone(&self.file);

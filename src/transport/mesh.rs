@@ -76,6 +76,7 @@ pub use tls::MeshTls;
 use crate::clock::{Alarm, now};
 use crate::codec::{Hello, Wire};
 use crate::id::{Id, NodeId};
+use crate::id_check::check_id;
 use crate::message::{Message, Payload};
 use crate::notices::Notices;
 use accept::MeshAcceptor;
@@ -251,12 +252,23 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
     /// the connection is kept.
     ///
     /// A connected [unlisted node](MeshBuilder::accept_strangers) with this id becomes a peer. Has no effect for the
-    /// node's own id, or after the mesh has been closed.
+    /// node's own id, or after the mesh has been closed. An id that does not [read back equal](Id#stored-and-sent-ids) is refused with a
+    /// warning in the log.
     pub fn insert_peer(&mut self, id: I, addr: impl Into<PeerAddr>) {
-        if id != self.settings.hello.node_id && self.state == MeshState::Open {
+        if self.state == MeshState::Open && self.admit(&id) {
             self.peers.insert(id, addr.into(), &self.settings, now());
             self.wake();
         }
+    }
+
+    /// Returns whether the id can be that of a peer, and logs an id that is unusable.
+    fn admit(&mut self, id: &I) -> bool {
+        if let Err(reason) = check_id(id) {
+            self.notices
+                .warn_of("refused to add a peer", &reason, now());
+            return false;
+        }
+        *id != self.settings.hello.node_id
     }
 
     /// Removes a peer, closes its connection and discards its queued messages. Returns `true` if there was such a peer.
@@ -268,7 +280,8 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
     /// Replaces the peers, and closes the connections to those that were removed. Connections to the remaining peers
     /// and to [unlisted nodes](MeshBuilder::accept_strangers) are kept.
     ///
-    /// If an id occurs twice, its last address is used. The node's own id is ignored.
+    /// If an id occurs twice, its last address is used. The node's own id is ignored, and an unusable id is refused as in
+    /// [`insert_peer`](Self::insert_peer).
     ///
     /// During a membership change, pass the addresses of all running nodes, not only those of the
     /// [voters](crate::NodeState::voters). A new node must be reachable before it becomes a voter, and a removed node
@@ -289,8 +302,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
     /// # Ok(()) }
     /// ```
     pub fn set_peers<A: Into<PeerAddr>>(&mut self, peers: impl IntoIterator<Item = (I, A)>) {
-        let own = &self.settings.hello.node_id;
-        let peers = peers.into_iter().filter(|(id, _)| id != own);
+        let peers = peers.into_iter().filter(|(id, _)| self.admit(id));
         let peers: BTreeMap<I, PeerAddr> = peers.map(|(id, addr)| (id, addr.into())).collect();
         if self.state == MeshState::Open {
             self.peers.set(peers, &self.settings, now());

@@ -23,9 +23,9 @@ const LOOK: Duration = Duration::from_secs(60);
 pub(crate) struct Content<I> {
     /// Grows by one with every write, so that no content repeats. Some registers compare contents, or digests of them.
     version: u64,
-    hard_state: HardState<I>,
+    pub(super) hard_state: HardState<I>,
     /// The leader that relies on this vote, and its term.
-    promised: Option<(I, u64)>,
+    pub(super) promised: Option<(I, u64)>,
 }
 
 /// An operation on the register.

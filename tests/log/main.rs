@@ -9,6 +9,7 @@ mod coverage;
 mod disk;
 mod encrypted;
 mod formats;
+mod ids;
 mod input;
 mod jobs;
 mod known_bugs;
@@ -38,6 +39,7 @@ mod state_types;
 mod stores;
 mod stuck;
 mod successors;
+mod values;
 mod wire;
 
 #[path = "../../examples/log_in_memory.rs"]

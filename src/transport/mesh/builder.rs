@@ -27,6 +27,7 @@ use super::tls::{Authenticator, MeshTls};
 use crate::clock;
 use crate::codec::{DEFAULT_MAX_FRAME_LEN, Hello, HelloCodec, Wire};
 use crate::id::{Id, NodeId};
+use crate::id_check::check_id;
 use crate::message::Message;
 
 /// The resolution of tokio's timer.
@@ -508,7 +509,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshBuilder<I, M> {
     }
 }
 
-impl<I: Id + Serialize> MeshSettings<I> {
+impl<I: Id + Serialize + DeserializeOwned> MeshSettings<I> {
     /// Whether peers are asked for a certificate, a shared secret or a register's secret.
     fn authenticates(&self) -> bool {
         #[cfg(feature = "tls")]
@@ -538,6 +539,10 @@ impl<I: Id + Serialize> MeshSettings<I> {
     }
 
     fn check<M: Wire>(&self) -> Result<(), MeshBuildError> {
+        let peers = self.peers.iter().map(|(id, _)| id);
+        for id in [&self.hello.node_id].into_iter().chain(peers) {
+            check_id(id).map_err(|reason| MeshBuildError::UnusableId { reason })?;
+        }
         HelloCodec::new()
             .encode(self.hello.clone().carrying::<M>(), &mut BytesMut::new())
             .map_err(|source| MeshBuildError::Hello { source })?;

@@ -122,10 +122,15 @@ pub enum MeshBuildError {
         source: io::Error,
     },
     /// This node's [`Hello`](crate::codec::Hello) cannot be sent, because the cluster name, the id and the service
-    /// address together exceed 1 KiB, or because the id does not serialize.
+    /// address together exceed 1 KiB.
     Hello {
         /// The reason.
         source: CodecError,
+    },
+    /// The id of this node or of a peer does not [read back equal](crate::Id#stored-and-sent-ids).
+    UnusableId {
+        /// The id, its type and the fix.
+        reason: String,
     },
     /// A setting is out of its range.
     Setting {
@@ -223,6 +228,7 @@ impl fmt::Display for MeshBuildError {
                  node id or the service address"
             ),
             Self::Hello { source } => write!(f, "the hello of this node: {source}"),
+            Self::UnusableId { reason } => f.write_str(reason),
             Self::Setting { name, value, rule } => {
                 write!(f, "{name} is {value}: it must be {rule}")
             }

@@ -18,6 +18,7 @@ use super::journal::Journal;
 use super::snapshots::{self, InstalledSnapshot, PartialSnapshot};
 use super::tables::{self, LogRange, TableContent, TableFault, TableWriter};
 use crate::id::Id;
+use crate::id_check::{StateCheck, check_id, check_state};
 use crate::message::LogPosition;
 use crate::raft::store::Write;
 use crate::raft::{Batch, Recovered};
@@ -47,6 +48,7 @@ pub(super) struct LogWriter<I> {
     /// The log is purged up to here, in steps: to remove gigabytes at once would delay the entries of that flush.
     purge_to: LogPosition,
     hard_state: Option<HardState<I>>,
+    check_ids: StateCheck<I>,
     partial: Option<PartialSnapshot>,
     pub(super) installed: Option<Arc<InstalledSnapshot>>,
     /// The file of a snapshot that was replaced.
@@ -67,6 +69,7 @@ pub(super) fn open<I: Id + Serialize + DeserializeOwned>(
     node_id: &I,
     cluster: &str,
 ) -> Result<Opened<I>, DiskLogError> {
+    check_id(node_id).map_err(|reason| DiskLogError::unusable_id(folder, reason))?;
     let folder = LogFolder::open(folder)?;
     if !folder.has_log()? {
         create(&folder, node_id, cluster)?;
@@ -225,6 +228,7 @@ impl LogDatabase {
             journal: Journal::open(folder)?,
             purge_to: LogPosition::default(),
             hard_state: recovered.hard_state.clone(),
+            check_ids: check_state,
             partial: None,
             installed,
             unused: None,
@@ -299,9 +303,11 @@ impl<I: Id + Serialize> LogWriter<I> {
         if let Some(batches) = appended.filter(|batches| self.journal.takes(batches)) {
             return self.write_journal(database, &batches);
         }
+        let hard_state = self.newest_hard_state(writes, folder)?;
+        let checked = hard_state.map_or(Ok(()), self.check_ids);
+        checked.map_err(|reason| DiskLogError::unusable_id(&folder.path, reason))?;
         // The file of a snapshot must exist before the database names it.
         let installed = self.write_snapshots(database, writes)?;
-        let hard_state = self.newest_hard_state(writes, folder)?;
         let is_in_tables = |write: &Write<I>| !matches!(write, Write::WriteSnapshot(_));
         let has_parts = !writes.iter().all(is_in_tables);
         let partial = self.partial.as_ref().filter(|_| has_parts);

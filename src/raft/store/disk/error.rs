@@ -89,6 +89,13 @@ pub enum DiskLogError {
         /// The file.
         path: PathBuf,
     },
+    /// The id of this node or of another one does not [read back equal](crate::Id#stored-and-sent-ids). No part of the flush was written.
+    UnusableId {
+        /// The directory.
+        path: PathBuf,
+        /// The id, its type and the fix.
+        reason: String,
+    },
     /// The store was polled outside a tokio runtime.
     NoRuntime {
         /// The directory.
@@ -116,6 +123,7 @@ impl DiskLogError {
             | Self::ForeignNode { path, .. }
             | Self::OutOfOrder { path, .. }
             | Self::NotWritable { path }
+            | Self::UnusableId { path, .. }
             | Self::NoRuntime { path }
             | Self::Failed { path } => path,
         }
@@ -135,6 +143,11 @@ impl DiskLogError {
             path: path.to_owned(),
             reason: reason.into(),
         }
+    }
+
+    pub(super) fn unusable_id(path: &Path, reason: String) -> Self {
+        let path = path.to_owned();
+        Self::UnusableId { path, reason }
     }
 
     /// An error of the database about its file.
@@ -241,6 +254,7 @@ impl fmt::Display for DiskLogError {
             Self::NotWritable { .. } => f.write_str(
                 "the node's id cannot be serialized: use an id type that postcard can serialize",
             ),
+            Self::UnusableId { reason, .. } => f.write_str(reason),
             Self::NoRuntime { .. } => {
                 f.write_str("the store was polled outside a tokio runtime: poll the node from within a runtime")
             }

@@ -257,7 +257,7 @@ async fn a_type_that_normalizes_gets_snapshots_unless_it_is_also_misread() {
     types! {
         struct Unique(#[serde(deserialize_with = "sorted_set")] Vec<u64>);
         struct Sparse { #[serde(default, skip_serializing_if = "is_zero")] refunds: u64, orders: Unique }
-        enum Shifted { #[serde(skip)] Local, First, Second }
+        enum Shifted { #[serde(skip)] _Local, First, Second }
         enum Retired { #[serde(skip_deserializing)] Old, New }
     }
     let twice = || Unique(vec![7, 7]);

@@ -5,9 +5,8 @@
 //!   caller ── read ───▶ relay ── Forward ──▶ leader ── ReadIndexResponse ──▶ relay, until that index is applied ──▶ caller
 //! ```
 //!
-//! The leader keeps no state for a forwarded write and sends no response to it. The node that took the write learns the answer when it
-//! applies the entry itself, and sends the write again until then. A relay needs no timer, because heartbeats and campaigns poll its node
-//! often enough.
+//! The leader sends no response to a forwarded write. The node that took the write learns the answer when it applies the entry itself,
+//! and sends the write again if it seems lost. A relay needs no timer, because heartbeats and campaigns poll its node often enough.
 
 #![cfg_attr(
     not(feature = "replicated"),
@@ -16,6 +15,8 @@
 
 mod activity;
 mod entries;
+mod forwarded;
+mod loss;
 mod reads;
 mod writes;
 
@@ -32,6 +33,7 @@ use crate::request_queue::{self, Sender};
 
 pub(crate) use activity::Activity;
 pub(crate) use entries::{Outcome, apply_entry, new_sessions};
+use forwarded::Forwarded;
 use reads::Reads;
 use writes::Writes;
 pub(crate) use writes::{Proposal, Ticket, WriteRequest, WriteResult};
@@ -78,6 +80,7 @@ pub(crate) struct RelayPorts {
 pub(super) struct Relay<I> {
     writes: Writes,
     reads: Reads<I>,
+    forwarded: Forwarded<I>,
     reports: mpsc::Receiver<Report>,
     applied: u64,
     activity: watch::Sender<Activity>,
@@ -97,6 +100,7 @@ impl<I: Id> Relay<I> {
         let relay = Self {
             writes: Writes::new(queued_writes, seed),
             reads: Reads::new(queued_reads, is_caught_up, seed),
+            forwarded: Forwarded::new(),
             reports: queued_reports,
             applied: 0,
             activity: watch::Sender::default(),
@@ -123,10 +127,7 @@ impl<I: Id> Relay<I> {
     ) -> bool {
         match message {
             RaftMessage::Forward(forward) if log.is_from_member(from, forward.header) => {
-                for proposal in &forward.proposals {
-                    // If this node has no room or no longer leads, the sender tries again.
-                    let _ = log.propose(proposal);
-                }
+                self.forwarded.append(log, from, &forward.proposals);
                 if let Some(id) = forward.read {
                     self.reads.on_request(now, log, from, id);
                 }
@@ -149,7 +150,7 @@ impl<I: Id> Relay<I> {
     ) {
         while let Poll::Ready(Some(report)) = self.reports.poll_recv(cx) {
             self.applied = report.applied;
-            self.writes.on_report(report);
+            self.writes.on_report(now, report);
         }
         self.writes
             .poll(now, log, self.applied, &mut self.outbox, cx);
@@ -190,11 +191,15 @@ impl<I: Id> Relay<I> {
     }
 
     /// Refuses new requests. Returns whether the node may stop, because the accepted ones are answered or overdue.
-    pub(super) fn close(&mut self, now: Instant) -> bool {
+    pub(super) fn close(&mut self, now: Instant, log: &mut Replication<I>) -> bool {
         self.writes.close();
         self.reads.close();
         let deadline = *self.closes_at.get_or_insert(now + STOP_TIMEOUT);
-        now >= deadline || (self.writes.open_count() == 0 && self.reads.is_idle())
+        let is_written = self.writes.open_count() == 0;
+        if is_written {
+            self.writes.close_session(log, &mut self.outbox);
+        }
+        now >= deadline || (is_written && self.reads.is_idle())
     }
 
     /// The number of accepted writes whose callers still wait.

@@ -10,7 +10,7 @@ use futures_core::Stream;
 use futures_sink::Sink;
 
 use super::backend::LogBackend;
-use super::remote::{QueryFn, Server, answer_query};
+use super::remote::{Limits, QueryFn, Server, answer_query};
 use super::settings::{NodeParts, clients_from_env, config_from_env, rules_from_env};
 use super::{Queryable, ReplicatedHandle, StateMachine};
 use crate::error::Error;
@@ -118,7 +118,8 @@ impl<T: StateMachine> Replicated<T> {
     /// Serves [`RemoteClient`](super::RemoteClient)s that know `secret`, on an address such as `0.0.0.0:7001` or on a port.
     ///
     /// The connections are encrypted. The secret lets a client write and read, but not vote, so it must differ from that of the peers. To
-    /// rotate it, list the old and the new one, separated by a comma. A node serves up to 256 connections at once.
+    /// rotate it, list the old and the new one, separated by a comma. If many clients connect, idle connections
+    /// [give way](crate::guide::replicated_log#clients-in-other-processes).
     ///
     /// # Errors
     /// Fails if the secret is shorter than 32 characters or is also a secret of the peers, or if the listener cannot be bound.
@@ -152,7 +153,7 @@ impl<T: StateMachine> Replicated<T> {
             node_id: self.service.backend.identity().0.clone(),
             queries: Arc::clone(&self.queries),
         };
-        self.service.backend.serving = Some(Box::pin(server.run(acceptor)));
+        self.service.backend.serving = Some(Box::pin(server.run(acceptor, Limits::of_process())));
         self.client_addr = bound;
         Ok(())
     }

@@ -3,11 +3,15 @@
 //! A connection carries one [`Request`] at a time, and then its [`Response`]. Each is written by postcard, after its length as a
 //! big-endian `u32`. A later release can append variants and fields.
 
+mod call;
 mod client;
+mod connections;
+mod listener;
 mod scheduler;
 mod server;
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -19,6 +23,7 @@ use crate::id::NodeId;
 use crate::transport::ClientSocket;
 
 pub use client::RemoteClient;
+pub(super) use connections::Limits;
 pub(super) use server::{QueryFn, Server, answer_query};
 
 /// The longest command or query, and the longest answer or reply.
@@ -27,6 +32,12 @@ const MAX_RESPONSE: usize = 64 << 20;
 
 /// The room in a frame for everything besides that content.
 const OVERHEAD: usize = 1_024;
+
+/// How many requests of one client are in flight at once. Each has a connection to itself, and each write a session.
+const MAX_LANES: usize = 16;
+
+/// A node closes a connection that has had no request for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Request {
@@ -41,6 +52,10 @@ enum Request {
     Read {
         query: Bytes,
     },
+    /// Closes up to [`MAX_LANES`] sessions. A node of 0.1.4 refuses this request as invalid.
+    Close {
+        sessions: Vec<u64>,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -53,22 +68,32 @@ struct Response {
 }
 
 async fn send(socket: &mut ClientSocket, message: &(impl Serialize + Sync)) -> io::Result<()> {
+    send_frame(socket, &frame(message)?).await
+}
+
+fn frame(message: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut frame = postcard::to_extend(message, vec![0; 4]).map_err(io::Error::other)?;
     if let Some((len, content)) = frame.split_first_chunk_mut() {
         *len = u32::try_from(content.len())
             .map_err(io::Error::other)?
             .to_be_bytes();
     }
-    socket.write_all(&frame).await?;
+    Ok(frame)
+}
+
+async fn send_frame(socket: &mut ClientSocket, frame: &[u8]) -> io::Result<()> {
+    socket.write_all(frame).await?;
     socket.flush().await
 }
 
-/// Receives a message with at most `max_content` bytes of content. Returns `Ok(None)` for a message that this release cannot decode.
+/// Receives the message that follows this length, with at most `max_content` bytes of content. Returns `Ok(None)` for a message that
+/// this release cannot decode.
 async fn receive<M: DeserializeOwned>(
     socket: &mut ClientSocket,
+    len: u32,
     max_content: usize,
 ) -> io::Result<Option<M>> {
-    let len = socket.read_u32().await? as usize;
+    let len = len as usize;
     if len > max_content + OVERHEAD {
         return Err(io::Error::other(format!(
             "a message of {len} bytes exceeds the limit"

@@ -113,7 +113,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         }
         let (applied, is_holding) = (self.applied.get(), relaying.is_holding);
         (relaying.relay).record_activity(now, &self.core, applied, is_holding);
-        if relaying.is_stop_deferred && relaying.relay.close(now) {
+        if relaying.is_stop_deferred && relaying.relay.close(now, &mut self.core) {
             relaying.is_stop_deferred = false;
             // Only a stopped node returns an error.
             let _ = self.core.command(now, Command::Stop);
@@ -135,14 +135,15 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             let _ = self.core.command(now, Command::Stop);
             return false;
         }
-        relaying.is_stop_deferred = self.sink.is_open() && !may_drain && !relaying.relay.close(now);
+        relaying.is_stop_deferred =
+            self.sink.is_open() && !may_drain && !relaying.relay.close(now, &mut self.core);
         relaying.is_stop_deferred
     }
 
     /// Returns whether a leader whose job has finished must still wait for the relay before it stops.
     pub(super) fn relay_delays_drain(&mut self, now: Instant) -> bool {
         let relaying = self.relaying.as_mut().filter(|_| !self.sink.is_open());
-        relaying.is_some_and(|it| !it.relay.close(now))
+        relaying.is_some_and(|it| !it.relay.close(now, &mut self.core))
     }
 
     /// Releases the relay's callers when the node has ended.

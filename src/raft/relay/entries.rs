@@ -18,6 +18,23 @@ pub(super) const WINDOW: u64 = 1_024;
 pub(super) enum Key {
     Open { nonce: u64 },
     Command { session: u64, serial: u64 },
+    Close { session: u64 },
+}
+
+impl Key {
+    /// `None` if no relay creates this proposal.
+    pub(super) fn of(proposal: &Bytes) -> Option<Self> {
+        if let Some(nonce) = nonce_of(proposal) {
+            return Some(Self::Open { nonce });
+        }
+        match SessionProposal::parse(proposal).ok()? {
+            SessionProposal::Command {
+                session, serial, ..
+            } => Some(Self::Command { session, serial }),
+            SessionProposal::Close { session } => Some(Self::Close { session }),
+            SessionProposal::Open | SessionProposal::Rules(_) => None,
+        }
+    }
 }
 
 /// The result of one entry.
@@ -33,6 +50,11 @@ pub(super) fn open_proposal(nonce: u64) -> Bytes {
     proposal.put_u8(OPEN);
     proposal.put_u64_le(nonce);
     proposal.freeze()
+}
+
+fn nonce_of(proposal: &[u8]) -> Option<u64> {
+    let nonce = proposal.strip_prefix(&[OPEN])?;
+    nonce.try_into().ok().map(u64::from_le_bytes)
 }
 
 /// The sessions of a new state machine that supports the rules up to `newest`.
@@ -59,9 +81,7 @@ pub(crate) fn apply_entry(
     entry: &Entry,
     run: impl FnOnce(Bytes) -> Bytes,
 ) -> Result<Option<Outcome>, SessionError> {
-    if let Some((&OPEN, nonce)) = entry.data.split_first()
-        && let Ok(nonce) = nonce.try_into().map(u64::from_le_bytes)
-    {
+    if let Some(nonce) = nonce_of(&entry.data) {
         let mut open = entry.clone();
         open.data = Session::open();
         sessions.apply(&open, run)?;
@@ -85,8 +105,13 @@ pub(crate) fn apply_entry(
             let key = Key::Command { session, serial };
             Ok((!is_settled).then_some(Outcome { key, answer }))
         }
-        SessionProposal::Rules(_) | SessionProposal::Close { .. } => {
-            sessions.apply(entry, run).map(|_| None)
+        SessionProposal::Close { session } => {
+            sessions.apply(entry, run)?;
+            Ok(Some(Outcome {
+                key: Key::Close { session },
+                answer: Some(Bytes::new()),
+            }))
         }
+        SessionProposal::Rules(_) => sessions.apply(entry, run).map(|_| None),
     }
 }

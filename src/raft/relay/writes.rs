@@ -10,12 +10,13 @@ use bytes::{Buf, Bytes};
 use tokio::sync::oneshot;
 
 use super::entries::{Key, Outcome, WINDOW, open_proposal};
-use super::{Attempt, FIRST_RETRY, Outbox, Report, remote_leader};
+use super::loss::{LossDetector, Sent};
+use super::{FIRST_RETRY, Outbox, Report, remote_leader};
 use crate::id::Id;
 use crate::raft::entry::RECORD_HEADER;
 use crate::raft::message::{Forward, RaftMessage};
 use crate::raft::replication::Replication;
-use crate::raft::session::SessionRequest;
+use crate::raft::session::{Session, SessionRequest};
 use crate::request_queue::Receiver;
 
 /// No further write is accepted while this many bytes are in flight. It is half of what a transport queues for a peer.
@@ -29,6 +30,8 @@ pub(crate) enum Proposal {
     Open,
     /// A command in the session of such a client.
     InSession(SessionRequest),
+    /// Closes the session of such a client.
+    Close(u64),
 }
 
 #[derive(Debug)]
@@ -73,7 +76,7 @@ struct InFlight {
     proposal: Bytes,
     /// `None` for the entry that opens this node's own session.
     caller: Option<(Ticket, oneshot::Sender<WriteResult>)>,
-    attempt: Option<Attempt>,
+    sent: Option<Sent>,
     /// A snapshot may have included the entry.
     may_have_run: bool,
 }
@@ -109,6 +112,9 @@ pub(super) struct Writes {
     nonce: u64,
     /// The term and the time of the last search for lost writes, and the commit index at that time.
     checked: Option<(u64, Instant, u64)>,
+    loss: LossDetector,
+    /// A repeated write was applied, so the writes before it need not wait for the next search.
+    is_probe_answered: bool,
 }
 
 impl Writes {
@@ -122,27 +128,33 @@ impl Writes {
             session: OwnSession::Closed,
             nonce: seed,
             checked: None,
+            loss: LossDetector::default(),
+            is_probe_answered: false,
         }
     }
 
-    pub(super) fn on_report(&mut self, report: Report) {
+    pub(super) fn on_report(&mut self, now: Instant, report: Report) {
         if report.has_gap {
             // If the snapshot includes a command, the next copy of that command yields the stored answer.
             for write in self.in_flight.values_mut() {
-                write.may_have_run |= write.attempt.take().is_some();
+                write.may_have_run |= write.sent.take().is_some();
             }
             self.due = self.in_flight.keys().copied().collect();
         }
         for outcome in report.outcomes {
-            self.on_outcome(outcome);
+            self.on_outcome(now, outcome);
         }
     }
 
-    fn on_outcome(&mut self, Outcome { key, answer }: Outcome) {
+    fn on_outcome(&mut self, now: Instant, Outcome { key, answer }: Outcome) {
         let Some(write) = self.in_flight.remove(&key) else {
             return;
         };
         self.bytes -= write.proposal.len();
+        if let Some(sent) = &write.sent {
+            self.loss.on_applied(now, sent);
+            self.is_probe_answered |= sent.is_repeated();
+        }
         let Some((_, reply)) = write.caller else {
             let id = answer.and_then(|mut id| id.try_get_u64_le().ok());
             self.session = id.map_or(OwnSession::Closed, |id| OwnSession::Open { id, serial: 0 });
@@ -200,6 +212,7 @@ impl Writes {
             _ if request.reply.is_closed() => return Ok(()),
             Proposal::Open => self.next_open(),
             Proposal::InSession(command) => keyed(command),
+            &Proposal::Close(session) => (Key::Close { session }, Session::new(session).close()),
             Proposal::Command(data) => match self.next_command(data) {
                 Some(command) => keyed(&command),
                 None => return Err(request),
@@ -245,60 +258,98 @@ impl Writes {
         proposal: Bytes,
         caller: Option<(Ticket, oneshot::Sender<WriteResult>)>,
     ) {
+        // A remote client may repeat a request on a new connection. The outcome of the first one then answers it.
+        if let Some(write) = self.in_flight.get_mut(&key) {
+            write.caller = caller;
+            if write.sent.is_some() || write.may_have_run {
+                write.commit_to_sending();
+            } else if !self.due.contains(&key) {
+                self.due.push(key);
+            }
+            return;
+        }
         self.bytes += proposal.len();
         let write = InFlight {
             proposal,
             caller,
-            attempt: None,
+            sent: None,
             may_have_run: false,
         };
-        // A remote client may repeat a request on a new connection.
-        if let Some(replaced) = self.in_flight.insert(key, write) {
-            self.bytes -= replaced.proposal.len();
-        }
+        self.in_flight.insert(key, write);
         self.due.push(key);
     }
 
     /// Drops the writes that nobody waits for, and marks those as due that the leader may never have received.
     fn find_lost<I: Id>(&mut self, now: Instant, log: &Replication<I>, applied: u64) {
-        let term = log.state().term();
-        if (self.checked).is_some_and(|(of, at, _)| of == term && now < at + FIRST_RETRY / 2) {
+        let (term, is_remote) = (log.state().term(), remote_leader(log).is_some());
+        let is_time =
+            (self.checked).is_none_or(|(of, at, _)| of != term || now >= at + FIRST_RETRY / 2);
+        if !(std::mem::take(&mut self.is_probe_answered) || is_time) {
             return;
         }
-        let commit_before = self.checked.replace((term, now, log.commit()));
-        // A leader loses no entry of its own term. And while the state machine lags, the entry is probably among those that wait for it.
-        let lags = commit_before.is_some_and(|(_, _, commit)| applied < commit);
-        let may_be_lost = remote_leader(log).is_some() && !lags;
+        // While the state machine lags, a late write is probably among the entries that wait for it.
+        let may_probe = is_time && {
+            let before = self.checked.replace((term, now, log.commit()));
+            before.is_none_or(|(_, _, commit)| applied >= commit)
+        };
         self.in_flight.retain(|_, write| !write.is_abandoned());
         self.bytes = self.in_flight.values().map(|it| it.proposal.len()).sum();
-        let is_due = |it: Attempt| it.term != term || (may_be_lost && now >= it.retry_at);
-        let due = self.in_flight.iter();
-        let due = due.filter(|(_, write)| write.attempt.is_none_or(is_due));
-        self.due = due.map(|(key, _)| *key).collect();
+        self.due.clear();
+        let mut late = Vec::new();
+        for (key, write) in &self.in_flight {
+            match write.sent.filter(|sent| sent.term() == term) {
+                None => self.due.push(*key),
+                // A leader loses no entry of its own term.
+                Some(_) if !is_remote => {}
+                Some(sent) if self.loss.is_lost(now, &sent) => self.due.push(*key),
+                Some(sent) if may_probe && self.loss.is_late(now, &sent) => {
+                    late.push((*key, write.proposal.len(), sent));
+                }
+                Some(_) => {}
+            }
+        }
+        self.due.extend(self.loss.probe(now, late));
+        self.due.sort_unstable();
     }
 
     fn send_due<I: Id>(&mut self, now: Instant, log: &mut Replication<I>, outbox: &mut Outbox<I>) {
         let (term, is_remote) = (log.state().term(), remote_leader(log).is_some());
-        let (mut forwarded, mut handled) = (Vec::new(), 0);
+        let (mut forwarded, mut handled, mut backlog) = (Vec::new(), 0, 0);
+        if is_remote {
+            let due = self.due.iter().filter_map(|key| self.in_flight.get(key));
+            backlog = (self.bytes).saturating_sub(due.map(|it| it.proposal.len()).sum());
+        }
         for key in &self.due {
             if let Some(write) = self.in_flight.get_mut(key)
                 && write.commit_to_sending()
             {
                 if is_remote {
                     forwarded.push(write.proposal.clone());
+                    backlog += write.proposal.len();
                 } else if log.propose(&write.proposal).is_err() {
                     // The log is full, or this node is handing over. The rest stays due.
                     break;
                 }
-                write.attempt = Some(Attempt::after(write.attempt, term, now));
+                write.sent = Some(self.loss.on_sent(now, term, write.sent, backlog));
             }
             handled += 1;
         }
         self.due.drain(..handled);
-        if let Some(leader) = remote_leader(log) {
-            for proposals in batches(forwarded, log.limits().get_message()) {
-                let forward = Forward::new(log.header(), proposals, None);
-                outbox.push_back((leader.clone(), RaftMessage::Forward(forward)));
+        forward(log, forwarded, outbox);
+    }
+
+    /// Closes this node's own session, whose last answers would otherwise stay in the state after a restart. The entry is sent only
+    /// once and nobody waits for it, because a stop without a quorum must not take longer.
+    pub(super) fn close_session<I: Id>(
+        &mut self,
+        log: &mut Replication<I>,
+        outbox: &mut Outbox<I>,
+    ) {
+        if let OwnSession::Open { id, .. } = self.session {
+            self.session = OwnSession::Closed;
+            let proposal = Session::new(id).close();
+            if log.propose(&proposal).is_err() {
+                forward(log, vec![proposal], outbox);
             }
         }
     }
@@ -310,6 +361,16 @@ impl Writes {
     pub(super) fn open_count(&self) -> usize {
         let waiting = self.in_flight.values().filter(|it| it.caller.is_some());
         waiting.count() + self.queue.len() + usize::from(self.blocked.is_some())
+    }
+}
+
+/// Sends the proposals to the leader, if that is another node.
+fn forward<I: Id>(log: &Replication<I>, proposals: Vec<Bytes>, outbox: &mut Outbox<I>) {
+    if let Some(leader) = remote_leader(log) {
+        for proposals in batches(proposals, log.limits().get_message()) {
+            let forward = Forward::new(log.header(), proposals, None);
+            outbox.push_back((leader.clone(), RaftMessage::Forward(forward)));
+        }
     }
 }
 

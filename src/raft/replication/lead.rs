@@ -126,6 +126,14 @@ impl<I: Id> Replication<I> {
         Ok(self.append(EntryKind::Proposal, data))
     }
 
+    /// The commit index that a follower has last reported. `None` if this node does not lead that follower.
+    pub(in crate::raft) fn commit_of(&mut self, follower: &I) -> Option<u64> {
+        let LogRole::Leader(leader) = &mut self.role else {
+            return None;
+        };
+        leader.follower(follower).map(|it| it.commit)
+    }
+
     /// Whether `more` bytes would exceed [`LogLimits::uncommitted`](crate::raft::LogLimits::uncommitted).
     fn is_full(&self, more: u64) -> bool {
         let (max, open) = (self.limits.uncommitted, self.open_batch.size() as u64);

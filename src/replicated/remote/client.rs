@@ -2,32 +2,24 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use futures_util::FutureExt;
-use tokio::io::AsyncReadExt;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::task::yield_now;
+use tokio::time::Instant;
 
-use super::scheduler::Scheduler;
-use super::server::IDLE_TIMEOUT;
-use super::{MAX_REQUEST, MAX_RESPONSE, Request, Response, check_len, receive, send};
-use crate::id::NodeId;
+use super::call::{Call, Shared};
+use super::{MAX_REQUEST, check_len};
 use crate::raft::LeaderFinder;
 use crate::replica::ReplicaError;
 use crate::replica::config::{invalid_setting, parse};
-use crate::replicated::handle::{
-    DEFAULT_TIMEOUT, MAX_TIMEOUT, PARKED, decode_answer, timed_out, was_parked,
-};
+use crate::replicated::handle::{DEFAULT_TIMEOUT, MAX_TIMEOUT, decode_answer, timed_out};
 use crate::replicated::{Queryable, RequestError, StateMachine, answer, document};
-use crate::transport::{ClientSecret, ClientSocket, DialError};
-
-/// How many requests of one client are in flight at once. Each has a connection and a session to itself.
-const MAX_LANES: usize = 16;
-
-/// How long the first node may take to respond, before the request goes to the next one. The time doubles with each node that is silent.
-const FIRST_PATIENCE: Duration = Duration::from_secs(1);
+use crate::transport::ClientSecret;
 
 /// Writes and reads a replicated state from another process. The nodes must [serve clients](crate::replicated::Replicated::serve_clients).
 ///
@@ -46,6 +38,7 @@ const FIRST_PATIENCE: Duration = Duration::from_secs(1);
 /// let secret = std::env::var("COUNTER_CLIENT_SECRET")?;
 /// let counter = RemoteClient::<Counter>::new(["counter-0:7001", "counter-1:7001", "counter-2:7001"], &secret)?;
 /// println!("{}", counter.write(1).await?);
+/// counter.close().await?; // before the process exits
 /// # Ok(()) }
 /// ```
 ///
@@ -59,43 +52,6 @@ pub struct RemoteClient<T> {
     shared: Arc<Shared>,
     timeout: Duration,
     state: PhantomData<fn() -> T>,
-}
-
-struct Shared {
-    addresses: Vec<String>,
-    secret: ClientSecret,
-    scheduler: Scheduler<Result<Bytes, RequestError>>,
-    pool: Mutex<Pool>,
-}
-
-struct Pool {
-    idle: Vec<Lane>,
-    /// The finder with which the next call starts. It chooses among the indices of the addresses.
-    finder: LeaderFinder<usize>,
-    /// For each address, the node that last responded there.
-    nodes: Vec<NodeAt>,
-    /// The leader that the last response named.
-    leader: Option<NodeId>,
-}
-
-#[derive(Clone, PartialEq)]
-enum NodeAt {
-    NotAsked,
-    Silent,
-    Is(NodeId),
-}
-
-#[derive(Default)]
-struct Lane {
-    connection: Option<Connection>,
-    /// The session's id, and its last serial number.
-    session: Option<(u64, u64)>,
-}
-
-struct Connection {
-    address: usize,
-    socket: ClientSocket,
-    used_at: Instant,
 }
 
 impl<T: StateMachine> RemoteClient<T> {
@@ -126,19 +82,9 @@ impl<T: StateMachine> RemoteClient<T> {
                     .to_owned(),
             )
         })?;
-        let shared = Shared {
-            secret: ClientSecret::parse(secret).map_err(|problem| invalid("secret", problem))?,
-            scheduler: Scheduler::new(MAX_LANES),
-            pool: Mutex::new(Pool {
-                idle: Vec::new(),
-                finder,
-                nodes: vec![NodeAt::NotAsked; addresses.len()],
-                leader: None,
-            }),
-            addresses,
-        };
+        let secret = ClientSecret::parse(secret).map_err(|problem| invalid("secret", problem))?;
         Ok(Self {
-            shared: Arc::new(shared),
+            shared: Arc::new(Shared::new(addresses, finder, secret)),
             timeout: DEFAULT_TIMEOUT,
             state: PhantomData,
         })
@@ -158,8 +104,8 @@ impl<T: StateMachine> RemoteClient<T> {
     /// # Errors
     /// The error [says](RequestError::may_have_been_applied) whether the command may have been applied.
     pub async fn write(&self, command: T::Command) -> Result<T::Answer, RequestError> {
-        let command = encode("command", &command)?;
-        let answer = self.call(|call| call.write(command)).await?;
+        let write = async |call: Call| call.write(encode("command", command).await?).await;
+        let answer = self.call(self.deadline(), write).await?;
         decode_answer::<T>(&answer)
     }
 
@@ -171,22 +117,61 @@ impl<T: StateMachine> RemoteClient<T> {
     where
         T: Queryable,
     {
-        let query = encode("query", &query)?;
-        let reply = self.call(|call| call.read(query)).await?;
+        let read = async |call: Call| call.read(encode("query", query).await?).await;
+        let reply = self.call(self.deadline(), read).await?;
         answer::decode(&reply)
             .map_err(|error| RequestError::Invalid(format!("the reply is unreadable: {error}")))
+    }
+
+    /// Removes this client's sessions from the replicated state, and closes its connections. Call it before the process exits.
+    ///
+    /// The cluster keeps the last answer of each of a client's up to 16 sessions, so that a repeated request does not run twice. Without
+    /// this call, those answers stay in every snapshot and backup until they are
+    /// [evicted](crate::guide::replicated_log#clients-in-other-processes).
+    ///
+    /// It first waits for the calls that this client and its clones have begun, also for those that are not being polled. It fails no
+    /// call: a clone that is used afterwards opens new sessions, and should be closed again. If the future fails or is dropped, the next
+    /// `close` continues its work. A node of 0.1.4 cannot close sessions, which is logged, but is no error.
+    ///
+    /// # Errors
+    /// Fails if the earlier calls do not end, or no node responds, within the [timeout](Self::with_timeout). No write is affected.
+    pub async fn close(&self) -> Result<(), RequestError> {
+        let (shared, deadline) = (&self.shared, self.deadline());
+        let finish_earlier = async || match shared.scheduler.finish_earlier(deadline).await {
+            true => Ok(()),
+            false => Err(timed_out(
+                self.timeout,
+                deadline,
+                "the client's earlier requests have not ended",
+            )),
+        };
+        finish_earlier().await?;
+        shared.retire_sessions();
+        while shared.has_retired_sessions() {
+            self.call(deadline, Call::close).await?;
+            if shared.has_retired_sessions() {
+                // A clone may be closing the others.
+                finish_earlier().await?;
+            }
+        }
+        shared.disconnect();
+        Ok(())
+    }
+
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.timeout
     }
 
     /// Makes a call as soon as a lane is free.
     async fn call<F>(
         &self,
+        deadline: Instant,
         run: impl FnOnce(Call) -> F + Send + 'static,
     ) -> Result<Bytes, RequestError>
     where
         F: Future<Output = Result<Bytes, RequestError>> + Send,
     {
         let (shared, timeout) = (Arc::clone(&self.shared), self.timeout);
-        let deadline = Instant::now() + timeout;
         let no_lane = move || {
             timed_out(
                 timeout,
@@ -206,240 +191,24 @@ impl<T: StateMachine> RemoteClient<T> {
     }
 }
 
-fn encode<V: serde::Serialize + serde::de::DeserializeOwned>(
+/// Only a call that has a lane encodes its request. A burst of callers would otherwise occupy the runtime's threads for seconds, and
+/// those may also send the heartbeats of an election.
+async fn encode<V: Serialize + DeserializeOwned>(
     what: &str,
-    value: &V,
+    value: V,
 ) -> Result<Bytes, RequestError> {
     let invalid = |error| RequestError::Invalid(format!("the {what} cannot be encoded: {error}"));
-    check_len(what, document::encode(value).map_err(invalid)?, MAX_REQUEST)
-}
-
-impl Pool {
-    /// Starts the next calls at another address than this one, which has not served a request.
-    fn avoid(&mut self, address: usize) {
-        if let Some(node @ NodeAt::NotAsked) = self.nodes.get_mut(address) {
-            *node = NodeAt::Silent;
-        }
-        if *self.finder.target() == address {
-            self.finder.unreachable();
-            self.finder.succeeded();
-        }
+    // Another caller may be polling this call, and must not get its panic.
+    let encoded = catch_unwind(AssertUnwindSafe(move || document::encode(&value)));
+    let encoded = encoded.unwrap_or_else(|_| Err("serde has panicked".to_owned()));
+    let encoded = encoded
+        .map_err(invalid)
+        .and_then(|it| check_len(what, it, MAX_REQUEST));
+    if encoded.is_err() {
+        // The lane would be free at once, so a burst of invalid requests would never yield.
+        yield_now().await;
     }
-}
-
-impl Shared {
-    fn pool(&self) -> MutexGuard<'_, Pool> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Points the next requests at the leader. If its address is unknown, they try one that has not been asked yet.
-    fn follow_leader(&self, mut finder: LeaderFinder<usize>, response: &Response) {
-        let (mut pool, address) = (self.pool(), *finder.target());
-        if let Some(node) = pool.nodes.get_mut(address) {
-            *node = NodeAt::Is(response.node.clone());
-        }
-        finder.succeeded();
-        if let Some(leader) = response.leader.clone().filter(|it| *it != response.node) {
-            let find = |wanted: &NodeAt| pool.nodes.iter().position(|node| node == wanted);
-            if let Some(next) = find(&NodeAt::Is(leader)).or_else(|| find(&NodeAt::NotAsked)) {
-                finder.redirected(Some(&next));
-                finder.succeeded();
-            } else if pool.leader.as_ref() != response.leader.as_ref() {
-                // The new leader may be at an address that was silent before.
-                pool.nodes
-                    .iter_mut()
-                    .filter(|it| **it == NodeAt::Silent)
-                    .for_each(|it| *it = NodeAt::NotAsked);
-            }
-        }
-        pool.leader.clone_from(&response.leader);
-        pool.finder = finder;
-    }
-}
-
-/// One call of the client, which has a lane to itself.
-struct Call {
-    shared: Arc<Shared>,
-    lane: Lane,
-    timeout: Duration,
-    deadline: Instant,
-    /// A write was sent, and no response has ruled out that it ran.
-    may_have_run: bool,
-    /// The address whose response the call is waiting for.
-    waits_for: Option<usize>,
-}
-
-impl Call {
-    fn begin(shared: Arc<Shared>, timeout: Duration, deadline: Instant) -> Self {
-        let lane = shared.pool().idle.pop().unwrap_or_default();
-        Self {
-            shared,
-            lane,
-            timeout,
-            deadline,
-            may_have_run: false,
-            waits_for: None,
-        }
-    }
-
-    async fn write(mut self, command: Bytes) -> Result<Bytes, RequestError> {
-        loop {
-            let (session, last) = match self.lane.session {
-                Some(session) => session,
-                None => (self.open_session().await?, 0),
-            };
-            let (serial, command) = (last + 1, command.clone());
-            self.lane.session = Some((session, serial));
-            match self
-                .ask(&Request::Write {
-                    session,
-                    serial,
-                    command,
-                })
-                .await?
-            {
-                Some(answer) => return Ok(answer),
-                None => self.lane.session = None,
-            }
-            if self.may_have_run {
-                return Err(RequestError::expired());
-            }
-        }
-    }
-
-    async fn read(mut self, query: Bytes) -> Result<Bytes, RequestError> {
-        let reply = self.ask(&Request::Read { query }).await?;
-        Ok(reply.unwrap_or_default())
-    }
-
-    async fn open_session(&mut self) -> Result<u64, RequestError> {
-        let id = self.ask(&Request::Open).await?;
-        let id = id.and_then(|mut id| id.try_get_u64_le().ok());
-        id.ok_or_else(|| {
-            RequestError::Invalid("the node's response contains no session id".to_owned())
-        })
-    }
-
-    /// Sends the request to one node after the other, until one of them has a result.
-    async fn ask(&mut self, request: &Request) -> Result<Option<Bytes>, RequestError> {
-        let mut finder = self.shared.pool().finder.clone();
-        let (mut patience, mut refusals) = (FIRST_PATIENCE, 0);
-        loop {
-            let (address, had_run) = (*finder.target(), self.may_have_run);
-            let until = self.deadline.min(Instant::now() + patience);
-            self.waits_for = Some(address);
-            let attempt = timeout_at(until, self.exchange(address, request)).await;
-            self.waits_for = None;
-            let failure = match attempt {
-                Ok(Ok(response)) => {
-                    self.may_have_run &= had_run
-                        || response
-                            .result
-                            .as_ref()
-                            .is_err_and(RequestError::may_have_been_applied);
-                    match response.result {
-                        Err(RequestError::Invalid(cause)) if !had_run => {
-                            return Err(RequestError::Invalid(cause));
-                        }
-                        Err(error @ RequestError::UnreadableAnswer(_)) => return Err(error),
-                        Err(error) => error.cause().to_owned(),
-                        Ok(_) => {
-                            self.shared.follow_leader(finder, &response);
-                            return response.result;
-                        }
-                    }
-                }
-                Ok(Err(DialError::Refused)) => {
-                    refusals += 1;
-                    "the node does not accept the secret: use its client secret, and its address for clients".to_owned()
-                }
-                Ok(Err(DialError::Failed(cause))) => cause,
-                Err(_) => {
-                    patience = patience.saturating_mul(2).min(self.timeout);
-                    "the node did not respond: it may be frozen, cut off from its peers, or not polled by its program".to_owned()
-                }
-            };
-            let name = self
-                .shared
-                .addresses
-                .get(address)
-                .map_or("", String::as_str);
-            tracing::debug!(address = name, "a request has failed: {failure}");
-            if refusals >= 2 * self.shared.addresses.len() && !self.may_have_run {
-                return Err(RequestError::Invalid(format!("{name}: {failure}")));
-            }
-            let next = Instant::now() + finder.unreachable();
-            self.shared.pool().avoid(address);
-            if next >= self.deadline {
-                let timeout = self.timeout;
-                let cause = if was_parked(self.deadline) {
-                    format!("no result within {timeout:?}, because {PARKED}")
-                } else {
-                    format!(
-                        "no result within {timeout:?}; the last attempt was at {name}: {failure}"
-                    )
-                };
-                return Err(if self.may_have_run {
-                    RequestError::Unknown(cause)
-                } else {
-                    RequestError::Unavailable(cause)
-                });
-            }
-            sleep_until(next).await;
-        }
-    }
-
-    /// One attempt. The connection returns to the lane only after a complete response, so a cancelled attempt closes it.
-    async fn exchange(&mut self, address: usize, request: &Request) -> Result<Response, DialError> {
-        let is_usable =
-            |it: &Connection| it.address == address && it.used_at.elapsed() < IDLE_TIMEOUT / 2;
-        let open = self
-            .lane
-            .connection
-            .take()
-            .filter(is_usable)
-            .map(|it| it.socket);
-        let mut socket = match open.and_then(still_open) {
-            Some(socket) => socket,
-            None => {
-                let name = self
-                    .shared
-                    .addresses
-                    .get(address)
-                    .map_or("", String::as_str);
-                self.shared.secret.dial(name.into()).await?
-            }
-        };
-        self.may_have_run |= matches!(request, Request::Write { .. });
-        let failed = |error: std::io::Error| DialError::Failed(error.to_string());
-        send(&mut socket, request).await.map_err(failed)?;
-        let response = receive(&mut socket, MAX_RESPONSE).await.map_err(failed)?;
-        let response = response.ok_or_else(|| {
-            DialError::Failed("its response is unreadable: upgrade this client".to_owned())
-        })?;
-        self.lane.connection = Some(Connection {
-            address,
-            socket,
-            used_at: Instant::now(),
-        });
-        Ok(response)
-    }
-}
-
-/// Drops a connection that the node has closed. A write that was sent on it would count as possibly applied.
-fn still_open(mut socket: ClientSocket) -> Option<ClientSocket> {
-    socket.read_u8().now_or_never().is_none().then_some(socket)
-}
-
-impl Drop for Call {
-    fn drop(&mut self) {
-        let mut pool = self.shared.pool();
-        pool.idle.push(std::mem::take(&mut self.lane));
-        // If every caller gives up before the first attempt does, all calls would otherwise keep going to a frozen node.
-        if let Some(address) = self.waits_for {
-            pool.avoid(address);
-        }
-    }
+    encoded
 }
 
 impl<T> Clone for RemoteClient<T> {

@@ -143,6 +143,31 @@ impl<R> Scheduler<R> {
         .await
     }
 
+    /// Waits until the calls that have arrived so far have ended, and finishes those of parked callers. Returns `false` if the deadline
+    /// comes first. It holds up no other call.
+    pub(super) async fn finish_earlier(&self, deadline: Instant) -> bool {
+        let last_id = lock(&self.calls).last_id;
+        // A call that is dropped wakes nobody.
+        let mut check = pin!(sleep_until(deadline.min(Instant::now() + FIRST_CHECK)));
+        poll_fn(|cx| {
+            self.help(cx);
+            // Calls start in order, so an earlier one waits only while another earlier one runs.
+            if lock(&self.calls).running.range(..=last_id).next().is_none() {
+                return Poll::Ready(true);
+            }
+            while check.as_mut().poll(cx).is_ready() {
+                if check.deadline() >= deadline {
+                    return Poll::Ready(false);
+                }
+                check
+                    .as_mut()
+                    .reset(deadline.min(Instant::now() + FIRST_CHECK));
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
     fn enqueue(&self, future: Pin<Box<dyn Future<Output = R> + Send>>) -> Caller<'_, R> {
         let signal = Arc::new(Signal {
             is_woken: AtomicBool::new(true),

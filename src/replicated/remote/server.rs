@@ -1,20 +1,19 @@
-//! Serves the clients in other processes, through the node's own handle.
+//! Answers the requests of clients in other processes, through the node's own handle.
 
-use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::future::{Either, select};
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::{Either, select, try_join_all};
+use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
-use super::{MAX_REQUEST, MAX_RESPONSE, Request, Response, check_len, receive, send};
+use super::{
+    IDLE_TIMEOUT, MAX_LANES, MAX_REQUEST, MAX_RESPONSE, Request, Response, check_len, receive, send,
+};
 use crate::id::NodeId;
 use crate::leadership::Leadership;
 use crate::raft::SessionRequest;
@@ -22,19 +21,10 @@ use crate::raft::relay::{Proposal, WriteResult};
 use crate::replicated::{
     Queryable, ReplicatedHandle, RequestError, StateMachine, answer, document,
 };
-use crate::transport::{Acceptor, ClientSocket};
-
-/// Further connections are closed at once, so that the log never runs out of file descriptors.
-const MAX_CONNECTIONS: usize = 256;
-
-/// A connection without a request for this long is closed.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::transport::ClientSocket;
 
 /// How long a client may take to receive a response.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long the last responses may take after the node has stopped.
-const LINGER: Duration = Duration::from_secs(1);
 
 /// Answers an encoded query.
 pub(in crate::replicated) type QueryFn<T> = fn(&T, &[u8]) -> Result<Vec<u8>, String>;
@@ -59,55 +49,23 @@ pub(in crate::replicated) struct Server<T> {
 }
 
 impl<T: StateMachine> Server<T> {
-    /// Serves clients until the node has stopped and their last requests are answered.
-    pub(in crate::replicated) async fn run(self, mut acceptor: Acceptor<'static, ClientSocket>) {
-        let (mut connections, mut refused) = (FuturesUnordered::new(), 0_u64);
-        let mut ended = pin!(self.handle.ended());
-        poll_fn(|cx| {
-            while let Poll::Ready(Some(socket)) = acceptor.poll_next_unpin(cx) {
-                if connections.len() < MAX_CONNECTIONS {
-                    connections.push(self.serve(socket));
-                    continue;
-                }
-                refused += 1;
-                if refused.is_power_of_two() {
-                    tracing::warn!(
-                        refused,
-                        "refused a client, because {MAX_CONNECTIONS} connections are open: share one `RemoteClient` per process"
-                    );
-                }
-            }
-            while let Poll::Ready(Some(closed)) = connections.poll_next_unpin(cx) {
-                if let Err(error) = closed {
-                    tracing::debug!(%error, "a client's connection has ended");
-                }
-            }
-            ended.as_mut().poll(cx)
-        })
-        .await;
-        drop(acceptor);
-        if timeout(LINGER, connections.count()).await.is_err() {
-            tracing::warn!("this node has stopped before all clients had received their responses");
-        }
+    /// Reads the request that follows this length, and responds to it.
+    pub(super) async fn serve(&self, socket: &mut ClientSocket, len: u32) -> io::Result<()> {
+        let request = timeout(IDLE_TIMEOUT, receive(socket, len, MAX_REQUEST)).await??;
+        // A client closes the connection when it gives up, and repeats the request on another one. While there is no leader, such
+        // requests would otherwise fill the node.
+        let result = match select(pin!(self.respond(request)), pin!(socket.read_u8())).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => return Err(io::Error::other("the client has given up")),
+        };
+        timeout(SEND_TIMEOUT, send(socket, &self.response(result))).await?
     }
 
-    async fn serve(&self, mut socket: ClientSocket) -> io::Result<()> {
-        let mut ended = pin!(self.handle.ended());
-        loop {
-            let request = {
-                let request = pin!(timeout(IDLE_TIMEOUT, receive(&mut socket, MAX_REQUEST)));
-                match select(ended.as_mut(), request).await {
-                    Either::Left(_) => return Ok(()),
-                    Either::Right((request, _)) => request??,
-                }
-            };
-            let result = self.respond(request).await;
-            let response = Response {
-                node: self.node_id.clone(),
-                leader: self.leadership.state().leader().cloned(),
-                result,
-            };
-            timeout(SEND_TIMEOUT, send(&mut socket, &response)).await??;
+    pub(super) fn response(&self, result: Result<Option<Bytes>, RequestError>) -> Response {
+        Response {
+            node: self.node_id.clone(),
+            leader: self.leadership.state().leader().cloned(),
+            result,
         }
     }
 
@@ -130,6 +88,14 @@ impl<T: StateMachine> Server<T> {
                 let request =
                     SessionRequest::new(session, serial, serial.saturating_sub(1), command);
                 Proposal::InSession(request.map_err(|error| invalid(&error.to_string()))?)
+            }
+            Request::Close { sessions } if sessions.len() > MAX_LANES => {
+                return Err(invalid("the request closes too many sessions at once"));
+            }
+            Request::Close { sessions } => {
+                let close = |id| (self.handle).submit(Proposal::Close(id), self.handle.deadline());
+                try_join_all(sessions.into_iter().map(close)).await?;
+                return Ok(Some(Bytes::new()));
             }
             Request::Read { query } => {
                 let answer = self.queries.get();

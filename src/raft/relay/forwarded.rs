@@ -1,0 +1,81 @@
+//! The leader's side of forwarded writes: it appends each one, unless an entry of its term already serves the sender.
+//!
+//! A copy is not always useless. A node learns an answer by applying an entry, so it needs a new entry if it had applied the first one
+//! before a remote client asked it, or if a snapshot has replaced that entry. In both cases, it knows that the entry is committed.
+//!
+//! Absent here: the guarantee that a command runs at most once. The sessions provide it, however many copies the log has.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use super::entries::{Key, WINDOW};
+use crate::id::Id;
+use crate::raft::replication::Replication;
+
+/// How many writes of one node are remembered. A node that lags can abandon any number of them.
+const MAX_REMEMBERED: usize = 2 * WINDOW as usize;
+
+#[derive(Debug)]
+pub(super) struct Forwarded<I> {
+    /// A leader loses no entry of its own term, but may have lost those of an earlier one.
+    term: u64,
+    by_sender: BTreeMap<I, Appended>,
+}
+
+/// The entries that were appended for one node, and that this node does not know to be committed.
+#[derive(Debug, Default)]
+struct Appended {
+    indices: BTreeMap<Key, u64>,
+    in_order: VecDeque<(u64, Key)>,
+}
+
+impl Appended {
+    fn forget_up_to(&mut self, commit: u64) {
+        while let Some(&(index, key)) = self.in_order.front()
+            && (index <= commit || self.in_order.len() > MAX_REMEMBERED)
+        {
+            self.in_order.pop_front();
+            self.indices.remove(&key);
+        }
+    }
+}
+
+impl<I: Id> Forwarded<I> {
+    pub(super) fn new() -> Self {
+        Self {
+            term: 0,
+            by_sender: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn append(&mut self, log: &mut Replication<I>, from: &I, proposals: &[Bytes]) {
+        if std::mem::replace(&mut self.term, log.state().term()) != self.term {
+            self.by_sender.clear();
+        }
+        // If this node does not lead, the sender tries again.
+        let Some(known_commit) = log.commit_of(from).filter(|_| !proposals.is_empty()) else {
+            return;
+        };
+        let (from, mut own) = (self.by_sender.remove_entry(from))
+            .unwrap_or_else(|| (from.clone(), Appended::default()));
+        own.forget_up_to(known_commit);
+        for proposal in proposals {
+            let key = Key::of(proposal);
+            // A remote client that gets no response in time sends its request through the next node.
+            let is_uncommitted = |key| {
+                let mut indices = self.by_sender.values().filter_map(|it| it.indices.get(key));
+                indices.any(|index| *index > log.commit())
+            };
+            if (key.as_ref()).is_some_and(|it| own.indices.contains_key(it) || is_uncommitted(it)) {
+                continue;
+            }
+            // If the log has no room, the sender tries again.
+            if let (Ok(index), Some(key)) = (log.propose(proposal), key) {
+                own.indices.insert(key, index);
+                own.in_order.push_back((index, key));
+            }
+        }
+        self.by_sender.insert(from, own);
+    }
+}

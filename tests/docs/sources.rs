@@ -180,7 +180,7 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     // A node and its handles share the requests that wait for it.
     sources.retain(|source| !source.ends_with("src/request_queue.rs"));
     // Readers share a replicated state with its state machine, and the clones of a client share its idle connections.
-    let sharing = ["state_lock", "remote/client", "remote/scheduler"]
+    let sharing = ["state_lock", "remote/call", "remote/scheduler"]
         .map(|name| format!("src/replicated/{name}.rs"));
     let (sharing, sources): (Vec<_>, Vec<_>) = sources
         .into_iter()

@@ -2,6 +2,8 @@
 
 mod backups;
 mod clients;
+mod crowds;
+mod forwarding;
 mod nodes;
 mod samples;
 mod upgrades;

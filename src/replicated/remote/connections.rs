@@ -41,7 +41,7 @@ impl Limits {
             open: kept + kept / 8,
             // The acceptor polls all handshakes whenever it is polled.
             handshakes: (kept / 2).min(128),
-            closing: kept / 16,
+            closing: kept / 4,
         }
     }
 }

@@ -27,6 +27,9 @@ use crate::transport::{Acceptor, ClientSocket};
 /// How many requests are read and answered at once, which bounds their memory. Further ones wait in their sockets.
 const MAX_REQUESTS: usize = 256;
 
+/// How many connections are admitted before the open ones get their turn.
+const MAX_ACCEPTS: usize = 4;
+
 /// How long a dismissed connection stays open, and how long the last responses may take after the node has stopped.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -95,23 +98,17 @@ impl<T: StateMachine> Listener<'_, T> {
         if !self.notices.is_empty() {
             self.notices.expire(now.into_std());
         }
-        // Tokio's budget ends this loop. It also keeps the acceptor from yielding connections faster than dismissed ones are closed.
-        loop {
+        // The acceptor goes first, because busy connections can use up tokio's budget. It yields only a few connections in a row, so that
+        // dismissed ones are closed before further ones arrive.
+        let mut may_accept = true;
+        while may_accept {
+            may_accept = (0..MAX_ACCEPTS).all(|_| self.accept(cx));
             while let Poll::Ready(Some(event)) = self.events.poll_next_unpin(cx) {
                 self.on_event(event);
             }
-            let Some(acceptor) = &mut self.acceptor else {
-                let is_done = self.events.is_empty();
-                return if is_done {
-                    Poll::Ready(())
-                } else {
-                    Poll::Pending
-                };
-            };
-            match acceptor.poll_next_unpin(cx) {
-                Poll::Ready(Some(socket)) => self.admit(socket),
-                _ => break,
-            }
+        }
+        if self.acceptor.is_none() && self.events.is_empty() {
+            return Poll::Ready(());
         }
         while self.open() > self.limits.kept && self.idle.dismiss_one(now, false) {}
         Poll::Pending
@@ -119,6 +116,16 @@ impl<T: StateMachine> Listener<'_, T> {
 
     fn open(&self) -> usize {
         self.idle.len() + self.queued.len() + self.serving
+    }
+
+    /// Returns whether a client has connected.
+    fn accept(&mut self, cx: &mut Context<'_>) -> bool {
+        let accepted = self.acceptor.as_mut().map(|it| it.poll_next_unpin(cx));
+        let Some(Poll::Ready(Some(socket))) = accepted else {
+            return false;
+        };
+        self.admit(socket);
+        true
     }
 
     fn admit(&mut self, socket: ClientSocket) {

@@ -51,6 +51,10 @@ async fn no_future_of_a_remote_client_blocks_anyone() {
         row("read", 2, |list: Client| async move {
             list.read(()).await.unwrap();
         }),
+        row("close", 20, |list: Client| async move {
+            let (written, closed) = futures::join!(list.write(1), list.close());
+            written.and(closed).unwrap();
+        }),
     ];
     check(REAL, rows).await;
 

@@ -5,7 +5,7 @@
 
 mod protocol;
 mod shop;
-mod socket;
+pub(super) mod socket;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -37,7 +37,7 @@ fn is_wanted(name: &str) -> bool {
 }
 
 /// Runs the nodes until the story has ended, and stops them.
-async fn during<T: StateMachine, R>(
+pub(super) async fn during<T: StateMachine, R>(
     nodes: impl IntoIterator<Item = Replicated<T>>,
     story: impl Future<Output = R>,
 ) -> R {

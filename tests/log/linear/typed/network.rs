@@ -1,7 +1,7 @@
 //! A network that loses, delays, duplicates and reorders messages, and whose links can be cut in each direction.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
 use std::rc::Rc;
 
@@ -32,6 +32,8 @@ pub(super) struct Network {
     pub(super) cuts: RefCell<Vec<(u64, u64)>>,
     forwarded_writes: RefCell<HashSet<Bytes>>,
     forwarded_reads: RefCell<HashSet<u64>>,
+    /// For each node, term and write that was forwarded to that node in that term, the lowest index at which the node has sent it out.
+    appended: RefCell<HashMap<(u64, u64, Bytes), Option<u64>>>,
 }
 
 impl Network {
@@ -48,6 +50,7 @@ impl Network {
 pub(super) async fn carry(world: Rc<World>, from: u64, mut sent: UnboundedReceiver<Letter>) {
     let network = &world.network;
     while let Some((to, message)) = sent.next().await {
+        check_copies(&world, from, &message);
         // This loss continues in the stable period, where only a retry to the same leader can make up for it.
         if is_first_attempt(&world, &message) && world.chance(20) {
             continue;
@@ -61,9 +64,42 @@ pub(super) async fn carry(world: Rc<World>, from: u64, mut sent: UnboundedReceiv
             let (own, message) = (Rc::clone(&world), message.clone());
             world.executor.spawn(None, async move {
                 sleep(ms(delay)).await;
+                note_forwarded(&own, to, &message);
                 // The receiver may be down.
                 let _ = own.process(to).inbox.unbounded_send(Ok((from, message)));
             });
+        }
+    }
+}
+
+fn note_forwarded(world: &World, to: u64, message: &RaftMessage<u64>) {
+    if let RaftMessage::Forward(forward) = message {
+        let mut appended = world.network.appended.borrow_mut();
+        for proposal in &forward.proposals {
+            let key = (to, forward.header.term, proposal.clone());
+            if appended.entry(key).or_default().is_some() {
+                world.count(Event::WriteCopyArrived);
+            }
+        }
+    }
+}
+
+/// Checks that a leader appends a forwarded write again only after it has committed the first entry.
+fn check_copies(world: &World, leader: u64, message: &RaftMessage<u64>) {
+    let RaftMessage::AppendEntries(append) = message else {
+        return;
+    };
+    let mut appended = world.network.appended.borrow_mut();
+    for entry in append.entries.iter().flat_map(|batch| batch.entries()) {
+        if let Some(first) = appended.get_mut(&(leader, entry.term, entry.data))
+            && entry.term == append.header.term
+        {
+            let first = *first.insert(first.unwrap_or(u64::MAX).min(entry.index));
+            assert!(
+                entry.index == first || first <= append.commit,
+                "node {leader} has appended its uncommitted entry {first} again, as entry {}",
+                entry.index
+            );
         }
     }
 }

@@ -27,11 +27,11 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::replicated::nodes::CLIENT_SECRET;
 
-pub(super) struct Socket(TlsStream<TcpStream>);
+pub(crate) struct Socket(TlsStream<TcpStream>);
 
 impl Socket {
     /// Connects to a node as a client.
-    pub(super) async fn dial(node: SocketAddr) -> Self {
+    pub(crate) async fn dial(node: SocketAddr) -> Self {
         let config = ClientConfig::builder_with_provider(provider().into())
             .with_protocol_versions(&[&TLS13])
             .unwrap()
@@ -49,7 +49,7 @@ impl Socket {
     }
 
     /// Accepts a client as a node.
-    pub(super) async fn accept(listener: &TcpListener) -> Self {
+    pub(crate) async fn accept(listener: &TcpListener) -> Self {
         let config = ServerConfig::builder_with_provider(provider().into())
             .with_protocol_versions(&[&TLS13])
             .unwrap()
@@ -65,17 +65,17 @@ impl Socket {
         this
     }
 
-    pub(super) async fn send(&mut self, message: &[u8]) {
+    pub(crate) async fn send(&mut self, message: &[u8]) {
         let len = u32::try_from(message.len()).unwrap().to_be_bytes();
         self.write(&[&len, message].concat()).await;
     }
 
-    pub(super) async fn receive(&mut self) -> Vec<u8> {
+    pub(crate) async fn receive(&mut self) -> Vec<u8> {
         let len = self.0.read_u32().await.unwrap();
         self.read(len as usize).await
     }
 
-    async fn write(&mut self, bytes: &[u8]) {
+    pub(crate) async fn write(&mut self, bytes: &[u8]) {
         self.0.write_all(bytes).await.unwrap();
         self.0.flush().await.unwrap();
     }

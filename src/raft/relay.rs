@@ -195,10 +195,8 @@ impl<I: Id> Relay<I> {
         self.writes.close();
         self.reads.close();
         let deadline = *self.closes_at.get_or_insert(now + STOP_TIMEOUT);
-        let is_written = self.writes.open_count() == 0;
-        if is_written {
-            self.writes.close_session(log, &mut self.outbox);
-        }
+        let is_written =
+            self.writes.open_count() == 0 && self.writes.close_session(now, log, &mut self.outbox);
         now >= deadline || (is_written && self.reads.is_idle())
     }
 

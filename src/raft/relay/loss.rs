@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::Attempt;
+use super::{Attempt, FIRST_RETRY};
 
 /// A probe repeats the newest late writes that fit into this many bytes, and at least one.
 const PROBE_BYTES: usize = 32 << 10;
@@ -94,6 +94,8 @@ impl LossDetector {
         self.delivered = self.delivered.max(sent.first);
         if let Some(time) = (sent.size_class()).and_then(|it| self.time_per_byte.get_mut(it)) {
             *time = now.saturating_duration_since(sent.began) / sent.backlog();
+            // While a long backlog keeps shrinking, the later writes are probably still on their way.
+            self.next_probe = self.next_probe.max(Some(now + FIRST_RETRY));
         }
     }
 
@@ -122,10 +124,10 @@ impl LossDetector {
         {
             keys.push(key);
             bytes += len;
-            // The next probe must not pile up behind this one.
+            // Probes take at most a quarter of the slowest link, unless this one is itself overdue by then.
             let transit = SLOWEST * u32::try_from(bytes).unwrap_or(u32::MAX);
             let retry = Attempt::after(Some(sent.attempt), sent.term(), now);
-            self.next_probe = Some(retry.retry_at.min(now + transit));
+            self.next_probe = Some(retry.retry_at.min(now + transit * 4));
         }
         keys
     }

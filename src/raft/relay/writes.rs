@@ -96,7 +96,15 @@ impl InFlight {
 enum OwnSession {
     Closed,
     Opening,
-    Open { id: u64, serial: u64 },
+    Open {
+        id: u64,
+        serial: u64,
+    },
+    /// This node has appended the entry that closes the session, and waits for its commit until that time.
+    Closing {
+        index: u64,
+        until: Instant,
+    },
 }
 
 #[derive(Debug)]
@@ -338,20 +346,24 @@ impl Writes {
         forward(log, forwarded, outbox);
     }
 
-    /// Closes this node's own session, whose last answers would otherwise stay in the state after a restart. The entry is sent only
-    /// once and nobody waits for it, because a stop without a quorum must not take longer.
+    /// Closes this node's own session, whose last answers would otherwise stay in the state after a restart. Returns whether the node may
+    /// stop. The entry is sent only once, and only a leader waits briefly for it, because a stop without a quorum must not take long.
     pub(super) fn close_session<I: Id>(
         &mut self,
+        now: Instant,
         log: &mut Replication<I>,
         outbox: &mut Outbox<I>,
-    ) {
+    ) -> bool {
         if let OwnSession::Open { id, .. } = self.session {
-            self.session = OwnSession::Closed;
-            let proposal = Session::new(id).close();
-            if log.propose(&proposal).is_err() {
-                forward(log, vec![proposal], outbox);
-            }
+            let (proposal, until) = (Session::new(id).close(), now + FIRST_RETRY);
+            let index = log.propose(&proposal);
+            self.session = index.map_or(OwnSession::Closed, |index| OwnSession::Closing {
+                index,
+                until,
+            });
+            forward(log, vec![proposal], outbox);
         }
+        !matches!(self.session, OwnSession::Closing { index, until } if log.commit() < index && now < until)
     }
 
     pub(super) fn close(&mut self) {

@@ -30,6 +30,9 @@ const MAX_REQUESTS: usize = 256;
 /// How many connections are admitted before the open ones get their turn.
 const MAX_ACCEPTS: usize = 4;
 
+/// When many clients connect at once, each handshake is slow. If the node gave up before the clients do, their retries would prolong the rush.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How long a dismissed connection stays open, and how long the last responses may take after the node has stopped.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -68,6 +71,7 @@ impl<T: StateMachine> Server<T> {
         acceptor: Acceptor<'static, ClientSocket>,
         limits: Limits,
     ) {
+        let acceptor = acceptor.handshake_timeout(HANDSHAKE_TIMEOUT);
         let mut listener = Listener {
             server: &self,
             limits,

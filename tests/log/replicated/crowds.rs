@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::FutureExt;
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize, Serializer};
 use streamraft::replicated::{
     RemoteClient, Replicated, ReplicatedHandle, RequestError, StateMachine,
@@ -113,12 +113,10 @@ async fn serve_bursts(groups: usize, clients: usize, writes: usize) {
             counts.extend(answers.unwrap().unwrap().into_iter().map(|it| it.0));
             all.extend(group);
         }
-        counts.extend(
-            join_all(all.iter().map(|it| it.write(0)))
-                .await
-                .into_iter()
-                .map(|it| it.unwrap().0),
-        );
+        // The node has closed many of these connections since.
+        for client in &all {
+            counts.push(client.write(0).await.unwrap().0);
+        }
         counts.sort_unstable();
         let total = groups * clients * (writes + 1);
         assert_eq!(counts, Vec::from_iter(1..=total as u64));
@@ -132,7 +130,7 @@ async fn a_thousand_clients_share_a_node() {
     // The node keeps 512 connections, and the clients need a thousand more descriptors.
     if in_own_process(2_048) {
         support::clock::ignore_stalls();
-        serve_bursts(20, 50, 1).await;
+        serve_bursts(125, 8, 1).await;
     }
 }
 

@@ -71,7 +71,9 @@ impl<T: StateMachine> Server<T> {
         acceptor: Acceptor<'static, ClientSocket>,
         limits: Limits,
     ) {
-        let acceptor = acceptor.handshake_timeout(HANDSHAKE_TIMEOUT);
+        let acceptor = acceptor
+            .handshake_timeout(HANDSHAKE_TIMEOUT)
+            .expect_rushes();
         let mut listener = Listener {
             server: &self,
             limits,

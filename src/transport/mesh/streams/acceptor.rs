@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use futures_core::{FusedStream, Stream};
@@ -69,6 +69,8 @@ pub struct Acceptor<'a, C> {
     pending: Vec<Pending<'a, C>>,
     max_pending: usize,
     handshake_timeout: Duration,
+    /// `None`: a new connection evicts a handshake at once.
+    rush: Option<Rush>,
     backoff: ListenerBackoff,
     rng: Xoshiro256PlusPlus,
     alarm: Alarm,
@@ -77,6 +79,34 @@ pub struct Acceptor<'a, C> {
 type Listener = Pin<Box<dyn Stream<Item = io::Result<Box<dyn Io>>> + Send>>;
 
 type Pending<'a, C> = PendingHandshake<Pin<Box<Timeout<Handshake<'a, C>>>>>;
+
+/// Lets connections wait in the listener's backlog while all places are taken by handshakes that make progress. When a thousand clients
+/// reconnect after a failover, they would otherwise evict each other, and none would get through.
+#[derive(Default)]
+struct Rush {
+    /// Since when connections have been waiting without any handshake succeeding.
+    stalled_since: Option<Instant>,
+    /// Until then, new connections evict handshakes, because unauthenticated clients seem to be holding the places.
+    evicts_until: Option<Instant>,
+}
+
+impl Rush {
+    const PATIENCE: Duration = Duration::from_secs(1);
+    const EVICTION_TIME: Duration = Duration::from_secs(10);
+
+    /// Returns until when a new connection must wait for a place.
+    fn waits_until(&mut self, now: Instant) -> Option<Instant> {
+        if self.evicts_until.is_some_and(|until| now < until) {
+            return None;
+        }
+        let deadline = *self.stalled_since.get_or_insert(now) + Self::PATIENCE;
+        if now < deadline {
+            return Some(deadline);
+        }
+        (self.stalled_since, self.evicts_until) = (None, Some(now + Self::EVICTION_TIME));
+        None
+    }
+}
 
 impl<'a, C> Acceptor<'a, C> {
     /// Accepts TCP connections, sets `TCP_NODELAY` on them, and calls `handshake` for each. The stream never ends.
@@ -116,6 +146,7 @@ impl<'a, C> Acceptor<'a, C> {
             pending: Vec::new(),
             max_pending: DEFAULT_MAX_PENDING,
             handshake_timeout: DEFAULT_HANDSHAKE_TIMEOUT,
+            rush: None,
             backoff: ListenerBackoff::new(Backoff::new(DEFAULT_MIN_BACKOFF, DEFAULT_MAX_BACKOFF)),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed()),
             alarm: Alarm::default(),
@@ -139,6 +170,19 @@ impl<'a, C> Acceptor<'a, C> {
         self
     }
 
+    /// Prepares the acceptor for a [`Rush`] of more clients than `max_pending`.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn expect_rushes(mut self) -> Self {
+        self.rush = Some(Rush::default());
+        self
+    }
+
+    fn on_progress(&mut self) {
+        if let Some(rush) = &mut self.rush {
+            rush.stalled_since = None;
+        }
+    }
+
     /// Accepts one socket. `None`: there was an error or a timer instead, or the listener has ended.
     fn poll_listener(&mut self, cx: &mut Context<'_>) -> Poll<Option<Box<dyn Io>>> {
         let Some(listener) = &mut self.listener else {
@@ -149,7 +193,16 @@ impl<'a, C> Acceptor<'a, C> {
         {
             return self.alarm.poll(until, cx).map(|()| None);
         }
-        match ready!(listener.as_mut().poll_next(cx)) {
+        if self.pending.len() >= self.max_pending
+            && let Some(until) = self.rush.as_mut().and_then(|it| it.waits_until(now()))
+        {
+            return self.alarm.poll(until, cx).map(|()| None);
+        }
+        let Poll::Ready(accepted) = listener.as_mut().poll_next(cx) else {
+            self.on_progress();
+            return Poll::Pending;
+        };
+        match accepted {
             Some(Ok(accepted)) => {
                 self.backoff.reset();
                 return Poll::Ready(Some(accepted));
@@ -184,7 +237,10 @@ impl<'a, C> Acceptor<'a, C> {
             };
             self.pending.remove(index);
             match result {
-                Ok(Ok(connection)) => return Some(connection),
+                Ok(Ok(connection)) => {
+                    self.on_progress();
+                    return Some(connection);
+                }
                 Ok(Err(error)) => tracing::debug!(%error, "refused a connection"),
                 Err(_) => tracing::debug!("dropped a connection, because its handshake timed out"),
             }
@@ -230,5 +286,42 @@ impl<C> fmt::Debug for Acceptor<'_, C> {
             .field("max_pending", &self.max_pending)
             .field("handshake_timeout", &self.handshake_timeout)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(all(test, feature = "replicated"))]
+mod tests {
+    use futures_util::StreamExt;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    /// An acceptor with four places, whose clients have all connected and take these times for their handshakes.
+    fn rush(times: Vec<Duration>) -> Acceptor<'static, ()> {
+        let sockets = stream::iter(0..times.len()).map(|_| Ok(tokio::io::duplex(1).0));
+        let mut times = times.into_iter();
+        let acceptor = Acceptor::with_incoming(sockets, move |_| {
+            let time = times.next().unwrap();
+            async move {
+                sleep(time).await;
+                io::Result::Ok(())
+            }
+        });
+        acceptor.max_pending(4).expect_rushes()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_clients_of_a_rush_do_not_evict_each_other() {
+        let acceptor = rush(vec![Duration::from_millis(300); 100]);
+        assert_eq!(acceptor.count().await, 100);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_clients_delay_a_real_one_only_once() {
+        let mut times = vec![Duration::from_secs(3_600); 100];
+        times.push(Duration::ZERO);
+        let began = Instant::now();
+        assert_eq!(rush(times).next().await, Some(()));
+        assert!(began.elapsed() < Rush::PATIENCE + Duration::from_millis(10));
     }
 }

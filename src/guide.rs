@@ -36,6 +36,7 @@
 //! | drive a node as a `Stream` and a `Sink` | [`compose`] |
 //! | connect nodes over your own sockets, QUIC or a message broker | [`transports`] |
 //! | replicate state that every node can write and read | [`replicated_log`] |
+//! | find out why a replicated value cannot be stored | [`stored_values`] |
 //! | run thousands of elections in one process | the `groups` module |
 //! | test with simulated faults | the `sim` module |
 //! | change this crate, or find the test behind a guarantee | [`contributing`] |
@@ -80,6 +81,7 @@ page!(schedules, "tcp", "file");
 page!(security, "tcp", "file");
 page!(shares, "tcp", "file");
 page!(state, "tcp", "file");
+page!(stored_values);
 page!(transports, "tcp", "file");
 page!(troubleshooting);
 

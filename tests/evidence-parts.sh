@@ -207,7 +207,7 @@ check_package() { # FOLDER [OPTION ..]
 part check-operator own 'the operator example compiles' examples/operator
 part_check_operator() { check_package examples/operator/package --all-targets --features cluster-tests; }
 
-part check-fuzz own 'the fuzz targets compile' tests/fuzz tests/log/properties
+part check-fuzz own 'the fuzz targets compile' tests/fuzz tests/log/properties src/raft/document src/raft/document.rs src/raft/digest.rs
 part_check_fuzz() { check_package tests/fuzz; }
 
 part check-peers own 'the comparison with other Raft libraries compiles' benches/peers ':!benches/peers/counts*'

@@ -9,40 +9,40 @@
 
 #![cfg_attr(
     not(feature = "replicated"),
-    expect(dead_code, reason = "only `Replicated` compares documents")
+    expect(
+        dead_code,
+        reason = "only `Replicated` compares documents and checks answers"
+    )
 )]
 
+mod candidates;
 mod defaults;
-mod names;
+mod explain;
+mod learned;
+mod notes;
 mod records;
 #[cfg(test)]
 mod tests;
 mod unknown;
+mod writer;
 
-use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::raft::digest::digest;
-use defaults::Order;
-use names::Names;
-use records::{MAX_DEPTH, for_each_record, splice};
+use crate::raft::digest::{FAST, Observed, STRICT};
+use candidates::{Candidates, Order};
+use notes::Notes;
+use records::{MAX_DEPTH, splice};
+pub(crate) use writer::to_bytes;
 
 /// How many fields of one document are tested at most. Each test decodes the whole document.
 const MAX_TESTS: usize = 1_024;
 
 const NIL: &[u8] = b"\xc0";
 
-/// Encodes a value without any checks, for answers and queries, which no later release has to read.
-pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::with_capacity(128);
-    // Serde always decodes in the human-readable form below `flatten`, `tag` and `untagged`, so only that form works everywhere.
-    let to = rmp_serde::Serializer::new(&mut bytes).with_struct_map();
-    let written = value.serialize(&mut to.with_human_readable());
-    written.map_err(|error| error.to_string())?;
-    Ok(bytes)
-}
+const PANICKED: &str = "its `Serialize` or `Deserialize` has panicked";
 
 /// Decodes a value, and ignores the fields that `T` does not know.
 pub(crate) fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
@@ -57,6 +57,20 @@ fn printable(text: &str) -> String {
     text.map(|c| if c.is_control() { '_' } else { c }).collect()
 }
 
+/// Turns a panic in the code of a user's type into an error.
+pub(crate) fn caught<R>(run: impl FnOnce() -> Result<R, String>) -> Result<R, String> {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(PANICKED.to_owned()))
+}
+
+fn fast_digest<T: Serialize>(value: &T) -> Option<u64> {
+    Observed::default().digest::<FAST, T>(value)
+}
+
+/// Equal for two values only if serde sees no difference between them, apart from the order of elements.
+pub(crate) fn strict_digest<T: Serialize>(value: &T) -> Option<u64> {
+    Observed::default().digest::<STRICT, T>(value)
+}
+
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, String> {
     Draft::new(value)?.finish::<T>()
 }
@@ -65,16 +79,21 @@ pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u
 #[derive(Debug)]
 pub(crate) struct Draft {
     body: Vec<u8>,
-    names: Names,
-    digest: u64,
+    notes: Notes,
+    fast_digest: Option<u64>,
+    strict_digest: Option<u64>,
 }
 
 impl Draft {
     pub(crate) fn new<T: Serialize>(value: &T) -> Result<Self, String> {
-        Ok(Self {
-            body: to_bytes(value)?,
-            names: Names::of(value),
-            digest: digest(value),
+        caught(|| {
+            let (body, notes) = writer::with_notes(value)?;
+            Ok(Self {
+                body,
+                notes,
+                fast_digest: fast_digest(value),
+                strict_digest: strict_digest(value),
+            })
         })
     }
 
@@ -82,44 +101,50 @@ impl Draft {
         self.body.len()
     }
 
-    /// Checks that the value can be decoded without a change, and returns the document.
-    pub(crate) fn finish<T: Serialize + DeserializeOwned>(mut self) -> Result<Vec<u8>, String> {
-        let decoded = from_bytes::<T>(&self.body);
-        let decoded = decoded.map_err(|error| format!("it cannot be decoded again: {error}"))?;
-        if digest(&decoded) != self.digest {
-            return Err(
-                "it changes when it is decoded again, as `Some(None)` and `Some(Value::Null)` do, or a field with \
-                 `skip_deserializing`"
-                    .to_owned(),
-            );
-        }
-        drop(decoded);
-        let defaults = self.default_fields::<T>(Order::Counts)?;
-        if defaults.is_empty() {
-            return Ok(self.body);
-        }
-        // Two places can have fields with the same id. A reader may drop them only if both hold their defaults.
-        let mut ids = BTreeMap::new();
-        for_each_record(&self.body, &self.names, |fields| {
-            for field in fields.iter().filter(|it| self.names.is_field(it.name)) {
-                *ids.entry(field.id).or_insert(true) &= defaults.contains(&(field.place, field.id));
+    /// Checks that the value can be decoded without a change. The error has the path to the part that cannot.
+    pub(crate) fn check<T: Serialize + DeserializeOwned>(&self) -> Result<(), String> {
+        let decoded = caught(|| from_bytes::<T>(&self.body));
+        let decoded = decoded.map_err(|error| explain::undecodable::<T>(&self.body, &error))?;
+        caught(|| {
+            let observed = Observed::default();
+            if observed.digest::<STRICT, T>(&decoded) != self.strict_digest {
+                return Err(explain::change(self, &decoded));
             }
-        })?;
-        ids.retain(|_, is_default| *is_default);
-        self.body.extend(ids.keys().flat_map(|id| id.to_le_bytes()));
+            // With equal digests, `decode` finds every field again, unless the stored form is not the one that the digest covers.
+            if observed.has_two_forms.get() && check_fields(&self.body, &decoded).is_err() {
+                return Err(explain::change(self, &decoded));
+            }
+            Ok(())
+        })
+    }
+
+    /// [Checks](Self::check) the value, and returns the document.
+    pub(crate) fn finish<T: Serialize + DeserializeOwned>(mut self) -> Result<Vec<u8>, String> {
+        self.check::<T>()?;
+        let ids = self.default_ids::<T>()?;
+        self.body.extend(ids.iter().flat_map(|id| id.to_le_bytes()));
         Ok(self.body)
     }
 
     /// A digest for comparing replicas. It ignores the order of fields, of entries and of elements, and all fields that are empty or
     /// have their default. So two releases agree on it even if only one of them knows a new field.
+    ///
+    /// It tests each field afresh, and uses nothing that the process has [`learned`]. A default can depend on other fields, so replicas
+    /// that had learned it from different states would report different digests for equal states.
     pub(crate) fn fingerprint<T: Serialize + DeserializeOwned>(&self) -> Result<u64, String> {
-        let defaults = self.default_fields::<T>(Order::Ignored)?;
-        let values = self.select(&self.body, |field| {
-            defaults
-                .contains(&(field.place, field.id))
-                .then(|| field.value.clone())
-        })?;
-        records::fingerprint(&splice(&self.body, values, NIL), &self.names)
+        let candidates = Candidates::of(self, Order::Ignored)?;
+        let mut values = Vec::new();
+        for group in candidates.by_shape().into_iter().take(MAX_TESTS) {
+            let is_empty = records::fingerprint(group.value, &self.notes.names)? == 0;
+            if is_empty || !group.can_hide() {
+                continue;
+            }
+            let digest = caught(|| Ok(fast_digest(&self.without::<T>(&[&group])?)));
+            if digest == Ok(self.fast_digest) {
+                values.extend(group.values());
+            }
+        }
+        records::fingerprint(&splice(&self.body, values, NIL), &self.notes.names)
     }
 }
 
@@ -128,11 +153,21 @@ impl Draft {
 /// # Errors
 /// Fails if the document does not fit the type, or has a field with data that the type would drop.
 pub(crate) fn decode<T: Serialize + DeserializeOwned>(document: &[u8]) -> Result<T, String> {
-    let value = from_bytes::<T>(document)?;
-    let again = to_bytes(&value)?;
-    // A `MessagePack` value is no prefix of another one, so the body is the same.
-    if !document.starts_with(&again) {
-        unknown::check(document, &again, &value)?;
+    // The limit of `rmp_serde` does not count enums, so a client could overflow the stack with a recursive one.
+    if document.len() > MAX_DEPTH && records::depth(document) > MAX_DEPTH {
+        return Err(explain::TOO_DEEP.to_owned());
     }
+    let value = from_bytes::<T>(document)?;
+    check_fields(document, &value)?;
     Ok(value)
+}
+
+/// Checks that `value` has lost nothing but default fields of the document that it was decoded from.
+fn check_fields<T: Serialize + DeserializeOwned>(document: &[u8], value: &T) -> Result<(), String> {
+    let again = to_bytes(value)?;
+    // A `MessagePack` value is no prefix of another one, so the body is the same.
+    if document.starts_with(&again) {
+        return Ok(());
+    }
+    unknown::check(document, &again, value)
 }

@@ -35,6 +35,7 @@ impl EntryKind {
 }
 
 /// The mixer of `SplitMix64`. Ids and digests depend on it, so it must never change.
+#[inline]
 pub(super) fn mix(number: u64) -> u64 {
     let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

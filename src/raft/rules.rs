@@ -59,7 +59,15 @@ impl<I: Id> Client<I> {
     /// that you maintain incrementally. The order of the elements in maps, sets and lists is ignored.
     #[cfg(feature = "serde")]
     pub fn report_state(&self, index: u64, state: &impl serde::Serialize) {
-        self.report_digest(index, super::digest::digest(state));
+        static TOO_DEEP: std::sync::Once = std::sync::Once::new();
+        match super::digest::try_digest(state) {
+            Some(digest) => self.report_digest(index, digest),
+            // Any digest would differ from that of a replica whose release has no limit.
+            None => TOO_DEEP.call_once(|| {
+                let limit = super::digest::MAX_LEVELS;
+                tracing::warn!("the state is not compared with other replicas while it has more than {limit} levels of nesting");
+            }),
+        }
     }
 
     #[cfg(feature = "serde")]

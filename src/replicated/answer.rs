@@ -1,33 +1,57 @@
 //! Answers and replies as bytes.
 //!
-//! They are `MessagePack`, which cannot tell `Some(())` from `None`. Such a value is written by postcard instead, after [`POSTCARD`].
+//! They are `MessagePack`, which cannot tell `Some(())` from `None`. Such a value is written by postcard instead, after [`POSTCARD`]. A
+//! value that survives neither format is replaced by [`UNREADABLE`] and the reason.
+//!
+//! Sessions store these bytes, and two releases can store different ones for the same answer. That is harmless: replicas compare only their
+//! states, and the sessions of a typed state have no limit on the size of their answers.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::raft::digest::digest;
-use crate::raft::document;
+use crate::raft::document::{self, Draft, caught, strict_digest};
 
 /// No `MessagePack` value begins with this byte.
 const POSTCARD: u8 = 0xc1;
 
+/// The header of 4 GiB of binary data. The data never follows, so release 0.1.4, which does not know this form, reports an error too.
+const UNREADABLE: &[u8] = b"\xc6\xff\xff\xff\xff";
+
 const NIL: u8 = 0xc0;
 
-/// Returns no bytes if the value cannot be encoded, or would change. [`decode`] then reports that.
+/// If the value cannot be encoded, or would change, [`decode`] reports why.
 pub(super) fn encode<A: Serialize + DeserializeOwned>(answer: &A) -> Vec<u8> {
-    let survives =
-        |bytes: &Vec<u8>| decode::<A>(bytes).is_ok_and(|it| digest(&it) == digest(answer));
-    let bytes = document::to_bytes(answer).ok();
-    let bytes = bytes.filter(|bytes| !bytes.contains(&NIL) || survives(bytes));
-    let fallback = || {
-        postcard::to_extend(answer, vec![POSTCARD])
-            .ok()
-            .filter(survives)
-    };
-    bytes.or_else(fallback).unwrap_or_default()
+    let bytes = caught(|| {
+        // Postcard has no limit on nesting, so it must not get a value that is too deep for a digest.
+        let digest = Some(strict_digest(answer).ok_or_else(String::new)?);
+        let survives =
+            |bytes: &[u8]| decode::<A>(bytes).is_ok_and(|it| strict_digest(&it) == digest);
+        match document::to_bytes(answer) {
+            Ok(bytes) if survives(&bytes) => return Ok(bytes),
+            // Postcard can misread a type that skips fields, so it gets only the values that it may be able to save.
+            Ok(bytes) if !bytes.contains(&NIL) => return Err(String::new()),
+            _ => {}
+        }
+        let bytes = postcard::to_extend(answer, vec![POSTCARD]).ok();
+        bytes.filter(|it| survives(it)).ok_or_else(String::new)
+    });
+    bytes.unwrap_or_else(|_| unreadable(answer))
+}
+
+fn unreadable<A: Serialize + DeserializeOwned>(answer: &A) -> Vec<u8> {
+    let reason = Draft::new(answer).and_then(|draft| draft.check::<A>());
+    let bytes = reason.err().map(|it| [UNREADABLE, it.as_bytes()].concat());
+    // In release 0.1.4, a type that swallows errors would turn these bytes into a value.
+    let fails =
+        |bytes: &Vec<u8>| caught(|| Ok(document::from_bytes::<A>(bytes).is_err())) == Ok(true);
+    bytes.filter(fails).unwrap_or_default()
 }
 
 pub(super) fn decode<A: DeserializeOwned>(bytes: &[u8]) -> Result<A, String> {
+    if let Some(reason) = bytes.strip_prefix(UNREADABLE) {
+        let reason = String::from_utf8_lossy(reason);
+        return Err(reason.replace(char::is_control, "_"));
+    }
     match bytes {
         [] => Err("it cannot be encoded, or would change, as `Some(Value::Null)` does".to_owned()),
         [POSTCARD, rest @ ..] => postcard::from_bytes(rest).map_err(|error| error.to_string()),
@@ -48,5 +72,25 @@ mod tests {
         }
         assert_eq!(decode(&encode(&Value::Null)), Ok(Value::Null));
         assert!(decode::<Option<Value>>(&encode(&Some(Value::Null))).is_err());
+    }
+
+    #[test]
+    fn an_unreadable_answer_says_why_and_is_an_error_in_earlier_releases_too() {
+        #[derive(Debug, Serialize, serde::Deserialize)]
+        #[serde(untagged)]
+        enum Outcome {
+            Paid { order: u64 },
+            Refused { order: u64, missing: u64 },
+        }
+        let (order, missing) = (1, 50);
+        let bytes = encode(&Outcome::Refused { order, missing });
+        let error = decode::<Outcome>(&bytes).unwrap_err();
+        assert!(
+            error.contains("`.missing`") && error.contains("untagged"),
+            "{error}"
+        );
+        // Release 0.1.4 decodes these bytes as plain `MessagePack`.
+        assert!(document::from_bytes::<Outcome>(&bytes).is_err());
+        assert!(document::from_bytes::<Option<Value>>(&bytes).is_err());
     }
 }

@@ -21,7 +21,7 @@ pub enum RequestError {
     Invalid(String),
     /// The command was sent, but its answer did not arrive. It may have been applied, or may still be, but at most once.
     Unknown(String),
-    /// The command was applied, but its answer cannot be encoded or decoded.
+    /// The command was applied, or the query was run, but its answer cannot be encoded or would not arrive unchanged.
     UnreadableAnswer(String),
 }
 
@@ -53,7 +53,9 @@ impl fmt::Display for RequestError {
         let outcome = match self {
             Self::Unavailable(_) | Self::Stopped | Self::Invalid(_) => "the request had no effect",
             Self::Unknown(_) => "the command may or may not have been applied",
-            Self::UnreadableAnswer(_) => "the command was applied, but its answer is unreadable",
+            Self::UnreadableAnswer(_) => {
+                "the request was carried out, but its answer is unreadable"
+            }
         };
         write!(f, "{outcome}: {}", self.cause())
     }

@@ -38,6 +38,7 @@ mod state_types;
 mod stores;
 mod stuck;
 mod successors;
+mod values;
 mod wire;
 
 #[path = "../../examples/log_in_memory.rs"]

@@ -1,101 +1,159 @@
 //! Proves which fields of a document hold their defaults, by decoding the document without them.
+//!
+//! A field is tested by itself until the process has [`learned`] its default. After that, one decode confirms all fields that hold theirs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::records::{Field, for_each_record, splice};
-use super::{Draft, MAX_TESTS, from_bytes, to_bytes};
-use crate::raft::digest::digest;
+use super::candidates::{Candidates, Group, Order, mark};
+use super::learned::{self, Learned};
+use super::notes::{IS_UNORDERED, key};
+use super::records::{depth, for_each_record};
+use super::{Draft, MAX_TESTS, PANICKED, caught, from_bytes, strict_digest, writer};
 
-/// A default field's value is at most this long. Longer ones are not worth a test.
-const MAX_LEN: usize = 1_024;
-
-/// If the values at a place differ, and it has at most this many shapes, each shape is tested by itself. They can be the variants of a
-/// tagged enum, of which only one has gained the field.
-const MAX_SHAPES: usize = 8;
-
-/// Replaces a field's name, so that the field is missing: the string `"\0"`.
-const HIDDEN_NAME: &[u8] = b"\xa1\0";
-
-/// The fields that hold their defaults, as pairs of a place and an id.
-pub(super) type Defaults = BTreeSet<(u64, u64)>;
-
-/// Whether a list must have the order of its default. A hash set has none, so two replicas could disagree about that.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Order {
-    Counts,
-    Ignored,
-}
+/// A field that has only been seen at its default is tested again when it first has another value, in case it is computed. That is not
+/// urgent, so these tests of one document decode at most this many bytes, or the document twice.
+const RETEST_BYTES: usize = 256 << 10;
 
 impl Draft {
-    pub(super) fn default_fields<T: Serialize + DeserializeOwned>(
-        &self,
-        order: Order,
-    ) -> Result<Defaults, String> {
-        // Only fields that all have the same value can all have their default.
-        let mut uniform: BTreeMap<(u64, u64), Option<&[u8]>> = BTreeMap::new();
-        for_each_record(&self.body, &self.names, |fields| {
-            for field in fields.iter().filter(|it| self.names.is_field(it.name)) {
-                let value = self.body.get(field.value.clone());
-                let value = value.filter(|value| value.len() <= MAX_LEN);
-                let seen = uniform.entry((field.place, field.id)).or_insert(value);
-                seen.take_if(|seen| Some(*seen) != value);
-            }
-        })?;
-        let uniform = Vec::from_iter(uniform);
-        let places = uniform.chunk_by(|((a, _), _), ((b, _), _)| a == b);
-        let groups = places.flat_map(|shapes| {
-            let differs = shapes
-                .windows(2)
-                .any(|pair| matches!(pair, [(_, a), (_, b)] if a != b));
-            let at_once = if differs { 1 } else { shapes.len() };
-            shapes
-                .chunks(at_once)
-                .filter(move |_| !differs || shapes.len() <= MAX_SHAPES)
-        });
-        let groups = groups.filter_map(|group| Some((group.first()?.1?, group)));
-        let mut defaults = Defaults::new();
-        for (value, group) in groups.take(MAX_TESTS) {
-            let has = |field: &Field<'_>| {
-                group
-                    .binary_search_by_key(&(field.place, field.id), |it| it.0)
-                    .is_ok()
-            };
-            let keys = self.select(&self.body, |field| has(field).then(|| field.key.clone()))?;
-            let decoded = from_bytes::<T>(&splice(&self.body, keys, HIDDEN_NAME)).ok();
-            let Some(decoded) = decoded.filter(|decoded| digest(decoded) == self.digest) else {
-                continue;
-            };
-            // The digest ignores the order of lists. A value of one or two bytes has no order.
-            if order == Order::Counts && value.len() > 2 {
-                let again = to_bytes(&decoded)?;
-                let differs =
-                    |it: &Field<'_>| has(it) && again.get(it.value.clone()) != Some(value);
-                if !self
-                    .select(&again, |it| differs(it).then_some(0..0))?
-                    .is_empty()
-                {
-                    continue;
-                }
-            }
-            defaults.extend(group.iter().map(|(key, _)| *key));
+    /// The ids of the default fields, in ascending order.
+    pub(super) fn default_ids<T: Serialize + DeserializeOwned>(&self) -> Result<Vec<u64>, String> {
+        let mut candidates = Candidates::of(self, Order::Counts)?;
+        candidates.sort_by_kind();
+        let groups = candidates.by_kind();
+        let mut defaults = BTreeMap::new();
+        for cell in self.prove::<T>(&groups).iter().flat_map(|it| it.cells) {
+            *defaults.entry(cell.id).or_insert(0_usize) += 1;
         }
-        Ok(defaults)
+        // Two places can have fields with the same id. A reader may drop them only if both hold their defaults.
+        for cell in &candidates.cells {
+            (defaults.entry(cell.id)).and_modify(|count| *count = count.wrapping_sub(1));
+        }
+        defaults.retain(|_, count| *count == 0);
+        Ok(defaults.into_keys().collect())
     }
 
-    /// The parts of a document that `pick` chooses.
-    pub(super) fn select(
+    /// Returns the groups that hold their defaults.
+    fn prove<'g, 'c, 'a, T: Serialize + DeserializeOwned>(
         &self,
-        bytes: &[u8],
-        pick: impl Fn(&Field<'_>) -> Option<Range<usize>>,
-    ) -> Result<Vec<Range<usize>>, String> {
-        let mut picked = Vec::new();
-        for_each_record(bytes, &self.names, |fields| {
-            picked.extend(fields.iter().filter_map(&pick));
+        groups: &'g [Group<'c, 'a>],
+    ) -> Vec<&'g Group<'c, 'a>> {
+        // `T` need not be `'static`, so it has no `TypeId`. Two types share this address only if the same code decodes them.
+        let decoder = (from_bytes::<T> as *const ()).addr() as u64;
+        let key = |group: &Group<'_, '_>| Some(key(group.place, decoder, group.kind?));
+        let mut retests = (RETEST_BYTES / self.len().max(1)).max(2);
+        // Hiding a field also hides the fields inside it, which proves nothing about them. So each depth of values has its own decode.
+        let (mut expected, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        for (group, known) in groups.iter().zip(learned::get(groups.iter().map(key))) {
+            match known {
+                Some(Learned::Matched(mark) | Learned::Default(mark)) if mark == group.mark => {
+                    expected.entry(depth(group.value)).or_default().push(group);
+                }
+                Some(Learned::Matched(_)) if retests > 0 => {
+                    retests -= 1;
+                    unknown.push(group);
+                }
+                Some(Learned::Rejected(mark)) if mark == group.mark => {}
+                Some(Learned::Matched(_) | Learned::Default(_) | Learned::NoDefault) => {}
+                Some(Learned::Rejected(_) | Learned::Varies) | None => unknown.push(group),
+            }
+        }
+        let mut proven = Vec::new();
+        for groups in expected.into_values() {
+            let is_confirmed = caught(|| self.is_unchanged(&self.without::<T>(&groups)?, &groups));
+            let next = if is_confirmed == Ok(true) {
+                &mut proven
+            } else {
+                &mut unknown
+            };
+            next.extend(groups);
+        }
+        for group in unknown.into_iter().take(MAX_TESTS) {
+            let result =
+                caught(|| self.test::<T>(group)).unwrap_or_else(|error| failure(group, &error));
+            if let Some(key) = key(group) {
+                learned::add(key, result);
+            }
+            proven.extend(matches!(result, Learned::Matched(_)).then_some(group));
+        }
+        proven
+    }
+
+    fn test<T: Serialize + DeserializeOwned>(
+        &self,
+        group: &Group<'_, '_>,
+    ) -> Result<Learned, String> {
+        let decoded = self.without::<T>(&[group])?;
+        if self.is_unchanged(&decoded, &[group])? {
+            return Ok(Learned::Matched(group.mark));
+        }
+        let marks = self.marks(&decoded, &[group])?.concat();
+        Ok(match Vec::from_iter(BTreeSet::from_iter(marks))[..] {
+            [] => Learned::NoDefault,
+            [default] if default != group.mark => Learned::Default(default),
+            _ => Learned::Varies,
+        })
+    }
+
+    /// Whether `decoded`, which was decoded without the fields of `groups`, equals the original value.
+    fn is_unchanged<T: Serialize>(
+        &self,
+        decoded: &T,
+        groups: &[&Group<'_, '_>],
+    ) -> Result<bool, String> {
+        if strict_digest(decoded) != self.strict_digest {
+            return Ok(false);
+        }
+        // The digest ignores the order of lists, so a value that has one must be compared too.
+        let mut lists = groups.to_vec();
+        lists.retain(|group| mark(group.value, true) != group.mark);
+        if lists.is_empty() {
+            return Ok(true);
+        }
+        let marks = self.marks(decoded, &lists)?;
+        let is_same = |(group, marks): (&&Group<'_, '_>, &Vec<u64>)| {
+            !marks.is_empty() && marks.iter().all(|mark| *mark == group.mark)
+        };
+        Ok(lists.iter().zip(&marks).all(is_same))
+    }
+
+    /// For each group, the marks of the values that its fields have in `decoded`.
+    fn marks<T: Serialize>(
+        &self,
+        decoded: &T,
+        groups: &[&Group<'_, '_>],
+    ) -> Result<Vec<Vec<u64>>, String> {
+        let (bytes, notes) = writer::with_notes(decoded)?;
+        let mut marks = vec![Vec::new(); groups.len()];
+        for_each_record(&bytes, &self.notes.names, |fields| {
+            for (group, marks) in groups.iter().zip(&mut marks) {
+                for field in fields.iter().filter(|it| it.place == group.place) {
+                    let is_member = match group.kind {
+                        Some(kind) => kind == notes.kind(field),
+                        None => group.cells.iter().any(|cell| cell.id == field.id),
+                    };
+                    let value = bytes.get(field.value.clone()).filter(|_| is_member);
+                    marks.extend(value.map(|it| mark(it, notes.has(field, IS_UNORDERED))));
+                }
+            }
         })?;
-        Ok(picked)
+        Ok(marks)
     }
 }
+
+/// Decides whether an error would recur for every value of the field. If serde rewords one of these errors, fields are tested more often.
+fn failure(group: &Group<'_, '_>, error: &str) -> Learned {
+    let name = group.cells.first().map(|it| it.name).unwrap_or_default();
+    let is_missing = error == format!("missing field `{}`", String::from_utf8_lossy(name));
+    let is_refused = error.starts_with("unknown field `_`")
+        || error.starts_with("data did not match any variant");
+    if is_missing || is_refused || error == PANICKED {
+        return Learned::NoDefault;
+    }
+    Learned::Rejected(group.mark)
+}
+
+#[cfg(test)]
+mod tests;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use rmp::Marker;
 
-use super::names::Names;
+use super::notes::{Names, Role};
 use crate::raft::digest::pair;
 
 /// How deeply values can be nested.
@@ -19,12 +19,17 @@ const MALFORMED: &str = "the data is truncated, damaged or nested too deeply";
 #[derive(Clone, Debug)]
 pub(super) struct Field<'a> {
     pub(super) name: &'a [u8],
+    /// Some struct in the document has a field with this name.
+    pub(super) is_declared: bool,
     pub(super) key: Range<usize>,
     pub(super) value: Range<usize>,
     /// A hash of the name and of all names in the record, regardless of their order. Documents store it, so it must never change.
     pub(super) id: u64,
     /// A hash of the name and of the nearest declared name above the record. It stands for one field of one type, wherever that occurs.
     pub(super) place: u64,
+    /// How many maps and how many entries begin before this field's own, which locates its [`Notes`](super::notes::Notes).
+    pub(super) map: usize,
+    pub(super) entry: usize,
 }
 
 impl Field<'_> {
@@ -38,7 +43,7 @@ impl Field<'_> {
     }
 }
 
-enum Token<'a> {
+pub(super) enum Token<'a> {
     Array(usize),
     Map(usize),
     Text(&'a [u8]),
@@ -46,12 +51,14 @@ enum Token<'a> {
     Scalar(Marker, &'a [u8]),
 }
 
-struct Cursor<'a> {
-    bytes: &'a [u8],
-    at: usize,
+#[derive(Clone, Copy)]
+pub(super) struct Cursor<'a> {
+    pub(super) bytes: &'a [u8],
+    pub(super) at: usize,
 }
 
 impl<'a> Cursor<'a> {
+    #[inline]
     fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let taken = self.bytes.get(self.at..)?.get(..len)?;
         self.at += len;
@@ -59,12 +66,14 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a length of `width` bytes.
+    #[inline]
     fn len(&mut self, width: usize) -> Option<usize> {
         let bytes = self.take(width)?.iter();
         Some(bytes.fold(0, |len, byte| len << 8 | usize::from(*byte)))
     }
 
-    fn next(&mut self) -> Option<Token<'a>> {
+    #[inline]
+    pub(super) fn next(&mut self) -> Option<Token<'a>> {
         let marker = Marker::from_u8(*self.take(1)?.first()?);
         let len = match marker {
             Marker::FixArray(len) => return Some(Token::Array(len.into())),
@@ -103,13 +112,43 @@ impl<'a> Cursor<'a> {
     }
 }
 
-fn hash(bytes: &[u8]) -> u64 {
-    let word = |chunk: &[u8]| {
-        chunk
-            .iter()
-            .fold(0, |word, byte| word << 8 | u64::from(*byte))
-    };
-    bytes.chunks(8).map(word).fold(bytes.len() as u64, pair)
+/// Ids and fingerprints depend on it, so it must never change.
+#[inline]
+pub(super) fn hash(bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks();
+    let words = words.iter().copied().map(u64::from_be_bytes);
+    let sum = words.fold(bytes.len() as u64, pair);
+    if rest.is_empty() {
+        return sum;
+    }
+    let last = (rest.iter()).fold(0, |word, byte| word << 8 | u64::from(*byte));
+    pair(sum, last)
+}
+
+/// How many arrays and maps enclose the innermost part of the first value. Counting stops at damaged data, and above [`MAX_DEPTH`].
+pub(super) fn depth(bytes: &[u8]) -> usize {
+    // The number of values that are still to come in the current container, and in each one around it.
+    let (mut left, mut outer) = (1_usize, Vec::new());
+    let (mut cursor, mut deepest) = (Cursor { bytes, at: 0 }, 0);
+    while let Some(token) = cursor.next().filter(|_| deepest <= MAX_DEPTH) {
+        left -= 1;
+        let parts = match token {
+            Token::Array(len) => len,
+            Token::Map(len) => len.saturating_mul(2),
+            Token::Text(_) | Token::Scalar(..) => 0,
+        };
+        if parts > 0 {
+            outer.push(std::mem::replace(&mut left, parts));
+            deepest = deepest.max(outer.len());
+        }
+        while left == 0 {
+            let Some(next) = outer.pop() else {
+                return deepest;
+            };
+            left = next;
+        }
+    }
+    deepest
 }
 
 /// Calls `visit` with the fields of each record in the first value of `bytes`, inner records first. Returns the length of that value.
@@ -122,9 +161,11 @@ pub(super) fn for_each_record<'a>(
         cursor: Cursor { bytes, at: 0 },
         names,
         fields: Vec::new(),
+        maps: 0,
+        entries: 0,
         visit,
     };
-    walk.value(b"", 0).ok_or(MALFORMED)?;
+    walk.value(hash(b""), 0).ok_or(MALFORMED)?;
     Ok(walk.cursor.at)
 }
 
@@ -133,43 +174,53 @@ struct Walk<'a, 'n, F> {
     names: &'n Names,
     /// The fields of the records that the cursor is in.
     fields: Vec<Field<'a>>,
+    maps: usize,
+    entries: usize,
     visit: F,
 }
 
 impl<'a, F: FnMut(&[Field<'a>])> Walk<'a, '_, F> {
-    /// Walks one value, and returns its text if it is a string.
-    fn value(&mut self, parent: &'a [u8], depth: usize) -> Option<Option<&'a [u8]>> {
+    /// Walks one value, and returns its text if it is a string. `parent` is the hash of the nearest declared name above it.
+    #[inline]
+    fn value(&mut self, parent: u64, depth: usize) -> Option<Option<&'a [u8]>> {
         match self.cursor.next().filter(|_| depth <= MAX_DEPTH)? {
             Token::Text(text) => return Some(Some(text)),
             Token::Scalar(..) => {}
-            Token::Array(len) => {
-                (0..len).try_for_each(|_| self.value(parent, depth + 1).map(drop))?;
-            }
+            Token::Array(len) => self.array(len, parent, depth + 1)?,
             Token::Map(len) => self.map(len, parent, depth + 1)?,
         }
         Some(None)
     }
 
-    fn map(&mut self, len: usize, parent: &'a [u8], depth: usize) -> Option<()> {
-        let first = self.fields.len();
+    fn array(&mut self, len: usize, parent: u64, depth: usize) -> Option<()> {
+        (0..len).try_for_each(|_| self.value(parent, depth).map(drop))
+    }
+
+    fn map(&mut self, len: usize, parent: u64, depth: usize) -> Option<()> {
+        let (first, map) = (self.fields.len(), self.maps);
+        self.maps += 1;
         for _ in 0..len {
-            let start = self.cursor.at;
+            let (start, entry) = (self.cursor.at, self.entries);
+            self.entries += 1;
             let name = self.value(parent, depth)?.filter(|_| len <= MAX_FIELDS);
             let middle = self.cursor.at;
-            let declared = name.filter(|name| self.names.contains(name));
-            self.value(declared.unwrap_or(parent), depth)?;
+            let id = name.map_or(0, hash);
+            let role = name.and_then(|name| self.names.role(id, name));
+            self.value(role.map_or(parent, |_| id), depth)?;
             self.fields.extend(name.map(|name| Field {
                 name,
                 key: start..middle,
                 value: middle..self.cursor.at,
-                id: hash(name),
+                is_declared: role == Some(Role::Field),
+                id,
                 place: 0,
+                map,
+                entry,
             }));
         }
         let fields = self.fields.get_mut(first..)?;
         if fields.len() == len {
             let shape = fields.iter().fold(0, |sum, it| it.id.wrapping_add(sum));
-            let parent = hash(parent);
             for field in &mut *fields {
                 (field.id, field.place) = (pair(shape, field.id), pair(parent, field.id));
             }
@@ -208,7 +259,10 @@ fn digest(cursor: &mut Cursor<'_>, names: &Names, depth: usize) -> Option<(u64, 
     let token = cursor.next().filter(|_| depth <= MAX_DEPTH)?;
     let mut next = || digest(cursor, names, depth + 1);
     let sum = match token {
-        Token::Text(text) => return Some((hash(text), names.is_field(text))),
+        Token::Text(text) => {
+            let hash = hash(text);
+            return Some((hash, names.role(hash, text) == Some(Role::Field)));
+        }
         Token::Scalar(Marker::Null | Marker::False | Marker::FixPos(0), _) => 0,
         Token::Scalar(Marker::F32 | Marker::F64, bits) => float_digest(bits),
         Token::Scalar(marker, content) => pair(marker.to_u8().into(), hash(content)),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-trait Stored: Serialize + DeserializeOwned + PartialEq + Debug {}
+pub(super) trait Stored: Serialize + DeserializeOwned + PartialEq + Debug {}
 
 impl<T: Serialize + DeserializeOwned + PartialEq + Debug> Stored for T {}
 
@@ -19,11 +19,13 @@ macro_rules! types {
     )*};
 }
 
-fn read<T: Stored>(written: &impl Stored) -> Result<T, String> {
+pub(super) use types;
+
+pub(super) fn read<T: Stored>(written: &impl Stored) -> Result<T, String> {
     decode(&encode(written).unwrap())
 }
 
-fn fingerprint<T: Stored>(value: &T) -> u64 {
+pub(super) fn fingerprint<T: Stored>(value: &T) -> u64 {
     Draft::new(value).unwrap().fingerprint::<T>().unwrap()
 }
 
@@ -323,10 +325,10 @@ fn a_value_that_would_come_back_changed_is_refused() {
     assert!(
         encode(&Some(None::<u8>))
             .unwrap_err()
-            .contains("it changes")
+            .contains("changes when")
     );
     let deep = (0..MAX_DEPTH + 1).fold(json!(1), |inner, _| json!([inner]));
-    assert!(encode(&deep).unwrap_err().contains("cannot be decoded"));
+    assert!(encode(&deep).unwrap_err().contains("too deeply"));
 }
 
 #[test]

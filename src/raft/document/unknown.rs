@@ -10,10 +10,9 @@ use std::ops::Range;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::names::Names;
+use super::notes::Names;
 use super::records::{Field, for_each_record, splice};
-use super::{MAX_TESTS, NIL, from_bytes, printable};
-use crate::raft::digest::digest;
+use super::{MAX_TESTS, NIL, caught, fast_digest, from_bytes, printable, writer};
 
 /// Replaces a field's value. A type that reads the field rejects it or yields another result: `[{"\0": true}, "\0"]`.
 const POISON: &[u8] = b"\x92\x81\xa1\0\xc3\xa1\0";
@@ -27,7 +26,7 @@ pub(super) fn check<T: Serialize + DeserializeOwned>(
     again: &[u8],
     value: &T,
 ) -> Result<(), String> {
-    let names = Names::of(value);
+    let names = writer::with_notes(value)?.1.names;
     // For each place, the sum of its values' marks in the document, minus the sum of those that came back.
     let mut places: BTreeMap<u64, u64> = BTreeMap::new();
     let end = for_each_record(document, &names, |fields| {
@@ -54,7 +53,7 @@ pub(super) fn check<T: Serialize + DeserializeOwned>(
         again,
         names,
         defaults: defaults.collect(),
-        expected: digest(value),
+        expected: fast_digest(value),
         tests: 0,
     };
     while let Some((place, name)) = search.first_field(|it| places.contains_key(&it.place))? {
@@ -70,7 +69,7 @@ struct Search<'a> {
     again: &'a [u8],
     names: Names,
     defaults: BTreeSet<u64>,
-    expected: u64,
+    expected: Option<u64>,
     tests: usize,
 }
 
@@ -165,7 +164,8 @@ impl Search<'_> {
     }
 
     fn are_ignored<T: Serialize + DeserializeOwned>(&self, values: &[Range<usize>]) -> bool {
-        let poisoned = from_bytes::<T>(&splice(&self.body, values.to_vec(), POISON));
-        poisoned.is_ok_and(|value| digest(&value) == self.expected)
+        let poisoned = splice(&self.body, values.to_vec(), POISON);
+        let digest = caught(|| from_bytes::<T>(&poisoned).map(|value| fast_digest(&value)));
+        digest == Ok(self.expected)
     }
 }

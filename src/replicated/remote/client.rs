@@ -173,8 +173,7 @@ impl<T: StateMachine> RemoteClient<T> {
     {
         let query = encode("query", &query)?;
         let reply = self.call(|call| call.read(query)).await?;
-        answer::decode(&reply)
-            .map_err(|error| RequestError::Invalid(format!("the reply is unreadable: {error}")))
+        answer::decode(&reply).map_err(RequestError::UnreadableAnswer)
     }
 
     /// Makes a call as soon as a lane is free.

@@ -71,7 +71,7 @@ structs! {
     struct Renamed {
         #[serde(rename = "id")] order_number: u64,
         #[serde(alias = "name", default)] full_name: String,
-        #[serde(rename(serialize = "new", deserialize = "old"), default)] one_way: u8,
+        #[serde(rename(serialize = "new", deserialize = "old"), default, skip_serializing_if = "is_zero")] one_way: u64,
         transparent: Transparent,
     }
     #[serde(transparent)]

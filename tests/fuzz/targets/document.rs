@@ -1,0 +1,95 @@
+#![no_main]
+
+// No public function reads a document without a running node, so this target includes the sources.
+#[path = "../../../src/raft"]
+#[allow(dead_code, unexpected_cfgs, unfulfilled_lint_expectations)]
+mod raft {
+    pub(crate) mod digest;
+    pub(crate) mod document;
+
+    /// Stands in for the module that holds the mixer, which needs the rest of the crate. Any good mixer works here.
+    mod entry {
+        pub(super) fn mix(number: u64) -> u64 {
+            let product = u128::from(number ^ 0x243f_6a88_85a3_08d3) * 0x9e37_79b9_7f4a_7c15;
+            (product >> 64) as u64 ^ product as u64
+        }
+    }
+}
+
+use std::collections::{BTreeMap, HashSet};
+
+use raft::document::{Draft, decode, from_bytes, strict_digest, to_bytes};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// Every field is optional and has a short name, so that the fuzzer finds them.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Record {
+    #[serde(alias = "A")]
+    a: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    b: Option<Box<Record>>,
+    c: Vec<Step>,
+    d: BTreeMap<String, Content>,
+    e: HashSet<i8>,
+    f: Option<Flat>,
+    g: Option<Chain>,
+    h: serde_json::Value,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "t")]
+enum Step {
+    A { a: u8 },
+    B { a: Option<u8> },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Content {
+    Text(String),
+    Binary(bytes::Bytes),
+    Float(f32),
+    Record { a: u8 },
+}
+
+#[derive(Serialize, Deserialize)]
+struct Flat {
+    #[serde(rename(deserialize = "z"))]
+    a: Option<u8>,
+    #[serde(flatten)]
+    rest: BTreeMap<String, u8>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Chain {
+    E,
+    L(Box<Chain>),
+}
+
+fn check<T: Serialize + DeserializeOwned>(data: &[u8]) {
+    let value = match decode::<T>(data) {
+        Ok(value) => value,
+        Err(error) => {
+            // Our reader must accept whatever `rmp_serde` accepts.
+            assert!(!error.contains("truncated, damaged") || from_bytes::<T>(data).is_err());
+            return assert!(!error.contains(char::is_control), "{error:?}");
+        }
+    };
+    assert_eq!(to_bytes(&value).ok(), rmp_serde::to_vec_named(&value).ok());
+    let draft = Draft::new(&value).unwrap();
+    draft.fingerprint::<T>().unwrap();
+    match draft.finish::<T>() {
+        Ok(document) => {
+            let again = decode::<T>(&document).unwrap();
+            assert_eq!(strict_digest(&again), strict_digest(&value));
+        }
+        Err(error) => assert!(!error.contains(char::is_control), "{error:?}"),
+    }
+}
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    check::<Record>(data);
+    check::<serde_json::Value>(data);
+});

@@ -16,7 +16,7 @@ pub(crate) const MAX_LEVELS: usize = 1_024;
 /// The mode of [`digest`].
 const STABLE: u8 = 0;
 
-/// Tells the same values apart as [`digest`], at a third of its cost for short strings. The result must not leave the process.
+/// Tells the same values apart as [`digest`], but is faster for short strings. The result must not leave the process.
 #[cfg_attr(
     not(feature = "codec"),
     expect(dead_code, reason = "only documents use it")
@@ -28,17 +28,14 @@ pub(crate) const FAST: u8 = 1;
 pub(crate) const STRICT: u8 = 2;
 
 /// A value that fails to serialize has the digest 0, and so does one that is nested too deeply.
-#[cfg_attr(
-    not(feature = "codec"),
-    expect(dead_code, reason = "only snapshots use it")
-)]
 pub(crate) fn digest<T: Serialize + ?Sized>(value: &T) -> u64 {
-    try_digest(value).unwrap_or_default()
+    let digest = Observed::default().digest::<STABLE, T>(value);
+    digest.unwrap_or_default()
 }
 
-/// Returns `None` if the value has more than [`MAX_LEVELS`] levels.
-pub(crate) fn try_digest<T: Serialize + ?Sized>(value: &T) -> Option<u64> {
-    Observed::default().digest::<STABLE, T>(value)
+/// Whether the value has more than [`MAX_LEVELS`] levels.
+pub(crate) fn is_too_deep<T: Serialize + ?Sized>(value: &T) -> bool {
+    Observed::default().digest::<STABLE, T>(value).is_none()
 }
 
 /// The facts about a value that computing its digest reveals.

@@ -190,7 +190,31 @@ fn a_default_hash_set_can_be_dropped_in_any_order() {
 }
 
 /// For each type of the family, the digests and fingerprints of its values for the seeds 0 to 5, as release 0.1.4 computes them.
-const PINNED: [u64; Any::TYPES] = [0; Any::TYPES];
+const PINNED: [u64; Any::TYPES] = [
+    0x3bf9_9f34_7c68_5167,
+    0xd4c0_0a17_f060_8ca6,
+    0x5988_2898_1d6e_eb73,
+    0x1d9d_2896_3771_d7e8,
+    0x7680_e560_666c_a1b7,
+    0xbbd4_6393_4d47_8992,
+    0xd897_f271_1cba_e304,
+    0xedec_eeed_cf75_2a98,
+    0x02b6_e365_7714_6fe6,
+    0x9438_ba97_efa5_977e,
+    0x4992_6bd4_efa6_6d31,
+    0xe6d7_beb3_3488_9d31,
+    0x5ce4_748b_4e61_e12c,
+    0xb08b_e07c_a332_69fc,
+    0x0696_1446_3f6e_3f37,
+    0x8d1e_0377_3ff1_6062,
+    0x79c6_c7ea_a970_84df,
+    0xc127_9335_4b30_3c81,
+    0xd3ca_4523_fac4_ce57,
+    0x1b8a_cf6e_5215_96a4,
+    0xb030_9329_2bbe_a91f,
+    0xd489_c958_57e7_568c,
+    0x038b_3d5b_773d_19bb,
+];
 
 #[test]
 fn digests_are_those_of_earlier_releases_whatever_was_learned() {

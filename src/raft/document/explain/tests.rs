@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use serde::{Deserialize, Serialize};
 
 use super::without_values;
-use crate::raft::digest::try_digest;
+use crate::raft::digest::is_too_deep;
 use crate::raft::document::tests::types;
 use crate::raft::document::{decode, encode};
 
@@ -102,7 +102,7 @@ fn no_depth_overflows_a_stack_of_one_mebibyte() {
                 }
             }
             assert!(encode(&wrapped).is_err());
-            assert_eq!(try_digest(&chain).is_some(), depth < 1_000);
+            assert_eq!(is_too_deep(&chain), depth > 1_024);
             let sent = [&b"\x81\xa4Link".repeat(depth)[..], b"\xa3End"].concat();
             assert_eq!(decode::<Chain>(&sent).is_ok(), depth <= 256);
             // Dropping them would recurse too.

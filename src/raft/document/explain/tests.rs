@@ -98,7 +98,7 @@ fn no_depth_overflows_a_stack_of_one_mebibyte() {
             match encode(&chain) {
                 Ok(document) => assert!(depth <= 256 && decode(&document).as_ref() == Ok(&chain)),
                 Err(error) => {
-                    assert!(depth > 256 && error.contains("too deeply") && error.len() < 300)
+                    assert!(depth > 256 && error.contains("too deeply") && error.len() < 300);
                 }
             }
             assert!(encode(&wrapped).is_err());

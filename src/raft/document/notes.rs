@@ -117,7 +117,7 @@ impl Recorder {
     pub(super) fn name(&mut self, name: &'static str, role: Role) -> u64 {
         let address = (name.as_ptr().addr() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let slot = (address >> 58) as usize;
-        match self.recent[slot] {
+        match self.recent.get(slot).copied().flatten() {
             Some((seen, as_role, hash)) if std::ptr::eq(seen, name) && as_role == role => hash,
             _ => self.add(slot, name, role),
         }
@@ -131,7 +131,9 @@ impl Recorder {
             Role::Variant => _ = names.entry(hash).or_insert((name, role)),
             Role::Unwritten => {}
         }
-        self.recent[slot] = Some((name, role, hash));
+        if let Some(recent) = self.recent.get_mut(slot) {
+            *recent = Some((name, role, hash));
+        }
         hash
     }
 

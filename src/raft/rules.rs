@@ -59,7 +59,15 @@ impl<I: Id> Client<I> {
     /// that you maintain incrementally. The order of the elements in maps, sets and lists is ignored.
     #[cfg(feature = "serde")]
     pub fn report_state(&self, index: u64, state: &impl serde::Serialize) {
-        self.report_digest(index, super::digest::digest(state));
+        static TOO_DEEP: std::sync::Once = std::sync::Once::new();
+        match super::digest::digest(state) {
+            // Any digest would differ from that of a replica whose release has no limit.
+            0 if super::digest::is_too_deep(state) => TOO_DEEP.call_once(|| {
+                let limit = super::digest::MAX_LEVELS;
+                tracing::warn!("the state is not compared with other replicas while it has more than {limit} levels of nesting");
+            }),
+            digest => self.report_digest(index, digest),
+        }
     }
 
     #[cfg(feature = "serde")]

@@ -119,8 +119,7 @@ impl<T: StateMachine> RemoteClient<T> {
     {
         let read = async |call: Call| call.read(encode("query", query).await?).await;
         let reply = self.call(self.deadline(), read).await?;
-        answer::decode(&reply)
-            .map_err(|error| RequestError::Invalid(format!("the reply is unreadable: {error}")))
+        answer::decode(&reply).map_err(RequestError::UnreadableAnswer)
     }
 
     /// Removes this client's sessions from the replicated state, and closes its connections. Call it before the process exits.

@@ -80,7 +80,7 @@ pub(super) struct Surveyor<I> {
     pub(super) survey: Survey<I>,
     shared: Arc<SharedRules>,
     newest: u32,
-    /// The newest entry for which the state machine was asked for a digest.
+    /// The entry for which the state machine was asked for a digest, or 0 while the leader wants none.
     requested: u64,
 }
 
@@ -120,10 +120,9 @@ impl<I: Id> Surveyor<I> {
         let index = self.survey.compared();
         if let Some(feeder) = feeder
             && machine.compares
+            && std::mem::replace(&mut self.requested, index) != index
             && index != 0
-            && index != self.requested
         {
-            self.requested = index;
             feeder.compare_at(index);
         }
         must_wait

@@ -4,6 +4,7 @@ use simulator as _;
 
 mod busy;
 mod commit_index;
+mod comparisons;
 mod conversation;
 mod coverage;
 mod disk;

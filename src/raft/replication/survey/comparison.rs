@@ -15,6 +15,10 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// The pause after a digest, as a multiple of the time that the digest took.
 const PAUSES: u32 = 50;
 
+/// How long the leader first waits for its own digest. Its state machine may have skipped the request, because it was still busy with
+/// the digests for earlier leaders. The wait doubles each time, so that it finally suffices for a digest of any duration.
+const PATIENCE: Duration = Duration::from_secs(60);
+
 #[derive(Debug)]
 pub(super) struct Comparison<I> {
     /// The entry after which the digests are made, or 0.
@@ -23,6 +27,8 @@ pub(super) struct Comparison<I> {
     began: Instant,
     /// When to choose another entry. `None` while the leader's digest is being made.
     next: Option<Instant>,
+    /// How long to wait for the leader's digest.
+    patience: Duration,
     digests: BTreeMap<I, u64>,
     /// Each with the entry at which it was noticed.
     differing: BTreeMap<I, u64>,
@@ -34,6 +40,7 @@ impl<I: Id> Comparison<I> {
             index: 0,
             began: now,
             next: now.checked_add(PAUSE),
+            patience: PATIENCE,
             digests: BTreeMap::new(),
             differing: BTreeMap::new(),
         }
@@ -72,11 +79,20 @@ impl<I: Id> Comparison<I> {
         self.digests.retain(|id, _| members.contains(id));
         self.differing.retain(|id, _| members.contains(id));
         // With a long `leadership_timeout`, the pause can end before the followers were asked for their finished digests.
-        let has_asked =
-            now.saturating_duration_since(self.began) >= log.leadership_timeout.saturating_mul(3);
-        let is_over = has_asked && self.next.is_some_and(|at| at <= now);
+        let waited = now.saturating_duration_since(self.began);
+        let has_asked = waited >= log.leadership_timeout.saturating_mul(3);
+        let is_over = has_asked && self.next.map_or(waited >= self.patience, |at| at <= now);
         self.judge(log.election.node_id(), &members, is_over);
-        if machine.compares && members.len() > 1 && is_over {
+        if is_over && self.next.is_none() {
+            tracing::warn!(
+                node = ?log.election.node_id(), entry = self.index,
+                "this node has no digest of its state after {:?}, so it restarts the comparison of the replicas", self.patience
+            );
+            self.patience = self.patience.saturating_mul(2);
+            // The log may not have grown. After a round without an entry, the members answer a request for the same entry again.
+            (self.index, self.next) = (0, Some(now));
+            self.digests.clear();
+        } else if machine.compares && members.len() > 1 && is_over {
             // No state machine has passed the last entry, and the question leaves before later entries are committed.
             (self.index, self.began, self.next) = (log.last().index, now, None);
             self.digests.clear();

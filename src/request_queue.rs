@@ -5,6 +5,8 @@
 //! once, and the queue admits it when there is room. So the order is that of the calls, and no progress depends on a caller.
 //!
 //! Memory stays bounded, because the requests beyond the capacity belong to callers that still wait. Dropping a caller removes its request.
+//!
+//! A caller can also reserve a place for a request that somebody else builds later. The requests behind that place wait for it.
 
 #![cfg_attr(
     not(feature = "replicated"),
@@ -15,11 +17,15 @@
     reason = "each index comes from adding a budget, and none is removed"
 )]
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
+use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::task::coop::poll_proceed;
 
 use crate::flag::Flag;
@@ -51,9 +57,15 @@ struct Shared<T> {
 }
 
 struct State<T> {
-    admitted: VecDeque<(T, Cost)>,
+    admitted: VecDeque<(Slot<T>, Cost)>,
     budgets: Vec<Budget<T>>,
     is_closed: bool,
+}
+
+enum Slot<T> {
+    Filled(T),
+    /// Neither end of this channel registers a waker, so it can be read under the lock.
+    Reserved(oneshot::Receiver<T>),
 }
 
 /// A capacity, and the requests that wait for it.
@@ -62,7 +74,7 @@ struct Budget<T> {
     /// How many of its requests are admitted, but not received.
     admitted: usize,
     /// The requests and their weights, by the order of their arrival.
-    waiting: BTreeMap<u64, (T, usize)>,
+    waiting: BTreeMap<u64, (Slot<T>, usize)>,
     next_id: u64,
     /// The requests with lower ids were admitted or withdrawn.
     first_waiting: u64,
@@ -110,12 +122,27 @@ impl<T> State<T> {
         self.admitted.len() > before
     }
 
-    /// Takes the oldest admitted request, which keeps its capacity.
+    /// Takes the oldest admitted request, which keeps its capacity. Returns `None` while its place is only reserved.
     fn receive(&mut self) -> Option<(T, Cost)> {
-        let (request, cost) = self.admitted.pop_front()?;
-        self.budgets[cost.budget].admitted -= 1;
-        self.refund(Cost { weight: 0, ..cost });
-        Some((request, cost))
+        loop {
+            let (slot, cost) = self.admitted.pop_front()?;
+            let request = match slot {
+                Slot::Filled(request) => Some(request),
+                Slot::Reserved(mut later) => match later.try_recv() {
+                    Err(TryRecvError::Empty) => {
+                        self.admitted.push_front((Slot::Reserved(later), cost));
+                        return None;
+                    }
+                    request => request.ok(),
+                },
+            };
+            self.budgets[cost.budget].admitted -= 1;
+            if let Some(request) = request {
+                self.refund(Cost { weight: 0, ..cost });
+                return Some((request, cost));
+            }
+            self.refund(cost);
+        }
     }
 }
 
@@ -153,6 +180,22 @@ impl<T> Sender<T> {
     ///
     /// A closed queue drops the request, so the caller learns of that through the request's reply channel.
     pub(crate) fn send(&self, request: T, weight: usize) -> Deposit<'_, T> {
+        self.deposit(Slot::Filled(request), weight)
+    }
+
+    /// Like [`send`](Self::send), for a request that does not exist yet. The node must use [`Receiver::poll_recv`].
+    ///
+    /// All later requests wait for the reservation, so never leave it with a caller's future, which might be parked.
+    pub(crate) fn reserve(&self, weight: usize) -> (Deposit<'_, T>, Reservation<T>) {
+        let (request, later) = oneshot::channel();
+        let reservation = Reservation {
+            request: Some(request),
+            shared: Arc::clone(&self.shared),
+        };
+        (self.deposit(Slot::Reserved(later), weight), reservation)
+    }
+
+    fn deposit(&self, request: Slot<T>, weight: usize) -> Deposit<'_, T> {
         let mut guard = self.shared.lock();
         let state = &mut *guard;
         let (index, budget) = (self.budget, &mut state.budgets[self.budget]);
@@ -178,6 +221,12 @@ impl<T> Sender<T> {
 
     pub(crate) fn is_closed(&self) -> bool {
         self.shared.lock().is_closed
+    }
+
+    /// The number of admitted requests that the node has not received yet. `None`: the queue is closed.
+    pub(crate) fn backlog(&self) -> Option<usize> {
+        let state = self.shared.lock();
+        (!state.is_closed).then(|| state.admitted.len())
     }
 }
 
@@ -217,6 +266,34 @@ impl<T> Drop for Deposit<'_, T> {
             // Lighter requests may have waited behind this one.
             shared.refund(Cost { budget, weight: 0 });
         }
+    }
+}
+
+/// A place in the queue. Dropping it gives the place up.
+pub(crate) struct Reservation<T> {
+    request: Option<oneshot::Sender<T>>,
+    shared: Arc<Shared<T>>,
+}
+
+impl<T> Reservation<T> {
+    /// Whether the place is gone, because its deposit was withdrawn or the queue has refused it.
+    pub(crate) fn is_void(&self) -> bool {
+        self.request.as_ref().is_none_or(oneshot::Sender::is_closed)
+    }
+
+    /// Puts the request into its place, or drops it if the place is gone.
+    pub(crate) fn fill(mut self, request: T) {
+        if let Some(place) = self.request.take() {
+            let _ = place.send(request);
+        }
+    }
+}
+
+impl<T> Drop for Reservation<T> {
+    fn drop(&mut self) {
+        // The node must find the channel closed when it wakes up.
+        self.request = None;
+        self.shared.has_admitted.raise();
     }
 }
 
@@ -324,83 +401,5 @@ impl<T> fmt::Debug for Receiver<T> {
 impl<T> fmt::Debug for Permit<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Permit").field(&self.cost.weight).finish()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio_test::task;
-
-    use super::*;
-
-    fn receive(
-        node: &mut task::Spawn<()>,
-        queue: &mut Receiver<char>,
-    ) -> Option<(char, Permit<char>)> {
-        match node.enter(|cx, _| queue.poll_recv(cx)) {
-            Poll::Ready(received) => Some(received),
-            Poll::Pending => None,
-        }
-    }
-
-    #[test]
-    fn requests_are_admitted_in_order_when_their_weight_fits() {
-        let ((sender, mut queue), mut node) = (channel(3), task::spawn(()));
-        let deposits = [('a', 2), ('b', 2), ('c', 1)].map(|(it, weight)| sender.send(it, weight));
-        let (first, permit) = receive(&mut node, &mut queue).unwrap();
-        assert_eq!(first, 'a');
-        assert!(receive(&mut node, &mut queue).is_none(), "c waits behind b");
-        assert!(!deposits[1].is_admitted() && !node.is_woken());
-        drop(permit);
-        assert!(deposits[2].is_admitted() && node.is_woken());
-        assert_eq!(node.enter(|cx, _| queue.take_admitted(cx)), ['b', 'c']);
-    }
-
-    #[test]
-    fn a_caller_that_gives_up_withdraws_only_a_request_that_is_not_admitted() {
-        let ((sender, mut queue), mut node) = (channel(2), task::spawn(()));
-        let [admitted, heavy, _light] =
-            [('a', 1), ('b', 2), ('c', 1)].map(|(it, weight)| sender.send(it, weight));
-        drop((admitted, heavy));
-        for _ in 0..10_000 {
-            drop(sender.send('x', 1));
-        }
-        assert!(queue.shared.lock().budgets[0].waiting.is_empty());
-        assert_eq!(node.enter(|cx, _| queue.take_admitted(cx)), ['a', 'c']);
-    }
-
-    #[test]
-    fn few_abandoned_requests_are_kept_even_if_many_would_fit() {
-        let ((sender, mut queue), mut node) = (channel(usize::MAX), task::spawn(()));
-        for _ in 0..10_000 {
-            drop(sender.send('x', 1));
-        }
-        let next = sender.send('a', 1);
-        assert_eq!(queue.len(), MAX_ADMITTED);
-        let _held = receive(&mut node, &mut queue);
-        assert!(next.is_admitted());
-    }
-
-    #[test]
-    fn a_sender_with_its_own_capacity_does_not_wait_for_the_others() {
-        let ((sender, mut queue), mut node) = (channel(1), task::spawn(()));
-        let other = sender.with_own_capacity(1);
-        let _deposits = [sender.send('a', 1), sender.send('b', 1), other.send('c', 1)];
-        assert_eq!(node.enter(|cx, _| queue.take_admitted(cx)), ['a', 'c']);
-        assert!(node.is_woken(), "b is admitted now");
-        assert_eq!(node.enter(|cx, _| queue.take_admitted(cx)), ['b']);
-    }
-
-    #[test]
-    fn closing_keeps_the_admitted_requests_and_ending_drops_them() {
-        let ((sender, mut queue), request) = (channel(1), Arc::new(()));
-        let send = || sender.send(Arc::clone(&request), 1);
-        let (admitted, waiting) = (send(), send());
-        queue.close();
-        let late = send();
-        assert!(admitted.is_admitted() && !waiting.is_admitted() && !late.is_admitted());
-        assert_eq!(Arc::strong_count(&request), 2);
-        drop(queue);
-        assert_eq!(Arc::strong_count(&request), 1);
     }
 }

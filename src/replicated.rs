@@ -14,6 +14,8 @@
 mod answer;
 mod backend;
 mod backup;
+mod capture;
+mod encoder;
 mod error;
 mod handle;
 mod machine;
@@ -69,6 +71,18 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     /// The result must depend only on the state and the arguments. Put timestamps and random numbers into the command, and do not depend
     /// on the order of a `HashMap`. A panic stops every node at this command, until you deploy a release that handles the command.
     fn apply(&mut self, command: Self::Command, rules: u32) -> Self::Answer;
+
+    /// Returns a copy of the state if that takes almost no time, as with the persistent collections of `imbl`.
+    ///
+    /// By default, a node pauses its writes and reads while it encodes the state for a snapshot, a comparison or a backup. With a
+    /// copy, it pauses only for this call, and another thread encodes and drops the copy. Implement this method if your
+    /// [state is large](crate::guide::replicated_log#large-states), usually as `Some(self.clone())`.
+    ///
+    /// The copy must serialize like the original, and later commands must not change it. So the two must not share mutable data, as
+    /// clones of an `Arc<Mutex<_>>` do. Nodes with and without this method work together.
+    fn cheap_copy(&self) -> Option<Self> {
+        None
+    }
 }
 
 /// A state that a [`RemoteClient`] can read. A closure cannot be sent to another process, so the client sends a query instead.

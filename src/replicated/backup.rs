@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, Bytes};
 
 use super::settings::{NodeParts, config_from_env};
-use super::stored::Stored;
+use super::stored::{Stored, unstorable};
 use super::{Replicated, ReplicatedHandle, StateMachine};
 use crate::blocking;
 use crate::clock::{now, seed, seeded};
@@ -34,18 +34,21 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// [`Replicated::restore`] reads the file.
     ///
     /// The file is replaced atomically, and is durable when the call returns. On Unix, only its owner can read it. This node applies no
-    /// commands while the state is encoded. If the future is dropped, the backup may still complete.
+    /// commands while the state is encoded, unless the state has a [cheap copy](StateMachine::cheap_copy). If the future is dropped, the
+    /// backup may still complete.
     ///
     /// # Errors
-    /// Fails if no leader confirms the state in time, or if the file cannot be written. An existing file is then unchanged.
+    /// Fails if no leader confirms the state in time, if the state cannot be stored, or if the file cannot be written. An existing file
+    /// is then unchanged.
     pub async fn backup(&self, file: impl AsRef<Path>) -> io::Result<()> {
         let stored = self.confirmed_state().await.map_err(io::Error::other)?;
         let file = file.as_ref().to_owned();
         let written = blocking::run("state-backup", move || {
-            let (position, draft) = (stored.position, stored.draft());
+            let (position, capture) = (stored.position, stored.capture());
             drop(stored);
-            let snapshot = draft.and_then(super::stored::SnapshotDraft::finish::<T>);
-            write_backup(&file, position, &snapshot.map_err(io::Error::other)?).map_err(|error| {
+            let snapshot = capture.finish_blocking().result;
+            let snapshot = snapshot.map_err(|cause| io::Error::other(unstorable(&cause)))?;
+            write_backup(&file, position, &snapshot).map_err(|error| {
                 let message = format!("cannot write the backup {}: {error}", file.display());
                 io::Error::new(error.kind(), message)
             })

@@ -1,6 +1,7 @@
 //! [`ReplicatedHandle`]: writes and reads on any node.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use futures_util::stream;
 use tokio::sync::{OwnedRwLockReadGuard, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
+use super::encoder::Encoder;
 use super::state_lock::StateLock;
 use super::stored::Stored;
 use super::{RequestError, StateMachine, document};
@@ -34,7 +36,8 @@ pub(super) const PARKED: &str =
 /// - **Consistency.** Writes and reads are linearizable: each one sees every write that had completed before it began, on any node.
 /// - **Failovers.** A call waits for the next leader and retries by itself, until its [timeout](Self::with_timeout). A write is applied
 ///   at most once, however often it is retried.
-/// - **Backpressure.** A node has at most 1,024 writes or 4 MiB in flight. Further callers wait their turn.
+/// - **Backpressure.** A node has at most 1,024 writes or 4 MiB in flight. Further callers wait their turn. In a burst, the
+///   callers leave the encoding of their commands to the state machine's thread, so that they delay no heartbeat.
 /// - **Order.** While nothing fails, writes are applied in the order in which their futures were first polled. A retry can change that
 ///   order, so only awaiting a write guarantees that it precedes the next one.
 /// - **Parking.** A future or stream that is no longer polled, as in a `select!` loop or under `buffered`, blocks neither the node nor
@@ -50,6 +53,7 @@ pub struct ReplicatedHandle<T> {
 pub(super) struct Shared<T> {
     /// An asynchronous lock, so that a slow command does not block the threads of the readers.
     pub(super) stored: Arc<StateLock<Stored<T>>>,
+    pub(super) encoder: Encoder,
     pub(super) writes: Sender<WriteRequest>,
     pub(super) reads: Sender<ReadRequest>,
     pub(super) caught_up: watch::Receiver<bool>,
@@ -82,16 +86,27 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// The error [says](RequestError::may_have_been_applied) whether the command may have been applied.
     pub async fn write(&self, command: T::Command) -> Result<T::Answer, RequestError> {
         let deadline = self.deadline();
-        let command = encode_command::<T>(&command)?;
-        self.check_len(&command)?;
+        let Shared {
+            encoder,
+            writes,
+            max_command,
+            ..
+        } = &*self.shared;
+        let submit = |command: &Bytes| self.submit(Proposal::Command(command.clone()), deadline);
+        let (command, mut result) = if writes.backlog().is_some_and(|it| encoder.has_budget(it)) {
+            let command = encoder.charge(|| encode_within::<T>(command, *max_command))?;
+            let result = submit(&command).await?;
+            (command, result)
+        } else {
+            self.submit_unencoded(command, deadline).await?
+        };
         loop {
-            let proposal = Proposal::Command(command.clone());
-            match self.submit(proposal, deadline).await? {
+            result = match result {
                 WriteResult::Applied(answer) => return decode_answer::<T>(&answer),
                 WriteResult::Expired { may_have_run: true } => return Err(RequestError::expired()),
                 // The node opens a new session.
-                WriteResult::Expired { .. } => {}
-            }
+                WriteResult::Expired { .. } => submit(&command).await?,
+            };
         }
     }
 
@@ -173,13 +188,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     }
 
     pub(super) fn check_len(&self, command: &[u8]) -> Result<(), RequestError> {
-        let (len, max) = (command.len(), self.shared.max_command);
-        if len <= max {
-            return Ok(());
-        }
-        Err(RequestError::Invalid(format!(
-            "the command takes {len} bytes, but the limit is {max} bytes: split it into several commands"
-        )))
+        check_len(command, self.shared.max_command)
     }
 
     /// Passes a proposal to the node, and waits until this node has applied it.
@@ -195,6 +204,52 @@ impl<T: StateMachine> ReplicatedHandle<T> {
             reply,
         };
         let _deposit = self.shared.writes.send(request, 1);
+        self.await_result(&ticket, result, deadline).await
+    }
+
+    /// Submits a command that the [`Encoder`] encodes later. Also returns the encoded command, for another attempt.
+    async fn submit_unencoded(
+        &self,
+        command: T::Command,
+        deadline: Instant,
+    ) -> Result<(Bytes, WriteResult), RequestError> {
+        let (ticket, (reply, result)) = (Ticket::default(), oneshot::channel());
+        let (_deposit, place) = self.shared.writes.reserve(1);
+        let (is_refused, (caller, mut encoded)) = (place.is_void(), oneshot::channel());
+        let (max, request_ticket) = (self.shared.max_command, ticket.clone());
+        let job = move || {
+            if reply.is_closed() || place.is_void() {
+                return;
+            }
+            // A panic belongs to the caller, and must not stop the node.
+            let encoded = catch_unwind(AssertUnwindSafe(|| encode_within::<T>(command, max)));
+            let command = encoded.as_ref().ok().and_then(|it| it.clone().ok());
+            // This precedes the reply and its drop, either of which wakes the caller.
+            let _ = caller.send(encoded);
+            if let Some(command) = command {
+                place.fill(WriteRequest {
+                    proposal: Proposal::Command(command),
+                    ticket: request_ticket,
+                    reply,
+                });
+            }
+        };
+        // Dropping the job drops the reply, so a stopping node refuses the write at once.
+        let _job = (!is_refused).then(|| self.shared.encoder.defer(job));
+        let result = self.await_result(&ticket, result, deadline).await;
+        match encoded.try_recv() {
+            Ok(Ok(command)) => Ok((command?, result?)),
+            Ok(Err(panic)) => resume_unwind(panic),
+            Err(_) => result.and(Err(RequestError::Stopped)),
+        }
+    }
+
+    async fn await_result(
+        &self,
+        ticket: &Ticket,
+        result: oneshot::Receiver<WriteResult>,
+        deadline: Instant,
+    ) -> Result<WriteResult, RequestError> {
         match timeout_at(deadline, result).await.map(Result::ok) {
             Ok(Some(result)) => Ok(result),
             Ok(None) if ticket.cancel() => Err(RequestError::Stopped),
@@ -262,6 +317,22 @@ pub(super) fn timed_out(timeout: Duration, deadline: Instant, cause: &str) -> Re
 pub(super) fn encode_command<T: StateMachine>(command: &T::Command) -> Result<Bytes, RequestError> {
     let invalid = |error| RequestError::Invalid(format!("the command cannot be stored: {error}"));
     document::encode(command).map(Bytes::from).map_err(invalid)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "the command is dropped here")]
+fn encode_within<T: StateMachine>(command: T::Command, max: usize) -> Result<Bytes, RequestError> {
+    let command = encode_command::<T>(&command)?;
+    check_len(&command, max).map(|()| command)
+}
+
+fn check_len(command: &[u8], max: usize) -> Result<(), RequestError> {
+    let len = command.len();
+    if len <= max {
+        return Ok(());
+    }
+    Err(RequestError::Invalid(format!(
+        "the command takes {len} bytes, but the limit is {max} bytes: split it into several commands"
+    )))
 }
 
 pub(super) fn decode_answer<T: StateMachine>(answer: &[u8]) -> Result<T::Answer, RequestError> {

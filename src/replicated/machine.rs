@@ -1,48 +1,44 @@
-//! Applies the log to a [`StateMachine`], takes its snapshots, and reports the answers to the node's relay.
+//! Applies the log to a [`StateMachine`], and reports the answers to the node's relay.
+
+mod digests;
+mod snapshots;
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_core::Stream;
+use futures_util::future::{Either, select};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::document::{self, Draft};
+use super::encoder::Encoder;
 use super::handle::{ReplicatedHandle, Shared};
 use super::state_lock::StateWriter;
 use super::stored::Stored;
-use super::{StateMachine, answer};
-use crate::blocking;
+use super::{StateMachine, answer, document};
 use crate::clock::now;
 use crate::id::Id;
 use crate::raft::relay::{Report, apply_entry};
 use crate::raft::{
     Applied, AppliedStream, Client, Entry, LogStore, Raft, SessionRequest, SnapshotPart,
 };
-
-/// A snapshot is taken when the entries after the last one take this many bytes, or as many as that snapshot.
-const MIN_BYTES: usize = 1 << 20;
-
-/// How many bytes an entry counts for in addition to its data.
-const OVERHEAD: usize = 64;
+use digests::Digests;
+use snapshots::Snapshots;
 
 /// A batch of entries ends after this many entries or this much time. Then its callers get their answers, and readers get their turn.
 const MAX_BATCH: usize = 256;
 const MAX_BATCH_TIME: Duration = Duration::from_millis(5);
-
-/// From this size on, a snapshot is checked and a digest is computed on another thread, while commands continue.
-const LARGE: usize = 256 << 10;
 
 impl<S: LogStore<I>, I: Id + Send + Sync + 'static> Raft<S, I> {
     /// Replicates a typed state through this node, over whichever store and transport you give it. [`Replicated`](super::Replicated)
     /// does this for a node with a log on disk and TCP connections.
     ///
     /// Returns a handle that takes writes and reads, and a future that applies the log. Spawn the future, or poll it alongside the node.
-    /// It blocks its task while a command runs and while the state is encoded.
+    /// It blocks its task while a command runs, and while it encodes a state that has no [cheap copy](StateMachine::cheap_copy).
     ///
     /// ```
     /// # use streamraft::replicated::StateMachine;
@@ -85,8 +81,10 @@ impl<S: LogStore<I>, I: Id + Send + Sync + 'static> Raft<S, I> {
         let stored = StateWriter::new(stored);
         let (changes, changed) = watch::channel(1);
         let max_proposal = self.log().limits().get_proposal();
+        let (encoder, encoding) = Encoder::new();
         let handle = ReplicatedHandle::new(Shared {
             stored: Arc::clone(stored.shared()),
+            encoder,
             writes: ports.writes,
             reads: ports.reads,
             caught_up: ports.caught_up,
@@ -95,6 +93,8 @@ impl<S: LogStore<I>, I: Id + Send + Sync + 'static> Raft<S, I> {
             max_command: max_proposal.saturating_sub(SessionRequest::OVERHEAD),
         });
         let machine = Machine {
+            snapshots: Snapshots::new(client.clone(), self.leadership()),
+            digests: Digests::new(client.clone()),
             client,
             applied,
             stored,
@@ -103,14 +103,12 @@ impl<S: LogStore<I>, I: Id + Send + Sync + 'static> Raft<S, I> {
             reports: ports.reports,
             changes,
             incoming: Vec::new(),
-            new_bytes: 0,
-            snapshot_len: None,
-            compacting: None,
-            comparing: None,
         };
         let applying = async move {
             let mut machine = machine;
-            if let Err(reason) = machine.run().await {
+            // The encoder comes first, because a busy state machine uses up the task's budget.
+            let (encoding, running) = (pin!(encoding), pin!(machine.run()));
+            if let Either::Right((Err(reason), _)) = select(encoding, running).await {
                 // The node may have ended.
                 let _ = failure.send(reason);
             }
@@ -133,12 +131,8 @@ struct Machine<T, I> {
     changes: watch::Sender<u32>,
     /// The parts of a snapshot that is being received.
     incoming: Vec<u8>,
-    /// The size of the entries after the last snapshot.
-    new_bytes: usize,
-    /// `None` until there is a snapshot.
-    snapshot_len: Option<usize>,
-    compacting: Option<Task<()>>,
-    comparing: Option<Task<()>>,
+    snapshots: Snapshots<I>,
+    digests: Digests<I>,
 }
 
 enum Event {
@@ -171,9 +165,8 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
         if self.batch_began.is_none() {
-            for task in [&mut self.compacting, &mut self.comparing] {
-                task.take_if(|task| task.as_mut().poll(cx).is_ready());
-            }
+            self.snapshots.poll(cx);
+            self.digests.poll(cx);
         }
         match Pin::new(&mut self.applied).poll_next(cx) {
             Poll::Ready(item) => Poll::Ready(item.map_or(Event::End, Event::Item)),
@@ -205,7 +198,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         self.report.outcomes.extend(outcome);
         (stored.position.term, stored.position.index) = (entry.term, entry.index);
         self.client.report_rules(&stored.sessions);
-        self.new_bytes += entry.data.len() + OVERHEAD;
+        self.snapshots.on_entry(entry);
         if self.report.outcomes.len() >= MAX_BATCH || now() >= began + MAX_BATCH_TIME {
             self.end_batch().await;
         }
@@ -231,49 +224,15 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         };
         // The node may have ended, and then the applied stream ends too.
         let _ = self.reports.send(report).await;
-        // The first snapshot is taken at once. Otherwise a later release with another `Default` would replay the log onto another state.
-        let is_due = (self.snapshot_len).is_none_or(|len| self.new_bytes >= len.max(MIN_BYTES));
-        if rules.is_some() && self.compacting.is_none() && (is_due || self.client.wants_snapshot())
-        {
-            self.compact().await;
+        if rules.is_some() && self.snapshots.take_due() {
+            self.snapshots.begin(&*self.stored.shared().read().await);
         }
-    }
-
-    async fn compact(&mut self) {
-        let stored = self.stored.shared().read().await;
-        let (index, draft) = (stored.position.index, stored.draft());
-        let len = draft.as_ref().map_or(0, super::stored::SnapshotDraft::len);
-        (self.new_bytes, self.snapshot_len) = (0, Some(len));
-        let client = self.client.clone();
-        self.compacting = Some(Box::pin(async move {
-            match compute(len, move || draft?.finish::<T>()).await {
-                Ok(snapshot) => {
-                    if let Err(error) = client.compact(index, snapshot).await {
-                        tracing::debug!("no snapshot was stored: {error}");
-                    }
-                }
-                // The log still has everything, for a release with another type.
-                Err(reason) => {
-                    tracing::error!(
-                        "failed to take a snapshot, so the log keeps growing: {reason}"
-                    );
-                }
-            }
-        }));
     }
 
     async fn compare(&mut self, index: u64) {
         self.end_batch().await;
-        if self.comparing.is_some() {
-            return;
-        }
-        let draft = Draft::new(&self.stored.shared().read().await.state);
-        let (len, client) = (draft.as_ref().map_or(0, Draft::len), self.client.clone());
-        self.comparing = Some(Box::pin(async move {
-            // The next snapshot logs why a state cannot be encoded.
-            let digest = compute(len, move || draft?.fingerprint::<T>()).await;
-            client.report_digest(index, digest.unwrap_or_default());
-        }));
+        let stored = self.stored.shared().read().await;
+        self.digests.begin(index, &stored.state);
     }
 
     async fn receive(&mut self, part: &SnapshotPart) -> Result<(), String> {
@@ -291,7 +250,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         let restored = Stored::decode(&snapshot, position);
         let restored =
             restored.map_err(|it| format!("snapshot at entry {}: {it}", position.index))?;
-        (self.new_bytes, self.snapshot_len) = (0, Some(snapshot.len()));
+        self.snapshots.on_restored(snapshot.len());
         self.client.report_rules(&restored.sessions);
         *self.stored.acquire().await = restored;
         self.report.has_gap = true;
@@ -318,17 +277,4 @@ fn run_command<T: StateMachine>(
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
         Err("the command panicked: restart all nodes with a release that handles it without panicking".to_owned())
     })
-}
-
-/// Runs `work`, on another thread if its input of `len` bytes is large.
-async fn compute<R: Send + 'static>(
-    len: usize,
-    work: impl FnOnce() -> Result<R, String> + Send + 'static,
-) -> Result<R, String> {
-    if len < LARGE {
-        return work();
-    }
-    let answer = blocking::run("state-encode", work);
-    let answer = answer.map_err(|error| format!("cannot start a thread: {error}"))?;
-    answer.await.map_err(|_| "serde has panicked".to_owned())?
 }

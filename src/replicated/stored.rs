@@ -10,6 +10,7 @@
 use bytes::{Buf, Bytes};
 
 use super::StateMachine;
+use super::capture::Capture;
 use super::document::{self, Draft};
 use crate::message::LogPosition;
 use crate::raft::Sessions;
@@ -72,21 +73,29 @@ impl<T: StateMachine> Stored<T> {
             state: Draft::new(&self.state).map_err(|error| unstorable(&error))?,
         })
     }
+
+    /// Begins a snapshot that can be finished without the state. Its error is only the cause, without the words of [`unstorable`].
+    pub(super) fn capture(&self) -> Capture<Bytes> {
+        let sessions = self.sessions.encode();
+        Capture::new(&self.state, move |state| {
+            Ok(join(&sessions, &state.finish::<T>()?))
+        })
+    }
 }
 
 impl SnapshotDraft {
-    pub(super) fn len(&self) -> usize {
-        self.sessions.len() + self.state.len()
-    }
-
     pub(super) fn finish<T: StateMachine>(self) -> Result<Bytes, String> {
         let state = self.state.finish::<T>();
         let state = state.map_err(|error| unstorable(&error))?;
-        let len = (self.sessions.len() as u64).to_le_bytes();
-        Ok([&MAGIC[..], &len, &self.sessions, &state].concat().into())
+        Ok(join(&self.sessions, &state))
     }
 }
 
-fn unstorable(cause: &str) -> String {
+fn join(sessions: &[u8], state: &[u8]) -> Bytes {
+    let len = (sessions.len() as u64).to_le_bytes();
+    [&MAGIC[..], &len, sessions, state].concat().into()
+}
+
+pub(super) fn unstorable(cause: &str) -> String {
     format!("the state cannot be stored: {cause}")
 }

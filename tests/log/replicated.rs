@@ -1,7 +1,9 @@
 //! Typed state that any node writes and reads: on virtual time here, and with real sockets and disks in the modules.
 
 mod backups;
+mod bursts;
 mod clients;
+mod copies;
 mod nodes;
 mod samples;
 mod upgrades;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use stateright::semantics::SequentialSpec;
 use streamraft::replicated::{ReplicatedHandle, RequestError};
 use tokio::time::{sleep, timeout};
@@ -87,6 +87,12 @@ async fn perform(
 ) -> Result<Ret, RequestError> {
     let began = world.order.borrow().begin();
     let write = async |command: Write, value: Value| {
+        if value.is_multiple_of(32) {
+            // Behind this many writes that were dropped at once, the state machine's task encodes the command.
+            for _ in 0..128 {
+                handle.write(Write::Put(key, value)).now_or_never();
+            }
+        }
         let (position, previous) = handle.write(command).await?;
         world.order.borrow_mut().on_write(began, value, position);
         Ok(Register(previous).invoke(&op))

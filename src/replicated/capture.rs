@@ -1,0 +1,84 @@
+//! Takes the state as it is now for a snapshot, a digest or a backup, so that the rest of that work does not delay commands.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::StateMachine;
+use super::document::Draft;
+use crate::blocking;
+use crate::notices::escaped;
+
+/// From this size on, an encoded state is checked on another thread, while commands continue.
+const LARGE: usize = 256 << 10;
+
+/// The remaining work on a state, which does not need the original.
+pub(super) struct Capture<R> {
+    is_slow: bool,
+    work: Box<dyn FnOnce() -> Finished<R> + Send>,
+}
+
+pub(super) struct Finished<R> {
+    /// The size of the encoded state, or 0 if it cannot be encoded.
+    pub(super) len: usize,
+    pub(super) result: Result<R, String>,
+}
+
+impl<R> Finished<R> {
+    fn failed(reason: String) -> Self {
+        let result = Err(reason);
+        Self { len: 0, result }
+    }
+}
+
+impl<R: Send + 'static> Capture<R> {
+    /// Copies the state if that is [cheap](StateMachine::cheap_copy), and encodes it otherwise.
+    pub(super) fn new<T: StateMachine>(
+        state: &T,
+        finish: impl FnOnce(Draft) -> Result<R, String> + Send + 'static,
+    ) -> Self {
+        let finish = move |draft: Result<Draft, String>| Finished {
+            len: draft.as_ref().map_or(0, Draft::len),
+            result: draft.and_then(|draft| guarded(|| finish(draft))),
+        };
+        let draft = match guarded(|| Ok(state.cheap_copy())) {
+            Ok(Some(copy)) => {
+                // The copy is dropped before the checks, which need memory for a decoded state.
+                let work = Box::new(move || finish(guarded(move || Draft::new(&copy))));
+                let is_slow = true;
+                return Self { is_slow, work };
+            }
+            Ok(None) => guarded(|| Draft::new(state)),
+            Err(reason) => Err(reason),
+        };
+        Self {
+            is_slow: draft.as_ref().is_ok_and(|draft| draft.len() >= LARGE),
+            work: Box::new(move || finish(draft)),
+        }
+    }
+
+    /// Finishes the work on this thread.
+    pub(super) fn finish_blocking(self) -> Finished<R> {
+        (self.work)()
+    }
+
+    /// Finishes the work, on another thread unless it is short.
+    pub(super) async fn finish(self) -> Finished<R> {
+        if !self.is_slow {
+            return self.finish_blocking();
+        }
+        match blocking::run("state-encode", self.work) {
+            Ok(answer) => (answer.await)
+                .unwrap_or_else(|_| Finished::failed("its thread has panicked".to_owned())),
+            Err(error) => Finished::failed(format!("cannot start a thread: {error}")),
+        }
+    }
+}
+
+/// Turns a panic of the user's code into an error. That code has only read the state, so the node can continue.
+fn guarded<R>(work: impl FnOnce() -> Result<R, String>) -> Result<R, String> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or(panic.downcast_ref::<&str>().copied());
+        let text = escaped(&text.unwrap_or("no message"), 200);
+        Err(format!("copying or serializing it panicked: {text}"))
+    })
+}

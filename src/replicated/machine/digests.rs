@@ -1,0 +1,71 @@
+//! Computes the digests by which the leader compares the replicas, while commands continue.
+
+use std::task::{Context, Poll};
+
+use super::Task;
+use crate::clock::now;
+use crate::id::Id;
+use crate::notices::LineBudget;
+use crate::raft::Client;
+use crate::replicated::StateMachine;
+use crate::replicated::capture::{Capture, Finished};
+
+/// A new leader can ask for a digest while the one for its predecessor is still being computed. Each needs memory for the whole state,
+/// so a series of failovers must not add more of them.
+const MAX_RUNNING: usize = 2;
+
+pub(super) struct Digests<I> {
+    client: Client<I>,
+    /// Each with the index of its entry.
+    running: Vec<(u64, Task<Finished<u64>>)>,
+    /// The index of the digest that began last. A node keeps only one digest, so an older one that ends later must not replace it.
+    newest: u64,
+    lines: LineBudget,
+}
+
+impl<I: Id> Digests<I> {
+    pub(super) fn new(client: Client<I>) -> Self {
+        Self {
+            client,
+            running: Vec::new(),
+            newest: 0,
+            lines: LineBudget::default(),
+        }
+    }
+
+    /// Begins the digest of the state after the entry at `index`.
+    pub(super) fn begin<T: StateMachine>(&mut self, index: u64, state: &T) {
+        if self.running.iter().any(|(at, _)| *at == index) {
+            return;
+        }
+        if self.running.len() < MAX_RUNNING {
+            let capture = Capture::new(state, |draft| draft.fingerprint::<T>());
+            self.running.push((index, Box::pin(capture.finish())));
+            self.newest = index;
+        } else if self.lines.take(now()).is_ok() {
+            tracing::warn!(
+                entry = index,
+                "this node skips a comparison of the replicas, because it is still computing {MAX_RUNNING} earlier digests"
+            );
+        }
+    }
+
+    /// Drives the digests, and reports the newest one when it is finished.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
+        self.running.retain_mut(|(index, task)| {
+            let Poll::Ready(Finished { result, .. }) = task.as_mut().poll(cx) else {
+                return true;
+            };
+            if let Err(reason) = &result
+                && self.lines.take(now()).is_ok()
+            {
+                tracing::warn!(entry = *index, "the state cannot be compared: {reason}");
+            }
+            if *index == self.newest {
+                // Replicas that all fail to encode their states agree on 0.
+                (self.client).report_digest(*index, result.unwrap_or_default());
+            }
+            false
+        });
+    }
+}

@@ -1,0 +1,149 @@
+//! Decides when a snapshot is due, stores it while commands continue, and reports a state that cannot be stored.
+
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::Task;
+use crate::clock::now;
+use crate::id::Id;
+use crate::leadership::Leadership;
+use crate::notices::LineBudget;
+use crate::raft::{Client, Entry};
+use crate::replicated::StateMachine;
+use crate::replicated::capture::Finished;
+use crate::replicated::stored::{Stored, unstorable};
+
+/// A snapshot is taken when the entries after the last one take this many bytes, or as many as that snapshot.
+const MIN_BYTES: usize = 1 << 20;
+
+/// How many bytes an entry counts for in addition to its data.
+const OVERHEAD: usize = 64;
+
+/// After a failure, the first command after a pause causes another attempt. Otherwise the alert would outlast its cause until the log
+/// has grown enough. The pause is this multiple of the time that the attempt took, and at least [`MIN_PAUSE`].
+const PAUSES: u32 = 50;
+const MIN_PAUSE: Duration = Duration::from_secs(10);
+
+pub(super) struct Snapshots<I> {
+    client: Client<I>,
+    /// Knows the name of the service.
+    #[cfg_attr(not(feature = "metrics"), expect(dead_code))]
+    leadership: Leadership<I>,
+    /// The size of the entries after the last snapshot.
+    new_bytes: usize,
+    /// The size of the last snapshot. `None` until there is one.
+    len: Option<usize>,
+    /// The snapshot that is being taken, and when it began.
+    running: Option<(Task<Finished<()>>, Instant)>,
+    /// How many attempts in a row have failed.
+    failures: u32,
+    retry_at: Option<Instant>,
+    lines: LineBudget,
+    has_logged_failure: bool,
+}
+
+impl<I: Id + Send + Sync + 'static> Snapshots<I> {
+    pub(super) fn new(client: Client<I>, leadership: Leadership<I>) -> Self {
+        Self {
+            client,
+            leadership,
+            new_bytes: 0,
+            len: None,
+            running: None,
+            failures: 0,
+            retry_at: None,
+            lines: LineBudget::default(),
+            has_logged_failure: false,
+        }
+    }
+
+    pub(super) fn on_entry(&mut self, entry: &Entry) {
+        self.new_bytes += entry.data.len() + OVERHEAD;
+    }
+
+    /// A snapshot of `len` bytes has replaced the state.
+    pub(super) fn on_restored(&mut self, len: usize) {
+        (self.new_bytes, self.len) = (0, Some(len));
+        self.on_success();
+    }
+
+    /// Returns whether to [`begin`](Self::begin) a snapshot now. It uses up the request of a node whose disk is nearly full.
+    pub(super) fn take_due(&mut self) -> bool {
+        // The first snapshot is taken at once. Otherwise a later release with another `Default` would replay the log onto another state.
+        let has_grown = (self.len).is_none_or(|len| self.new_bytes >= len.max(MIN_BYTES));
+        let is_due = has_grown || self.retry_at.is_some_and(|at| at <= now());
+        self.running.is_none() && (is_due || self.client.wants_snapshot())
+    }
+
+    pub(super) fn begin<T: StateMachine>(&mut self, stored: &Stored<T>) {
+        let (began, index, client) = (now(), stored.position.index, self.client.clone());
+        let capture = stored.capture();
+        let task = async move {
+            let Finished { len, result } = capture.finish().await;
+            let len = result.as_ref().map_or(len, Bytes::len);
+            let result = async {
+                if let Err(error) = client.compact(index, result?).await {
+                    tracing::debug!("no snapshot was stored: {error}");
+                }
+                Ok(())
+            };
+            let result = result.await;
+            Finished { len, result }
+        };
+        self.new_bytes = 0;
+        self.running = Some((Box::pin(task), began));
+    }
+
+    /// Drives the snapshot that is being taken.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
+        let Some((task, began)) = &mut self.running else {
+            return;
+        };
+        let Poll::Ready(Finished { len, result }) = task.as_mut().poll(cx) else {
+            return;
+        };
+        let began = *began;
+        (self.running, self.len) = (None, Some(len));
+        match result {
+            Ok(()) => self.on_success(),
+            Err(reason) => self.on_failure(&reason, began),
+        }
+    }
+
+    fn on_success(&mut self) {
+        if std::mem::take(&mut self.has_logged_failure) {
+            // Logged as a warning, so that every log that shows the error also shows the recovery.
+            tracing::warn!(failures = self.failures, "snapshots and backups work again");
+        }
+        (self.failures, self.retry_at) = (0, None);
+        self.report();
+    }
+
+    /// The node continues, because the log still has everything, and a later command or release can fix the state.
+    fn on_failure(&mut self, reason: &str, began: Instant) {
+        let now = now();
+        let pause = now.saturating_duration_since(began).saturating_mul(PAUSES);
+        self.retry_at = now.checked_add(pause.max(MIN_PAUSE));
+        self.failures = self.failures.saturating_add(1);
+        if self.lines.take(now).is_ok() {
+            self.has_logged_failure = true;
+            tracing::error!(
+                failures = self.failures,
+                "failed to take a snapshot, so the log keeps growing, and backups fail too: {}",
+                unstorable(reason)
+            );
+        }
+        self.report();
+    }
+
+    fn report(&self) {
+        #[cfg(feature = "metrics")]
+        {
+            let service = self.leadership.jobs().service.clone().unwrap_or_default();
+            let labels = vec![metrics::Label::new("service", service)];
+            metrics::gauge!("streamraft_log_snapshot_failures", labels).set(self.failures);
+        }
+    }
+}

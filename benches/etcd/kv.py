@@ -105,6 +105,8 @@ class Kvs(Cluster):
 class Side:
     """A cluster, and a program that puts load on it."""
 
+    keys = KEYS
+
     def __init__(self, name, cluster, program, flag, scheme="", extra=()):
         self.name, self.cluster, self.program, self.flag = name, cluster, program, flag
         self.scheme, self.extra = scheme, list(extra)
@@ -121,7 +123,7 @@ class Side:
             libc.prctl(DIE_WITH_PARENT, signal.SIGKILL)
             enter(cluster.network.fd)
 
-        command = [self.program, f"--{self.flag}={nodes}", "--json", f"--keys={KEYS}", *self.extra, *options]
+        command = [self.program, f"--{self.flag}={nodes}", "--json", f"--keys={self.keys}", *self.extra, *options]
         return subprocess.Popen(command, stdout=subprocess.PIPE, stdin=subprocess.DEVNULL, text=True, preexec_fn=prepare)
 
     def finish(self, load):

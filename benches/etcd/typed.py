@@ -1,16 +1,26 @@
 #!/usr/bin/env python3
-"""The typed API beside the byte-level API and etcd: three processes each, on this machine, in one interleaved run.
+"""The typed API beside etcd, with user records of ten fields: three processes each, on this machine, in one interleaved run.
 
-    benches/etcd/typed.py [--rounds 7] [--seconds 2] [--folder DIR] [--etcd PATH]
+    benches/etcd/typed.py [--rounds 3] [--seconds 6] [--megabytes 10] [--folder DIR] [--etcd PATH]
+    benches/etcd/typed.py --sizes [1 10 100] [--folder DIR]
 
-All rows have 64 callers, each of which waits for its answer. The rows "in process" write 128 bytes through the API, in the process of
-the leader or of a follower. The rows with HTTP and gRPC use the load of `kv.py`, spread evenly over all three nodes. All sides sync
-before they acknowledge. A ratio is the median of those of the rounds.
+The typed API runs twice: with a `HashMap`, and with an `imbl::HashMap` and `StateMachine::cheap_copy`.
+
+**Beside etcd.** All rows have 64 callers, each of which waits for its answer. Over HTTP and gRPC, they are spread evenly over all
+three nodes, and send the same keys and the same JSON. The typed nodes parse it, and etcd stores it as it is. Over gRPC, the callers
+have a connection each, or share eight. All sides sync before they acknowledge. A typed cluster runs only during its own turn, because
+its snapshots and comparisons would take CPU time from etcd. Rates and percentiles are the medians of the rounds.
+
+**Sizes.** For each size, one caller overwrites the whole state in commands of 100 kB, which causes a snapshot. The pause is the longest
+write of a second caller in that time. Memory is the peak of any node, disk is the largest data directory afterwards, and a restart
+lasts from the start of a killed follower to its first linearizable read.
 
 It has the needs of `kv.py`, and ends only the processes that it has started.
 """
 
 import argparse
+import contextlib
+import json
 import os
 import random
 import shutil
@@ -19,107 +29,238 @@ import statistics
 import sys
 import tempfile
 import urllib.request
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from typing import Any
 
-from clusters import ROOT, Cluster, Etcds, build, find_etcd
-from kv import Kvs, Side, disk, load_average, slice_of
+from clusters import ROOT, Cluster, Etcds, Member, build, find_etcd, now
+from kv import SHARED, Kvs, Side, disk, load_average
 
 CALLERS = 64
+USERS_PER_MEGABYTE = 4_500  # as MessagePack, with their keys
+KINDS = {"plain": "typed", "copy": "typed with `cheap_copy`"}
+TARGETS = ["--package=streamraft-benches", "--package=example-kv", "--example=typed_node", "--example=kv_bench"]
 RATIOS = [
-    ("typed, in process, leader", "bytes, in process, leader"),
-    ("typed, in process, follower", "typed, in process, leader"),
-    *((f"typed, HTTP, {kind}", f"etcd, {api}, {kind}") for kind in ("writes", "reads") for api in ("HTTP", "gRPC")),
+    *((f"{ours}, HTTP, writes", f"etcd, {api}, writes") for ours in KINDS.values() for api in ("gRPC", "gRPC, shared", "HTTP")),
+    *((f"{ours}, HTTP, reads", "etcd, gRPC, reads") for ours in KINDS.values()),
 ]
+
+Figures = dict[str, float]
+Rows = Iterator[tuple[str, Figures]]
 
 
 class Nodes(Kvs):
-    """Three processes of `typed_node`, with one of its two APIs."""
+    """Three processes of `typed_node`."""
 
-    def __init__(self, program: str, folder: Path, api: str) -> None:
+    def __init__(self, program: str, folder: Path, kind: str, megabytes: float) -> None:
         super().__init__("env", folder)
-        self.node, self.api = program, api
+        self.node, self.kind, self.users = program, kind, int(megabytes * USERS_PER_MEGABYTE)
 
     def arguments(self, number: int) -> list[str]:
         size = len(self.members)
         peers = ",".join(f"n{other}=127.0.0.1:{port}" for other, port in enumerate(self.ports[:size]))
         settings = [f"NODE_ID=n{number}", f"NODE_PEERS={peers}", f"NODE_DATA_DIR={self.folder}"]
-        return [*settings, self.node, self.api, str(self.ports[size + number])]
+        return [*settings, self.node, self.kind, str(self.ports[size + number])]
 
     def is_healthy(self) -> bool:
         return True
 
-    def burst(self, after_leader: int, seconds: float) -> float:
-        """The writes per second in the leader's process, or in the process that comes `after_leader` places later."""
-        leader, _ = self.won[self.wait("a whole cluster", self.whole)]
-        size = len(self.members)
-        port = self.ports[size + (self.members.index(leader) + after_leader) % size]
-        request = urllib.request.Request(f"http://127.0.0.1:{port}/burst/{int(seconds * 1000)}", method="POST")
+    def ask(self, member: Member, method: str, path: str) -> Any:
+        port = self.ports[len(self.members) + self.members.index(member)]
+        request = urllib.request.Request(f"http://127.0.0.1:{port}/{path}", method=method)
 
-        def ask() -> float:
-            with urllib.request.urlopen(request, timeout=seconds + 30) as answer:
-                return int(answer.read()) / seconds
+        def ask() -> Any:
+            with urllib.request.urlopen(request, timeout=600) as answer:
+                return json.loads(answer.read() or "null")
 
         return self.network.inside(ask)
 
+    def member(self, after_leader: int = 0) -> Member:
+        leader, _ = self.won[self.wait("a whole cluster", self.whole)]
+        return self.members[(self.members.index(leader) + after_leader) % len(self.members)]
 
-def rate(side: Side, reads: int, seconds: float) -> float:
-    found = slice_of(side, CALLERS, [f"--reads={reads}", "--spread"], seconds)
-    if found["unanswered"]:
-        print(f"\n{side.name}: {found['unanswered']} unanswered", file=sys.stderr)
-    return found["rate"]
+    def await_read(self, member: Member) -> None:
+        def read() -> Any:
+            with contextlib.suppress(OSError):
+                return self.ask(member, "GET", "kv/bench-0")
+
+        end = now() + 600
+        while not read():
+            if now() > end or member not in self.alive():
+                sys.exit(f"{member.name} serves no read")
+            self.rest(0.01)
+
+    def settle(self) -> None:
+        """Waits until all nodes have applied everything, and none encodes its state."""
+
+        def is_encoding(member: Member) -> bool:
+            for name in Path(f"/proc/{member.process.pid}/task").glob("*/comm"):
+                with contextlib.suppress(OSError):  # the thread may have ended
+                    if name.read_text().startswith("state-encode"):
+                        return True
+            return False
+
+        while True:
+            for member in self.members:
+                self.await_read(member)
+            self.rest(0.2)
+            if not any(map(is_encoding, self.members)):
+                return
+
+    def overwrite(self, count: int) -> None:
+        self.ask(self.member(), "POST", f"import/{self.users}/{count}")
+        self.settle()
+
+    def captures(self) -> float:
+        """The number of snapshots and comparisons so far, per node."""
+        return statistics.mean(self.ask(member, "GET", "stats")["captures"] for member in self.members)
+
+    def burst(self, after_leader: int, seconds: float) -> Figures:
+        return self.ask(self.member(after_leader), "POST", f"burst/{self.users}/{CALLERS}/{int(seconds * 1000)}")
 
 
-def start(options: argparse.Namespace, folder: Path) -> dict[str, Callable[[float], float]]:
-    """Starts the clusters, and returns the measurement of each row."""
-    targets = ["--package=streamraft-benches", "--package=example-kv", "--example=typed_node", "--example=kv_bench"]
-    node, bench = build("typed_node", *targets), build("kv_bench", *targets)
-    grpc = build("etcd-grpc", "--locked", "--target-dir", ROOT / "target/etcd", folder=ROOT / "benches/etcd/grpc")
-    typed, raw = Nodes(node, folder / "typed", "typed"), Nodes(node, folder / "bytes", "bytes")
-    etcds = Etcds(options.etcd or find_etcd(folder / "etcd-package"), folder / "etcds")
-    for cluster in (typed, raw, etcds):
-        cluster.start()
-    rows: dict[str, Callable[[float], float]] = {
-        "bytes, in process, leader": partial(raw.burst, 0),
-        "typed, in process, leader": partial(typed.burst, 0),
-        "typed, in process, follower": partial(typed.burst, 1),
+class Users(Side):
+    """A load of user records."""
+
+    def __init__(self, users: int, *side: Any) -> None:
+        super().__init__(*side)
+        self.keys = users
+
+    def measure(self, reads: int, seconds: float) -> Figures:
+        load = [f"--connections={CALLERS}", f"--reads={reads}", f"--duration={int(seconds * 1000)}ms", "--timeout=60s"]
+        said = self.run(*load, "--users", "--spread", "--filled")
+        if said["unanswered"]:
+            print(f"\n{self.name}: unanswered: {said['unanswered']}", file=sys.stderr)
+        return said["gets" if reads else "puts"]
+
+
+def typed_turn(nodes: Nodes, bench: str, seconds: float) -> Rows:
+    nodes.start()
+    nodes.settle()
+    name = KINDS[nodes.kind]
+    http = Users(nodes.users, f"{name}, HTTP", nodes, bench, "at")
+    loads = {
+        "HTTP, writes": partial(http.measure, 0, seconds),
+        "HTTP, reads": partial(http.measure, 100, seconds / 4),
+        "in the leader's process, writes": partial(nodes.burst, 0, seconds / 2),
+        "in a follower's process, writes": partial(nodes.burst, 1, seconds / 2),
     }
-    ours, theirs = Side("typed, HTTP", typed, bench, "at"), Side("etcd, HTTP", etcds, bench, "etcd")
-    for side in (ours, theirs, Side("etcd, gRPC", etcds, grpc, "etcd", "http://")):
-        side.run("--requests=1")  # writes each key once
-        rows |= {f"{side.name}, writes": partial(rate, side, 0), f"{side.name}, reads": partial(rate, side, 100)}
-    return rows
+    for row, load in loads.items():
+        before, figures = nodes.captures(), load()
+        yield f"{name}, {row}", {**figures, "captures": nodes.captures() - before}
+    nodes.end()
 
 
-def run(options: argparse.Namespace, folder: Path) -> None:
-    rows = start(options, folder)
-    print(f"{os.cpu_count()} cores, load {load_average()}; {disk(folder):,.0f} synced writes of 4 KiB per second")
-    rates: dict[str, list[float]] = {name: [] for name in rows}
+def etcd_turn(sides: list[Users], seconds: float) -> Rows:
+    grpc, shared, http = sides
+    yield f"{grpc.name}, writes", grpc.measure(0, seconds)
+    yield f"{shared.name}, writes", shared.measure(0, seconds)
+    yield f"{http.name}, writes", http.measure(0, seconds / 2)
+    yield f"{grpc.name}, reads", grpc.measure(100, seconds / 4)
+
+
+def compare(options: argparse.Namespace, node: str, folder: Path) -> None:
+    bench = options.bench or build("kv_bench", *TARGETS)
+    grpc = options.grpc or build("etcd-grpc", "--locked", "--target-dir", ROOT / "target/etcd", folder=ROOT / "benches/etcd/grpc")
+    etcds = Etcds(options.etcd or find_etcd(folder / "etcd-package"), folder / "etcds")
+    users = int(options.megabytes * USERS_PER_MEGABYTE)
+    print(f"{os.cpu_count()} cores, load {load_average()}; {disk(folder):,.0f} synced writes of 4 KiB per second; {users:,} users")
+    sides = [
+        Users(users, "etcd, gRPC", etcds, grpc, "etcd", "http://"),
+        Users(users, "etcd, gRPC, shared", etcds, grpc, "etcd", "http://", [f"--channels={SHARED}"]),
+        Users(users, "etcd, HTTP", etcds, bench, "etcd"),
+    ]
+    turns = []
+    for kind in KINDS:
+        nodes = Nodes(node, folder / kind, kind, options.megabytes)
+        nodes.start()
+        nodes.overwrite(users)
+        nodes.end()
+        turns.append(partial(typed_turn, nodes, bench, options.seconds))
+    etcds.start()
+    sides[0].run("--users", "--requests=1")  # writes each key once
+    turns.append(partial(etcd_turn, sides, options.seconds))
+
+    found: dict[str, list[Figures]] = defaultdict(list)
     rng = random.Random(1)
     for _ in range(options.rounds):
-        for name in rng.sample(list(rows), len(rows)):
-            rates[name].append(rows[name](options.seconds))
-    print(f"\n| {CALLERS} callers | requests per second |\n|---|---|")
-    for name, found in rates.items():
-        print(f"| {name} | {statistics.median(found):,.0f} |")
+        for turn in rng.sample(turns, len(turns)):
+            for name, figures in turn():
+                found[name].append(figures)
+    print_comparison(found)
+
+
+def print_comparison(found: dict[str, list[Figures]]) -> None:
+    print(f"\n| {CALLERS} callers | per second | 99th percentile, ms | longest, ms | snapshots and comparisons per node |")
+    print("|---|---|---|---|---|")
+    for name, rounds in sorted(found.items()):
+        rate, p99 = (statistics.median(it[key] for it in rounds) for key in ("per_second", "p99_ms"))
+        captures = f"{sum(it['captures'] for it in rounds):.0f}" if "captures" in rounds[0] else ""
+        print(f"| {name} | {rate:,.0f} | {p99:,.1f} | {max(it['max_ms'] for it in rounds):,.0f} | {captures} |")
     print("\n| row | relative to | median (range) |\n|---|---|---|")
     for name, other in RATIOS:
-        ratios = [ours / theirs for ours, theirs in zip(rates[name], rates[other])]
+        ratios = [ours["per_second"] / theirs["per_second"] for ours, theirs in zip(found[name], found[other])]
         print(f"| {name} | {other} | {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}) |")
 
 
+def measure_size(nodes: Nodes) -> list[str]:
+    def peak(member: Member) -> int:
+        status = Path(f"/proc/{member.process.pid}/status").read_text()
+        return int(status.split("VmHWM:")[1].split()[0]) * 1024
+
+    def stored(member: Member) -> int:
+        return sum(it.stat().st_blocks * 512 for it in (nodes.folder / f"{member.name}.node").rglob("*"))
+
+    nodes.start()
+    nodes.overwrite(nodes.users)
+    leader = nodes.member()
+    nodes.ask(leader, "POST", "probe")
+    # A snapshot is due when the log has grown by the size of the previous one, and by at least 1 MiB.
+    nodes.overwrite(int(1.1 * max(nodes.users, 2 * USERS_PER_MEGABYTE)))
+    pause = nodes.ask(leader, "GET", "stats")["longest_ms"]
+    memory, on_disk = max(map(peak, nodes.members)), max(map(stored, nodes.members))
+    follower = nodes.member(1)
+    nodes.reap(follower)
+    began = now()
+    nodes.spawn(follower)
+    nodes.await_read(follower)
+    restart = now() - began
+    nodes.end()
+    return [f"{pause:,.0f} ms", f"{memory / 1e6:,.0f} MB", f"{on_disk / 1e6:,.0f} MB", f"{restart:.1f} s"]
+
+
+def print_sizes(sizes: list[float], node: str, folder: Path) -> None:
+    print(f"{os.cpu_count()} cores, load {load_average()}; {disk(folder):,.0f} synced writes of 4 KiB per second")
+    print("\n| encoded state | `cheap_copy` | pause | memory | disk | restart |\n|---|---|---|---|---|---|")
+    for size in sizes:
+        for kind, has_copy in zip(KINDS, ("no", "yes")):
+            nodes = Nodes(node, folder / kind, kind, size)
+            print(f"| {size:g} MB | {has_copy} | {' | '.join(measure_size(nodes))} |", flush=True)
+            shutil.rmtree(nodes.folder)
+
+
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Compares the typed API with the byte-level API and with etcd.")
-    parser.add_argument("--rounds", type=int, default=7, help="how often each row is measured")
-    parser.add_argument("--seconds", type=float, default=2, help="how long one measurement takes")
+    parser = argparse.ArgumentParser(description="Compares the typed API with etcd, or measures the cost of large states.")
+    parser.add_argument("--rounds", type=int, default=3, help="how often each row is measured")
+    parser.add_argument("--seconds", type=float, default=6, help="how long one measurement of the main rows takes")
+    parser.add_argument("--megabytes", type=float, default=10, help="the size of the state")
+    parser.add_argument("--sizes", type=float, nargs="*", metavar="MB", help="measure these sizes instead, by default 1, 10 and 100")
     parser.add_argument("--folder", type=os.path.abspath, help="a directory on the disk to measure")
+    parser.add_argument("--node", type=os.path.abspath, help="the example typed_node, built already")
+    parser.add_argument("--bench", type=os.path.abspath, help="the example kv_bench, built already")
+    parser.add_argument("--grpc", type=os.path.abspath, help="benches/etcd/grpc, built already")
     parser.add_argument("--etcd", type=os.path.abspath, help="an etcd server, 3.4 or newer")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that `finally` runs
+    node = options.node or build("typed_node", *TARGETS)
     folder = Path(tempfile.mkdtemp(prefix="streamraft-typed-", dir=options.folder))
     try:
-        run(options, folder)
+        if options.sizes is None:
+            compare(options, node, folder)
+        else:
+            print_sizes(options.sizes or [1, 10, 100], node, folder)
     finally:
         for cluster in Cluster.all:
             cluster.end()

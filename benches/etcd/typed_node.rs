@@ -1,11 +1,23 @@
-//! One node of a replicated map, for `typed.py`. `typed_node typed|bytes PORT` chooses the API, and the `NODE_*` variables set the rest.
+//! One node of a replicated map of user records, for `typed.py`. The `NODE_*` variables configure it.
 //!
-//! `POST /burst/MILLIS` lets 64 callers in this process write for that long, and returns the number of answers. With the typed API, the
-//! node also serves `/kv/KEY` like the `kv` example.
+//! `typed_node plain PORT` keeps the records in a `HashMap`. `typed_node copy PORT` keeps them in an `imbl::HashMap`, and implements
+//! `StateMachine::cheap_copy`.
+//!
+//! | request | effect |
+//! |---|---|
+//! | `PUT /kv/KEY`, `GET /kv/KEY` | Writes or reads one record, as JSON. |
+//! | `POST /import/USERS/COUNT` | Writes `COUNT` records in batches, with ids that wrap around at `USERS`. |
+//! | `POST /burst/USERS/CALLERS/MILLIS` | Lets callers in this process write single records for that long, and returns their figures. |
+//! | `POST /probe` | Starts one caller that writes every 10 ms. |
+//! | `GET /stats` | Returns the number of snapshots and comparisons, and the probe's longest write since the last such request. |
 
-use std::collections::BTreeMap;
+#[path = "../../examples/kv/bench/load/user.rs"]
+mod user;
+
+use std::collections::HashMap;
 use std::error::Error;
 use std::future::pending;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -14,118 +26,209 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures::future::try_join_all;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use streamraft::raft::{Client, DiskLog, LogLimits, Raft};
+use serde_json::json;
+use streamraft::Leadership;
 use streamraft::replicated::{Replicated, ReplicatedHandle, StateMachine};
-use streamraft::{Leadership, ReplicaConfig};
 use tokio::net::TcpListener;
 
 type Failure = Box<dyn Error + Send + Sync>;
+type Response = Result<String, (StatusCode, String)>;
 
-const CALLERS: u64 = 64;
-const KEYS: u64 = 1_000;
-static VALUE: [u8; 128] = [7; 128];
+/// The records in one command of an import. They take about 100 kB.
+const BATCH: u64 = 450;
 
-#[derive(Default, Serialize, Deserialize)]
-struct Map(BTreeMap<String, Bytes>);
+/// The library asks for a copy once per snapshot or comparison, even if it gets none.
+static CAPTURES: AtomicU64 = AtomicU64::new(0);
+
+/// In microseconds.
+static LONGEST_PROBE: AtomicU64 = AtomicU64::new(0);
+
+#[derive(Clone, Serialize, Deserialize)]
+struct User {
+    id: u64,
+    name: String,
+    email: String,
+    created_at: u64,
+    logins: u64,
+    is_active: bool,
+    roles: Vec<String>,
+    address: Address,
+    phone: Option<String>,
+    deleted_at: Option<u64>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Address {
+    street: String,
+    city: String,
+    zip: u32,
+}
+
+trait Map: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
+    const IS_CHEAP_TO_COPY: bool;
+
+    fn put(&mut self, key: String, user: User);
+    fn find(&self, key: &str) -> Option<&User>;
+}
+
+impl Map for HashMap<String, User> {
+    const IS_CHEAP_TO_COPY: bool = false;
+
+    fn put(&mut self, key: String, user: User) {
+        self.insert(key, user);
+    }
+
+    fn find(&self, key: &str) -> Option<&User> {
+        self.get(key)
+    }
+}
+
+impl Map for imbl::HashMap<String, User> {
+    const IS_CHEAP_TO_COPY: bool = true;
+
+    fn put(&mut self, key: String, user: User) {
+        self.insert(key, user);
+    }
+
+    fn find(&self, key: &str) -> Option<&User> {
+        self.get(key)
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Users<M>(M);
 
 #[derive(Serialize, Deserialize)]
 enum Command {
-    Put { key: String, value: Bytes },
+    Put(String, Box<User>),
+    Import(Vec<(String, User)>),
 }
 
-impl StateMachine for Map {
+impl<M: Map> StateMachine for Users<M> {
     type Command = Command;
-    type Answer = bool;
+    type Answer = ();
 
-    fn apply(&mut self, Command::Put { key, value }: Command, _: u32) -> bool {
-        self.0.insert(key, value).is_some()
+    fn apply(&mut self, command: Command, _: u32) {
+        match command {
+            Command::Put(key, user) => self.0.put(key, *user),
+            Command::Import(users) => users.into_iter().for_each(|it| self.0.put(it.0, it.1)),
+        }
+    }
+
+    fn cheap_copy(&self) -> Option<Self> {
+        CAPTURES.fetch_add(1, Relaxed);
+        M::IS_CHEAP_TO_COPY.then(|| self.clone())
     }
 }
 
-fn put(number: u64) -> Command {
-    let (key, value) = (
-        format!("bench-{}", number % KEYS),
-        Bytes::from_static(&VALUE),
-    );
-    Command::Put { key, value }
+type Handle<M> = ReplicatedHandle<Users<M>>;
+
+/// The key and the record that the load generator would send.
+fn record(id: u64, logins: u64) -> Result<(String, User), Failure> {
+    let user = serde_json::from_str(&user::json(id, logins % 1_000))?;
+    Ok((format!("bench-{id}"), user))
 }
 
-/// Runs the callers, each in a task of its own, and adds up their answers.
-async fn burst<F>(millis: u64, caller: impl Fn(u64, Instant) -> F) -> Result<String, String>
-where
-    F: Future<Output = Result<u64, Failure>> + Send + 'static,
-{
-    let end = Instant::now() + Duration::from_millis(millis);
-    let callers = (0..CALLERS).map(|number| tokio::spawn(caller(number * 17, end)));
-    let counts = try_join_all(callers)
-        .await
-        .map_err(|error| error.to_string())?;
-    let total: Result<u64, _> = counts.into_iter().sum();
-    total
-        .map(|total| total.to_string())
-        .map_err(|error| error.to_string())
+/// Writes one record, and returns how long that took.
+async fn put<M: Map>(users: &Handle<M>, id: u64, logins: u64) -> Result<Duration, Failure> {
+    let ((key, user), began) = (record(id, logins)?, Instant::now());
+    users.write(Command::Put(key, user.into())).await?;
+    Ok(began.elapsed())
 }
 
-async fn write_typed(map: ReplicatedHandle<Map>, first: u64, end: Instant) -> Result<u64, Failure> {
-    let mut count = 0;
-    while Instant::now() < end {
-        map.write(put(first + count)).await?;
-        count += 1;
+async fn import<M: Map>(users: Handle<M>, (ids, count): (u64, u64)) -> Result<String, Failure> {
+    for first in (0..count).step_by(BATCH as usize) {
+        let batch = (first..count.min(first + BATCH)).map(|number| record(number % ids, count));
+        let batch = Command::Import(batch.collect::<Result<_, _>>()?);
+        users.write(batch).await?;
     }
-    Ok(count)
+    Ok(String::new())
 }
 
-async fn write_bytes(client: Client, first: u64, end: Instant) -> Result<u64, Failure> {
-    let (mut session, mut count) = (client.session().await?, 0);
-    while Instant::now() < end {
-        let command = postcard::to_extend(&put(first + count), Vec::new())?;
-        client.run(&session.request(command)).await?;
-        count += 1;
+async fn burst<M: Map>(
+    users: Handle<M>,
+    (ids, callers, millis): (u64, u64, u64),
+) -> Result<String, Failure> {
+    let began = Instant::now();
+    let caller = |mut number: u64| {
+        let users = users.clone();
+        tokio::spawn(async move {
+            let mut times = Vec::new();
+            while began.elapsed() < Duration::from_millis(millis) {
+                times.push(put(&users, number * 7_919 % ids, number).await?);
+                number += callers;
+            }
+            Ok::<_, Failure>(times)
+        })
+    };
+    let times = try_join_all((0..callers).map(caller)).await?;
+    let seconds = began.elapsed().as_secs_f64();
+    let mut times = times.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
+    times.sort_unstable();
+    let ms = |time: Option<&Duration>| time.map(|it| it.as_secs_f64() * 1e3);
+    let figures = json!({
+        "per_second": times.len() as f64 / seconds,
+        "p99_ms": ms(times.get(times.len() * 99 / 100)),
+        "max_ms": ms(times.last()),
+    });
+    Ok(figures.to_string())
+}
+
+async fn probe<M: Map>(users: Handle<M>) {
+    loop {
+        let began = Instant::now();
+        if let Err(error) = put(&users, 0, 0).await {
+            eprintln!("the probe has failed: {error}");
+        }
+        LONGEST_PROBE.fetch_max(began.elapsed().as_micros() as u64, Relaxed);
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    Ok(count)
 }
 
-async fn typed(listener: TcpListener) -> Result<(), Failure> {
-    type Handle = State<ReplicatedHandle<Map>>;
-    let read = async |State(map): Handle, Path(key): Path<String>| {
-        let value = map.read(|map| map.0.get(&key).cloned()).await;
-        value
-            .map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?
-            .ok_or(StatusCode::NOT_FOUND)
-    };
-    let write = async |State(map): Handle, Path(key): Path<String>, value: Bytes| {
-        let written = map.write(Command::Put { key, value }).await;
-        written.map(drop).map_err(|_| StatusCode::GATEWAY_TIMEOUT)
-    };
-    let load = async |State(map): Handle, Path(millis): Path<u64>| {
-        burst(millis, |first, end| write_typed(map.clone(), first, end)).await
-    };
-    let node = Replicated::<Map>::from_env("NODE")?;
+fn failed(error: impl Into<Failure>) -> (StatusCode, String) {
+    (StatusCode::GATEWAY_TIMEOUT, error.into().to_string())
+}
+
+async fn read<M: Map>(State(users): State<Handle<M>>, Path(key): Path<String>) -> Response {
+    let json = users.read(|users| users.0.find(&key).map(serde_json::to_string));
+    let json = json.await.map_err(failed)?;
+    json.ok_or((StatusCode::NOT_FOUND, key))?.map_err(failed)
+}
+
+async fn write<M: Map>(
+    State(users): State<Handle<M>>,
+    Path(key): Path<String>,
+    json: Bytes,
+) -> Response {
+    let user = serde_json::from_slice(&json);
+    let user = user.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
+    users.write(Command::Put(key, user)).await.map_err(failed)?;
+    Ok(String::new())
+}
+
+async fn stats() -> String {
+    let longest_ms = LONGEST_PROBE.swap(0, Relaxed) as f64 / 1e3;
+    json!({ "captures": CAPTURES.load(Relaxed), "longest_ms": longest_ms }).to_string()
+}
+
+async fn serve<M: Map>(listener: TcpListener) -> Result<(), Failure> {
+    let node = Replicated::<Users<M>>::from_env("NODE")?;
+    let import = async |State(users), Path(size)| import::<M>(users, size).await.map_err(failed);
+    let burst = async |State(users), Path(size)| burst::<M>(users, size).await.map_err(failed);
+    let probe = async |State(users)| drop(tokio::spawn(probe::<M>(users)));
     let routes = Router::new()
-        .route("/kv/{key}", get(read).put(write))
-        .route("/burst/{millis}", post(load));
-    tokio::spawn(axum::serve(listener, routes.with_state(node.handle())).into_future());
+        .route("/kv/{key}", get(read::<M>).put(write::<M>))
+        .route("/import/{users}/{count}", post(import))
+        .route("/burst/{users}/{callers}/{millis}", post(burst))
+        .route("/probe", post(probe))
+        .route("/stats", get(stats))
+        // A pause must show in the figures instead of ending the run.
+        .with_state(node.handle().with_timeout(Duration::from_secs(120)));
+    tokio::spawn(axum::serve(listener, routes).into_future());
     tokio::spawn(print_states(node.leadership()));
     Ok(tokio::spawn(node.run(pending::<()>(), pending::<()>())).await??)
-}
-
-async fn bytes(listener: TcpListener) -> Result<(), Failure> {
-    let (config, mesh, directory) = ReplicaConfig::from_env("NODE")?.parts()?;
-    let log = DiskLog::open(directory, config.node_id(), "node")?;
-    let mut raft = Raft::new(config, LogLimits::default(), log)?;
-    let (_, applying) = raft.state_machine(Map::default(), |map: &mut Map, command| {
-        let replaced = postcard::from_bytes(command).is_ok_and(|command| map.apply(command, 1));
-        vec![u8::from(replaced)]
-    });
-    let load = async |State(client): State<Client>, Path(millis): Path<u64>| {
-        burst(millis, |first, end| write_bytes(client.clone(), first, end)).await
-    };
-    let routes = Router::new().route("/burst/{millis}", post(load));
-    tokio::spawn(axum::serve(listener, routes.with_state(raft.client())).into_future());
-    tokio::spawn(applying);
-    tokio::spawn(print_states(raft.leadership()));
-    Ok(tokio::spawn(raft.connect(mesh)?.run(pending::<()>())).await??)
 }
 
 /// Prints each state in the form of the `kv` example.
@@ -142,13 +245,15 @@ async fn print_states(mut leadership: Leadership) {
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
+    const USAGE: &str = "usage: typed_node plain|copy PORT";
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [api, port] = &arguments[..] else {
-        return Err("usage: typed_node typed|bytes PORT".into());
+    let [kind, port] = &arguments[..] else {
+        return Err(USAGE.into());
     };
     let listener = TcpListener::bind(format!("127.0.0.1:{port}")).await?;
-    match api.as_str() {
-        "bytes" => bytes(listener).await,
-        _ => typed(listener).await,
+    match kind.as_str() {
+        "plain" => serve::<HashMap<String, User>>(listener).await,
+        "copy" => serve::<imbl::HashMap<String, User>>(listener).await,
+        _ => Err(USAGE.into()),
     }
 }

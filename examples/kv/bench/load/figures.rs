@@ -109,8 +109,12 @@ impl Figures {
 
     fn text(&self, name: &str, load: &Load) -> String {
         let (least, most) = (load.value_size.least, load.value_size.most);
+        let values = match load.users {
+            true => "user records".to_owned(),
+            false => format!("values of {least} to {most} bytes"),
+        };
         let mut text = format!(
-            "{name}: {} connections, values of {least} to {most} bytes, {} % reads{}, {:.1} s\n{:<6}{:>10}{:>12}{:>10}{:>10}{:>10}{:>10}\n",
+            "{name}: {} connections, {values}, {} % reads{}, {:.1} s\n{:<6}{:>10}{:>12}{:>10}{:>10}{:>10}{:>10}\n",
             load.connections,
             load.reads,
             if load.stale { " (may be outdated)" } else { "" },

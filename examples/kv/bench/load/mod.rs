@@ -4,6 +4,7 @@
 
 mod figures;
 mod options;
+mod user;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -163,6 +164,12 @@ impl Source {
     }
 
     fn put(&self, number: usize, random: &mut SmallRng) -> Ask {
+        if self.load.users {
+            return Ask::Put {
+                key: key(number),
+                value: user::json(number as u64, random.random_range(0..1_000)).into(),
+            };
+        }
         let size = &self.load.value_size;
         let len = random.random_range(size.least..=size.most);
         let start = random.random_range(0..=self.noise.len() - len);

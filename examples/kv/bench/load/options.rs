@@ -21,6 +21,9 @@ pub(crate) struct Load {
     /// The size of a value in bytes, or the smallest and the largest size
     #[arg(long, value_name = "BYTES|BYTES..BYTES", default_value = "16..256")]
     pub(crate) value_size: ValueSize,
+    /// Write user records of ten fields as JSON, instead of random bytes
+    #[arg(long, conflicts_with = "value_size")]
+    pub(crate) users: bool,
     /// The share of requests that read, in percent
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=100))]
     pub(crate) reads: u32,

@@ -5,7 +5,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::StateMachine;
 use super::document::Draft;
 use crate::blocking;
-use crate::notices::escaped;
 
 /// From this size on, an encoded state is checked on another thread, while commands continue.
 const LARGE: usize = 256 << 10;
@@ -75,10 +74,6 @@ impl<R: Send + 'static> Capture<R> {
 
 /// Turns a panic of the user's code into an error. That code has only read the state, so the node can continue.
 fn guarded<R>(work: impl FnOnce() -> Result<R, String>) -> Result<R, String> {
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or(panic.downcast_ref::<&str>().copied());
-        let text = escaped(&text.unwrap_or("no message"), 200);
-        Err(format!("copying or serializing it panicked: {text}"))
-    })
+    catch_unwind(AssertUnwindSafe(work))
+        .unwrap_or_else(|_| Err("copying, encoding or dropping it has panicked".to_owned()))
 }

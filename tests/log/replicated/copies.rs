@@ -131,7 +131,6 @@ async fn run_until(group: &mut Group, condition: impl Fn(&Group) -> bool) {
 }
 
 #[tokio::test(start_paused = true)]
-#[expect(clippy::await_holding_lock, reason = "only other threads wait for it")]
 async fn commands_continue_while_a_copy_is_encoded_for_a_snapshot() {
     let (controls, mut group) = (CONTROLS.with(Arc::clone), Group::new(1, short_log()));
     let list = start::<List<true>>(&mut group, 1);
@@ -156,7 +155,6 @@ async fn commands_continue_while_a_copy_is_encoded_for_a_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
-#[expect(clippy::await_holding_lock, reason = "only other threads wait for it")]
 async fn a_new_leader_compares_the_replicas_while_earlier_digests_are_still_computed() {
     let (log, _guard) = listen(Level::WARN);
     let controls = CONTROLS.with(Arc::clone);
@@ -226,7 +224,6 @@ async fn a_snapshot_that_panics_shows_in_the_log_and_the_metrics_until_one_succe
 }
 
 #[tokio::test]
-#[expect(clippy::await_holding_lock, reason = "only other threads wait for it")]
 async fn commands_continue_while_a_copy_is_encoded_for_a_backup() {
     if !support::program::in_own_process(256) {
         return;

@@ -2,7 +2,9 @@
 
 mod any_value;
 mod backups;
+mod bursts;
 mod clients;
+mod copies;
 mod crowds;
 mod forwarding;
 mod nodes;

@@ -93,6 +93,9 @@ pub struct Config<I = NodeId> {
     /// Nobody has chosen `drain_timeout`: it is the default of a `ReplicaConfig`.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub(crate) has_default_drain: bool,
+    /// Nobody has chosen `nodes`, so the list may found a cluster, but must not change one.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub(crate) has_default_list: bool,
     #[cfg_attr(feature = "serde", serde(skip))]
     restore: Option<HardState<I>>,
 }
@@ -189,6 +192,7 @@ impl<I: Id> Config<I> {
             first_term: 0,
             has_store: false,
             has_default_drain: false,
+            has_default_list: false,
             restore: None,
         }
     }

@@ -60,6 +60,8 @@ pub use message::{
     AppendEntries, AppendEntriesResponse, Conflict, Forward, InstallSnapshot,
     InstallSnapshotResponse, LogHeader, ReadIndexResponse, Report,
 };
+#[cfg(feature = "replicated")]
+pub(crate) use node::Origin;
 pub use node::Raft;
 #[doc(hidden)]
 pub use replication::Read;

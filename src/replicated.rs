@@ -18,10 +18,13 @@ mod error;
 mod handle;
 mod machine;
 mod node;
+mod readiness;
+mod recovery;
 mod remote;
 mod settings;
 mod state_lock;
 mod stored;
+mod supervisor;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

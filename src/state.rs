@@ -96,6 +96,18 @@ pub(crate) struct Request<I> {
     pub(crate) is_numbered: bool,
 }
 
+impl<I> Request<I> {
+    /// Records that this node has forced these voters. A request that is sent has an edition of at least 1, so no release takes this
+    /// one for open, and it needs no field of its own in the stored state.
+    pub(crate) const fn forced(nodes: Vec<I>) -> Self {
+        Self {
+            nodes,
+            edition: 0,
+            is_numbered: true,
+        }
+    }
+}
+
 impl<I> Own<I> {
     pub(crate) const fn new() -> Self {
         Self {
@@ -167,6 +179,13 @@ impl<I: Id> HardState<I> {
 
     pub(crate) fn request(&self) -> Option<&Request<I>> {
         self.own.as_ref()?.request.as_ref()
+    }
+
+    /// Whether this node has forced the target, and no other voters have been requested since.
+    pub(crate) fn has_forced_target(&self) -> bool {
+        let is_forced = |it: &&Request<I>| it.is_numbered && it.edition == 0;
+        let forced = self.request().filter(is_forced);
+        forced.is_some_and(|it| it.nodes == self.membership.target)
     }
 
     /// The node's request for other voters, until it knows of a membership that is newer than the request.

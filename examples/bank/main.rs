@@ -100,7 +100,11 @@ async fn balance(State(bank): Handle, Path(account): Path<String>) -> Response {
 }
 
 async fn ready(State(bank): Handle) -> StatusCode {
-    match bank.is_caught_up() {
+    probe(bank.is_ready())
+}
+
+fn probe(passes: bool) -> StatusCode {
+    match passes {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,
     }
@@ -122,12 +126,16 @@ fn respond(result: Result<Result<u64, String>, RequestError>) -> Response {
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init();
     let replica = Replicated::<Bank>::from_env("BANK")?;
-    let bank = replica.handle();
+    let (bank, node) = (replica.handle(), replica.replica_handle());
     let routes = Router::new()
         .route("/deposit/{to}/{amount}", post(deposit))
         .route("/transfer/{from}/{to}/{amount}", post(transfer))
         .route("/balance/{account}", get(balance))
         .route("/ready", get(ready))
+        .route(
+            "/live",
+            get(move || std::future::ready(probe(node.is_alive()))),
+        )
         .with_state(bank.clone());
     let address = std::env::var("HTTP").unwrap_or_else(|_| "127.0.0.1:8080".into());
     let listener = TcpListener::bind(address).await?;

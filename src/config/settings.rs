@@ -65,7 +65,8 @@ impl<I: Id> Settings<I> {
         let max_lease_duration = max_lease_duration(&config);
         let saved = config.restore.as_ref();
         let is_new_disk = config.has_store && saved.is_none_or(HardState::lacks_disk);
-        let membership = if config.joining {
+        let keeps_saved = config.has_default_list && saved.is_some();
+        let membership = if config.joining || keeps_saved {
             Membership::none()
         } else {
             Membership::initial(config.nodes)
@@ -108,7 +109,8 @@ pub(crate) fn with_witness<I: Id>(listed: &[I], witness: Option<&I>) -> Vec<I> {
 
 /// Prepares the saved state of a node that restarts. Adds a request if the list of nodes has changed since the last start.
 ///
-/// A start with the same list requests nothing. Otherwise an old replica that merely restarts would undo a newer list.
+/// A start with the same list requests nothing. Otherwise an old replica that merely restarts would undo a newer list. The
+/// exception is the first start after `force_nodes`, because the cluster would otherwise never grow back to an unchanged list.
 fn restarted<I: Id>(
     mut saved: HardState<I>,
     me: &I,
@@ -122,7 +124,10 @@ fn restarted<I: Id>(
     }
     let own = saved.own.as_ref();
     let nodes = with_witness(&listed.voters, witness);
-    if own.is_none_or(|own| own.disk == 0 || own.listed == nodes) || listed.voters.is_empty() {
+    let regrows = saved.has_forced_target() && saved.membership.target != nodes;
+    if own.is_none_or(|own| own.disk == 0 || own.listed == nodes && !regrows)
+        || listed.voters.is_empty()
+    {
         return saved;
     }
     let before = Arc::clone(&saved.membership);
@@ -140,10 +145,14 @@ fn restarted<I: Id>(
         // The node belongs to no cluster yet, so it founds one with the new list.
         saved.membership = Arc::new(listed);
     } else if before.voters[..] != listed.voters[..] {
+        let cause = match regrows {
+            true => "the voters were forced, and differ from the list of nodes",
+            false => "the list of nodes has changed since the last start",
+        };
         tracing::info!(
             node = ?me, listed = ?saved.own.as_ref().map(|own| &own.listed), voters = ?before.voters,
             is_requested = has_say,
-            "the list of nodes has changed since the last start: the saved voters stay until the cluster accepts a new list"
+            "{cause}: the saved voters stay until the cluster accepts a new list"
         );
     }
     saved

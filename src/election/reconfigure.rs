@@ -35,6 +35,9 @@ impl<I: Id> Election<I> {
             return Err(Error::NoSay);
         }
         if nodes != self.membership().target || self.has_request() {
+            // Forced voters have no leader yet, but need no advice to force them.
+            let is_stuck =
+                self.state.leader.is_none() && !self.state.hard_state.has_forced_target();
             self.state.hard_state.update_own(|own| {
                 own.request = Some(Request {
                     nodes,
@@ -43,7 +46,7 @@ impl<I: Id> Election<I> {
                 });
             });
             self.outbox.state_changed = true;
-            if self.state.leader.is_none() {
+            if is_stuck {
                 let voters = &self.membership().voters;
                 tracing::warn!(
                     node = ?self.settings.me, ?voters, requested = ?self.state.target(),
@@ -322,6 +325,14 @@ impl<I: Id> Election<I> {
         };
         self.drop_request();
         self.replace_membership(Arc::new(forced), false);
+        if self.disk() != 0 && self.has_say(&self.settings.me) {
+            // The next start requests the list again. A request at this point would let the cluster grow while the call is still in the
+            // program, and the next restart would then split it.
+            let forced = Request::forced(self.membership().target.clone());
+            self.state
+                .hard_state
+                .update_own(|own| own.request = Some(forced));
+        }
         self.reset(now);
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 mod flusher;
 mod inputs;
+mod oversight;
 mod relaying;
 mod work;
 
@@ -42,6 +43,8 @@ use crate::stop_on::StopOn;
 #[cfg(feature = "tcp")]
 use crate::transport::{Mesh, MeshBuildError, MeshBuilder};
 use flusher::Flusher;
+#[cfg(feature = "replicated")]
+pub(crate) use oversight::Origin;
 use relaying::Relaying;
 
 #[cfg(feature = "tcp")]

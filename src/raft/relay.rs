@@ -180,6 +180,7 @@ impl<I: Id> Relay<I> {
         let is_listening = !is_holding && self.writes.has_room() && self.reads.has_room();
         self.activity.send_if_modified(|activity| {
             activity.record(now, is_listening, log.poll_timeout(), applied, log.commit());
+            activity.record_role(now, log.state(), log.election().node_id());
             // Nobody waits for a change.
             false
         });

@@ -76,6 +76,8 @@ pub struct ReplicaConfig {
     pub(crate) can_lead: bool,
     #[serde(default)]
     pub(crate) no_proxies: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) recover_from: Option<String>,
     /// The prefix of the environment variables that these settings came from.
     #[serde(skip)]
     prefix: Option<String>,
@@ -122,6 +124,7 @@ impl ReplicaConfig {
             lifetime: None,
             can_lead: true,
             no_proxies: false,
+            recover_from: None,
             prefix: None,
         }
     }
@@ -156,8 +159,7 @@ impl ReplicaConfig {
     /// # Errors
     /// Fails if a variable is malformed.
     pub fn named_from_env(prefix: &str) -> Result<Self, ReplicaError> {
-        misspelled::warn(prefix);
-        Self::read_variables(prefix, env_var, true)
+        misspelled::read(prefix, |get| Self::read_variables(prefix, get, true)).0
     }
 
     /// Reads the settings from environment variables. [`ReplicaConfig`] lists them, with `ORDERS` as an example prefix.
@@ -172,8 +174,7 @@ impl ReplicaConfig {
     /// Fails if a variable is malformed, or if no register is set and `ORDERS_PEERS` or `ORDERS_DATA_DIR` is missing.
     /// An empty variable counts as missing, except that an empty secret prevents the replica from starting.
     pub fn from_env(prefix: &str) -> Result<Self, ReplicaError> {
-        misspelled::warn(prefix);
-        Self::from_variables(prefix, env_var)
+        misspelled::read(prefix, |get| Self::from_variables(prefix, get)).0
     }
 
     /// Reads the variables that [`ReplicaConfig`] lists through `get`, which can look them up in a map in a test, for
@@ -188,6 +189,7 @@ impl ReplicaConfig {
         Self::read_variables(prefix, get, false)
     }
 
+    /// Asks for every variable before it fails, because only a variable that is asked for counts as spelled correctly.
     fn read_variables(
         prefix: &str,
         get: impl Fn(&str) -> Option<String>,
@@ -208,29 +210,30 @@ impl ReplicaConfig {
             }
         };
         let (register, register_file) = (get(&name("REGISTER")), get(&name("REGISTER_FILE")));
-        let (peers, data_dir) =
-            if register.is_none() && register_file.is_none() && !has_custom_register {
-                let peers = format!(
-                    "list all replicas as HOST:PORT, separated by commas, or set {}",
-                    name("REGISTER")
-                );
-                let data_dir = "specify a directory that survives restarts";
-                (required("PEERS", &peers)?, required("DATA_DIR", data_dir)?)
-            } else {
-                (get(&name("PEERS")).unwrap_or_default(), String::new())
-            };
+        let needs_list = register.is_none() && register_file.is_none() && !has_custom_register;
+        let problem = format!(
+            "list all replicas as HOST:PORT, separated by commas, or set {}",
+            name("REGISTER")
+        );
+        let peers = required("PEERS", &problem);
+        let data_dir = required("DATA_DIR", "specify a directory that survives restarts");
+        let (peers, data_dir) = match needs_list {
+            true => (peers, data_dir),
+            false => (Ok(peers.unwrap_or_default()), Ok(String::new())),
+        };
         let duration = |field| {
             let value = get(&name(field)).map(|value| parse::duration(tidy(&value)));
             value
                 .transpose()
                 .map_err(|problem| invalid_setting(name(field), problem))
         };
+        let [drain_timeout, promise, lifetime] =
+            ["DRAIN_TIMEOUT", "PROMISE", "LIFETIME"].map(duration);
+        let (can_lead, no_proxies) = (flag("CAN_LEAD", true), flag("NO_PROXIES", false));
         let host = || get("POD_NAME").or_else(|| get("HOSTNAME"));
         let host = || host().map(|host| first_label(tidy(&host)).to_owned());
         Ok(Self {
             cluster: get(&name("CLUSTER")).unwrap_or_else(|| prefix.to_lowercase()),
-            peers: parse::entries(&peers),
-            data_dir: data_dir.into(),
             register: register.map(Hidden),
             register_file: register_file.map(|file| Hidden(file.into())),
             address: get(&name("ADDRESS")).or_else(|| get("POD_IP")),
@@ -240,12 +243,15 @@ impl ReplicaConfig {
             tls_dir: get(&name("TLS_DIR")).map(PathBuf::from),
             peers_secret: secret.map(Secret),
             peers_secret_file: secret_file.map(PathBuf::from),
-            drain_timeout: duration("DRAIN_TIMEOUT")?.unwrap_or_else(default_drain_timeout),
-            promise: duration("PROMISE")?,
-            lifetime: duration("LIFETIME")?,
-            can_lead: flag("CAN_LEAD", true)?,
-            no_proxies: flag("NO_PROXIES", false)?,
+            recover_from: get(&name("RECOVER_FROM")),
             prefix: Some(prefix.to_owned()),
+            peers: parse::entries(&peers?),
+            data_dir: data_dir?.into(),
+            drain_timeout: drain_timeout?.unwrap_or_else(default_drain_timeout),
+            promise: promise?,
+            lifetime: lifetime?,
+            can_lead: can_lead?,
+            no_proxies: no_proxies?,
         })
     }
 
@@ -361,6 +367,23 @@ impl ReplicaConfig {
     pub fn no_proxies(mut self, no_proxies: bool) -> Self {
         self.no_proxies = no_proxies;
         self
+    }
+
+    /// Recovers [replicated state](crate::guide::replicated_log#recover-from-a-lost-majority) from these survivors of a lost majority.
+    /// Not set by default. Only `Replicated` uses this setting.
+    ///
+    /// List the position that each survivor has logged, separated by commas, such as `bank-0=920123456789.17-3fa2c1d0`. A position is
+    /// valid only once, and only on the disk that it came from, so the setting can stay in place on all nodes.
+    pub fn recover_from(mut self, survivors: impl Into<String>) -> Self {
+        self.recover_from = Some(survivors.into());
+        self
+    }
+
+    pub(crate) fn warn_if_recovering(&self) {
+        if self.recover_from.is_some() {
+            let name = self.name("recover_from");
+            tracing::warn!("{name} is ignored: only `Replicated` recovers through this setting");
+        }
     }
 
     /// The name by which a user knows this setting.

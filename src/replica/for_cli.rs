@@ -45,7 +45,12 @@ pub fn flag(value: &str) -> Result<bool, String> {
 
 /// Logs a warning for each misspelled environment variable with this prefix.
 pub fn warn_of_misspelled(prefix: &str) {
-    misspelled::warn(prefix);
+    // The caller reads the values itself, and reports their errors.
+    misspelled::read(prefix, |get| {
+        drop(ReplicaConfig::from_variables(prefix, |name| {
+            get(name).and(None)
+        }));
+    });
 }
 
 /// How long a planned handover waits for the job.

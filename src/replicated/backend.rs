@@ -7,6 +7,7 @@ use std::{io, mem};
 
 use futures_sink::Sink;
 
+use super::supervisor::Supervisor;
 use crate::blocking::{self, Answer};
 use crate::contract::Node;
 use crate::error::Error;
@@ -24,8 +25,11 @@ use crate::transport::Mesh;
 
 pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+pub(super) type LogNode = Over<Raft<DiskLog>, Mesh<NodeId, RaftMessage>>;
+
 pub(super) struct LogBackend {
-    pub(super) node: Over<Raft<DiskLog>, Mesh<NodeId, RaftMessage>>,
+    pub(super) node: LogNode,
+    supervisor: Supervisor,
     leadership: Leadership,
     /// The last value that the node was given.
     is_fit: bool,
@@ -37,13 +41,11 @@ pub(super) struct LogBackend {
 }
 
 impl LogBackend {
-    pub(super) fn new(
-        node: Over<Raft<DiskLog>, Mesh<NodeId, RaftMessage>>,
-        applying: Task,
-    ) -> Self {
+    pub(super) fn new(node: LogNode, applying: Task, supervisor: Supervisor) -> Self {
         Self {
             leadership: node.get_ref().leadership(),
             node,
+            supervisor,
             is_fit: true,
             applying: Some(applying),
             serving: None,
@@ -101,7 +103,16 @@ impl Backend for LogBackend {
     }
 
     fn start_send(&mut self, command: Command) -> Result<(), Error> {
-        Pin::new(&mut self.node).start_send(command)
+        let is_forced = matches!(command, Command::ForceNodes(_));
+        Pin::new(&mut self.node).start_send(command)?;
+        if is_forced {
+            tracing::warn!(
+                voters = ?self.state().voters(),
+                "`ForceNodes` has replaced the voters: the cluster grows back to the peer list when this node starts without that \
+                 call; never send it again after that, or there will be two leaders"
+            );
+        }
+        Ok(())
     }
 
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
@@ -114,6 +125,7 @@ impl Backend for LogBackend {
     ) -> Poll<Option<Result<NodeState, ReplicaError>>> {
         self.start_threads()
             .map_err(|error| ReplicaError::Log(format!("cannot start a thread: {error}").into()))?;
+        self.supervisor.poll(&mut self.node, cx);
         loop {
             match ready!(service::poll_state(&mut self.node, cx)) {
                 // The node has logged that its disk is full, and tries again.

@@ -136,15 +136,6 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         ))
     }
 
-    /// Returns `true` if this node has applied everything that was committed when it started, and takes requests. Use it for a
-    /// readiness probe.
-    ///
-    /// It stays `true` during a failover, and becomes `false` when the node begins to refuse requests because it is stopping.
-    #[must_use]
-    pub fn is_caught_up(&self) -> bool {
-        *self.shared.caught_up.borrow() && !self.shared.writes.is_closed()
-    }
-
     /// Waits, without a timeout, until this node has [caught up](Self::is_caught_up).
     ///
     /// # Errors

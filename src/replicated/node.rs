@@ -11,7 +11,8 @@ use futures_sink::Sink;
 
 use super::backend::LogBackend;
 use super::remote::{QueryFn, Server, answer_query};
-use super::settings::{NodeParts, clients_from_env, config_from_env, rules_from_env};
+use super::settings::{Environment, NodeParts};
+use super::supervisor::Supervisor;
 use super::{Queryable, ReplicatedHandle, StateMachine};
 use crate::error::Error;
 use crate::leadership::Leadership;
@@ -53,7 +54,8 @@ use crate::transport::ClientSecret;
 /// ```
 ///
 /// It has the [settings](ReplicaConfig) of a replica with a [peer list](crate::guide::peer_list), and you add, remove and replace nodes
-/// in the same way. Without a list, it is a cluster of one node with the id `local`. It also reads these variables:
+/// in the same way. Without a list, a new node is a cluster of one with the id `local`, and a member of a cluster
+/// [keeps its membership](crate::guide::replicated_log#a-forgotten-peer-list). It also reads these variables:
 ///
 /// | variable | meaning |
 /// |---|---|
@@ -78,8 +80,9 @@ impl<T: StateMachine> Replicated<T> {
     /// # Errors
     /// Fails like [`new`](Self::new), or if a variable is missing or invalid.
     pub fn from_env(prefix: &str) -> Result<Self, ReplicaError> {
-        let (clients, rules) = (clients_from_env(prefix)?, rules_from_env(prefix)?);
-        let mut this = Self::new(config_from_env(prefix)?)?.allow_rules(rules.unwrap_or(T::RULES));
+        let environment = Environment::read(prefix);
+        let (clients, rules) = (environment.clients?, environment.rules?);
+        let mut this = Self::new(environment.config?)?.allow_rules(rules.unwrap_or(T::RULES));
         if let Some((address, secret)) = clients {
             let name = |field: &str| format!("{prefix}_CLIENT_{}", field.to_uppercase());
             this.listen_for_clients(&address, &secret, name)?;
@@ -105,7 +108,8 @@ impl<T: StateMachine> Replicated<T> {
             (raft.leadership(), raft.log().election().drain_timeout());
         service::name_jobs(&leadership, &cluster);
         let peers_secret = ClientSecret::of_peers(&parts.mesh);
-        let backend = LogBackend::new(raft.connect(parts.mesh)?, Box::pin(applying));
+        let supervisor = Supervisor::new(parts.supervision, &mut raft);
+        let backend = LogBackend::new(raft.connect(parts.mesh)?, Box::pin(applying), supervisor);
         Ok(Self {
             service: Service::new(backend, leadership, drain_timeout),
             handle,
@@ -223,6 +227,10 @@ impl<T> Stream for Replicated<T> {
 }
 
 /// Behaves like the sink of a [`Replica`].
+///
+/// Prefer [`recover_from`](ReplicaConfig::recover_from) to [`Command::ForceNodes`]. The command takes effect at **every** start that sends
+/// it, so a program that still sends it after the cluster has grown again creates a second leader, and both acknowledge writes. After
+/// the command, the cluster grows back to the peer list at this node's next start without it.
 impl<T> Sink<Command> for Replicated<T> {
     type Error = Error;
 

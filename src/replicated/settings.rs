@@ -3,7 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::recovery::Recovery;
+use super::supervisor::Supervision;
 use crate::config::Config;
+use crate::replica::config::misspelled::Get;
 use crate::replica::config::parse::{entries, tidy};
 use crate::replica::config::secret::read_file;
 use crate::replica::config::{env_var, invalid_setting, misspelled};
@@ -13,33 +16,69 @@ use crate::transport::MeshBuilder;
 /// The default id of a node without peers. The name of a laptop or a container changes, and the node would then start with an empty log.
 const LOCAL_ID: &str = "local";
 
-/// Reads the variables of a replica, but does not require a peer list.
+/// Everything that a node reads from the environment.
+pub(super) struct Environment {
+    pub(super) config: Result<ReplicaConfig, ReplicaError>,
+    /// The address and the secret for clients, if an address is set.
+    pub(super) clients: Result<Option<(String, String)>, ReplicaError>,
+    /// The newest rules that are allowed.
+    pub(super) rules: Result<Option<u32>, ReplicaError>,
+}
+
+impl Environment {
+    pub(super) fn read(prefix: &str) -> Self {
+        let (mut this, misspelled) = misspelled::read(prefix, |get| Self {
+            config: read_config(prefix, get),
+            clients: read_clients(prefix, get),
+            rules: read_rules(prefix, get),
+        });
+        // New rules are active for good by the time that somebody reads the warning about a misspelled limit.
+        let limit = format!("{prefix}_ALLOW_RULES");
+        for (typed, _) in misspelled.iter().filter(|(_, right)| *right == limit) {
+            if let Ok(None) = this.rules
+                && let Ok(Some(rules)) = read_rules(prefix, &|_| env_var(typed))
+            {
+                tracing::warn!(
+                    "this node allows no rules newer than {rules} until you correct or remove {typed:?}, because activating them would \
+                     rule out a rollback"
+                );
+                this.rules = Ok(Some(rules));
+            }
+        }
+        this
+    }
+}
+
 pub(super) fn config_from_env(prefix: &str) -> Result<ReplicaConfig, ReplicaError> {
-    misspelled::warn(prefix);
+    Environment::read(prefix).config
+}
+
+/// Reads the variables of a replica, but does not require a peer list.
+fn read_config(prefix: &str, get: Get<'_>) -> Result<ReplicaConfig, ReplicaError> {
     let peers = format!("{prefix}_PEERS");
-    let list = env_var(&peers);
+    let list = get(&peers);
+    let is_alone = list.is_none();
+    let config = ReplicaConfig::from_variables(prefix, |name| match name {
+        _ if is_alone && name == peers => Some(",".to_owned()),
+        "POD_NAME" | "HOSTNAME" if is_alone => None,
+        _ => get(name),
+    });
     // A script that fails to fill in the list must not start a cluster of one.
-    if list.as_ref().is_some_and(|list| entries(list).is_empty()) {
+    if list.is_some_and(|list| entries(&list).is_empty()) {
         let problem = "the list is empty: list all nodes as HOST:PORT, or remove the variable to run a single node";
         return Err(invalid_setting(peers, problem.to_owned()));
     }
-    let is_alone = list.is_none();
-    ReplicaConfig::from_variables(prefix, |name| match name {
-        _ if is_alone && name == peers => Some(",".to_owned()),
-        "POD_NAME" | "HOSTNAME" if is_alone => None,
-        _ => env_var(name),
-    })
+    config
 }
 
-/// The address and the secret for clients, if the environment sets an address.
-pub(super) fn clients_from_env(prefix: &str) -> Result<Option<(String, String)>, ReplicaError> {
-    let Some(address) = variable(prefix, "CLIENT_LISTEN") else {
+fn read_clients(prefix: &str, get: Get<'_>) -> Result<Option<(String, String)>, ReplicaError> {
+    let [address, secrets @ ..] = ["CLIENT_LISTEN", "CLIENT_SECRET", "CLIENT_SECRET_FILE"]
+        .map(|it| variable(prefix, it, get));
+    let Some(address) = address else {
         return Ok(None);
     };
     let name = |field| format!("{prefix}_{field}");
-    let (field, secret) = match ["CLIENT_SECRET", "CLIENT_SECRET_FILE"]
-        .map(|it| variable(prefix, it))
-    {
+    let (field, secret) = match secrets {
         [Some(secret), None] => ("CLIENT_SECRET", Ok(secret)),
         [None, Some(file)] => ("CLIENT_SECRET_FILE", read_file(Path::new(&file))),
         [None, None] => (
@@ -61,19 +100,18 @@ pub(super) fn clients_from_env(prefix: &str) -> Result<Option<(String, String)>,
     Ok(Some((address, secret)))
 }
 
-/// The newest rules that the environment allows.
-pub(super) fn rules_from_env(prefix: &str) -> Result<Option<u32>, ReplicaError> {
+fn read_rules(prefix: &str, get: Get<'_>) -> Result<Option<u32>, ReplicaError> {
     let parse = |text: String| {
         text.parse().ok().filter(|rules| *rules > 0).ok_or_else(|| {
             let problem = format!("{text:?} is not a version of the rules: give a number from 1, or remove the variable");
             invalid_setting(format!("{prefix}_ALLOW_RULES"), problem)
         })
     };
-    variable(prefix, "ALLOW_RULES").map(parse).transpose()
+    variable(prefix, "ALLOW_RULES", get).map(parse).transpose()
 }
 
-fn variable(prefix: &str, field: &str) -> Option<String> {
-    let value = env_var(&format!("{prefix}_{field}"))?;
+fn variable(prefix: &str, field: &str, get: Get<'_>) -> Option<String> {
+    let value = get(&format!("{prefix}_{field}"))?;
     Some(tidy(&value).to_owned()).filter(|value| !value.is_empty())
 }
 
@@ -84,6 +122,7 @@ pub(super) struct NodeParts {
     pub(super) mesh: MeshBuilder,
     /// The directory of the log. It exists.
     pub(super) directory: PathBuf,
+    pub(super) supervision: Supervision,
 }
 
 impl NodeParts {
@@ -94,19 +133,29 @@ impl NodeParts {
             return Err(invalid_setting(config.name(field), problem.to_owned()));
         }
         let is_alone = config.peers.is_empty();
+        let recover_from = config.name("recover_from");
+        let recovery = config.recover_from.take().unwrap_or_default();
+        let recovery = Recovery::parse(&recovery)
+            .map_err(|problem| invalid_setting(recover_from.clone(), problem))?;
+        let cluster_field = (config.secret_field())
+            .or(config.tls_dir.as_ref().map(|_| "tls_dir"))
+            .or(config.listen.as_ref().map(|_| "listen"));
+        let cluster_setting = cluster_field.map(|field| config.name(field));
         if is_alone {
             let id = config.id.get_or_insert_with(|| LOCAL_ID.to_owned());
             config.peers = vec![format!("{id}=127.0.0.1:0")];
         }
         let setting = config.name("data_dir");
         let (id, peers) = (config.name("id"), config.name("peers"));
-        let (election, mesh, directory) = config.parts()?;
+        let listed = config.peers()?.into_keys().filter(|_| !is_alone).collect();
+        let (mut election, mesh, directory) = config.parts()?;
+        election.has_default_list = is_alone;
         // The nodes of a peer list can share a data directory. But a log must not be left behind when a list is added or forgotten.
         if let Some(other) = other_logs(&directory).find(|other| is_alone || other == LOCAL_ID) {
             let _ = fs::remove_dir(&directory);
             let problem = format!(
                 "the directory holds the log of the node {other:?}, but this node is {:?} and would start empty: set {id} and {peers} \
-                 as they were for that node, or use another directory",
+                 as they were for that node, or, if that node ran by mistake, move {other}.node out of the directory",
                 election.node_id().as_str()
             );
             return Err(invalid_setting(setting, problem));
@@ -115,6 +164,13 @@ impl NodeParts {
             election,
             mesh,
             directory,
+            supervision: Supervision {
+                listed,
+                recovery,
+                peers,
+                recover_from,
+                cluster_setting,
+            },
         })
     }
 

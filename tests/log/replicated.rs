@@ -3,6 +3,7 @@
 mod backups;
 mod clients;
 mod nodes;
+mod operate;
 mod samples;
 mod upgrades;
 

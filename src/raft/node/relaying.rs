@@ -9,6 +9,7 @@ use std::task::Context;
 use std::time::Instant;
 
 use super::Raft;
+use super::oversight::Oversight;
 use crate::clock::seed;
 use crate::id::Id;
 use crate::message::Command;
@@ -24,6 +25,7 @@ const RESTORED_ALONE: &str = "this node was restored from a backup, but its peer
 #[derive(Debug)]
 pub(super) struct Relaying<I> {
     pub(super) relay: Relay<I>,
+    pub(super) oversight: Oversight<I>,
     /// The node was told to stop, and the election does not know it yet.
     is_stop_deferred: bool,
     /// A new cluster holds proposals back until its members have agreed on the rules.
@@ -54,6 +56,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let is_founded = self.state().hard_state().membership().is_founded();
         self.relaying = Some(Box::new(Relaying {
             relay,
+            oversight: Oversight::new(),
             is_stop_deferred: false,
             is_holding: false,
             is_restored: !is_founded && self.core.snapshot().is_some(),
@@ -74,6 +77,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         from: &I,
         message: &RaftMessage<I>,
     ) -> bool {
+        if self.relaying.is_some() && !self.screen(from, message) {
+            return true;
+        }
         let relaying = self.relaying.as_mut().filter(|it| !it.is_holding);
         relaying.is_some_and(|it| it.relay.receive(now, &mut self.core, from, message))
     }

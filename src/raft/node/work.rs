@@ -178,7 +178,10 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.applied.poll_wakes(cx);
         self.pending.answer(&mut self.core, &self.applied);
         self.relay_reads(now, cx);
-        let ready_term = self.pending.ready_term.unwrap_or(u64::MAX);
+        let ready_term = match self.is_refusing() {
+            true => 0,
+            false => self.pending.ready_term.unwrap_or(u64::MAX),
+        };
         self.publisher.set_ready_term(ready_term);
         if !had_room && self.pending.has_room() {
             // Requests may still wait in the channel. It was not polled until `Pending`, so it will not wake this task.

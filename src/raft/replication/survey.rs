@@ -22,6 +22,9 @@ use comparison::Comparison;
 /// How often the leader names the members that hold new rules back.
 const REMINDER: Duration = Duration::from_secs(60);
 
+/// Every rolling update holds new rules back for a while, so the reminder is a warning only after this time.
+const UPDATE_TIME: Duration = Duration::from_secs(600);
+
 /// The state machine of this node, as a survey sees it.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::raft) struct MachineView {
@@ -62,6 +65,8 @@ struct Leading<I> {
     /// The newest rules that were proposed in this term.
     proposed: u32,
     reminded: Option<Instant>,
+    /// The rules that members hold back, and when the first reminder of them was logged.
+    held_back: Option<(u32, Instant)>,
     comparison: Comparison<I>,
 }
 
@@ -188,6 +193,7 @@ impl<I: Id> Leading<I> {
             allowed: BTreeMap::new(),
             proposed: 0,
             reminded: None,
+            held_back: None,
             comparison: Comparison::new(now),
         }
     }
@@ -251,13 +257,20 @@ impl<I: Id> Leading<I> {
         }
         let blocks = |id: &&I| self.allowed_by(id, log, machine) < rules;
         let members: BTreeSet<_> = log.members().filter(blocks).collect();
-        if !members.is_empty() {
-            self.reminded = Some(now);
-            tracing::warn!(
-                node = ?log.election.node_id(),
-                "rules {rules} are waiting for the members {members:?}: upgrade those members to a release that supports and allows \
-                 these rules, or remove them from the cluster"
-            );
+        if members.is_empty() {
+            return;
+        }
+        self.reminded = Some(now);
+        self.held_back.take_if(|(held, _)| *held != rules);
+        let (_, since) = *self.held_back.get_or_insert((rules, now));
+        let line = format!(
+            "rules {rules} are waiting for the members {members:?}: upgrade those members to a release that supports and allows \
+             these rules, or remove them from the cluster"
+        );
+        if now.saturating_duration_since(since) < UPDATE_TIME {
+            tracing::info!(node = ?log.election.node_id(), "{line}");
+        } else {
+            tracing::warn!(node = ?log.election.node_id(), "{line}");
         }
     }
 }

@@ -108,7 +108,7 @@ impl ReplicaConfig {
         Ok(mesh)
     }
 
-    fn secret_field(&self) -> Option<&'static str> {
+    pub(crate) fn secret_field(&self) -> Option<&'static str> {
         let file = self.peers_secret_file.as_ref().map(|_| FILE);
         self.peers_secret.as_ref().map(|_| TEXT).or(file)
     }

@@ -1,0 +1,120 @@
+//! Keeps a node with a relay from serving a state that its cluster does not share, after a recovery or an operator's mistake.
+
+#![cfg_attr(
+    not(feature = "replicated"),
+    expect(dead_code, reason = "only `Replicated` has a relay")
+)]
+
+use std::collections::BTreeMap;
+
+use super::Raft;
+use crate::clock::now;
+use crate::id::Id;
+use crate::message::{LogPosition, MessageKind};
+use crate::raft::message::RaftMessage;
+use crate::raft::store::LogStore;
+
+const FORKED: &str = "this node has applied entries that its cluster lacks, because the cluster was recovered without this node, or this \
+    node was restored from a backup that the others lack: move its data directory away, and start it with an empty one";
+
+/// The cluster and the disk from which a node has last spoken.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Origin {
+    /// 0 if the node has not spoken, or belongs to no founded cluster.
+    pub(crate) cluster_id: u32,
+    pub(crate) disk: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Oversight<I> {
+    origins: BTreeMap<I, Origin>,
+    is_refusing: bool,
+}
+
+impl<I> Oversight<I> {
+    pub(super) fn new() -> Self {
+        Self {
+            origins: BTreeMap::new(),
+            is_refusing: false,
+        }
+    }
+}
+
+impl<S: LogStore<I>, I: Id> Raft<S, I> {
+    /// Records the [origins](Self::origins) of these nodes, and of no others.
+    pub(crate) fn watch_origins(&mut self, nodes: impl IntoIterator<Item = I>) {
+        if let Some(relaying) = &mut self.relaying {
+            let unknown = nodes.into_iter().map(|id| (id, Origin::default()));
+            relaying.oversight.origins = unknown.collect();
+        }
+    }
+
+    pub(crate) fn origins(&self) -> impl Iterator<Item = (&I, &Origin)> {
+        self.relaying.iter().flat_map(|it| &it.oversight.origins)
+    }
+
+    /// Refuses all further requests, and ends the leader's jobs for good. The node keeps running, because a process that exits is
+    /// restarted, and could then serve until it has found the reason again.
+    pub(crate) fn refuse_requests(&mut self) {
+        if let Some(relaying) = &mut self.relaying {
+            relaying.oversight.is_refusing = true;
+            relaying.relay.close(now());
+            self.resign();
+        }
+    }
+
+    pub(crate) fn is_refusing(&self) -> bool {
+        (self.relaying.as_ref()).is_some_and(|it| it.oversight.is_refusing)
+    }
+
+    /// Records the origin of a message. Returns `false` if the log must not get the message.
+    pub(super) fn screen(&mut self, from: &I, message: &RaftMessage<I>) -> bool {
+        let (header, positions) = match message {
+            RaftMessage::Election(message) => {
+                let origin = self
+                    .relaying
+                    .as_mut()
+                    .and_then(|it| it.oversight.origins.get_mut(from));
+                if let Some(origin) = origin
+                    && !matches!(message.kind, MessageKind::Disconnected { .. })
+                {
+                    let is_founded = message.membership_version.number > 1;
+                    origin.cluster_id = if is_founded { message.cluster_id } else { 0 };
+                    origin.disk = message.disk;
+                }
+                return true;
+            }
+            RaftMessage::AppendEntries(append) => {
+                let batch = append.entries.as_ref();
+                let commit = self.core.commit();
+                let entry = batch
+                    .map(|it| LogPosition::new(it.term(), commit.max(it.first()).min(it.last())));
+                (append.header, [Some(append.previous), entry])
+            }
+            RaftMessage::InstallSnapshot(install) => {
+                (install.header, [Some(install.part.snapshot.position), None])
+            }
+            _ => return true,
+        };
+        // A follower skips the entries up to its commit index. An old member that returns after a recovery would therefore apply the new
+        // entries on top of writes that the cluster has lost.
+        let mut positions = positions.into_iter().flatten();
+        let is_forked = positions.any(|position| self.contradicts_commit(position))
+            && self.state().leader() == Some(from)
+            && self.core.is_from_member(from, header);
+        // With the new membership on its disk, this node can never elect a leader together with other old members.
+        if is_forked && self.core.is_saved() && !self.has_ended {
+            self.fail_state_machine(FORKED.to_owned());
+        }
+        !is_forked
+    }
+
+    /// Whether a log with an entry at this position lacks this node's last committed entry.
+    fn contradicts_commit(&self, position: LogPosition) -> bool {
+        let commit = self.core.commit();
+        position.index <= commit
+            && (self.core.term_at(commit)).is_some_and(|term| {
+                position.term > term || position.index == commit && position.term != term
+            })
+    }
+}

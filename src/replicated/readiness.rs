@@ -1,0 +1,28 @@
+//! The answers of a [`ReplicatedHandle`] to a readiness probe.
+
+use super::{ReplicatedHandle, StateMachine};
+use crate::clock::now;
+
+impl<T: StateMachine> ReplicatedHandle<T> {
+    /// Returns `true` if requests to this node can succeed. Use it for a readiness probe.
+    ///
+    /// A node is ready if it has [caught up](Self::is_caught_up), unless it has been without a leader, has not been polled, or has been
+    /// stuck at one command for 4 s. So it stays ready during an ordinary failover, but not in a partition.
+    ///
+    /// Do not use it for a liveness probe, because a restart does not bring a majority back. In Kubernetes, set
+    /// `publishNotReadyAddresses` on the Service through which the nodes find each other.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.is_caught_up() && !self.shared.activity.borrow().is_stalled(now())
+    }
+
+    /// Returns `true` if this node has applied everything that was committed when it started, and takes requests.
+    ///
+    /// It becomes `false` when the node learns that it was removed from the cluster, or begins to refuse requests. Unlike
+    /// [`is_ready`](Self::is_ready), it stays `true` for as long as the node has no leader.
+    #[must_use]
+    pub fn is_caught_up(&self) -> bool {
+        let is_removed = self.shared.activity.borrow().is_removed;
+        *self.shared.caught_up.borrow() && !is_removed && !self.shared.writes.is_closed()
+    }
+}

@@ -1,0 +1,294 @@
+//! Compares a node's cluster with its settings. It logs the node's position, carries out a recovery, and stops the node from serving a
+//! second cluster.
+//!
+//! It counts ticks instead of time, so that a process that was paused does not take its own pause for the silence of its peers.
+
+use std::pin::Pin;
+use std::task::Context;
+use std::time::{Duration, Instant};
+
+use futures_sink::Sink;
+
+use super::backend::LogNode;
+use super::recovery::{Position, Recovery, Situation, Verdict};
+use crate::clock::{Alarm, now};
+use crate::contract::Node;
+use crate::id::NodeId;
+use crate::membership::MembershipVersion;
+use crate::message::{ClusterTag, LogPosition, Message, MessageKind};
+use crate::notices::Notices;
+use crate::raft::{DiskLog, Raft, RaftMessage};
+
+/// Two ticks pass before a restarted node can lead, so it learns of another cluster before it takes a write.
+const TICK: Duration = Duration::from_millis(250);
+
+/// After this many ticks without a leader, the majority may be lost. Until then, the peers have time to connect and to answer.
+const OUTAGE_TICKS: u32 = 20;
+
+/// For how many ticks a cluster may have only one voter before that deserves a warning. A small cluster has grown by then.
+const LONE_TICKS: u32 = 40;
+
+/// The settings that a [`Supervisor`] needs.
+#[derive(Debug)]
+pub(super) struct Supervision {
+    /// The peer list, which is empty if none is set.
+    pub(super) listed: Vec<NodeId>,
+    /// `None` once the setting has been applied or rejected.
+    pub(super) recovery: Option<Recovery>,
+    /// The names by which the operator knows two settings.
+    pub(super) peers: String,
+    pub(super) recover_from: String,
+    /// The name of a setting that a single node does not need, if there is one.
+    pub(super) cluster_setting: Option<String>,
+}
+
+pub(super) struct Supervisor {
+    settings: Supervision,
+    /// `None` until the first poll.
+    next_tick: Option<Instant>,
+    alarm: Alarm,
+    leaderless_ticks: u32,
+    lone_ticks: u32,
+    /// The position that was logged during the current outage.
+    logged: Option<Position>,
+    notices: Notices,
+}
+
+impl Supervisor {
+    pub(super) fn new(settings: Supervision, raft: &mut Raft<DiskLog>) -> Self {
+        let known = [&settings.listed[..], raft.state().voters()].concat();
+        raft.watch_origins(known);
+        Self {
+            settings,
+            next_tick: None,
+            alarm: Alarm::default(),
+            leaderless_ticks: 0,
+            lone_ticks: 0,
+            logged: None,
+            notices: Notices::default(),
+        }
+    }
+
+    /// Does the work that is due, and wakes the task of `cx` for the next tick. Poll the node afterwards.
+    pub(super) fn poll(&mut self, node: &mut LogNode, cx: &mut Context<'_>) {
+        while !node.get_ref().is_stopping() {
+            match self.next_tick {
+                Some(at) if now() < at => match self.alarm.poll(at, cx).is_ready() {
+                    true => continue,
+                    false => return,
+                },
+                Some(_) => {}
+                // Many programs install their subscriber only after they have created the node.
+                None => self.log_start(node.get_ref()),
+            }
+            self.next_tick = Some(now() + TICK);
+            self.notices.expire(now());
+            self.watch_outage(node.get_ref());
+            self.watch_size(node.get_ref());
+            self.watch_other_cluster(node.get_mut());
+            self.recover(node.get_mut());
+            self.probe(node, cx);
+        }
+    }
+
+    fn log_start(&self, raft: &Raft<DiskLog>) {
+        let (me, peers) = (raft.node_id(), &self.settings.peers);
+        if let Some(position) = position(raft) {
+            tracing::info!("the log position of this node is {me}={position}");
+        }
+        if !self.settings.listed.is_empty() {
+            return;
+        }
+        let voters = raft.state().voters();
+        if voters
+            .iter()
+            .chain(raft.state().target())
+            .any(|id| id != me)
+        {
+            tracing::error!(
+                ?voters,
+                "{peers} is not set, but this node belongs to a cluster, whose other nodes it cannot dial: set {peers} again; to \
+                 shrink the cluster to this node, list only this node"
+            );
+        } else if let Some(setting) = &self.settings.cluster_setting {
+            tracing::warn!(
+                "{setting} is set, but {peers} is not, so this node runs as a cluster of its own: if it is meant to join other nodes, \
+                 stop it, empty its data directory and set {peers}; otherwise list only this node"
+            );
+        }
+    }
+
+    /// Logs the position while there is no leader, because the one from the start is outdated by then.
+    fn watch_outage(&mut self, raft: &Raft<DiskLog>) {
+        if raft.state().leader().is_some() {
+            (self.leaderless_ticks, self.logged) = (0, None);
+            return;
+        }
+        self.leaderless_ticks = self.leaderless_ticks.saturating_add(1);
+        let log = raft.log();
+        // A position that is not durable yet may not survive the restart that applies it.
+        let is_due = self.leaderless_ticks > OUTAGE_TICKS
+            && log.is_saved()
+            && log.durable() == log.last().index;
+        if is_due
+            && let Some(position) = position(raft)
+            && self.logged.replace(position) != Some(position)
+        {
+            tracing::warn!(
+                "the log position of this node is {}={position} (if the majority of the voters is permanently lost, set {} to the \
+                 positions of all survivors)",
+                raft.node_id(),
+                self.settings.recover_from
+            );
+        }
+    }
+
+    /// Warns while a cluster that should have several nodes depends on this node's disk alone.
+    fn watch_size(&mut self, raft: &Raft<DiskLog>) {
+        let (state, me) = (raft.state(), raft.node_id());
+        let is_lone = matches!(state.voters(), [only] if only == me)
+            && self.settings.listed.len() > 1
+            && !raft.is_refusing();
+        self.lone_ticks = if is_lone {
+            self.lone_ticks.saturating_add(1)
+        } else {
+            0
+        };
+        if self.lone_ticks <= LONE_TICKS {
+            return;
+        }
+        let fix = match state.learners() {
+            [] => "if the program sends `ForceNodes`, restart it without that call".to_owned(),
+            learners => format!("start {learners:?}, or wait until they have caught up"),
+        };
+        let topic = "this node is the only voter, so new writes depend on its disk alone";
+        self.notices.warn_of(topic, &fix, now());
+    }
+
+    /// The listed nodes without a vote in this node's cluster, if they are a majority of the list. Otherwise no other cluster can hold
+    /// such a majority while this one has a quorum of the list.
+    fn outsiders(&self, raft: &Raft<DiskLog>) -> Vec<&NodeId> {
+        let (membership, listed) = (
+            raft.state().hard_state().membership(),
+            &self.settings.listed,
+        );
+        if !membership.is_founded() || !membership.is_voter(raft.node_id()) || raft.is_refusing() {
+            return Vec::new();
+        }
+        let outsiders: Vec<_> = listed
+            .iter()
+            .filter(|id| !membership.is_voter(id))
+            .collect();
+        if outsiders.len() > listed.len() / 2 {
+            outsiders
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn watch_other_cluster(&self, raft: &mut Raft<DiskLog>) {
+        let (outsiders, ours) = (
+            self.outsiders(raft),
+            raft.state().hard_state().membership().cluster_id,
+        );
+        let members_of = |cluster_id: u32| {
+            let origins = raft
+                .origins()
+                .filter(|(id, it)| it.cluster_id == cluster_id && outsiders.contains(id));
+            origins.map(|(id, _)| id).collect::<Vec<_>>()
+        };
+        let others = raft
+            .origins()
+            .map(|(_, it)| it.cluster_id)
+            .filter(|id| ![0, ours].contains(id));
+        let majority = others
+            .map(members_of)
+            .find(|it| it.len() > self.settings.listed.len() / 2);
+        let Some(majority) = majority else {
+            return;
+        };
+        tracing::error!(
+            "this node refuses all requests, because {majority:?}, a majority of {peers}, belong to another cluster. That happens if a \
+             node starts on an empty disk without {peers}. To join that cluster, restart this node with an empty data directory, which \
+             discards the writes that it took alone. If the list is wrong, correct it",
+            peers = self.settings.peers
+        );
+        raft.refuse_requests();
+    }
+
+    fn recover(&mut self, raft: &mut Raft<DiskLog>) {
+        let (Some(recovery), name) = (&self.settings.recovery, &self.settings.recover_from) else {
+            return;
+        };
+        let verdict = recovery.judge(&Situation {
+            me: raft.node_id(),
+            listed: &self.settings.listed,
+            state: raft.state().hard_state(),
+            last: raft.log().last(),
+            leader: raft.state().leader(),
+            has_listened: self.leaderless_ticks > OUTAGE_TICKS,
+            origins: raft.origins().collect(),
+        });
+        match verdict {
+            Verdict::TooEarly => return,
+            Verdict::Needless(reason) => tracing::info!("{name} is ignored: {reason}"),
+            Verdict::Refused(reason) => tracing::warn!("{name} is ignored: {reason}"),
+            Verdict::Waiting(reason) => {
+                let detail = format_args!("{name} is waiting: {reason}");
+                return self
+                    .notices
+                    .warn_of("the recovery has not begun", &detail, now());
+            }
+            Verdict::Applies => {
+                // The node is not polled between the two calls, so one write stores both, and no crash can leave the cluster small.
+                let forced = raft.force_nodes(recovery.survivors.iter().cloned());
+                match forced.and_then(|()| raft.set_nodes(self.settings.listed.iter().cloned())) {
+                    Ok(()) => tracing::warn!(
+                        survivors = ?recovery.survivors,
+                        "recovered the cluster as {name} says: writes that only the lost nodes had are gone; the other listed nodes \
+                         join when they run on empty disks"
+                    ),
+                    Err(error) => tracing::error!("{name} has failed: {error}"),
+                }
+                self.leaderless_ticks = 0;
+            }
+        }
+        self.settings.recovery = None;
+    }
+
+    /// Asks peers for their cluster and their disk. A follower speaks only to its leader, and ignores other clusters. But every member
+    /// answers the pre-vote request of a node without a cluster, which is too far behind to get a pre-vote from anyone.
+    fn probe(&self, node: &mut LogNode, cx: &mut Context<'_>) {
+        let (raft, mesh) = (node.get_ref(), node.transport());
+        let suspects = match &self.settings.recovery {
+            Some(it) if it.node == *raft.node_id() => raft.state().voters().iter().collect(),
+            _ => self.outsiders(raft),
+        };
+        let is_asked =
+            |id: &&NodeId| suspects.contains(id) && !raft.state().followers().contains(id);
+        let asked: Vec<_> = mesh.connected().filter(is_asked).cloned().collect();
+        if asked.is_empty() {
+            return;
+        }
+        let kind = MessageKind::PreVoteRequest {
+            round: 0,
+            position: LogPosition::default(),
+            priority: None,
+        };
+        let question = Message::new(0, MembershipVersion::default(), kind)
+            .with_cluster(ClusterTag::new(&mesh.hello().cluster))
+            .with_origin(0, raft.state().hard_state().disk());
+        let mut mesh = Pin::new(node.transport_mut());
+        for id in asked {
+            let Ok(()) = mesh
+                .as_mut()
+                .start_send((id, RaftMessage::Election(question.clone())));
+        }
+        // A mesh is always ready, and its flush never waits.
+        let _ = Sink::<(_, _)>::poll_flush(mesh, cx);
+    }
+}
+
+fn position(raft: &Raft<DiskLog>) -> Option<Position> {
+    Position::of(raft.node_id(), raft.state().hard_state(), raft.log().last())
+}

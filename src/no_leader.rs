@@ -140,7 +140,7 @@ impl fmt::Display for NoLeader {
                 has_log,
             } => {
                 let remedy = if *has_log {
-                    "call `force_nodes` on this node"
+                    "set `recover_from` or call `force_nodes` on this node"
                 } else {
                     "restart this node on an empty disk as well, so that the nodes form a new cluster"
                 };
@@ -164,6 +164,8 @@ fn explain_no_vote(f: &mut fmt::Formatter<'_>, waits_for: Option<&str>) -> fmt::
             "a new cluster forms once these nodes also run on empty disks: {nodes}. If they were removed, \
              delete the store of this node"
         ),
-        None => f.write_str("call `force_nodes` on this node to keep its log"),
+        None => {
+            f.write_str("set `recover_from` or call `force_nodes` on this node to keep its log")
+        }
     }
 }

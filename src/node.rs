@@ -209,7 +209,11 @@ impl<I: Id> TinyRaft<I> {
     /// The term jumps by about a million, so that no survivor can have a higher one.
     ///
     /// **This can cause a split brain:** if the lost nodes are still running, they can have their own leader at the
-    /// same time. Make sure that they are down.
+    /// same time. Make sure that they are down. For the same reason, never leave this call in a program's startup code:
+    /// it takes effect every time, even after the cluster has grown again.
+    ///
+    /// At its next start, a node with a store asks the cluster to grow back to the nodes in its settings, unless other
+    /// voters have been requested in the meantime.
     ///
     /// # Errors
     /// Fails if the list is empty, has a duplicate id or too many nodes, if the node has stopped, or if the term

@@ -124,6 +124,36 @@ fn a_voter_cannot_vote_from_a_new_disk_after_force_nodes() {
     }
 }
 
+/// Two of three disks are lost. The survivor either requests the others at once, as `recover_from` does, or merely restarts.
+#[test]
+fn a_forced_cluster_grows_back_whenever_its_survivor_crashes() {
+    for seed in seeds(8) {
+        let mut cluster = Cluster::logs(1..=3_u64).build(seed).unwrap();
+        cluster.settle(LIMIT).unwrap();
+        cluster.run(ms(1_000)).unwrap();
+        for id in [2, 3] {
+            cluster.wipe(&id).unwrap();
+        }
+        let force = Command::ForceNodes(vec![1]);
+        cluster.ask(&1, LogInput::Command(force)).unwrap();
+        if seed % 2 == 0 {
+            let regrow = Command::SetNodes(vec![1, 2, 3]);
+            cluster.ask(&1, LogInput::Command(regrow)).unwrap();
+        }
+        for id in [2, 3] {
+            cluster.start(&id).unwrap();
+        }
+        cluster.run(ms(100 + seed % 16 * 150)).unwrap();
+        if seed % 2 == 1 {
+            assert_eq!(cluster.world().state(&1).unwrap().target(), [1]);
+        }
+        cluster.crash(&1).unwrap();
+        cluster.start(&1).unwrap();
+        let took = cluster.run_until(LIMIT, |world| is_whole(world, 2) && is_whole(world, 3));
+        assert!(took.unwrap().is_some(), "seed {seed}:\n{}", cluster.chart());
+    }
+}
+
 /// A learner has all entries, and loses its disk just before it gets its vote. Nothing is written meanwhile, so only heartbeats show
 /// the new disk.
 #[test]

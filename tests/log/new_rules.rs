@@ -65,7 +65,7 @@ pub(crate) async fn write(group: &mut Group, command: &str) -> Option<Bytes> {
 
 #[tokio::test(start_paused = true)]
 async fn the_leader_names_the_member_that_holds_the_switch_back() {
-    let (log, _guard) = listen(Level::WARN);
+    let (log, _guard) = listen(Level::INFO);
     let limits = LogLimits::default();
     let mut group = Group::new(3, limits);
     for (id, node) in &mut group.nodes {
@@ -102,8 +102,26 @@ async fn the_leader_names_the_member_that_holds_the_switch_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_about_to_join_holds_the_switch_back() {
+#[ignore = "second level: `tests/long` runs it"]
+async fn waiting_rules_are_a_warning_only_after_the_time_that_an_update_takes() {
     let (log, _guard) = listen(Level::WARN);
+    let mut group = Group::new(2, LogLimits::default());
+    for (id, node) in &mut group.nodes {
+        release(node, 1, u32::from(*id != 2));
+    }
+    for _ in 0..59 {
+        group.run(ms(10_000)).await;
+    }
+    assert_eq!(log.lines(), [""; 0]);
+    for _ in 0..6 {
+        group.run(ms(10_000)).await;
+    }
+    assert_eq!(log.count("rules 1 are waiting for the members {2}"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_about_to_join_holds_the_switch_back() {
+    let (log, _guard) = listen(Level::INFO);
     let mut group = Group::new(3, LogLimits::default());
     for node in group.nodes.values_mut() {
         release(node, 1, 0);

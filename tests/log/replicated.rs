@@ -4,6 +4,7 @@ mod backups;
 mod clients;
 mod nodes;
 mod operate;
+mod readiness;
 mod samples;
 mod upgrades;
 

@@ -1,6 +1,6 @@
 //! `force_nodes` replaces a majority that is lost.
 
-use streamraft::{Command, Inbound, NodeType};
+use streamraft::{Command, Config, Election, Inbound, NodeType};
 
 use crate::cluster::{Failed, holder, ms, order, separate, settled, state};
 use crate::membership::{await_voters, led, node_type, wish};
@@ -41,6 +41,31 @@ fn force_nodes_replaces_a_lost_majority() -> Result<(), Failed> {
     );
     assert_eq!(holder(cluster.world()), Some(new));
     Ok(())
+}
+
+#[test]
+fn a_restart_after_force_nodes_requests_the_list_unless_other_voters_were_requested() {
+    let now = std::time::Instant::now();
+    let start = |saved| {
+        let config = Config::with_id(1_u64, [1, 2, 3]).unwrap();
+        Election::new(config.restore(saved), now).unwrap()
+    };
+    for (requested, target) in [(None, vec![1, 2, 3]), (Some(vec![1, 4]), vec![1, 4])] {
+        let mut node = start(None);
+        let force = Command::ForceNodes(vec![1]);
+        node.handle(now, Inbound::FromSelf(force)).unwrap();
+        while node.state().node_type() != NodeType::Leader {
+            node.handle_timeout(node.poll_timeout().unwrap());
+        }
+        assert_eq!(node.state().target(), [1]);
+        if let Some(nodes) = requested {
+            let now = node.poll_timeout().unwrap();
+            node.handle(now, Inbound::FromSelf(Command::SetNodes(nodes)))
+                .unwrap();
+        }
+        let restarted = start(Some(node.state().hard_state().clone()));
+        assert_eq!(restarted.state().target(), target);
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::node::Group;
 
 /// The next release of [`Bank`]: its fields are reordered, and rules 2 add fees.
 #[derive(Debug, Serialize, Deserialize)]
-struct NewBank {
+pub(super) struct NewBank {
     #[serde(default)]
     fees: u64,
     notes: Vec<String>,
@@ -40,7 +40,7 @@ impl Default for NewBank {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum NewCommand {
+pub(super) enum NewCommand {
     Pad(String),
     Deposit {
         amount: u64,
@@ -64,7 +64,7 @@ impl StateMachine for NewBank {
     }
 }
 
-fn with_fee(fee: u64) -> NewCommand {
+pub(super) fn with_fee(fee: u64) -> NewCommand {
     let to = "alice".to_owned();
     NewCommand::Deposit { amount: 1, fee, to }
 }

@@ -1,0 +1,234 @@
+//! Recovery from a lost majority takes effect once, only where it is meant to, and ends with a full cluster.
+
+use std::fs;
+use std::time::Duration;
+
+use futures::SinkExt;
+use streamraft::replicated::Replicated;
+use streamraft::{Command, NodeId};
+use support::folder::Folder;
+use support::until_async;
+use tokio::time::sleep;
+
+use super::super::nodes::{PATIENCE, Running, alone};
+use super::super::{Bank, pad};
+use super::site::Site;
+
+const RECOVERED: &str = "recovered the cluster";
+
+/// Longer than a node listens before it acts on the setting.
+const OUTAGE: Duration = Duration::from_secs(7);
+
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
+async fn the_setting_recovers_once_although_it_stays_on_every_node_through_crashes() {
+    let Some(mut site) = Site::founded("abc").await else {
+        return;
+    };
+    let token = site.nodes[&'a'].leadership.state().term();
+    site.lose("bc").await;
+    site.start_all("bc").await;
+    site.recover_from = format!(" \"{}\"\r\n", site.position('a').await.replace('=', " = "));
+    assert!(site.nodes.values().all(|node| !node.bank.is_ready()));
+
+    // The survivor crashes before it acts, and again when it has stored the new voters but no new entry.
+    for wait_for_voters in [false, true] {
+        site.crash("abc").await;
+        site.start_all("abc").await;
+        until_async(PATIENCE, async || {
+            !wait_for_voters || site.voters('a') == "a"
+        })
+        .await;
+    }
+    site.crash("a").await;
+    site.start('a').await;
+    site.assert_full().await;
+    assert!(site.nodes[&'a'].leadership.state().term() > token);
+
+    // The survivor restarts while it hears nobody, which looks exactly like the first time.
+    site.crash("abc").await;
+    site.start('a').await;
+    site.logs("is used up").await;
+    assert_eq!(site.voters('a'), "abc");
+    site.start_all("bc").await;
+    site.assert_full().await;
+
+    site.log.take();
+    site.roll("abc").await;
+    site.logs("leads, so the majority is not lost").await;
+    site.assert_full().await;
+    assert_eq!(site.log.count(RECOVERED), 0);
+}
+
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
+async fn several_survivors_keep_the_newest_log_and_must_be_named_exactly() {
+    let Some(mut site) = Site::founded("abcde").await else {
+        return;
+    };
+    site.crash("a").await;
+    site.write('b').await;
+    site.lose("cde").await;
+    site.start_all("ac").await;
+    let (a, b) = (site.position('a').await, site.position('b').await);
+    for (setting, reason) in [
+        (b.clone(), "a has survived too"),
+        (
+            format!("{a},{b},c"),
+            "c has not answered as a voter with its disk",
+        ),
+        (format!("{b},x"), "x is not in the peer list"),
+    ] {
+        site.recover_from = setting;
+        site.stop("b").await;
+        site.start('b').await;
+        site.logs(reason).await;
+    }
+    assert_eq!(site.log.count(RECOVERED), 0);
+
+    site.recover_from = format!("{a}, {b}");
+    site.stop("abc").await;
+    site.start_all("abcde").await;
+    site.assert_full().await;
+    assert_eq!(site.log.count(RECOVERED), 1);
+}
+
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
+async fn a_wrong_position_a_wrong_disk_and_a_living_majority_change_nothing() {
+    let Some(mut site) = Site::founded("abc").await else {
+        return;
+    };
+    site.crash("bc").await;
+    let right = site.position('a').await;
+    site.stop("a").await;
+
+    site.recover_from = right.replace('.', ".1");
+    site.start('a').await;
+    site.logs(&format!("if the majority is lost, use {right}"))
+        .await;
+    site.stop("a").await;
+
+    site.recover_from = right;
+    let (disk, aside) = (site.directory('a'), site.folder.join("aside"));
+    fs::rename(&disk, &aside).unwrap();
+    site.start('a').await;
+    site.logs("this node's log is empty").await;
+    site.lose("a").await;
+    fs::rename(&aside, &disk).unwrap();
+
+    // The position is valid, but the majority is back.
+    site.start_all("abc").await;
+    site.logs("the majority is not lost").await;
+    site.assert_full().await;
+    site.crash("bc").await;
+    sleep(OUTAGE).await;
+    site.start_all("bc").await;
+    site.assert_full().await;
+    assert_eq!(site.log.count(RECOVERED), 0);
+}
+
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
+async fn an_old_member_rejoins_unless_its_state_has_writes_that_the_cluster_has_lost() {
+    let Some(mut site) = Site::founded("abc").await else {
+        return;
+    };
+    site.crash("a").await;
+    let snapshots = |site: &Site| {
+        let files = fs::read_dir(site.directory('b').join("b.node"))
+            .unwrap()
+            .flatten();
+        let names = files.map(|file| file.file_name().into_string().unwrap());
+        names
+            .filter(|name| name.starts_with("snapshot-"))
+            .collect::<Vec<_>>()
+    };
+    // Node c stores a write that a lacks, and crashes without a snapshot. Node b's snapshot includes such writes.
+    let old = snapshots(&site);
+    site.write('b').await;
+    site.total -= 1;
+    site.nodes[&'b'].bank.write(pad(1_000_000)).await.unwrap();
+    let kept = site.folder.join("kept");
+    site.stop("c").await;
+    fs::create_dir(&kept).unwrap();
+    for file in fs::read_dir(site.directory('c').join("c.node"))
+        .unwrap()
+        .flatten()
+    {
+        fs::copy(file.path(), kept.join(file.file_name())).unwrap();
+    }
+    site.start('c').await;
+    site.nodes[&'b'].bank.write(pad(100_000)).await.unwrap();
+    until_async(PATIENCE, async || {
+        !snapshots(&site).iter().any(|it| old.contains(it))
+    })
+    .await;
+    site.stop("b").await;
+    site.lose("c").await;
+    fs::rename(&kept, site.directory('c').join("c.node")).unwrap();
+
+    site.start('a').await;
+    site.recover_from = site.position('a').await;
+    site.roll("a").await;
+    // The new log grows beyond b's snapshot.
+    for _ in 0..20 {
+        site.write('a').await;
+    }
+    site.logs("this node is the only voter").await;
+    site.start('c').await;
+    site.write('c').await;
+    for _ in 0..2 {
+        let mut returned = Running::new(site.open('b').await);
+        let ended = tokio::time::timeout(PATIENCE, &mut returned.task).await;
+        let error = ended.unwrap().unwrap().unwrap_err().to_string();
+        assert!(error.contains("recovered without this node"), "{error}");
+    }
+    site.lose("b").await;
+    site.start('b').await;
+    site.assert_full().await;
+}
+
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
+async fn after_force_nodes_the_cluster_grows_only_at_a_start_without_that_call() {
+    let Some(mut site) = Site::founded("abc").await else {
+        return;
+    };
+    site.lose("bc").await;
+    site.start_all("bc").await;
+    for _ in 0..2 {
+        site.stop("a").await;
+        let mut survivor = site.open('a').await;
+        let force = Command::ForceNodes(vec![NodeId::new("a").unwrap()]);
+        survivor.send(force).await.unwrap();
+        site.nodes.insert('a', Running::new(survivor));
+        site.write('a').await;
+    }
+    site.logs("restart it without that call").await;
+    assert_eq!(site.voters('a'), "a");
+    site.roll("a").await;
+    site.assert_full().await;
+}
+
+#[test]
+fn a_malformed_setting_is_an_error_that_names_the_fix() {
+    let folder = Folder::new();
+    for (setting, problem) in [
+        ("true", "has no position"),
+        ("a,b", "has no position"),
+        ("a=7.3", "is not a survivor with its position"),
+        ("a=7.3-0123abc", "is not a survivor with its position"),
+        ("a=7.x-0123abcd", "is not a survivor with its position"),
+        ("=7.3-0123abcd", "is not a survivor with its position"),
+        ("7.3-0123abcd", "has no position"),
+        ("a=7.3-0123abcd,a=7.4-0123abcd", "has two positions"),
+    ] {
+        let error = Replicated::<Bank>::new(alone(&folder).recover_from(setting));
+        let error = error.unwrap_err().to_string();
+        assert!(
+            error.starts_with("recover_from:") && error.contains(problem),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,216 @@
+//! [`Site`]: the machines of an operator, who deploys the same settings on all of them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+
+use example_support::reserved_port::ReservedPort;
+use streamraft::replicated::Replicated;
+use streamraft::{NodeId, ReplicaConfig};
+use support::folder::Folder;
+use support::traces::{Log, listen};
+use support::until_async;
+use tracing::Level;
+use tracing::subscriber::DefaultGuard;
+
+use super::super::nodes::{PATIENCE, PEERS_SECRET, Running, stop_all};
+use super::super::{Bank, deposit};
+
+/// A node is named by a letter, and several nodes by a string. The letter `l` stands for the id `local`.
+pub(super) struct Site {
+    pub(super) nodes: BTreeMap<char, Running>,
+    pub(super) list: &'static str,
+    pub(super) recover_from: String,
+    /// The sum of the acknowledged deposits.
+    pub(super) total: u64,
+    pub(super) log: Log,
+    pub(super) folder: Folder,
+    ports: BTreeMap<char, ReservedPort>,
+    _listening: DefaultGuard,
+}
+
+fn id(node: char) -> String {
+    if node == 'l' {
+        "local".into()
+    } else {
+        node.into()
+    }
+}
+
+impl Site {
+    /// Returns `None` if the test has run in a process of its own.
+    pub(super) fn new(list: &'static str) -> Option<Self> {
+        if !support::program::in_own_process(512) {
+            return None;
+        }
+        support::clock::ignore_stalls();
+        let (log, listening) = listen(Level::INFO);
+        let ports = "abcdel"
+            .chars()
+            .map(|node| (node, ReservedPort::new().unwrap()));
+        Some(Self {
+            nodes: BTreeMap::new(),
+            list,
+            recover_from: String::new(),
+            total: 0,
+            log,
+            folder: Folder::new(),
+            ports: ports.collect(),
+            _listening: listening,
+        })
+    }
+
+    pub(super) async fn founded(list: &'static str) -> Option<Self> {
+        let mut site = Self::new(list)?;
+        site.start_all(list).await;
+        site.assert_full().await;
+        Some(site)
+    }
+
+    pub(super) fn directory(&self, node: char) -> PathBuf {
+        let directory = self.folder.join(id(node));
+        fs::create_dir_all(&directory).unwrap();
+        directory
+    }
+
+    pub(super) fn config(&self, node: char) -> ReplicaConfig {
+        let peers = self
+            .list
+            .chars()
+            .map(|it| format!("{}={}", id(it), self.ports[&it].address()));
+        let config = ReplicaConfig::new("bank", peers, self.directory(node));
+        let config = config
+            .id(id(node))
+            .listen(self.ports[&node].address().to_string());
+        config
+            .peers_secret(PEERS_SECRET)
+            .recover_from(&self.recover_from)
+    }
+
+    /// A flush of the node's previous run can still hold the lock of its directory.
+    pub(super) async fn open(&self, node: char) -> Replicated<Bank> {
+        let open = async || Replicated::new(self.config(node)).map_err(|error| error.to_string());
+        until_async(PATIENCE, open).await
+    }
+
+    pub(super) async fn start(&mut self, node: char) {
+        let running = Running::new(self.open(node).await);
+        assert!(self.nodes.insert(node, running).is_none());
+    }
+
+    pub(super) async fn start_all(&mut self, nodes: &str) {
+        for node in nodes.chars() {
+            self.start(node).await;
+        }
+    }
+
+    pub(super) async fn stop(&mut self, nodes: &str) {
+        stop_all(nodes.chars().map(|it| self.nodes.remove(&it).unwrap())).await;
+    }
+
+    /// Drops the nodes at once, so that they neither hand over nor save anything else.
+    pub(super) async fn crash(&mut self, nodes: &str) {
+        let nodes: Vec<_> = nodes
+            .chars()
+            .filter_map(|it| self.nodes.remove(&it))
+            .collect();
+        nodes.iter().for_each(|node| node.task.abort());
+        for mut node in nodes {
+            assert!((&mut node.task).await.unwrap_err().is_cancelled());
+        }
+    }
+
+    /// Crashes the nodes, and gives them empty disks.
+    pub(super) async fn lose(&mut self, nodes: &str) {
+        self.crash(nodes).await;
+        for node in nodes.chars() {
+            until_async(PATIENCE, async || {
+                fs::remove_dir_all(self.directory(node)).is_ok()
+            })
+            .await;
+        }
+    }
+
+    /// Restarts the nodes one at a time, and writes through each of them.
+    pub(super) async fn roll(&mut self, nodes: &str) {
+        for node in nodes.chars() {
+            self.stop(&node.to_string()).await;
+            self.start(node).await;
+            self.write(node).await;
+        }
+    }
+
+    pub(super) async fn write(&mut self, node: char) {
+        self.total += 1;
+        assert_eq!(
+            self.nodes[&node].bank.write(deposit(1)).await,
+            Ok(self.total)
+        );
+    }
+
+    pub(super) fn voters(&self, node: char) -> String {
+        let state = self.nodes[&node].leadership.state();
+        state.voters().iter().map(|id| &id.as_str()[..1]).collect()
+    }
+
+    /// Waits until exactly the listed nodes vote from their present disks. Each must then be ready, take a write, and have all earlier ones.
+    pub(super) async fn assert_full(&mut self) {
+        let mut listed: Vec<_> = self.list.chars().collect();
+        listed.sort_unstable();
+        let ids: Vec<_> = listed
+            .iter()
+            .map(|it| NodeId::new(id(*it)).unwrap())
+            .collect();
+        until_async(PATIENCE, async || {
+            let states: Vec<_> = listed
+                .iter()
+                .map(|it| self.nodes[it].leadership.state())
+                .collect();
+            let disks: Vec<_> = states.iter().map(|it| it.hard_state().disk()).collect();
+            let mut memberships = states.iter().map(|it| it.hard_state().membership());
+            let is_full =
+                memberships.all(|it| it.voters == ids && it.target == ids && *it.disks == *disks);
+            let is_ready = listed.iter().all(|it| self.nodes[it].bank.is_ready());
+            (is_full && is_ready)
+                .then_some(())
+                .ok_or_else(|| format!("{states:?}"))
+        })
+        .await;
+        for node in listed {
+            self.write(node).await;
+        }
+    }
+
+    pub(super) async fn logs(&self, text: &str) {
+        until_async(PATIENCE, async || {
+            (self.log.count(text) > 0)
+                .then_some(())
+                .ok_or_else(|| format!("no line with {text:?}"))
+        })
+        .await;
+    }
+
+    /// Waits until a node without a leader warns with its position, and copies that as an operator does.
+    pub(super) async fn position(&self, node: char) -> String {
+        let text = format!("the log position of this node is {node}=");
+        until_async(PATIENCE, async || {
+            let line = self
+                .log
+                .lines()
+                .into_iter()
+                .rfind(|line| line.contains(&text));
+            let line = line.filter(|line| line.contains("WARN"))?;
+            let position = line.split_once(&text)?.1.split(' ').next()?;
+            Some(format!("{node}={position}"))
+        })
+        .await
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.log.lines().join("\n"));
+        }
+    }
+}

@@ -99,7 +99,11 @@ impl Recovery {
             let (id, position) = entry
                 .split_once('=')
                 .map_or((&*entry, None), |(id, it)| (id, Some(it)));
-            let id = NodeId::new(id).map_err(|_| malformed())?;
+            // The log shows an id as it is.
+            let id = NodeId::new(id)
+                .ok()
+                .filter(|_| !id.contains(char::is_control));
+            let id = id.ok_or_else(malformed)?;
             if let Some(position) = position {
                 let position = Position::parse(position).ok_or_else(malformed)?;
                 if positions

@@ -68,8 +68,9 @@ async fn several_survivors_keep_the_newest_log_and_must_be_named_exactly() {
     };
     site.crash("a").await;
     site.write('b').await;
+    site.crash("b").await;
     site.lose("cde").await;
-    site.start_all("ac").await;
+    site.start_all("abc").await;
     let (a, b) = (site.position('a').await, site.position('b').await);
     for (setting, reason) in [
         (b.clone(), "a has survived too"),

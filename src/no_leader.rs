@@ -161,8 +161,9 @@ fn explain_no_vote(f: &mut fmt::Formatter<'_>, waits_for: Option<&str>) -> fmt::
     match waits_for {
         Some(nodes) => write!(
             f,
-            "a new cluster forms once these nodes also run on empty disks: {nodes}. If they were removed, \
-             delete the store of this node"
+            "and the cluster has a replicated log, delete nothing, and use `recover_from` or `force_nodes` on a node \
+             that has its disk. Without a log, a new cluster forms once these nodes also run on empty disks: {nodes}. \
+             If they were removed, delete the store of this node"
         ),
         None => {
             f.write_str("set `recover_from` or call `force_nodes` on this node to keep its log")

@@ -179,6 +179,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         proposal: Proposal,
         deadline: Instant,
     ) -> Result<WriteResult, RequestError> {
+        self.check_member()?;
         let (ticket, (reply, result)) = (Ticket::default(), oneshot::channel());
         let request = WriteRequest {
             proposal,
@@ -203,6 +204,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     pub(super) async fn confirmed_state(
         &self,
     ) -> Result<OwnedRwLockReadGuard<Stored<T>>, RequestError> {
+        self.check_member()?;
         let (deadline, (reply, confirmed)) = (self.deadline(), oneshot::channel());
         let _deposit = self.shared.reads.send(reply, 1);
         let confirmed = timeout_at(deadline, confirmed).await;

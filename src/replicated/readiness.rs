@@ -1,6 +1,6 @@
 //! The answers of a [`ReplicatedHandle`] to a readiness probe.
 
-use super::{ReplicatedHandle, StateMachine};
+use super::{ReplicatedHandle, RequestError, StateMachine};
 use crate::clock::now;
 
 impl<T: StateMachine> ReplicatedHandle<T> {
@@ -24,5 +24,14 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     pub fn is_caught_up(&self) -> bool {
         let is_removed = self.shared.activity.borrow().is_removed;
         *self.shared.caught_up.borrow() && !is_removed && !self.shared.writes.is_closed()
+    }
+
+    /// Refuses a request on a removed node, where it would wait for its whole timeout. A node that has never caught up may be about to join.
+    pub(super) fn check_member(&self) -> Result<(), RequestError> {
+        let is_removed = self.shared.activity.borrow().is_removed;
+        if is_removed && *self.shared.caught_up.borrow() {
+            return Err(RequestError::Stopped);
+        }
+        Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! A node is ready exactly while requests to it can succeed, apart from a failover.
 
 use streamraft::raft::LogLimits;
+use streamraft::replicated::RequestError;
 
 use super::{Bank, deposit, three};
 use crate::ms;
@@ -32,7 +33,7 @@ async fn a_node_that_is_not_polled_is_not_ready() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_node_is_not_caught_up() {
+async fn a_removed_node_is_not_caught_up_and_refuses_requests() {
     let (mut group, [leader, other, _], [stays, _, removed]) =
         three::<Bank>(LogLimits::default()).await;
     group
@@ -43,4 +44,7 @@ async fn a_removed_node_is_not_caught_up() {
         .unwrap();
     group.run(ms(500)).await;
     assert!(!removed.is_caught_up() && !removed.is_ready() && stays.is_ready());
+    let refused = Err(RequestError::Stopped);
+    assert_eq!(group.until(removed.write(deposit(1))).await, refused);
+    assert_eq!(group.until(removed.read(Bank::total)).await, refused);
 }

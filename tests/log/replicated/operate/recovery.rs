@@ -26,10 +26,12 @@ async fn the_setting_recovers_once_although_it_stays_on_every_node_through_crash
         return;
     };
     let token = site.nodes[&'a'].leadership.state().term();
+    site.crash("a").await;
     site.lose("bc").await;
-    site.start_all("bc").await;
+    site.start_all("abc").await;
     site.recover_from = format!(" \"{}\"\r\n", site.position('a').await.replace('=', " = "));
-    assert!(site.nodes.values().all(|node| !node.bank.is_ready()));
+    assert!(!site.nodes[&'a'].bank.is_ready());
+    site.logs("delete nothing").await;
 
     // The survivor crashes before it acts, and again when it has stored the new voters but no new entry.
     for wait_for_voters in [false, true] {

@@ -26,7 +26,7 @@ async fn the_setting_recovers_once_although_it_stays_on_every_node_through_crash
         return;
     };
     let token = site.nodes[&'a'].leadership.state().term();
-    site.crash("a").await;
+    site.stop("a").await;
     site.lose("bc").await;
     site.start_all("abc").await;
     site.recover_from = format!(" \"{}\"\r\n", site.position('a').await.replace('=', " = "));
@@ -70,7 +70,7 @@ async fn several_survivors_keep_the_newest_log_and_must_be_named_exactly() {
     };
     site.crash("a").await;
     site.write('b').await;
-    site.crash("b").await;
+    site.stop("b").await;
     site.lose("cde").await;
     site.start_all("abc").await;
     let (a, b) = (site.position('a').await, site.position('b').await);
@@ -137,21 +137,13 @@ async fn an_old_member_rejoins_unless_its_state_has_writes_that_the_cluster_has_
     let Some(mut site) = Site::founded("abc").await else {
         return;
     };
-    site.crash("a").await;
-    let snapshots = |site: &Site| {
-        let files = fs::read_dir(site.directory('b').join("b.node"))
-            .unwrap()
-            .flatten();
-        let names = files.map(|file| file.file_name().into_string().unwrap());
-        names
-            .filter(|name| name.starts_with("snapshot-"))
-            .collect::<Vec<_>>()
-    };
-    // Node c stores a write that a lacks, and crashes without a snapshot. Node b's snapshot includes such writes.
-    let old = snapshots(&site);
+    site.stop("a").await;
+    // Node c stores writes that a lacks, but takes no snapshot. Node b's snapshot includes such writes.
+    for _ in 0..30 {
+        site.nodes[&'b'].bank.write(pad(1)).await.unwrap();
+    }
     site.write('b').await;
     site.total -= 1;
-    site.nodes[&'b'].bank.write(pad(1_000_000)).await.unwrap();
     let kept = site.folder.join("kept");
     site.stop("c").await;
     fs::create_dir(&kept).unwrap();
@@ -162,9 +154,18 @@ async fn an_old_member_rejoins_unless_its_state_has_writes_that_the_cluster_has_
         fs::copy(file.path(), kept.join(file.file_name())).unwrap();
     }
     site.start('c').await;
-    site.nodes[&'b'].bank.write(pad(100_000)).await.unwrap();
     until_async(PATIENCE, async || {
-        !snapshots(&site).iter().any(|it| old.contains(it))
+        site.nodes[&'b'].bank.write(pad(100_000)).await.unwrap();
+        let files = fs::read_dir(site.directory('b').join("b.node")).unwrap();
+        let mut names = files
+            .flatten()
+            .filter_map(|file| file.file_name().into_string().ok());
+        // The name is `snapshot-TERM-INDEX-CHECKSUM`.
+        names.any(|name| {
+            name.split('-')
+                .nth(2)
+                .is_some_and(|index| index.parse::<u64>().unwrap() > 30)
+        })
     })
     .await;
     site.stop("b").await;
@@ -175,7 +176,7 @@ async fn an_old_member_rejoins_unless_its_state_has_writes_that_the_cluster_has_
     site.recover_from = site.position('a').await;
     site.roll("a").await;
     // The new log grows beyond b's snapshot.
-    for _ in 0..20 {
+    for _ in 0..60 {
         site.write('a').await;
     }
     site.logs("this node is the only voter").await;

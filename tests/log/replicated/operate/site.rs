@@ -176,8 +176,14 @@ impl Site {
                 .ok_or_else(|| format!("{states:?}"))
         })
         .await;
-        for node in listed {
-            self.write(node).await;
+        for node in &listed {
+            self.write(*node).await;
+        }
+        for node in &listed {
+            assert_eq!(
+                self.nodes[node].bank.read(Bank::total).await,
+                Ok(self.total)
+            );
         }
     }
 

@@ -23,10 +23,13 @@ mod handle;
 mod in_memory;
 mod machine;
 mod node;
+mod readiness;
+mod recovery;
 mod remote;
 mod settings;
 mod state_lock;
 mod stored;
+mod supervisor;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -32,6 +32,8 @@ const NOT_DETERMINISTIC: &str = "`apply` must not read the clock, a random numbe
 const NOT_STORED: &str = "one of them was stored and reloaded, as in a restart, so look for a field that is lost on the way, such as an \
                           index under `#[serde(skip)]`";
 const READS_CLOCK: &str = "one of them ran a second later, so `apply` must not read the clock: put the time into the command";
+const BAD_COPY: &str = "an earlier `cheap_copy` differs from the state that it was taken from: it must copy all fields, and share no \
+                        mutable data with the state";
 
 impl<T: StateMachine> Replicated<T> {
     /// Tests that all nodes would apply `commands` alike, also after a restart, and returns the answers. It needs no runtime, disk or
@@ -50,8 +52,9 @@ impl<T: StateMachine> Replicated<T> {
     /// ```
     ///
     /// It applies the commands under the newest [rules](StateMachine::RULES) to two copies of the `Default` state, and stores and reloads
-    /// one copy after each command. It also repeats the commands with other hash orders, and in the next second of the wall clock. So a
-    /// call takes up to a second, plus time that grows with the number of commands multiplied by the size of the state.
+    /// one copy after each command. It also repeats the commands with other hash orders, and in the next second of the wall clock, and
+    /// checks a [cheap copy](StateMachine::cheap_copy). So a call takes up to a second, plus time that grows with the number of commands
+    /// multiplied by the size of the state.
     ///
     /// It finds only what the commands bring out. A lost index shows when a later command uses it, and a clock shows only if one second
     /// changes the result.
@@ -157,6 +160,7 @@ impl Script {
         });
 
         self.compare_with_reloaded::<T>();
+        self.compare_with_cheap_copy::<T>();
         answers
     }
 
@@ -190,6 +194,19 @@ impl Script {
                 found => found,
             };
             difference.map_or(Ok(()), |path| Err(differ(&path, NOT_STORED)))
+        });
+    }
+
+    /// A snapshot is encoded from a cheap copy while later commands run, so they must not reach that copy.
+    fn compare_with_cheap_copy<T: StateMachine>(&mut self) {
+        let mut state = T::default();
+        self.for_each(|command, rules| {
+            let copy = state.cheap_copy().map(|copy| (copy, digest(&state)));
+            apply(&mut state, command, rules)?;
+            match copy {
+                Some((copy, before)) if digest(&copy) != before => Err(BAD_COPY.to_owned()),
+                _ => Ok(()),
+            }
         });
     }
 

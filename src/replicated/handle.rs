@@ -151,15 +151,6 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         ))
     }
 
-    /// Returns `true` if this node has applied everything that was committed when it started, and takes requests. Use it for a
-    /// readiness probe.
-    ///
-    /// It stays `true` during a failover, and becomes `false` when the node begins to refuse requests because it is stopping.
-    #[must_use]
-    pub fn is_caught_up(&self) -> bool {
-        *self.shared.caught_up.borrow() && !self.shared.writes.is_closed()
-    }
-
     /// Waits, without a timeout, until this node has [caught up](Self::is_caught_up).
     ///
     /// # Errors
@@ -197,6 +188,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         proposal: Proposal,
         deadline: Instant,
     ) -> Result<WriteResult, RequestError> {
+        self.check_member()?;
         let (ticket, (reply, result)) = (Ticket::default(), oneshot::channel());
         let request = WriteRequest {
             proposal,
@@ -267,6 +259,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     pub(super) async fn confirmed_state(
         &self,
     ) -> Result<OwnedRwLockReadGuard<Stored<T>>, RequestError> {
+        self.check_member()?;
         let (deadline, (reply, confirmed)) = (self.deadline(), oneshot::channel());
         let _deposit = self.shared.reads.send(reply, 1);
         let confirmed = timeout_at(deadline, confirmed).await;

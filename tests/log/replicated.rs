@@ -8,6 +8,8 @@ mod copies;
 mod crowds;
 mod forwarding;
 mod nodes;
+mod operate;
+mod readiness;
 mod samples;
 mod testing;
 mod upgrades;

@@ -1,6 +1,7 @@
 //! The tools with which users test their own state machines and request handlers.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use futures::StreamExt;
@@ -182,6 +183,28 @@ fn commands_run_under_the_newest_or_the_given_rules() {
     for rules in [0, 4] {
         assert_says(&check(rules).unwrap_err().to_string(), &["between 1 and"]);
     }
+}
+
+#[test]
+fn a_cheap_copy_that_shares_data_with_the_state_is_found() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Shared(Arc<Mutex<u64>>);
+
+    impl StateMachine for Shared {
+        type Command = u64;
+        type Answer = ();
+
+        fn apply(&mut self, amount: u64, _: u32) {
+            *self.0.lock().unwrap() += amount;
+        }
+
+        fn cheap_copy(&self) -> Option<Self> {
+            Some(self.clone())
+        }
+    }
+
+    let error = Replicated::<Shared>::check([0, 5]).unwrap_err();
+    assert_says(&error.to_string(), &["commands[1]", "`cheap_copy`"]);
 }
 
 /// Its default differs each time, and cannot be stored if `STORABLE` is false.

@@ -1,7 +1,7 @@
 //! A node is ready exactly while requests to it can succeed, apart from a failover.
 
 use streamraft::raft::LogLimits;
-use streamraft::replicated::RequestError;
+use streamraft::replicated::{ReplicatedHandle, RequestError};
 
 use super::{Bank, deposit, three};
 use crate::ms;
@@ -13,7 +13,7 @@ async fn a_failover_keeps_nodes_ready_but_a_partition_does_not() {
     group.deaf = Some(leader);
     for step in 1..=100 {
         group.run(ms(50)).await;
-        assert!(others.iter().all(|bank| bank.is_ready()), "step {step}");
+        assert!(others.iter().all(ReplicatedHandle::is_ready), "step {step}");
         assert!(step > 70 || cut_off.is_ready(), "step {step}");
     }
     assert_ne!(group.leader(), Some(leader));
@@ -27,7 +27,7 @@ async fn a_failover_keeps_nodes_ready_but_a_partition_does_not() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_not_polled_is_not_ready() {
     let (_group, _, banks) = three::<Bank>(LogLimits::default()).await;
-    assert!(banks.iter().all(|bank| bank.is_ready()));
+    assert!(banks.iter().all(ReplicatedHandle::is_ready));
     tokio::time::sleep(ms(5_000)).await;
     assert!(banks.iter().all(|bank| !bank.is_ready()));
 }

@@ -205,6 +205,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         command: T::Command,
         deadline: Instant,
     ) -> Result<(Bytes, WriteResult), RequestError> {
+        self.check_member()?;
         let (ticket, (reply, result)) = (Ticket::default(), oneshot::channel());
         let (_deposit, place) = self.shared.writes.reserve(1);
         let (is_refused, (caller, mut encoded)) = (place.is_void(), oneshot::channel());

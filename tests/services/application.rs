@@ -3,16 +3,18 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::channel::oneshot;
-use futures::future::{FutureExt, LocalBoxFuture, OptionFuture, join_all};
+use futures::future::{FutureExt, LocalBoxFuture, OptionFuture, join_all, select};
 use rand::RngExt;
-use streamraft::{Replica, RouteError, Shares, StateGuard, Token};
+use streamraft::{RouteError, Shares, StateGuard, Token};
 use tokio::time::sleep;
 
 use crate::ledger::{Subject, Unit};
+use crate::node::Node;
 use crate::plan::{KEYS, Settings, Work, millis};
 use crate::requests::Router;
 use crate::world::{Process, World};
@@ -23,6 +25,8 @@ pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 pub(crate) type Counters = RefCell<BTreeMap<Option<u8>, u64>>;
 
 const TICK: Duration = Duration::from_millis(500);
+
+pub(crate) const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Stores each counter together with the highest token that has loaded it.
 #[derive(Default)]
@@ -55,16 +59,20 @@ pub(crate) struct App {
 impl App {
     pub(crate) async fn main(
         self,
-        mut replica: Replica,
+        mut node: Node,
         settings: Settings,
         stopped: oneshot::Receiver<()>,
     ) {
         let (world, pid) = (&self.world, self.process.pid);
         let features = &world.plan.features;
-        let shares = (features.has_shares()).then(|| replica.shares(settings.shares).unwrap());
+        let shares = self.process.shares.clone();
+        let numbers = (0..settings.shares).filter(|_| shares.is_some());
+        for share in numbers.map(Some).chain([None]) {
+            world.executor.spawn(Some(pid), self.clone().watch(share));
+        }
         let mut keepers = Vec::new();
         let router = self.router(shares, &mut keepers);
-        let mut jobs = self.leader_jobs(&mut replica, settings, &router);
+        let mut jobs = self.leader_jobs(&mut node, settings, &router);
         jobs.extend(self.share_job(&router));
         jobs.extend(keepers);
         self.process.router.replace(Some(router));
@@ -73,8 +81,8 @@ impl App {
                 world.executor.spawn(Some(pid), job);
             }
         }
-        let jobs = join_all(jobs).then(|_| std::future::pending::<()>());
-        replica.run(jobs, stopped).await.unwrap();
+        node.run(join_all(jobs), stopped).await;
+        world.ledger.timeline().life(pid).ended_at = Some(world.ledger.now());
         // The server refuses new requests, and finishes the others.
         self.process.router.take();
         while Rc::strong_count(&self.process.requests) > 1 {
@@ -84,13 +92,32 @@ impl App {
         world.executor.end(pid);
     }
 
+    /// Enters each lease of the share, or of the leadership, in the ledger.
+    async fn watch(self, share: Option<u32>) {
+        let (process, ledger) = (&self.process, &self.world.ledger);
+        let view = process.view(share);
+        let keys = share.zip(process.shares.as_ref());
+        let keys = keys.map_or(vec![None], |(share, it)| keys_of(it, share).map(Some).collect());
+        loop {
+            let token = view.elected().await;
+            let lease = ledger.begin_lease((process.pid, share, token), keys.clone());
+            let drain = async {
+                let mut view = view.clone();
+                while !view.state().is_draining() && view.changed().await.is_some() {}
+                lease.on_drain();
+                std::future::pending::<()>().await;
+            };
+            select(pin!(view.lost(token)), pin!(drain)).await;
+        }
+    }
+
     fn leader_jobs(
         &self,
-        replica: &mut Replica,
+        node: &mut Node,
         settings: Settings,
         router: &Router,
     ) -> Vec<LocalBoxFuture<'static, ()>> {
-        let (features, leadership) = (&self.world.plan.features, replica.leadership());
+        let (features, leadership) = (&self.world.plan.features, node.leadership());
         let mut jobs = Vec::new();
         let state = (router.leader_state.clone()).filter(|_| features.jobs_use_state);
         if let Some(work) = features.job {
@@ -98,7 +125,7 @@ impl App {
             let job = leadership
                 .named("invoices")
                 .try_each(async move |mut term| {
-                    app.world.ledger.on_job_start();
+                    (app.world.ledger).on_job_start((app.process.pid, None, term.token()));
                     let mut expiring = Box::pin(term.expiring(5 * TICK));
                     while term.tick(TICK).await {
                         if app.world.plan.features.heeds_notice
@@ -142,7 +169,7 @@ impl App {
                 let periods = seconds(after).saturating_sub(offset) / period + 1;
                 Some(UNIX_EPOCH + Duration::from_secs(periods * period + offset))
             };
-            let mut schedule = replica.schedule("report", calendar).unwrap();
+            let mut schedule = node.schedule("report", calendar);
             if features.is_at_most_once {
                 schedule = schedule.at_most_once();
             }
@@ -153,6 +180,9 @@ impl App {
                 .clock(self.world.clock())
                 .run(async move |time, term| {
                     let ledger = &app.world.ledger;
+                    if time > app.world.clock()() {
+                        ledger.fail("early run", format!("{time:?} is not due yet"));
+                    }
                     ledger.on_run(app.process.pid, seconds(time), &app.world.plan);
                     // Unlike the jobs, a run holds its guard while it works.
                     let access = OptionFuture::from(state.as_ref().map(|it| it.access(&term)));
@@ -174,6 +204,7 @@ impl App {
         let (work, app, own) = (features.share_job?, self.clone(), shares.clone());
         let state = (router.share_state.clone()).filter(|_| features.jobs_use_state);
         let job = shares.try_each(async move |share, mut term| {
+            (app.world.ledger).on_job_start((app.process.pid, Some(share), term.token()));
             while term.tick(TICK).await {
                 let unit = Unit::of_share(Subject::ShareJob, share, keys_of(&own, share));
                 app.work(unit, term.token(), work).await?;
@@ -201,7 +232,7 @@ impl App {
             Ok(guard) => {
                 for (key, count) in guard.state().borrow_mut().iter_mut() {
                     *count += 1;
-                    ledger.on_write(pid, share, *key, *count);
+                    ledger.on_write((pid, share, token), *key, *count);
                 }
             }
             Err(error) if plan.is_gentle() => ledger.fail("no state", format!("p{pid}: {error}")),
@@ -232,7 +263,7 @@ impl App {
                 async move |token, state: &Counters| saver.save(unit(), token, state, work).await,
             );
             if features.saves_periodically {
-                state.save_every(4 * TICK);
+                state.save_every(SAVE_INTERVAL);
             }
             router.leader_state = Some(state);
             jobs.push(job.boxed_local());
@@ -252,7 +283,7 @@ impl App {
                 },
             );
             if features.saves_periodically {
-                state.save_every(4 * TICK);
+                state.save_every(SAVE_INTERVAL);
             }
             router.share_state = Some(state);
             jobs.push(job.boxed_local());
@@ -280,6 +311,7 @@ impl App {
         work: Work,
     ) -> Result<(), Failure> {
         let counters = state.borrow().clone();
+        let work = self.world.plan.features.saves.unwrap_or(work);
         self.work(unit, token, work).await?;
         for (key, count) in counters {
             self.world.database.update(key, token, Some(count))?;
@@ -300,11 +332,20 @@ impl App {
             (Work::Slow, _) if may_be_slow => (3_000, 9_000),
             _ => (1, 20),
         };
-        let entry = world.ledger.begin(self.process.pid, unit, token);
+        let (pid, view) = (self.process.pid, self.process.view(unit.share));
+        let check_lease = |unit: &Unit| {
+            if view.token() != Some(token) {
+                let text = format!("p{pid} does {unit:?} after the lease of {token}");
+                world.ledger.fail("no lease", text);
+            }
+        };
+        check_lease(&unit);
+        let entry = world.ledger.begin(pid, unit.clone(), token);
         sleep(world.random(|rng| millis(rng, least, most))).await;
         while work == Work::Hanging && is_hit && world.is_troubled.get() {
             sleep(TICK).await;
         }
+        check_lease(&unit);
         let is_down = world.plan.features.shares_database && self.process.register.is_down();
         let is_faulty = work == Work::Broken || work == Work::Failing && is_hit;
         let has_failed = is_down || is_faulty && is_troubled;

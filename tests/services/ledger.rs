@@ -10,10 +10,16 @@ use tokio::time::Instant;
 
 use crate::application::Database;
 use crate::executor::Pid;
-use crate::plan::{Features, KEYS, Plan, Work};
+use crate::losses::{self, Loss};
+use crate::pauses::{FailedRequest, Judge};
+use crate::plan::{Features, KEYS, Plan, Settings, Work};
+use crate::timeline::{Done, Key, LeaseId, Outcome, Span, Timeline, Violation};
 
 /// The longest pause of a quick job in a planned handover.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
+
+/// A save that takes this long must have a warning.
+const SLOW_SAVE: Duration = Duration::from_millis(10_100);
 
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
@@ -31,7 +37,7 @@ pub(crate) enum Subject {
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Unit {
     pub(crate) subject: Subject,
-    share: Option<u32>,
+    pub(crate) share: Option<u32>,
     pub(crate) keys: Vec<Option<u8>>,
 }
 
@@ -94,26 +100,21 @@ struct Owed {
     words: Vec<String>,
 }
 
-struct FailedRequest {
-    key: Option<u8>,
-    meets_key_0: bool,
-    text: String,
-}
-
 #[derive(Default)]
 struct Books {
     lines: Vec<Line>,
     digest: DefaultHasher,
-    violations: Vec<(&'static str, String)>,
+    violations: Vec<Violation>,
     owed: Vec<Owed>,
-    running: BTreeMap<u64, (Pid, Unit, Token)>,
+    running: BTreeMap<u64, (Pid, Unit, Token, Duration)>,
     units: u64,
     /// The highest token that has worked on each key, and its process.
     tokens: BTreeMap<Option<u8>, (Token, Pid)>,
     killed: BTreeSet<Pid>,
     frozen_until: BTreeMap<Pid, Duration>,
-    /// The last acknowledged count of each key, and the process, share and time of that write.
-    written: BTreeMap<Option<u8>, (u64, Pid, Option<u32>, Duration)>,
+    /// The acknowledged writes to each key since it was last loaded: the count, the lease and the time.
+    written: BTreeMap<Key, Vec<(u64, LeaseId, Duration)>>,
+    losses: Vec<Loss>,
     /// The last scheduled time that began, and when and where it did.
     last_run: Option<(u64, Duration, Pid)>,
     has_run_succeeded: bool,
@@ -124,12 +125,14 @@ struct Books {
     job_starts: Vec<Duration>,
     job_ended: Option<Duration>,
     longest_pause: (Duration, Duration),
-    failed_requests: Vec<FailedRequest>,
+    /// Each with whether it needs the share of key 0, whose work may be slow.
+    failed_requests: Vec<(FailedRequest, bool)>,
 }
 
 pub(crate) struct Ledger {
     pub(crate) origin: Instant,
     books: RefCell<Books>,
+    timeline: RefCell<Timeline>,
 }
 
 /// Work in progress. If it is dropped before [`finish`](Self::finish), the work was cut off.
@@ -137,7 +140,8 @@ pub(crate) struct Entry<'a>(&'a Ledger, u64);
 
 impl Entry<'_> {
     pub(crate) fn finish(self, has_succeeded: bool) {
-        let (process, unit, token) = self.0.books().running.remove(&self.1).unwrap();
+        let outcome = if has_succeeded { Outcome::Succeeded } else { Outcome::Failed };
+        let (process, unit, token) = self.0.end(self.1, outcome).unwrap();
         self.0.check_token(process, &unit, token);
         self.0.books().has_run_succeeded |= has_succeeded && unit.subject == Subject::Schedule;
         for key in unit.keys.iter().filter(|_| has_succeeded) {
@@ -148,9 +152,9 @@ impl Entry<'_> {
 
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
-        let (since, mut books) = (self.0.now(), self.0.books());
-        if let Some((process, unit, _)) = books.running.remove(&self.1) {
-            books.owed.push(Owed {
+        let since = self.0.now();
+        if let Some((process, unit, _)) = self.0.end(self.1, Outcome::CutOff) {
+            self.0.books().owed.push(Owed {
                 rule: "silent cut",
                 event: format!("p{process} cut off {unit:?} at {since:?}"),
                 process: Some(process),
@@ -161,11 +165,30 @@ impl Drop for Entry<'_> {
     }
 }
 
+/// A lease that is held until this value is dropped.
+pub(crate) struct HeldLease<'a>(&'a Ledger, LeaseId);
+
+impl HeldLease<'_> {
+    pub(crate) fn on_drain(&self) {
+        let now = self.0.now();
+        self.0.timeline().lease(self.1, now).drained_at = Some(now);
+    }
+}
+
+impl Drop for HeldLease<'_> {
+    fn drop(&mut self) {
+        let (now, (process, share, token)) = (self.0.now(), self.1);
+        self.0.timeline().lease(self.1, now).span.1 = now;
+        (self.0).note(Some(process), format!("ends lease {token} of {share:?}"));
+    }
+}
+
 impl Ledger {
     pub(crate) fn new() -> Self {
         Self {
             origin: Instant::now(),
             books: RefCell::default(),
+            timeline: RefCell::default(),
         }
     }
 
@@ -175,6 +198,10 @@ impl Ledger {
 
     fn books(&self) -> RefMut<'_, Books> {
         self.books.borrow_mut()
+    }
+
+    pub(crate) fn timeline(&self) -> RefMut<'_, Timeline> {
+        self.timeline.borrow_mut()
     }
 
     pub(crate) fn note(&self, process: Option<Pid>, text: impl Into<String>) {
@@ -197,7 +224,28 @@ impl Ledger {
         self.books().violations.push((rule, text));
     }
 
+    pub(crate) fn on_start(&self, process: Pid, settings: Settings) {
+        self.note(Some(process), format!("starts with {settings:?}"));
+        let mut timeline = self.timeline();
+        let life = timeline.life(process);
+        (life.started_at, life.drain_timeout) = (self.now(), settings.drain_timeout);
+    }
+
+    pub(crate) fn on_stop(&self, process: Pid) {
+        self.note(Some(process), "is asked to stop");
+        self.timeline().life(process).asked_to_stop_at = Some(self.now());
+    }
+
+    pub(crate) fn begin_lease(&self, id: LeaseId, keys: Vec<Key>) -> HeldLease<'_> {
+        self.note(Some(id.0), format!("begins lease {} of {:?}", id.2, id.1));
+        self.timeline().lease(id, self.now()).keys = keys;
+        HeldLease(self, id)
+    }
+
     pub(crate) fn on_kill(&self, process: Pid) {
+        let mut timeline = self.timeline();
+        let life = timeline.life(process);
+        (life.is_killed, life.ended_at) = (true, life.ended_at.or(Some(self.now())));
         self.note(Some(process), "is killed");
         self.books().killed.insert(process);
     }
@@ -221,8 +269,18 @@ impl Ledger {
         (self.now(), process, &unit, token).hash(&mut books.digest);
         books.units += 1;
         let number = books.units;
-        books.running.insert(number, (process, unit, token));
+        books.running.insert(number, (process, unit, token, self.now()));
         Entry(self, number)
+    }
+
+    /// Moves the work to the timeline, unless it has ended before.
+    fn end(&self, number: u64, outcome: Outcome) -> Option<(Pid, Unit, Token)> {
+        let (process, unit, token, began) = self.books().running.remove(&number)?;
+        let (subject, span) = (unit.subject, Span(began, self.now()));
+        let mut timeline = self.timeline();
+        let lease = timeline.lease((process, unit.share, token), began);
+        lease.work.push(Done { subject, span, outcome });
+        Some((process, unit, token))
     }
 
     /// The work of a frozen or killed process makes no progress, so it overlaps with nothing.
@@ -235,7 +293,7 @@ impl Ledger {
                 .is_none_or(|end| *end < self.now())
         };
         let mut others = books.running.values();
-        let (pid, other, _) = others.find(|(pid, other, _)| {
+        let (pid, other, ..) = others.find(|(pid, other, ..)| {
             let is_repeated = other.subject == unit.subject && unit.subject != Subject::Request;
             (*pid != process || is_repeated)
                 && other.keys.iter().any(|it| unit.keys.contains(it))
@@ -258,20 +316,20 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn on_write(&self, process: Pid, share: Option<u32>, key: Option<u8>, count: u64) {
-        let write = (count, process, share, self.now());
-        self.books().written.insert(key, write);
+    pub(crate) fn on_write(&self, lease: LeaseId, key: Key, count: u64) {
+        let write = (count, lease, self.now());
+        self.books().written.entry(key).or_default().push(write);
     }
 
-    /// Acknowledged writes may be missing only after a kill or a warning. A gentle plan has neither.
-    pub(crate) fn on_load(&self, key: Option<u8>, count: u64) {
+    /// A loss needs a warning, and also a reason that `losses.rs` accepts.
+    pub(crate) fn on_load(&self, key: Key, count: u64) {
         let mut books = self.books();
-        let written = books.written.remove(&key);
-        if let Some((acknowledged, process, share, since)) = written.filter(|it| it.0 != count) {
-            let keys = vec![key];
-            let subject = Subject::State;
+        let written = books.written.remove(&key).unwrap_or_default();
+        if let Some(&(acknowledged, lease, since)) = written.iter().find(|it| it.0 > count) {
+            let ((process, share, _), subject, keys) = (lease, Subject::State, vec![key]);
+            books.losses.push(Loss { lease, key, written_at: since });
             books.owed.push(Owed {
-                rule: "lost write",
+                rule: "silent loss",
                 event: format!("p{process} acknowledged {acknowledged} for {key:?} at {since:?}, but {count} was loaded"),
                 process: Some(process),
                 since,
@@ -318,7 +376,12 @@ impl Ledger {
         self.books().job_ended = Some(self.now());
     }
 
-    pub(crate) fn on_job_start(&self) {
+    pub(crate) fn on_job_start(&self, id: LeaseId) {
+        let now = self.now();
+        self.timeline().lease(id, now).starts.push(now);
+        if id.1.is_some() {
+            return;
+        }
         let mut books = self.books();
         books.job_starts.push(self.now());
         if let Some(ended) = books
@@ -330,23 +393,13 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn on_failed_request(
-        &self,
-        process: Pid,
-        key: Option<u8>,
-        meets_key_0: bool,
-        began: Duration,
-        error: &str,
-    ) {
+    pub(crate) fn on_failed_request(&self, request: FailedRequest, meets_key_0: bool) {
+        let (key, began, error) = (request.keys[0], request.span.0, &request.error);
         let text = format!("the request for {key:?} of {began:?} has failed: {error}");
-        self.note(Some(process), &text);
+        self.note(Some(request.processes[0]), text);
         let mut books = self.books();
         if books.serving_since.is_some_and(|since| since <= began) {
-            books.failed_requests.push(FailedRequest {
-                key,
-                meets_key_0,
-                text,
-            });
+            books.failed_requests.push((request, meets_key_0));
         }
     }
 
@@ -373,12 +426,14 @@ impl Ledger {
 
     pub(crate) fn begin_service(&self) {
         self.books().serving_since = Some(self.now());
+        self.timeline().service.0 = self.now();
     }
 
     pub(crate) fn end_service(&self) {
         self.note(None, "the service shuts down");
         self.books().serving_since = None;
         self.books().ended_at = Some(self.now());
+        self.timeline().service.1 = self.now();
     }
 
     /// Makes the checks that need the whole run.
@@ -386,6 +441,8 @@ impl Ledger {
         for key in (0..KEYS).map(Some).chain([None]) {
             self.on_load(key, database.count(key));
         }
+        self.check_promises(plan);
+        self.expect_warnings_of_slow_saves();
         let owed = std::mem::take(&mut self.books().owed);
         for owed in owed.into_iter().filter(|it| !self.is_excused(it)) {
             self.fail(
@@ -395,6 +452,34 @@ impl Ledger {
         }
         if plan.is_gentle() {
             self.check_gentle_run(plan);
+        }
+    }
+
+    fn check_promises(&self, plan: &Plan) {
+        let (timeline, books) = (&*self.timeline(), self.books());
+        let requests: Vec<_> = books.failed_requests.iter().map(|it| &it.0).collect();
+        let mut found = losses::check(timeline, plan, &books.losses);
+        found.extend(Judge { timeline, plan }.check(&requests));
+        drop(books);
+        for (rule, text) in found {
+            self.fail(rule, text);
+        }
+    }
+
+    fn expect_warnings_of_slow_saves(&self) {
+        let timeline = self.timeline();
+        for (&(process, share, _), lease) in &timeline.leases {
+            let saves = lease.done(Subject::State).map(|it| it.span);
+            for save in saves.filter(|it| timeline.awake(process, *it) > SLOW_SAVE) {
+                let words = ["WARN", "still saving"].map(str::to_owned).into_iter();
+                self.books().owed.push(Owed {
+                    rule: "silent hang",
+                    event: format!("p{process} saved in {save:?}"),
+                    process: Some(process),
+                    since: save.0,
+                    words: words.chain(share.map(|it| format!("share={it}"))).collect(),
+                });
+            }
         }
     }
 
@@ -447,17 +532,17 @@ impl Ledger {
             ));
         }
 
-        let is_explained = |it: &&FailedRequest| match it.key {
+        let is_explained = |(request, meets_key_0): &&(FailedRequest, bool)| match request.keys[0] {
             None => is_leader_slow,
             // No share may have an owner under the new count while one has an owner under the old count.
             // And the new count applies only once an updated replica leads.
             Some(_) if plan.changes_share_count() => {
                 is_share_slow || is_leader_slow || is_slow(&[features.schedule])
             }
-            Some(_) => is_share_slow && it.meets_key_0,
+            Some(_) => is_share_slow && *meets_key_0,
         };
         let failed = books.failed_requests.iter().find(|it| !is_explained(it));
-        found.extend(failed.map(|it| ("failed request", it.text.clone())));
+        found.extend(failed.map(|it| ("failed request", format!("{:?}", it.0))));
         drop(books);
         for (rule, text) in found {
             self.fail(rule, text);
@@ -465,7 +550,7 @@ impl Ledger {
     }
 
     /// Each broken rule, with a description.
-    pub(crate) fn violations(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn violations(&self) -> Vec<Violation> {
         self.books().violations.clone()
     }
 

@@ -5,15 +5,19 @@
 mod application;
 mod executor;
 mod ledger;
+mod losses;
 mod network;
+mod node;
+mod pauses;
 mod plan;
 mod register;
 mod requests;
 mod scenarios;
 mod script;
+mod timeline;
 mod world;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use support::cores::on_all_cores;
 use support::seeds::seeds;
@@ -59,11 +63,12 @@ fn a_seed_replays_exactly() {
 fn survey() {
     type Findings = BTreeMap<&'static str, BTreeMap<u64, String>>;
     let run = |seed| -> Findings {
-        let violations = World::run(Plan::random(seed))
-            .violations()
-            .into_iter()
-            .rev();
-        violations
+        let violations = World::run(Plan::random(seed)).violations();
+        let rules: BTreeSet<_> = violations.iter().map(|it| it.0).collect();
+        if !rules.is_empty() {
+            println!("seed {seed} breaks {rules:?}");
+        }
+        (violations.into_iter().rev())
             .map(|(rule, text)| (rule, [(seed, text)].into()))
             .collect()
     };

@@ -1,5 +1,6 @@
 //! The features, the work and the faults that a seed chooses.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus as Rng;
@@ -11,6 +12,9 @@ use crate::register::Outage;
 /// The keys of the service. Slow work of the shares affects only the share of key 0.
 pub(crate) const KEYS: u8 = 8;
 
+/// The event after a `Stop` follows within this time, so that the two overlap.
+const DURING_STOP: Duration = Duration::from_millis(600);
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Work {
     Quick,
@@ -18,7 +22,7 @@ pub(crate) enum Work {
     Slow,
     Failing,
     Hanging,
-    /// Fails every time until the last fault has ended. Only fixed plans use it.
+    /// Fails every time until the last fault has ended.
     Broken,
 }
 
@@ -34,12 +38,16 @@ pub(crate) struct Features {
     pub(crate) key_requests: Option<Work>,
     /// Requests go through `with_state`, whose `load` and `save` do this work.
     pub(crate) state: Option<Work>,
+    /// The work of `save`, if it differs from that of `load`.
+    pub(crate) saves: Option<Work>,
     /// The job, the shares' jobs and the scheduled runs also change that state.
     pub(crate) jobs_use_state: bool,
     /// Some requests take the guards of two keys.
     pub(crate) nests: bool,
     /// Jobs run in tasks of their own.
     pub(crate) spawns: bool,
+    /// Two of three processes drive a bare node with `stop_on`. Such a node cannot forward requests.
+    pub(crate) uses_stop_on: bool,
     /// The work uses the database that also holds the register.
     pub(crate) shares_database: bool,
     pub(crate) is_at_most_once: bool,
@@ -54,9 +62,13 @@ impl Features {
         self.share_job.or(self.key_requests).is_some()
     }
 
+    pub(crate) fn has_hanging_requests(&self) -> bool {
+        [self.leader_requests, self.key_requests].contains(&Some(Work::Hanging))
+    }
+
     fn work(&self) -> impl Iterator<Item = Work> {
         let jobs = [self.job, self.schedule, self.share_job];
-        let requests = [self.leader_requests, self.key_requests, self.state];
+        let requests = [self.leader_requests, self.key_requests, self.state, self.saves];
         jobs.into_iter().chain(requests).flatten()
     }
 }
@@ -73,6 +85,8 @@ pub(crate) struct Settings {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Target {
     Leader,
+    /// A process that is stopping, or else the leader.
+    Stopping,
     /// An index into the running processes, modulo their number.
     Any(usize),
 }
@@ -81,6 +95,8 @@ pub(crate) enum Target {
 pub(crate) enum Event {
     /// Stops a replica, and starts another one.
     Restart(Target),
+    /// Like `Restart`, but the next event does not wait for the exit.
+    Stop(Target),
     /// Replaces each replica. `true`: each new one starts before an old one stops.
     Update(Settings, bool),
     Kill(Target, Duration),
@@ -90,6 +106,12 @@ pub(crate) enum Event {
     /// The register fails for all replicas, which recover one by one.
     Outage(Outage, Duration),
     SlowRegister(Duration, Duration),
+}
+
+impl Event {
+    fn is_fault(&self) -> bool {
+        !matches!(self, Self::Restart(_) | Self::Stop(_) | Self::Update(..))
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -112,21 +134,17 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn random(seed: u64) -> Self {
         let rng = &mut Rng::seed_from_u64(seed);
-        let is_gentle = rng.random_bool(0.4);
+        let is_gentle = rng.random_bool(0.25);
         let features = features(rng, is_gentle);
         let is_slow = features.schedule == Some(Work::Slow);
         let settings = settings(rng, is_gentle);
-        let events = (0..rng.random_range(1..=4)).map(|_| {
-            let event = event(rng, is_gentle, settings);
-            (millis(rng, 0, 8_000), event)
-        });
         Self {
-            events: events.collect(),
+            events: events(rng, is_gentle, settings),
             seed,
-            replicas: rng.random_range(2..=4),
+            replicas: *[2, 2, 3, 3, 3, 4, 5, 1].choose(rng).unwrap(),
             latency: millis(rng, 1, 5),
             register_latency: millis(rng, 1, 30),
-            has_write_limit: false,
+            has_write_limit: rng.random_bool(0.15),
             period: if is_slow { 20 } else { rng.random_range(2..=5) },
             settings,
             features,
@@ -144,6 +162,7 @@ impl Plan {
         let mut work = self.features.work();
         work.all(|it| matches!(it, Work::Quick | Work::Slow))
             && self.features.careless_job.is_none()
+            && self.replicas > 1
             && has_time(&self.settings)
             && self.events.iter().all(is_planned)
     }
@@ -153,6 +172,46 @@ impl Plan {
         let keeps_replicas =
             |(_, event): &(_, Event)| matches!(event, Event::Outage(..) | Event::SlowRegister(..));
         !(self.is_gentle() || self.events.iter().all(keeps_replicas))
+    }
+
+    /// The kinds of faults and work that the plan contains.
+    pub(crate) fn kinds(&self) -> BTreeSet<String> {
+        let (features, events) = (&self.features, &self.events);
+        let has_state = features.state.is_some();
+        let after_stop = |is_wanted: fn(&Event) -> bool| {
+            let mut pairs = events.iter().zip(events.iter().skip(1));
+            pairs.any(|(first, (pause, next))| {
+                matches!(first.1, Event::Stop(_)) && *pause <= DURING_STOP && is_wanted(next)
+            })
+        };
+        let flags = [
+            ("planned handovers only", self.is_gentle()),
+            ("one replica", self.replicas == 1),
+            ("five replicas", self.replicas == 5),
+            ("write limit", self.has_write_limit),
+            ("another number of shares", features.has_shares() && self.changes_share_count()),
+            ("overlapping stops", after_stop(|it| matches!(it, Event::Stop(_)))),
+            ("fault during a stop", after_stop(Event::is_fault)),
+            ("stop_on", features.uses_stop_on),
+            ("job", features.job.is_some()),
+            ("careless job", features.careless_job.is_some()),
+            ("at least once", features.schedule.is_some() && !features.is_at_most_once),
+            ("at most once", features.schedule.is_some() && features.is_at_most_once),
+            ("share job", features.share_job.is_some()),
+            ("leader state", has_state && features.leader_requests.is_some()),
+            ("share state", has_state && features.key_requests.is_some()),
+            ("state in jobs", has_state && features.jobs_use_state && features.job.is_some()),
+            ("periodic saves", has_state && features.saves_periodically),
+            ("failing saves", matches!(features.saves, Some(Work::Failing | Work::Broken))),
+            ("hanging saves", features.saves == Some(Work::Hanging)),
+        ];
+        let flags = flags.into_iter().filter(|it| it.1).map(|it| it.0.to_owned());
+        let events = events.iter().map(|(_, event)| match event {
+            Event::Outage(outage, _) => format!("{outage:?}"),
+            _ => format!("{event:?}").split('(').next().unwrap().to_owned(),
+        });
+        let work = features.work().filter(|it| *it != Work::Broken);
+        flags.chain(events).chain(work.map(|it| format!("{it:?}"))).collect()
     }
 
     pub(crate) fn longest_drain_timeout(&self) -> Duration {
@@ -185,23 +244,34 @@ fn features(rng: &mut Rng, is_gentle: bool) -> Features {
     let kinds = [Quick, Quick, Quick, Slow, Quick, Quick, Failing, Hanging];
     let kinds = &kinds[..if is_gentle { 4 } else { 8 }];
     let mut feature = |chance| rng.random_bool(chance).then(|| *kinds.choose(rng).unwrap());
-    Features {
+    let mut features = Features {
         job: feature(0.7),
         careless_job: feature(if is_gentle { 0.0 } else { 0.1 }).map(|_| Slow),
         schedule: feature(0.6),
         share_job: feature(0.4),
         leader_requests: feature(0.5),
         key_requests: feature(0.5),
-        state: feature(0.6),
+        state: feature(0.7),
+        saves: None,
+        uses_stop_on: rng.random_bool(0.15),
         nests: rng.random(),
         spawns: rng.random(),
-        shares_database: rng.random(),
+        shares_database: rng.random_bool(0.3),
         is_at_most_once: rng.random_bool(0.2),
         heeds_notice: rng.random(),
         saves_periodically: rng.random(),
         jobs_use_state: rng.random(),
         runs_each_missed: false,
+    };
+    if features.state.is_some() && !is_gentle && rng.random_bool(0.3) {
+        features.saves = [Failing, Hanging, Work::Broken].choose(rng).copied();
     }
+    if features.uses_stop_on {
+        features.share_job = features.share_job.or(features.key_requests);
+        (features.leader_requests, features.key_requests) = (None, None);
+        features.jobs_use_state = true;
+    }
+    features
 }
 
 fn settings(rng: &mut Rng, is_gentle: bool) -> Settings {
@@ -213,6 +283,26 @@ fn settings(rng: &mut Rng, is_gentle: bool) -> Settings {
     }
 }
 
+/// Many plans have only one event, because the manual promises most for a fault that comes alone.
+fn events(rng: &mut Rng, is_gentle: bool, first: Settings) -> Vec<(Duration, Event)> {
+    let mut events = Vec::new();
+    for _ in 0..*[1, 1, 2, 2, 3, 4].choose(rng).unwrap() {
+        let pause = millis(rng, 0, 8_000);
+        let next = event(rng, is_gentle, first);
+        events.push((pause, next));
+        if let Event::Stop(_) = next {
+            let during = match event(rng, is_gentle, first) {
+                Event::Kill(_, time) if rng.random() => Event::Kill(Target::Stopping, time),
+                Event::Stall(_, time) if rng.random() => Event::Stall(Target::Stopping, time),
+                fault if fault.is_fault() && rng.random_bool(0.7) => fault,
+                _ => Event::Stop(Target::Any(rng.random_range(0..4))),
+            };
+            events.push((millis(rng, 0, DURING_STOP.as_millis() as u64), during));
+        }
+    }
+    events
+}
+
 fn event(rng: &mut Rng, is_gentle: bool, first: Settings) -> Event {
     let target = match rng.random_range(0..8) {
         index @ 0..4 => Target::Any(index),
@@ -220,13 +310,14 @@ fn event(rng: &mut Rng, is_gentle: bool, first: Settings) -> Event {
     };
     let longest = *[1_000, 8_000, 8_000, 45_000].choose(rng).unwrap();
     let time = millis(rng, 100, longest);
-    match rng.random_range(0..if is_gentle { 4 } else { 13 }) {
+    match rng.random_range(0..if is_gentle { 4 } else { 18 }) {
         0 | 1 => Event::Restart(target),
         2 => Event::Update(first, rng.random()),
         3 => Event::Update(settings(rng, is_gentle), rng.random()),
-        4 => Event::Kill(target, time),
-        5 => Event::Stall(target, time),
-        6 => Event::Partition(target, time, rng.random()),
+        12..=14 => Event::Stop(target),
+        4 | 15 => Event::Kill(target, time),
+        5 | 16 => Event::Stall(target, time),
+        6 | 17 => Event::Partition(target, time, rng.random()),
         7 => Event::SlowRegister(millis(rng, 100, 2_000), time),
         8 => Event::Outage(Outage::Refuses, time),
         9 => Event::Outage(Outage::Hangs, time),

@@ -18,11 +18,14 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::application::{App, Counters};
 use crate::executor::Pid;
 use crate::ledger::{Subject, Unit};
+use crate::losses::notice;
 use crate::network::{process_at, travel};
+use crate::pauses::FailedRequest;
 use crate::plan::{KEYS, millis};
+use crate::timeline::Span;
 use crate::world::World;
 
-const ROUTE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -95,7 +98,12 @@ enum Answer {
     Served,
     /// Nothing has happened, so the request may be repeated.
     Refused,
-    Failed(String),
+    /// The handler's own work has failed.
+    Rejected,
+    /// No owner was ready in time.
+    Unrouted(String),
+    /// The request broke off on this process.
+    Broken(Pid, &'static str),
 }
 
 /// Sends requests to random replicas, as a load balancer would.
@@ -129,13 +137,21 @@ pub(crate) async fn clients(world: Rc<World>) {
                     .is_some_and(|it| it.share_of([key]) == it.share_of([0]))
             };
             let meets_key_0 = key.into_iter().chain(second).any(is_slow);
-            let error = match call(&own, pid, request, false).await {
-                Answer::Served => return,
-                Answer::Refused => "refused".to_owned(),
-                Answer::Failed(error) => error,
+            let answer = call(&own, pid, request, false).await;
+            let (owner, error) = match answer {
+                Answer::Served | Answer::Rejected => return,
+                Answer::Refused => (None, "refused".to_owned()),
+                Answer::Unrouted(error) => (None, error),
+                Answer::Broken(owner, error) => (Some(owner), error.to_owned()),
             };
-            own.ledger
-                .on_failed_request(pid, key, meets_key_0, began, &error);
+            let request = FailedRequest {
+                keys: [key].into_iter().chain(second.map(Some)).collect(),
+                span: Span(began, own.ledger.now()),
+                processes: [pid].into_iter().chain(owner).collect(),
+                has_timed_out: owner.is_none(),
+                error,
+            };
+            own.ledger.on_failed_request(request, meets_key_0);
         });
     }
 }
@@ -156,7 +172,7 @@ async fn call(world: &Rc<World>, pid: Pid, request: Request, is_forwarded: bool)
         let _open = Rc::clone(&app.process.requests);
         let _ = answer.send(Box::pin(handle(&app, &router, request, is_forwarded)).await);
     });
-    let reset = |_| Answer::Failed("connection reset".to_owned());
+    let reset = |_| Answer::Broken(pid, "connection reset");
     answered.await.unwrap_or_else(reset)
 }
 
@@ -172,7 +188,7 @@ async fn handle(app: &App, router: &Router, request: Request, is_forwarded: bool
             Ok(Ok(guard)) => serve(app, router, request, &guard).await,
             _ if is_forwarded => Answer::Refused,
             Ok(Err(owner)) => forward(app, router, request, &owner).await,
-            Err(error) => Answer::Failed(error.to_string()),
+            Err(error) => Answer::Unrouted(error.to_string()),
         };
         if !matches!(answer, Answer::Refused) || Instant::now() >= deadline {
             return answer;
@@ -183,6 +199,7 @@ async fn handle(app: &App, router: &Router, request: Request, is_forwarded: bool
 
 async fn forward(app: &App, router: &Router, request: Request, owner: &str) -> Answer {
     let (world, from, to) = (&app.world, app.process.pid, process_at(owner));
+    let features = &world.plan.features;
     let exchange = pin!(async {
         travel(world, from, to).await;
         let answer = call(world, to, request, true).await;
@@ -195,8 +212,9 @@ async fn forward(app: &App, router: &Router, request: Request, owner: &str) -> A
     });
     match timeout(FORWARD_TIMEOUT, select(exchange, replaced)).await {
         Ok(Either::Left((answer, _))) => answer,
-        Ok(Either::Right(_)) => Answer::Failed(format!("p{to} was replaced")),
-        Err(_) => Answer::Failed(format!("p{to} does not answer")),
+        Ok(Either::Right(_)) => Answer::Broken(to, "the owner was replaced"),
+        Err(_) if features.has_hanging_requests() => Answer::Rejected,
+        Err(_) => Answer::Broken(to, "the owner does not answer"),
     }
 }
 
@@ -212,10 +230,17 @@ async fn serve(app: &App, router: &Router, request: Request, guard: &Guard) -> A
         }
         None => (Unit::of_leader(Subject::Request), features.leader_requests),
     };
+    let (pid, share, ledger) = (app.process.pid, unit.share, &app.world.ledger);
+    let lease = app.process.view(share).lease();
+    let left = lease.map(|end| Instant::from_std(end) - Instant::now());
+    if matches!(guard, Guard::State(_)) && left < Some(notice(share) / 2) {
+        let text = format!("p{pid} admits {unit:?} with {left:?} left");
+        ledger.fail("late request", text);
+    }
     let work = pin!(app.work(unit, plain.token(), work.unwrap()));
     match select(pin!(plain.lost()), work).await {
-        Either::Left(_) => return Answer::Failed("the lease has ended".to_owned()),
-        Either::Right((Err(error), _)) => return Answer::Failed(error.to_string()),
+        Either::Left(_) => return Answer::Broken(pid, "the lease has ended"),
+        Either::Right((Err(_), _)) => return Answer::Rejected,
         Either::Right((Ok(()), _)) => {}
     }
     if let Some(second) = request.second {
@@ -228,8 +253,7 @@ async fn serve(app: &App, router: &Router, request: Request, guard: &Guard) -> A
         let mut counters = guard.state().borrow_mut();
         let count = counters.get_mut(&request.key).expect("the key is loaded");
         *count += 1;
-        let share = request.key.map(|key| router.shares().share_of([key]));
-        (app.world.ledger).on_write(app.process.pid, share, request.key, *count);
+        ledger.on_write((pid, share, plain.token()), request.key, *count);
     }
     Answer::Served
 }

@@ -9,13 +9,14 @@ use tokio::time::{sleep, timeout};
 use crate::plan::{Event, Target, millis};
 use crate::register::Outage;
 use crate::requests;
+use crate::timeline::{Fault, Span};
 use crate::world::{Process, World};
 
 /// How soon after the last fault everything must work again. It covers the lifetime of a record and the longest backoff, 30 s each.
 const RECOVERY: Duration = Duration::from_secs(75);
 
-/// The time that a replica may take to exit, in addition to its drain timeout.
-const EXIT: Duration = Duration::from_secs(20);
+/// The time after which a stopping process is killed. `pauses.rs` has a shorter limit for its replica, but a request can hang for longer.
+const GRACE_PERIOD: Duration = Duration::from_secs(55);
 
 /// The time that a deployment gives a new replica before it stops the next old one.
 const READINESS: Duration = Duration::from_secs(1);
@@ -88,7 +89,7 @@ async fn stop(world: &World, process: &Process) {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    let limit = world.plan.longest_drain_timeout() + EXIT;
+    let limit = GRACE_PERIOD;
     if timeout(limit, exited).await.is_err() {
         if world.plan.is_gentle() || !world.is_troubled.get() {
             let pid = process.pid;
@@ -103,6 +104,10 @@ async fn stop(world: &World, process: &Process) {
 fn pick(world: &World, target: Target) -> Option<Rc<Process>> {
     let running = world.running();
     let index = match target {
+        Target::Stopping => {
+            let stopping = world.alive().into_iter().find(|it| it.stop.borrow().is_none());
+            return stopping.or_else(|| pick(world, Target::Leader));
+        }
         Target::Leader => running.iter().position(|it| it.leadership.is_leader()),
         Target::Any(index) => index.checked_rem(running.len()),
     };
@@ -110,8 +115,13 @@ fn pick(world: &World, target: Target) -> Option<Rc<Process>> {
 }
 
 async fn apply(world: &Rc<World>, event: Event) -> Option<()> {
+    let record = |victim, time| {
+        let span = Span::at(world.ledger.now()).extended(time);
+        let fault = Fault { event, victim, span };
+        world.ledger.timeline().faults.push(fault);
+    };
     match event {
-        Event::Restart(target) => {
+        Event::Restart(target) | Event::Stop(target) => {
             stop(world, &*pick(world, target)?).await;
             world.start();
             sleep(READINESS).await;
@@ -128,12 +138,18 @@ async fn apply(world: &Rc<World>, event: Event) -> Option<()> {
             }
         }
         Event::Kill(target, time) => {
-            world.kill(&*pick(world, target)?);
+            let process = pick(world, target)?;
+            record(Some(process.pid), time);
+            world.kill(&process);
             sleep(time).await;
-            world.start();
+            // The event that has stopped a process also replaces it.
+            if process.stop.borrow().is_some() {
+                world.start();
+            }
         }
         Event::Stall(target, time) => {
             let pid = pick(world, target)?.pid;
+            record(Some(pid), time);
             world.ledger.on_freeze(pid, time);
             world.executor.freeze(pid);
             sleep(time).await;
@@ -142,6 +158,7 @@ async fn apply(world: &Rc<World>, event: Event) -> Option<()> {
         Event::Partition(target, time, cuts_register) => {
             let process = pick(world, target)?;
             world.ledger.note(Some(process.pid), "is cut off");
+            record(Some(process.pid), time);
             process.cuts.update(|it| it + 1);
             if cuts_register {
                 process.register.set(Outage::Hangs);
@@ -151,6 +168,7 @@ async fn apply(world: &Rc<World>, event: Event) -> Option<()> {
             process.register.set(Outage::None);
         }
         Event::Outage(outage, time) => {
+            record(None, time + Duration::from_secs(2));
             let recoveries = world.alive().into_iter().map(async |process| {
                 process.register.set(outage);
                 sleep(time + world.random(|rng| millis(rng, 0, 2_000))).await;
@@ -159,6 +177,7 @@ async fn apply(world: &Rc<World>, event: Event) -> Option<()> {
             join_all(recoveries).await;
         }
         Event::SlowRegister(latency, time) => {
+            record(None, time + 2 * latency);
             world.register.set_latency(latency);
             sleep(time).await;
             world.register.set_latency(world.plan.register_latency);

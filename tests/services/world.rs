@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::channel::oneshot;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus as Rng;
-use streamraft::{Leadership, Replica, ReplicaConfig};
+use streamraft::{Leadership, RegisterNode, Replica, ReplicaConfig, Shares};
 use support::store::{Fault, Store};
 use support::traces::listen;
 use tracing::Level;
@@ -17,6 +17,7 @@ use crate::application::{self, Database};
 use crate::executor::{Executor, Pid};
 use crate::ledger::Ledger;
 use crate::network::{self, Listener};
+use crate::node::Node;
 use crate::plan::{Plan, Settings};
 use crate::register::Connection;
 use crate::requests::Router;
@@ -31,6 +32,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(1_100);
 pub(crate) struct Process {
     pub(crate) pid: Pid,
     pub(crate) leadership: Leadership,
+    pub(crate) shares: Option<Shares>,
     pub(crate) register: Connection,
     pub(crate) listener: Listener,
     /// `None` until the application has started.
@@ -42,6 +44,14 @@ pub(crate) struct Process {
     pub(crate) is_killed: Cell<bool>,
     /// The number of partitions that cut it off.
     pub(crate) cuts: Cell<u32>,
+}
+
+impl Process {
+    /// The view of a share, or of the leadership.
+    pub(crate) fn view(&self, share: Option<u32>) -> &Leadership {
+        let of_share = |number| self.shares.as_ref().unwrap().get(number).unwrap();
+        share.map_or(&self.leadership, of_share)
+    }
 }
 
 pub(crate) struct World {
@@ -132,12 +142,18 @@ impl World {
         let (register, (listener, incoming)) = (self.register.another(), network::listen());
         let dial = network::dialer(self, pid);
         let interval = WRITE_INTERVAL * u32::from(self.plan.has_write_limit);
-        let replica =
-            Replica::simulated(&config, register.clone(), interval, incoming, dial).unwrap();
+        let (features, own) = (&self.plan.features, register.clone());
+        let mut node = if features.uses_stop_on && pid % 3 != 0 {
+            let parts = RegisterNode::simulated(&config, own, interval, incoming, dial);
+            Node::Bare(Box::new(parts.unwrap()))
+        } else {
+            Node::Replica(Replica::simulated(&config, own, interval, incoming, dial).unwrap())
+        };
         let (stop, stopped) = oneshot::channel();
         let process = Rc::new(Process {
             pid,
-            leadership: replica.leadership(),
+            leadership: node.leadership(),
+            shares: features.has_shares().then(|| node.shares(settings.shares)),
             register,
             listener,
             router: RefCell::default(),
@@ -147,20 +163,19 @@ impl World {
             cuts: Cell::new(0),
         });
         self.processes.borrow_mut().insert(pid, Rc::clone(&process));
-        self.ledger
-            .note(Some(pid), format!("starts with {settings:?}"));
+        self.ledger.on_start(pid, settings);
         let app = application::App {
             world: Rc::clone(self),
             process: Rc::clone(&process),
         };
-        let main = app.main(replica, settings, stopped);
+        let main = app.main(node, settings, stopped);
         self.executor.spawn(Some(pid), main);
         process
     }
 
     pub(crate) fn stop(&self, process: &Process) {
         if let Some(stop) = process.stop.take() {
-            self.ledger.note(Some(process.pid), "is asked to stop");
+            self.ledger.on_stop(process.pid);
             let _ = stop.send(());
         }
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use futures_core::Stream;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::open::mesh_builder;
+use super::open::{Parts, mesh_builder};
 use super::{RegisterBackend, RegisterNode};
 use crate::clock::script;
 use crate::register::Register;
@@ -34,15 +34,29 @@ impl Replica {
         D: Future<Output = io::Result<T>> + Send + 'static,
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let mut node = RegisterNode::new(config, register)?;
+        let parts = RegisterNode::simulated(config, register, write_interval, incoming, dial)?;
+        let drain_timeout = config.limited_drain_timeout();
+        Ok(Self(RegisterBackend::serve(parts, None, drain_timeout)))
+    }
+}
+
+impl RegisterNode {
+    /// Creates the node and the mesh of a simulated replica.
+    #[doc(hidden)]
+    pub fn simulated<D, T>(
+        config: &ReplicaConfig,
+        register: impl Register,
+        write_interval: Duration,
+        incoming: impl Stream<Item = io::Result<Ready<io::Result<T>>>> + Send + 'static,
+        dial: impl FnMut(PeerAddr) -> D + Send + 'static,
+    ) -> Result<Parts, ReplicaError>
+    where
+        D: Future<Output = io::Result<T>> + Send + 'static,
+        T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let mut node = Self::new(config, register)?;
         node.set_write_interval(write_interval);
         let mesh = mesh_builder(config, config.service_name(), node.node_id());
-        let mesh = mesh.carrying().build_over(incoming, dial)?;
-        let drain_timeout = config.limited_drain_timeout();
-        Ok(Self(RegisterBackend::serve(
-            (node, mesh),
-            None,
-            drain_timeout,
-        )))
+        Ok((node, mesh.carrying().build_over(incoming, dial)?))
     }
 }

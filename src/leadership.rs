@@ -7,6 +7,8 @@ mod busy;
 mod directory;
 mod each;
 #[cfg(all(feature = "tcp", feature = "file"))]
+mod expiry;
+#[cfg(all(feature = "tcp", feature = "file"))]
 mod for_replica;
 mod guard_count;
 mod job_log;
@@ -18,6 +20,8 @@ mod publisher;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod route;
 mod runs;
+#[cfg(all(feature = "tcp", feature = "file"))]
+mod saver;
 mod scheduled_runs;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod slot;
@@ -45,6 +49,8 @@ use crate::clock::now;
 use crate::id::{Id, NodeId};
 use crate::state::NodeState;
 
+#[cfg(all(feature = "tcp", feature = "file"))]
+pub(crate) use expiry::ExpiryNotice;
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use jobs::Jobs;
 pub use manual::ManualLeadership;

@@ -17,6 +17,8 @@ pub(super) enum NoAddress {
     Unpublished,
     OtherDivision,
     NotLoaded,
+    /// This replica owns the state, but its lease is about to end.
+    Expiring,
     HeldGuardEnds,
     /// This replica still owns the state, and its handover waits for a job.
     JobsDraining,

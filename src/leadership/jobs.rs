@@ -29,6 +29,11 @@ pub(crate) struct Jobs {
     pub(crate) directory: super::directory::Directory,
     /// When the leader's lease ends unless the register recovers. `None`: there is no outage, or this node does not lead.
     pub(crate) outage_deadline: watch::Sender<Option<Instant>>,
+    /// Only a node with a register sets it.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) expiry_notice: std::sync::OnceLock<super::ExpiryNotice>,
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) share_notice: super::expiry::ShareNotice,
     /// The number of jobs that have returned although they could still work.
     pub(crate) returned: AtomicU64,
 }

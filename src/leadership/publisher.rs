@@ -162,6 +162,10 @@ impl LeaseCell {
 
     /// Why the lease with this token has ended, as far as its work is concerned.
     pub(super) fn cause_of_end(&self, token: Token) -> Cause {
+        self.cause_at(token, now())
+    }
+
+    fn cause_at(&self, token: Token, end: Instant) -> Cause {
         let (term, began) = &self.drained;
         if self.drain_timeout() == Some(Duration::ZERO) {
             return Cause::NoDrain;
@@ -170,12 +174,24 @@ impl LeaseCell {
             return Cause::Lost;
         }
         let began = self.origin + Duration::from_nanos(began.load(Ordering::Relaxed));
-        let time = now().saturating_duration_since(began);
+        let time = end.saturating_duration_since(began);
         match self.drain_timeout() {
             // The node starts its timer a moment before the views show the drain.
             Some(limit) if time >= limit - limit / 20 => Cause::DrainTimeout(limit),
             _ => Cause::DrainEnded(time),
         }
+    }
+
+    /// The length of the shortest lease.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(super) const fn span(&self) -> Duration {
+        self.lease_span
+    }
+
+    /// Whether the drain timeout of this token has elapsed by `time`.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(super) fn is_end_of_drain(&self, token: Token, time: Instant) -> bool {
+        matches!(self.cause_at(token, time), Cause::DrainTimeout(_))
     }
 
     /// Whether jobs may start under this token.

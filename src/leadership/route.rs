@@ -199,6 +199,9 @@ impl fmt::Display for RouteError {
             NoAddress::NotLoaded => {
                 "this replica is the owner, but has not loaded the state: check that the job of `with_state` runs, and its log"
             }
+            NoAddress::Expiring => {
+                "this replica is the owner, but holds new requests because its lease is about to end: check the register and the other replicas"
+            }
             NoAddress::Unpublished => {
                 "the leader does not publish the owners: it needs streamraft 0.1.3 or later"
             }

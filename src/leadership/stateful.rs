@@ -1,4 +1,4 @@
-//! [`Stateful`]: gives requests and jobs the state that lives in the memory of its owner. `activation.rs` loads and saves that state.
+//! [`Stateful`]: gives requests and jobs the state that lives in the memory of its owner. `activation.rs` loads that state, and `saver.rs` saves it.
 
 use std::error::Error;
 use std::fmt;
@@ -11,8 +11,9 @@ use std::time::Duration;
 use futures_util::future::select;
 use tokio::time::{sleep, timeout};
 
-use super::activation::{SLOW_LOAD, activate, patience};
+use super::activation::{SLOW_CALL, activate, patience};
 use super::directory::NoAddress;
+use super::expiry::Expiry;
 use super::slot::{Entry, Offer, Slot};
 use super::{Leadership, RouteError, RouteGuard, Term, Token};
 
@@ -86,8 +87,8 @@ impl Leadership {
     /// that loads and saves the state. Pass that job to [`Replica::run`](crate::Replica::run), or spawn it.
     ///
     /// `load` runs when this replica becomes the leader, and requests wait until it has succeeded. `save` runs in a planned handover,
-    /// after the last request and before the next leader loads. [The guide](crate::guide::state) describes what happens if either
-    /// fails, and how to use the token.
+    /// after the last request and before the next leader loads. It also runs when the lease is about to run out.
+    /// [The guide](crate::guide::state) describes what happens if either fails, and how to use the token.
     ///
     /// ```
     /// use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -132,7 +133,8 @@ impl Leadership {
 }
 
 impl<S> Stateful<S> {
-    /// Decides where to serve a request, like [`Leadership::route`]. On the owner, it also waits until the state is loaded.
+    /// Decides where to serve a request, like [`Leadership::route`]. On the owner, it also waits until the state is loaded, and
+    /// while the [lease is about to run out](crate::guide::state#when-the-lease-runs-out).
     ///
     /// A job uses [`access`](Self::access) instead. During a handover, `route` waits for the next owner, who waits for the job.
     ///
@@ -148,7 +150,7 @@ impl<S> Stateful<S> {
     /// dropped and before the next owner loads it, so the handover keeps the job's last change. Take a guard for each round, or keep
     /// one until the job returns. [The guide](crate::guide::state#use-the-state-in-a-job) has an example.
     ///
-    /// The future is cancel safe, and holds nothing back while it is not polled.
+    /// In the last moments before the lease runs out, the call waits for a renewal. The future is cancel safe, and holds nothing back while it is not polled.
     ///
     /// # Errors
     /// - The `Term` belongs to another share, leadership or replica, or its lease has ended.
@@ -160,7 +162,12 @@ impl<S> Stateful<S> {
         if !term.belongs_to(&self.view) {
             return Err(RouteError::foreign_term(term));
         }
-        self.view.until_lost(token, self.await_load(term)).await;
+        let ready = async {
+            self.await_load(term).await;
+            // A change in the last moments of the lease would come too late for the last save.
+            Expiry::new(&self.view, token).for_jobs().averted().await;
+        };
+        self.view.until_lost(token, ready).await;
         let guard = self.view.admit_job(term);
         let guard = guard.ok_or_else(|| refuse("the lease of its `Term` has ended"))?;
         let entry = match &*self.slot.offer.borrow() {
@@ -184,7 +191,7 @@ impl<S> Stateful<S> {
         let (token, mut offers) = (term.token(), self.slot.offer.subscribe());
         let settled = async { drop(offers.wait_for(|it| it.is_settled(token)).await) };
         let hopeless = async {
-            let _ = timeout(SLOW_LOAD, term.watch_ending()).await;
+            let _ = timeout(SLOW_CALL, term.watch_ending()).await;
             if self.slot.offer.borrow().is_loading(token) {
                 term.watch_ending().await;
                 sleep(patience(self.view.lease.drain_timeout())).await;
@@ -196,7 +203,7 @@ impl<S> Stateful<S> {
     /// Also saves the state whenever `interval` has passed since the last save, so that a crash loses less. Values below 0.1 s count as 0.1 s.
     ///
     /// These saves run while requests are in progress. One that fails is logged and repeated after the next interval, and the state
-    /// stays in service.
+    /// stays in service. One that hangs is logged after 10 s, and blocks all later saves, so give `save` a timeout.
     pub fn save_every(&self, interval: Duration) {
         self.slot
             .interval
@@ -219,7 +226,10 @@ impl<S> Stateful<S> {
         }
         let decide = |address: Result<Arc<str>, NoAddress>| match self.admit() {
             Some(guard) => Ok(StateRoute::Here(guard)),
-            None if self.view.admitted_token().is_some() => Err(NoAddress::NotLoaded),
+            None if self.view.admitted_token().is_some() => match *self.slot.offer.borrow() {
+                Offer::Loaded(..) => Err(NoAddress::Expiring),
+                _ => Err(NoAddress::NotLoaded),
+            },
             None => match address {
                 Err(NoAddress::NoOwner | NoAddress::Own) if self.waits_for_jobs() => {
                     Err(NoAddress::JobsDraining)
@@ -255,7 +265,10 @@ impl<S> Clone for Stateful<S> {
 impl<S> fmt::Debug for Stateful<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Stateful")
-            .field("is_loaded", &self.slot.entry.borrow().is_some())
+            .field(
+                "is_loaded",
+                &matches!(*self.slot.offer.borrow(), Offer::Loaded(..)),
+            )
             .finish_non_exhaustive()
     }
 }

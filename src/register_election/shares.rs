@@ -15,6 +15,7 @@ mod set;
 mod share;
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -77,6 +78,8 @@ struct Owned {
     assignment: AssignmentId,
     /// The work must finish, and the replica releases the share at the latest then.
     deadline: Option<Timestamp>,
+    /// The work has ended, and the share stays in the acks until the next leader knows its owner (case 24).
+    is_finished: bool,
 }
 
 impl Owned {
@@ -107,6 +110,8 @@ pub(super) struct ShareState<I> {
     assigned_at: Option<Timestamp>,
     /// As of the last step: this replica owns shares, or other replicas would wait for the whole `hold` if it exited.
     is_needed: bool,
+    /// This replica has led, and no leader has confirmed one of its acks since that lease ended.
+    awaits_leader: bool,
     assignor: AssignorSlot<I>,
 }
 
@@ -125,18 +130,25 @@ impl<I: Id> ShareState<I> {
             division: 0,
             assigned_at: None,
             is_needed: false,
+            awaits_leader: false,
             assignor: AssignorSlot::new(),
         }
     }
 
     /// The shares of this replica: each with its token, the end of its lease, and whether its work must finish now.
     pub(super) fn owned(&self) -> impl Iterator<Item = (u32, u64, Timestamp, bool)> {
-        self.owned.iter().map(|(number, owned)| {
+        let working = self.owned.iter().filter(|(_, owned)| !owned.is_finished);
+        working.map(|(number, owned)| {
             let end = owned
                 .deadline
                 .map_or(self.lease, |deadline| deadline.min(self.lease));
             (*number, owned.token(), end, owned.deadline.is_some())
         })
+    }
+
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(super) const fn lease_end(&self) -> Timestamp {
+        self.lease
     }
 
     /// Drops the shares that may belong to another replica by now. This must come before the next message, which could extend the lease.
@@ -147,21 +159,37 @@ impl<I: Id> ShareState<I> {
             }
             self.owned.clear();
         } else if self.first_deadline.is_some_and(|end| end <= now) {
-            self.acks.on_release();
-            self.owned
-                .retain(|_, owned| owned.deadline.is_none_or(|deadline| now < deadline));
-            self.first_deadline = self.owned.values().filter_map(|owned| owned.deadline).min();
+            for owned in self.owned.values_mut() {
+                owned.is_finished |= owned.deadline.is_some_and(|deadline| deadline <= now);
+            }
+            let working = self.owned.values().filter(|owned| !owned.is_finished);
+            self.first_deadline = working.filter_map(|owned| owned.deadline).min();
+            self.release_finished();
         }
     }
 
     /// The work on these shares has ended, or must go on under another token.
     pub(super) fn release(&mut self, shares: &[(u32, u64)]) {
         for (number, token) in shares {
-            let owned = self.owned.get(number);
-            if owned.is_some_and(|owned| owned.token() == *token) {
-                self.owned.remove(number);
-                self.acks.on_release();
+            match self.owned.get_mut(number).filter(|it| it.token() == *token) {
+                Some(owned) if self.awaits_leader && owned.deadline.is_some() => {
+                    owned.is_finished = true;
+                }
+                Some(_) => {
+                    self.owned.remove(number);
+                    self.acks.on_release();
+                }
+                None => {}
             }
+        }
+    }
+
+    /// Releases the shares whose work has ended, unless the next leader has yet to learn of them. It would wait the whole `hold` for a
+    /// share that no ack has listed (case 18).
+    fn release_finished(&mut self) {
+        if !self.awaits_leader {
+            self.owned.retain(|_, owned| !owned.is_finished);
+            self.acks.on_release();
         }
     }
 
@@ -234,7 +262,7 @@ impl<I: Id> ShareState<I> {
     /// Whether this assignment gives a share that this replica does not own yet.
     pub(super) fn would_gain(&self, assignment: &Assignment) -> bool {
         let mut listed = assignment.shares.iter().flat_map(ShareSet::iter);
-        listed.any(|number| !self.owned.contains_key(&number))
+        listed.any(|number| self.owned.get(&number).is_none_or(|it| it.is_finished))
     }
 
     /// A false claim may have brought an assignment with a token above the `real` ones. Once its lease is over, it must not block those.
@@ -274,6 +302,9 @@ impl<I: Id> ShareState<I> {
             return;
         };
         self.acks.confirm(acked_at);
+        if mem::take(&mut self.awaits_leader) && self.owned.values().any(|it| it.is_finished) {
+            self.release_finished();
+        }
         let hold = assignment
             .hold
             .saturating_mul(MICROSECOND)
@@ -295,6 +326,7 @@ impl<I: Id> ShareState<I> {
                 self.owned.entry(number).or_insert(Owned {
                     assignment,
                     deadline,
+                    is_finished: false,
                 });
             }
         }
@@ -309,7 +341,7 @@ impl<I: Id> ShareState<I> {
     fn drain_if(&mut self, now: Timestamp, settings: &Settings, is_over: impl Fn(u32) -> bool) {
         let until = now + nanos(settings.drain_timeout);
         for (number, owned) in &mut self.owned {
-            if is_over(*number) {
+            if is_over(*number) && !owned.is_finished {
                 owned.deadline = Some(owned.deadline.map_or(until, |deadline| deadline.min(until)));
                 self.first_deadline = self.first_deadline.min(owned.deadline).or(owned.deadline);
             }
@@ -351,6 +383,7 @@ impl<I: Id> ShareState<I> {
     }
 
     fn follow(&mut self, now: Timestamp, me: &I, is_able: bool) -> Vec<(I, Message<I>)> {
+        self.awaits_leader |= self.assignor.active().is_some();
         let leader = self.leader.clone().filter(|leader| leader != me);
         if leader.is_some() {
             self.assignor.discard();

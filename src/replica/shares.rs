@@ -147,6 +147,9 @@ pub(super) struct ShareViews {
     pub(super) unfit: Vec<u32>,
     /// The state of a share that this replica does not own.
     idle: NodeState,
+    /// The end of the lease of all shares, as of its last renewal.
+    lease_end: Option<Instant>,
+    jobs: Arc<Jobs>,
     #[cfg(feature = "metrics")]
     reporter: super::metrics::ShareReporter,
 }
@@ -170,6 +173,8 @@ impl ShareViews {
             unfit: Vec::new(),
             revision: 0,
             idle,
+            lease_end: None,
+            jobs: Arc::clone(jobs),
             #[cfg(feature = "metrics")]
             reporter: super::metrics::ShareReporter::new(jobs),
         }
@@ -186,6 +191,12 @@ impl ShareViews {
             return false;
         }
         self.revision = election.revision();
+        if let Some(end) = election.share_lease_end()
+            && self.lease_end.replace(end) != Some(end)
+        {
+            let left = end.saturating_duration_since(now());
+            self.jobs.share_notice.on_renewal(left);
+        }
         let owned = election.shares();
         let (done, spent) =
             self.update(

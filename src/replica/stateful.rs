@@ -24,7 +24,8 @@ impl Shares {
     /// and the job that loads and saves the state. Pass that job to [`Replica::run`](crate::Replica::run), or spawn it.
     ///
     /// `load` runs when a share arrives, and requests wait until it has succeeded. `save` runs when the share is about to move, after
-    /// its last request and before the next owner loads. Both receive the number of the share and its token.
+    /// its last request and before the next owner loads, and when the share's lease is about to run out. Both receive the number of the
+    /// share and its token.
     /// [The guide](crate::guide::state) has an example, and describes what happens if either fails.
     pub fn with_state<S, L, V>(
         &self,

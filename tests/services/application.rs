@@ -97,7 +97,9 @@ impl App {
         let (process, ledger) = (&self.process, &self.world.ledger);
         let view = process.view(share);
         let keys = share.zip(process.shares.as_ref());
-        let keys = keys.map_or(vec![None], |(share, it)| keys_of(it, share).map(Some).collect());
+        let keys = keys.map_or(vec![None], |(share, it)| {
+            keys_of(it, share).map(Some).collect()
+        });
         loop {
             let token = view.elected().await;
             let lease = ledger.begin_lease((process.pid, share, token), keys.clone());
@@ -172,6 +174,9 @@ impl App {
             let mut schedule = node.schedule("report", calendar);
             if features.is_at_most_once {
                 schedule = schedule.at_most_once();
+            }
+            if let Some(count) = features.max_attempts {
+                schedule = schedule.max_attempts(count);
             }
             if features.runs_each_missed {
                 schedule = schedule.run_each_missed(Duration::MAX);

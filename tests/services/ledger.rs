@@ -127,6 +127,7 @@ struct Books {
     longest_pause: (Duration, Duration),
     /// Each with whether it needs the share of key 0, whose work may be slow.
     failed_requests: Vec<(FailedRequest, bool)>,
+    slow_routes: Vec<FailedRequest>,
 }
 
 pub(crate) struct Ledger {
@@ -140,7 +141,11 @@ pub(crate) struct Entry<'a>(&'a Ledger, u64);
 
 impl Entry<'_> {
     pub(crate) fn finish(self, has_succeeded: bool) {
-        let outcome = if has_succeeded { Outcome::Succeeded } else { Outcome::Failed };
+        let outcome = if has_succeeded {
+            Outcome::Succeeded
+        } else {
+            Outcome::Failed
+        };
         let (process, unit, token) = self.0.end(self.1, outcome).unwrap();
         self.0.check_token(process, &unit, token);
         self.0.books().has_run_succeeded |= has_succeeded && unit.subject == Subject::Schedule;
@@ -269,7 +274,9 @@ impl Ledger {
         (self.now(), process, &unit, token).hash(&mut books.digest);
         books.units += 1;
         let number = books.units;
-        books.running.insert(number, (process, unit, token, self.now()));
+        books
+            .running
+            .insert(number, (process, unit, token, self.now()));
         Entry(self, number)
     }
 
@@ -279,7 +286,11 @@ impl Ledger {
         let (subject, span) = (unit.subject, Span(began, self.now()));
         let mut timeline = self.timeline();
         let lease = timeline.lease((process, unit.share, token), began);
-        lease.work.push(Done { subject, span, outcome });
+        lease.work.push(Done {
+            subject,
+            span,
+            outcome,
+        });
         Some((process, unit, token))
     }
 
@@ -327,7 +338,11 @@ impl Ledger {
         let written = books.written.remove(&key).unwrap_or_default();
         if let Some(&(acknowledged, lease, since)) = written.iter().find(|it| it.0 > count) {
             let ((process, share, _), subject, keys) = (lease, Subject::State, vec![key]);
-            books.losses.push(Loss { lease, key, written_at: since });
+            books.losses.push(Loss {
+                lease,
+                key,
+                written_at: since,
+            });
             books.owed.push(Owed {
                 rule: "silent loss",
                 event: format!("p{process} acknowledged {acknowledged} for {key:?} at {since:?}, but {count} was loaded"),
@@ -403,6 +418,20 @@ impl Ledger {
         }
     }
 
+    /// A request has waited this long for its route, and was not refused.
+    pub(crate) fn on_slow_route(&self, process: Pid, key: Key, span: Span) {
+        let mut books = self.books();
+        if books.serving_since.is_some_and(|since| since <= span.0) {
+            books.slow_routes.push(FailedRequest {
+                keys: vec![key],
+                span,
+                processes: vec![process],
+                has_timed_out: true,
+                error: "the route was slow".to_owned(),
+            });
+        }
+    }
+
     /// From now on, every job, share, schedule and key must succeed once more.
     pub(crate) fn expect_progress(&self, features: &Features) {
         let (leader, keys): (_, Vec<_>) = ([None], (0..KEYS).map(Some).collect());
@@ -443,6 +472,7 @@ impl Ledger {
         }
         self.check_promises(plan);
         self.expect_warnings_of_slow_saves();
+        self.expect_warnings_of_failovers();
         let owed = std::mem::take(&mut self.books().owed);
         for owed in owed.into_iter().filter(|it| !self.is_excused(it)) {
             self.fail(
@@ -457,7 +487,8 @@ impl Ledger {
 
     fn check_promises(&self, plan: &Plan) {
         let (timeline, books) = (&*self.timeline(), self.books());
-        let requests: Vec<_> = books.failed_requests.iter().map(|it| &it.0).collect();
+        let failed = books.failed_requests.iter().map(|it| &it.0);
+        let requests: Vec<_> = failed.chain(&books.slow_routes).collect();
         let mut found = losses::check(timeline, plan, &books.losses);
         found.extend(Judge { timeline, plan }.check(&requests));
         drop(books);
@@ -478,6 +509,27 @@ impl Ledger {
                     process: Some(process),
                     since: save.0,
                     words: words.chain(share.map(|it| format!("share={it}"))).collect(),
+                });
+            }
+        }
+    }
+
+    /// A killed leader logs nothing, so its successor must name it.
+    fn expect_warnings_of_failovers(&self) {
+        let timeline = self.timeline();
+        for (&(process, ..), lease) in timeline.leases_of(None) {
+            let since = lease.span.1;
+            let has_successor = timeline.leases_of(None).any(|it| it.1.span.0 > since);
+            if timeline.was_killed_by(process, since) && has_successor {
+                self.books().owed.push(Owed {
+                    rule: "silent failover",
+                    event: format!("the leader p{process} was killed at {since:?}"),
+                    process: None,
+                    since,
+                    words: vec![
+                        "WARN".to_owned(),
+                        format!("has taken over from p{process}."),
+                    ],
                 });
             }
         }
@@ -567,6 +619,10 @@ impl Ledger {
         let starts = books.job_starts.iter();
         let starts = starts.filter(|at| Some(**at) < books.ended_at);
         starts.filter_map(|at| at.checked_sub(since)).collect()
+    }
+
+    pub(crate) fn losses(&self) -> Vec<Loss> {
+        self.books().losses.clone()
     }
 
     pub(crate) fn units(&self) -> u64 {

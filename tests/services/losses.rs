@@ -29,7 +29,14 @@ pub(crate) fn check(timeline: &Timeline, plan: &Plan, losses: &[Loss]) -> Vec<Vi
         let lease = &timeline.leases[&loss.lease];
         if plan.is_gentle() || !is_excused(timeline, lease, loss) {
             let (end, save) = (lease.span.1, lease.done(Subject::State).next_back());
-            let text = format!("{loss:?}: the lease ended at {end:?}, after {save:?}");
+            let Loss {
+                lease: id,
+                key,
+                written_at,
+            } = loss;
+            let text = format!(
+                "{id:?} wrote {key:?} at {written_at:?}, and ended at {end:?} after {save:?}"
+            );
             found.push(("lost write", text));
         }
     }

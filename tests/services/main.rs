@@ -4,6 +4,7 @@
 
 mod application;
 mod executor;
+mod expiry;
 mod ledger;
 mod losses;
 mod network;
@@ -20,7 +21,7 @@ mod world;
 use std::collections::{BTreeMap, BTreeSet};
 
 use support::cores::on_all_cores;
-use support::seeds::seeds;
+use support::seeds::{Repeat, number, seeds};
 
 use ledger::Ledger;
 use plan::Plan;
@@ -38,14 +39,52 @@ fn check(plan: &Plan) -> Ledger {
     ledger
 }
 
+/// The fewest quick seeds that contain each kind of fault and work. After a change to `Plan::random`, `choose_default_seeds` finds new ones.
+const DEFAULT_SEEDS: [u64; 4] = [84, 10805, 20791, 20863];
+
 #[test]
 fn random_services_are_safe_live_and_honest() {
-    let units = on_all_cores(
-        2,
-        |seed| check(&Plan::random(seed)).units(),
-        |sum, it| *sum += it,
-    );
+    let run = |seed| check(&Plan::random(seed)).units();
+    let units = if number("STREAMRAFT_SEED")
+        .or(number("STREAMRAFT_SEEDS"))
+        .is_some()
+    {
+        on_all_cores(1, run, |sum, it| *sum += it)
+    } else {
+        let run = |seed| (Repeat::new(Some(seed)), run(seed)).1;
+        DEFAULT_SEEDS.into_iter().map(run).sum()
+    };
     println!("evidence | whole services | units of work={units}");
+}
+
+fn kinds_of(seeds: impl IntoIterator<Item = u64>) -> BTreeSet<String> {
+    let plans = seeds.into_iter().map(Plan::random);
+    plans.flat_map(|it| it.kinds()).collect()
+}
+
+#[test]
+fn the_default_seeds_contain_each_kind_of_fault_and_work() {
+    let all = kinds_of(0..1_000);
+    assert!(all.len() >= 34, "the plans lack a kind: {all:?}");
+    assert_eq!(kinds_of(DEFAULT_SEEDS), all);
+}
+
+#[test]
+#[ignore = "a tool: it prints a value for `DEFAULT_SEEDS`"]
+fn choose_default_seeds() {
+    let quick = (0..50_000).map(Plan::random).filter(Plan::is_short);
+    let quick: Vec<_> = quick.map(|it| (it.seed, it.kinds())).collect();
+    let mut missing = kinds_of(0..1_000);
+    while !missing.is_empty() {
+        let news = |it: &&(u64, BTreeSet<String>)| it.1.intersection(&missing).count();
+        let (seed, kinds) = quick.iter().rev().max_by_key(news).unwrap();
+        assert!(
+            !kinds.is_disjoint(&missing),
+            "no short plan has {missing:?}"
+        );
+        println!("{seed} adds {:?}", kinds & &missing);
+        missing = &missing - kinds;
+    }
 }
 
 #[test]

@@ -9,7 +9,6 @@ use crate::ledger::Subject;
 use crate::losses::notice;
 use crate::plan::{Event, KEYS, Plan, Work};
 use crate::register::Outage;
-use crate::requests::ROUTE_TIMEOUT;
 use crate::timeline::{Done, Fault, Key, Lease, LeaseId, Outcome, Span, Timeline, Violation, ms};
 
 /// How long the standbys wait for a silent leader.
@@ -77,7 +76,14 @@ impl Judge<'_> {
         let pauses = (self.timeline.service).without(used.chain(allowed.iter().copied()));
         let pause = pauses.iter().find(|it| it.length() > self.handover())?;
         let text = format!("{key:?} had no owner in {pause:?}, beyond {allowed:?}");
-        Some((if key.is_some() { "paused share" } else { "paused leader" }, text))
+        Some((
+            if key.is_some() {
+                "paused share"
+            } else {
+                "paused leader"
+            },
+            text,
+        ))
     }
 
     /// The part of a lease in which its work could run. A handover has no reason to wait once the work has finished.
@@ -145,7 +151,10 @@ impl Judge<'_> {
     /// A fault that meets another one, or a handover, can cost the leader and all its standbys.
     fn pause_after_coincidence(&self, fault: &Fault, key: Key) -> Vec<Span> {
         let timeline = self.timeline;
-        let others = timeline.faults.iter().filter(|it| !std::ptr::eq(*it, fault));
+        let others = timeline
+            .faults
+            .iter()
+            .filter(|it| !std::ptr::eq(*it, fault));
         let mut others: Vec<_> = others.map(|it| self.aftermath(it)).collect();
         let is_outage = matches!(fault.event, Event::Outage(..));
         for (process, stop) in self.stops() {
@@ -187,7 +196,8 @@ impl Judge<'_> {
 
     fn stops(&self) -> impl Iterator<Item = (Pid, Span)> {
         let lives = self.timeline.lives.iter();
-        let stops = lives.filter_map(|(pid, it)| Some((*pid, Span(it.asked_to_stop_at?, it.ended_at?))));
+        let stops =
+            lives.filter_map(|(pid, it)| Some((*pid, Span(it.asked_to_stop_at?, it.ended_at?))));
         stops.filter(|(_, it)| it.0 < self.timeline.service.1)
     }
 
@@ -197,7 +207,8 @@ impl Judge<'_> {
         let longest = self.plan.longest_drain_timeout();
         let slowest = |at| {
             let leases = self.timeline.leases.values();
-            let draining = leases.filter(|it| it.drained_at.is_some() && it.span.1 <= at + longest + HOLD);
+            let draining =
+                leases.filter(|it| it.drained_at.is_some() && it.span.1 <= at + longest + HOLD);
             let draining = draining.filter(|it| it.span.meets(Span::at(at)));
             draining.map(|it| it.span.1).fold(at, Duration::max)
         };
@@ -208,22 +219,35 @@ impl Judge<'_> {
     /// Work gets the whole drain timeout, unless a fault ends its lease.
     fn find_early_cut(&self, id: &LeaseId, lease: &Lease, allowed: &[Span]) -> Option<Violation> {
         let mut cut = lease.work.iter().filter(|it| it.outcome == Outcome::CutOff);
-        let cut = cut.find(|it| !matches!(it.subject, Subject::CarelessJob | Subject::Load))?;
-        let at = Span::at(cut.span.1);
-        let is_excused = self.timeline.has_timed_out(id.0, lease)
-            || self.is_victim(id.0, at)
-            || self.is_disturbed(at, allowed);
-        (!is_excused).then(|| ("early cut", format!("{id:?} cut off {cut:?}")))
+        let limit = self.timeline.lives[&id.0].drain_timeout;
+        let is_early = |it: &&Done| {
+            let at = Span::at(it.span.1);
+            let has_had_time = match it.subject {
+                Subject::CarelessJob | Subject::Load => true,
+                // A run is told to finish up to three quarters of the drain timeout before the other work.
+                Subject::Schedule => lease.drained_at.is_some_and(|it| at.0 >= it + limit / 5),
+                _ => self.timeline.has_timed_out(id.0, lease),
+            };
+            !has_had_time && !self.is_victim(id.0, at) && !self.is_disturbed(at, allowed)
+        };
+        let cut = cut.find(is_early)?;
+        Some(("early cut", format!("{id:?} cut off {cut:?}")))
     }
 
     /// A save outside a handover shows that requests were held. The failover of another replica must not cause that for a share.
-    fn find_needless_save(&self, id: &LeaseId, lease: &Lease, allowed: &[Span]) -> Option<Violation> {
+    fn find_needless_save(
+        &self,
+        id: &LeaseId,
+        lease: &Lease,
+        allowed: &[Span],
+    ) -> Option<Violation> {
         let mut saves = lease.done(Subject::State).map(|it| it.span.0);
         let is_needless = |at: &Duration| {
             // A leader sees its lease run out until it has removed a silent standby.
             let is_near = Span(*at, *at + ms(5_000) + notice(id.1));
             let mut faults = self.timeline.faults.iter();
-            let lacks_standby = faults.any(|it| it.victim.is_some() && it.span.meets(Span::at(*at)));
+            let lacks_standby =
+                faults.any(|it| it.victim.is_some() && it.span.meets(Span::at(*at)));
             *at < lease.open().1
                 && !(id.1.is_none() && lacks_standby)
                 && !self.is_victim(id.0, Span::at(*at))
@@ -239,7 +263,10 @@ impl Judge<'_> {
         let features = &self.plan.features;
         let job = id.1.map_or(features.job, |_| features.share_job);
         let starts = &lease.starts;
-        let delay = Span(lease.span.0, starts.first().copied().unwrap_or(lease.open().1));
+        let delay = Span(
+            lease.span.0,
+            starts.first().copied().unwrap_or(lease.open().1),
+        );
         let is_late = self.timeline.awake(id.0, delay) > ms(10);
         (job.is_some() && (is_late || starts.len() > 1)).then(|| {
             let text = format!("{id:?} of {:?} started its job at {starts:?}", lease.span);
@@ -262,10 +289,25 @@ impl Judge<'_> {
         if request.processes.iter().any(|it| self.is_victim(*it, span)) {
             return true;
         }
+        // A leader that is cut off and keeps the record serves only the requests that it accepts itself.
+        let partitions = self.timeline.faults.iter();
+        let mut partitions = partitions.filter(|it| matches!(it.event, Event::Partition(..)));
+        if partitions.any(|fault| {
+            let mut leaders = self.timeline.leases_of(None);
+            fault.span.extended(HOLD).meets(span)
+                && leaders
+                    .any(|(id, it)| Some(id.0) == fault.victim && it.span.meets(Span::at(span.1)))
+        }) {
+            return true;
+        }
         let mut closed = Vec::new();
         for key in &request.keys {
             // Requests for state are held for up to 5 s before a lease ends.
-            let notice = self.plan.features.state.map_or(Duration::ZERO, |_| ms(5_000));
+            let notice = self
+                .plan
+                .features
+                .state
+                .map_or(Duration::ZERO, |_| ms(5_000));
             for pause in self.allowed_pauses(*key) {
                 let is_outage = |it: &Fault| it.span.0 + OUTAGE_TOLERANCE == pause.0;
                 let is_foreseen = self.timeline.faults.iter().any(is_outage);
@@ -285,7 +327,7 @@ impl Judge<'_> {
             return self.is_disturbed(span, &closed) && !self.plan.is_gentle();
         }
         // The request must not have missed an owner that was ready for longer than a handover takes.
-        let open = Span(span.1.saturating_sub(ROUTE_TIMEOUT), span.1).without(closed);
+        let open = span.without(closed);
         open.iter().all(|it| it.length() <= 2 * self.handover())
     }
 
@@ -302,7 +344,11 @@ impl Judge<'_> {
     fn find_slow_exit(&self) -> Option<Violation> {
         self.timeline.lives.iter().find_map(|(pid, life)| {
             let stop = Span(life.asked_to_stop_at?, life.ended_at?);
-            let has_slow_runs = self.plan.features.schedule.is_some_and(|it| it != Work::Quick);
+            let has_slow_runs = self
+                .plan
+                .features
+                .schedule
+                .is_some_and(|it| it != Work::Quick);
             let drain = life.drain_timeout * if has_slow_runs { 7 } else { 4 } / 4;
             let is_slow = self.timeline.awake(*pid, stop) > drain + EXIT;
             is_slow.then(|| ("exit", format!("p{pid} stopped in {stop:?}")))

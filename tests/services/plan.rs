@@ -52,6 +52,7 @@ pub(crate) struct Features {
     pub(crate) shares_database: bool,
     pub(crate) is_at_most_once: bool,
     pub(crate) runs_each_missed: bool,
+    pub(crate) max_attempts: Option<u32>,
     pub(crate) saves_periodically: bool,
     /// The job returns when an outage is about to end its lease.
     pub(crate) heeds_notice: bool,
@@ -68,7 +69,12 @@ impl Features {
 
     fn work(&self) -> impl Iterator<Item = Work> {
         let jobs = [self.job, self.schedule, self.share_job];
-        let requests = [self.leader_requests, self.key_requests, self.state, self.saves];
+        let requests = [
+            self.leader_requests,
+            self.key_requests,
+            self.state,
+            self.saves,
+        ];
         jobs.into_iter().chain(requests).flatten()
     }
 }
@@ -189,29 +195,70 @@ impl Plan {
             ("one replica", self.replicas == 1),
             ("five replicas", self.replicas == 5),
             ("write limit", self.has_write_limit),
-            ("another number of shares", features.has_shares() && self.changes_share_count()),
-            ("overlapping stops", after_stop(|it| matches!(it, Event::Stop(_)))),
+            (
+                "another number of shares",
+                features.has_shares() && self.changes_share_count(),
+            ),
+            (
+                "overlapping stops",
+                after_stop(|it| matches!(it, Event::Stop(_))),
+            ),
             ("fault during a stop", after_stop(Event::is_fault)),
             ("stop_on", features.uses_stop_on),
             ("job", features.job.is_some()),
             ("careless job", features.careless_job.is_some()),
-            ("at least once", features.schedule.is_some() && !features.is_at_most_once),
-            ("at most once", features.schedule.is_some() && features.is_at_most_once),
+            (
+                "at least once",
+                features.schedule.is_some() && !features.is_at_most_once,
+            ),
+            (
+                "at most once",
+                features.schedule.is_some() && features.is_at_most_once,
+            ),
             ("share job", features.share_job.is_some()),
-            ("leader state", has_state && features.leader_requests.is_some()),
+            (
+                "leader state",
+                has_state && features.leader_requests.is_some(),
+            ),
             ("share state", has_state && features.key_requests.is_some()),
-            ("state in jobs", has_state && features.jobs_use_state && features.job.is_some()),
+            (
+                "state in jobs",
+                has_state && features.jobs_use_state && features.job.is_some(),
+            ),
             ("periodic saves", has_state && features.saves_periodically),
-            ("failing saves", matches!(features.saves, Some(Work::Failing | Work::Broken))),
+            (
+                "failing saves",
+                matches!(features.saves, Some(Work::Failing | Work::Broken)),
+            ),
             ("hanging saves", features.saves == Some(Work::Hanging)),
         ];
-        let flags = flags.into_iter().filter(|it| it.1).map(|it| it.0.to_owned());
+        let flags = flags
+            .into_iter()
+            .filter(|it| it.1)
+            .map(|it| it.0.to_owned());
         let events = events.iter().map(|(_, event)| match event {
             Event::Outage(outage, _) => format!("{outage:?}"),
             _ => format!("{event:?}").split('(').next().unwrap().to_owned(),
         });
         let work = features.work().filter(|it| *it != Work::Broken);
-        flags.chain(events).chain(work.map(|it| format!("{it:?}"))).collect()
+        flags
+            .chain(events)
+            .chain(work.map(|it| format!("{it:?}")))
+            .collect()
+    }
+
+    /// Whether the plan takes little virtual time, and so little time to simulate.
+    pub(crate) fn is_short(&self) -> bool {
+        let length = |(pause, event): &(Duration, Event)| match *event {
+            Event::Kill(_, time)
+            | Event::Stall(_, time)
+            | Event::Partition(_, time, _)
+            | Event::Outage(_, time)
+            | Event::SlowRegister(_, time) => *pause + time,
+            _ => *pause,
+        };
+        let total: Duration = self.events.iter().map(length).sum();
+        total < Duration::from_secs(20) && self.period < 20
     }
 
     pub(crate) fn longest_drain_timeout(&self) -> Duration {
@@ -262,6 +309,7 @@ fn features(rng: &mut Rng, is_gentle: bool) -> Features {
         saves_periodically: rng.random(),
         jobs_use_state: rng.random(),
         runs_each_missed: false,
+        max_attempts: None,
     };
     if features.state.is_some() && !is_gentle && rng.random_bool(0.3) {
         features.saves = [Failing, Hanging, Work::Broken].choose(rng).copied();

@@ -25,9 +25,12 @@ use crate::plan::{KEYS, millis};
 use crate::timeline::Span;
 use crate::world::World;
 
-pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_secs(5);
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A longer wait for a route needs a reason.
+const SLOW_ROUTE: Duration = Duration::from_millis(500);
 
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -184,7 +187,13 @@ async fn handle(app: &App, router: &Router, request: Request, is_forwarded: bool
             ROUTE_TIMEOUT
         };
     loop {
-        let answer = match router.route(request.key, deadline - Instant::now()).await {
+        let (ledger, began) = (&app.world.ledger, app.world.ledger.now());
+        let routed = router.route(request.key, deadline - Instant::now()).await;
+        let wait = Span(began, ledger.now());
+        if routed.is_ok() && wait.length() > SLOW_ROUTE {
+            ledger.on_slow_route(app.process.pid, request.key, wait);
+        }
+        let answer = match routed {
             Ok(Ok(guard)) => serve(app, router, request, &guard).await,
             _ if is_forwarded => Answer::Refused,
             Ok(Err(owner)) => forward(app, router, request, &owner).await,

@@ -6,8 +6,9 @@ use std::time::Duration;
 use crate::check;
 use crate::plan::{Event, Features, Plan, Settings, Target, Work};
 use crate::register::Outage;
+use crate::timeline::{Span, ms};
 
-const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 const SETTINGS: Settings = Settings {
     shares: 2,
@@ -15,11 +16,11 @@ const SETTINGS: Settings = Settings {
     calendar_offset: 0,
 };
 
-const QUICK: Option<Work> = Some(Work::Quick);
-const SLOW: Option<Work> = Some(Work::Slow);
+pub(crate) const QUICK: Option<Work> = Some(Work::Quick);
+pub(crate) const SLOW: Option<Work> = Some(Work::Slow);
 
 /// Two replicas, and each event this many seconds after the last.
-fn plan(features: Features, events: &[(u32, Event)]) -> Plan {
+pub(crate) fn plan(features: Features, events: &[(u32, Event)]) -> Plan {
     Plan {
         seed: 1,
         replicas: 2,
@@ -56,6 +57,42 @@ fn a_slow_share_does_not_pause_the_leader() {
         settings,
         ..plan
     });
+}
+
+/// Case 24. The share's work returns in the first plan, and meets the drain timeout in the second.
+#[test]
+fn a_share_that_finishes_between_two_leaders_moves_at_once() {
+    let features = Features {
+        share_job: SLOW,
+        ..Features::default()
+    };
+    let restart = (2, Event::Restart(Target::Leader));
+    for (seed, drain_timeout) in [(5, 20 * SECOND), (1, ms(1_400))] {
+        let ledger = check(&Plan {
+            seed,
+            // This widens the time between the two leaders.
+            register_latency: ms(400),
+            settings: Settings {
+                shares: 1,
+                drain_timeout,
+                ..SETTINGS
+            },
+            ..plan(features.clone(), &[restart, restart])
+        });
+        let timeline = ledger.timeline();
+        let last_gap = |key| {
+            let leases = timeline.leases_of(key).map(|it| it.1.span);
+            timeline.service.without(leases).pop().unwrap()
+        };
+        let (leaders, owners) = (last_gap(None), last_gap(Some(0)));
+        let finish = Span::at(owners.0);
+        assert!(
+            leaders.extended(ms(400)).meets(finish),
+            "choose another seed: {leaders:?} {owners:?}"
+        );
+        // A new leader waits 2 s for a share whose owner it does not know.
+        assert!(owners.1 < leaders.1 + SECOND, "{leaders:?} {owners:?}");
+    }
 }
 
 #[test]
@@ -190,6 +227,39 @@ fn a_standby_that_stops_during_an_outage_does_not_stop_the_job() {
     assert!(!history.contains("cancelled"), "{history}");
 }
 
+/// The ledger allows the job no pause here. The first stop makes the leader replace a standby with a write that is never answered.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn followers_that_stop_one_by_one_during_an_outage_do_not_stop_the_job() {
+    let outage = Event::Outage(Outage::Refuses, 11 * SECOND);
+    let stop = (1, Event::Stop(Target::Any(1)));
+    check(&Plan {
+        replicas: 5,
+        ..plan(quick_job(), &[(3, outage), stop, stop, stop, stop])
+    });
+}
+
+#[test]
+fn a_run_that_a_handover_cuts_off_uses_no_attempt() {
+    let features = Features {
+        schedule: SLOW,
+        max_attempts: Some(1),
+        ..Features::default()
+    };
+    let settings = Settings {
+        drain_timeout: SECOND,
+        ..SETTINGS
+    };
+    let plan = plan(features, &[(16, Event::Restart(Target::Leader))]);
+    let history = check(&Plan {
+        period: 15,
+        settings,
+        ..plan
+    })
+    .history();
+    assert_eq!(history.matches("runs 1800000030").count(), 2, "{history}");
+}
+
 /// The run takes at least 6 s, and the handover comes too late for it.
 #[test]
 fn a_run_that_is_cut_off_costs_the_state_nothing() {
@@ -286,7 +356,9 @@ fn a_leader_without_register_and_lease_blocks_a_newcomer_for_under_10_seconds() 
     let events = [(2, outage), (1, Event::Kill(Target::Any(1), SECOND))];
     let ledger = check(&plan(quick_job(), &events));
     let took = ledger.job_starts_after("starts with")[0];
-    assert!(took < 10 * SECOND, "{took:?}\n{}", ledger.history());
+    let history = ledger.history();
+    assert!(took < 10 * SECOND, "{took:?}\n{history}");
+    assert!(history.contains("because the standby p2."), "{history}");
 }
 
 #[test]

@@ -105,7 +105,10 @@ fn pick(world: &World, target: Target) -> Option<Rc<Process>> {
     let running = world.running();
     let index = match target {
         Target::Stopping => {
-            let stopping = world.alive().into_iter().find(|it| it.stop.borrow().is_none());
+            let stopping = world
+                .alive()
+                .into_iter()
+                .find(|it| it.stop.borrow().is_none());
             return stopping.or_else(|| pick(world, Target::Leader));
         }
         Target::Leader => running.iter().position(|it| it.leadership.is_leader()),
@@ -117,7 +120,11 @@ fn pick(world: &World, target: Target) -> Option<Rc<Process>> {
 async fn apply(world: &Rc<World>, event: Event) -> Option<()> {
     let record = |victim, time| {
         let span = Span::at(world.ledger.now()).extended(time);
-        let fault = Fault { event, victim, span };
+        let fault = Fault {
+            event,
+            victim,
+            span,
+        };
         world.ledger.timeline().faults.push(fault);
     };
     match event {

@@ -33,6 +33,11 @@ impl<I: Id> Election<I> {
         self.shares = Some(ShareState::new(count, self.start()));
     }
 
+    /// The end of the lease that all shares of this replica have in common.
+    pub(crate) fn share_lease_end(&self) -> Option<Instant> {
+        Some(self.shares.as_ref()?.lease_end().instant(self.origin))
+    }
+
     /// The register ignores conditions, so this replica, which has never led, never will.
     pub(crate) fn give_up_leading(&mut self) {
         self.settings.can_lead = false;

@@ -22,7 +22,7 @@ use crate::clock::{Alarm, date_token, now};
 use crate::contract::Node;
 use crate::error::Error;
 use crate::id::NodeId;
-use crate::leadership::{Leadership, LeadershipTracker};
+use crate::leadership::{ExpiryNotice, Leadership, LeadershipTracker};
 use crate::message::{Command, Contacts, Inbound, MsgRouter};
 use crate::over::Over;
 use crate::register::Register;
@@ -177,6 +177,12 @@ impl RegisterNode {
         let leadership = tracker.view(&state);
         service::name_jobs(&leadership, config.service_name());
         let _ = leadership.jobs().drain_timeout.set(config.drain_timeout);
+        let _ = leadership.jobs().expiry_notice.set(ExpiryNotice {
+            // More than half of a promise has passed by then, so one lost heartbeat holds no request.
+            silence: min_promise * 2 / 5,
+            // The guide allows a save a quarter of the drain timeout. A brief outage must not reach the notice, even with a short lifetime.
+            outage: (config.drain_timeout / 4).min(lifetime / 6),
+        });
         Ok(Self {
             client: Client::new(
                 name,

@@ -6,7 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use streamraft::{ManualLeadership, StateGuard, StateRoute, Stateful};
+use futures::{FutureExt, SinkExt, StreamExt};
+use streamraft::{
+    Config, Inbound, ManualLeadership, MsgRouter, StateGuard, StateRoute, Stateful, TinyRaft,
+};
 use support::traces::{Log, listen};
 use tokio::time::{Instant, sleep};
 use tracing::Level;
@@ -157,6 +160,77 @@ async fn a_hanging_load_is_reported_and_does_not_delay_a_handover() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_hanging_save_is_reported_and_neither_cancelled_nor_overlapped() {
+    let database = Database::default();
+    let log = run(&database, async |manual, counter| {
+        add_after(guard(&counter).await, SECOND).await;
+        database.hangs.set(true);
+        counter.save_every(SECOND);
+        sleep(3 * SECOND).await;
+        // Any further call would succeed, and the first one could then overwrite it.
+        database.hangs.set(false);
+        add_after(guard(&counter).await, 40 * SECOND).await;
+        assert!(!manual.hand_over(DRAIN).await);
+        sleep(SECOND).await;
+    })
+    .await;
+    assert_eq!(*database.saves.borrow(), [0; 0]);
+    let texts = [
+        "saving after 10s",
+        "saving after 20s",
+        "saving after 40s",
+        "was dropped",
+    ];
+    assert_eq!(texts.map(|it| log.count(it)), [1; 4], "{:#?}", log.lines());
+    assert_eq!(log.count("WARN"), 4, "{:#?}", log.lines());
+}
+
+/// The longest heartbeat interval lets the lease run lowest between two renewals.
+#[tokio::test(start_paused = true)]
+async fn a_leader_with_a_peer_list_saves_only_when_its_quorum_falls_silent() {
+    for heartbeat in [100, 280].map(Duration::from_millis) {
+        let mut nodes = [("a", 1), ("b", 0)].map(|(id, priority)| {
+            let config = Config::new(id, ["a", "b"]).unwrap().bootstrap();
+            let config = config
+                .heartbeat_interval(heartbeat)
+                .lease_duration(SECOND / 2);
+            TinyRaft::new(config.leader_priority(priority)).unwrap()
+        });
+        let (leadership, saves) = (nodes[0].leadership(), RefCell::new(Vec::new()));
+        let (counter, job) = leadership.with_state(
+            async |_| Ok(AtomicU32::new(0)),
+            async |_, counter| Ok(saves.borrow_mut().push(counter.load(Relaxed))),
+        );
+        let script = async {
+            exchange(&mut nodes, 5 * SECOND).await;
+            add_after(guard(&counter).await, Duration::ZERO).await;
+            exchange(&mut nodes, 2 * SECOND).await;
+            assert_eq!(*saves.borrow(), [0; 0]);
+            leadership.lost(leadership.token().unwrap()).await;
+            drop(nodes);
+        };
+        tokio::join!(job, script);
+        assert_eq!(*saves.borrow(), [1]);
+    }
+}
+
+/// Polls the nodes `a` and `b` for this long, and delivers their messages.
+async fn exchange(nodes: &mut [TinyRaft; 2], time: Duration) {
+    let end = Instant::now() + time;
+    while Instant::now() < end {
+        for (at, id) in [(0, "a"), (1, "b"), (0, "a")] {
+            while let Some(Some(output)) = nodes[at].next().now_or_never() {
+                if let MsgRouter::ToNode(_, message) = output {
+                    let input = Inbound::FromNode(id.parse().unwrap(), message);
+                    nodes[1 - at].send(input).await.unwrap();
+                }
+            }
+        }
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stalled_request_costs_only_its_own_write() {
     for (drain, seconds, saves, losses) in [
         (20, 15, &[1, 2][..], 0),
@@ -194,7 +268,9 @@ async fn state_that_is_lost_has_a_warning_and_is_never_served_again() {
         })
         .await;
         let counts = ["dropped without being saved", "WARN"].map(|it| log.count(it));
-        assert_eq!(counts, [1, 1], "{:#?}", log.lines());
+        let hangs = log.count("still saving");
+        assert_eq!(hangs > 0, is_planned, "{:#?}", log.lines());
+        assert_eq!(counts, [1, 1 + hangs], "{:#?}", log.lines());
     }
 }
 

@@ -1,0 +1,150 @@
+//! [`Expiry`]: tells the job of a state when its lease is about to run out, and when it has been renewed after all.
+//!
+//! Absent here: any effect on the lease. It ends when it would have ended without a state.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use futures_util::future::select;
+use tokio::time::sleep;
+
+use super::publisher::LeaseCell;
+use super::{Leadership, Token};
+use crate::clock::now;
+
+/// How long before the end of a leader's lease its state is saved.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExpiryNotice {
+    /// If the standbys do not answer.
+    pub(crate) silence: Duration,
+    /// If the register is down.
+    pub(crate) outage: Duration,
+}
+
+/// How long before the end of the shares' lease their states are saved, in milliseconds.
+#[derive(Debug, Default)]
+pub(crate) struct ShareNotice(AtomicU64);
+
+impl ShareNotice {
+    /// This is about 1 s after the last renewal, which leaves a new leader the time to renew the lease after a failover.
+    const LONGEST: u64 = 800;
+
+    /// One late renewal says little about the next, so it shortens the notice only by this much.
+    const MAX_DECREASE: u64 = 10;
+
+    /// The lease was renewed, and has this much time left. On a very slow network, each renewal would otherwise arrive within the notice,
+    /// and no request would ever be served.
+    pub(crate) fn on_renewal(&self, left: Duration) {
+        let half = u64::try_from(left.as_millis() / 2).unwrap_or(u64::MAX);
+        let floor = self
+            .0
+            .load(Ordering::Relaxed)
+            .saturating_sub(Self::MAX_DECREASE);
+        self.0
+            .store(half.max(floor).min(Self::LONGEST), Ordering::Relaxed);
+    }
+
+    fn get(&self) -> Duration {
+        Duration::from_millis(self.0.load(Ordering::Relaxed))
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Expiry<'a> {
+    lease: &'a LeaseCell,
+    token: Token,
+    is_for_jobs: bool,
+}
+
+impl<'a> Expiry<'a> {
+    pub(super) fn new(view: &'a Leadership, token: Token) -> Self {
+        Self {
+            lease: &view.lease,
+            token,
+            is_for_jobs: false,
+        }
+    }
+
+    /// Jobs are held later than requests, so that one that heeds [`Term::expiring`](super::Term::expiring) can finish its round.
+    pub(super) const fn for_jobs(mut self) -> Self {
+        self.is_for_jobs = true;
+        self
+    }
+
+    fn notice(&self) -> ExpiryNotice {
+        let owner = self.lease.owner();
+        let (silence, outage) = match (owner.share, owner.jobs.expiry_notice.get()) {
+            (Some(_), _) => (owner.jobs.share_notice.get(), Duration::ZERO),
+            (None, Some(it)) if self.is_for_jobs => (it.silence, it.outage / 4),
+            (None, Some(it)) => (it.silence, it.outage),
+            // With the longest heartbeat interval that a `Config` allows, a third of the lease is left at each renewal.
+            (None, None) => (self.lease.span() / 4, Duration::ZERO),
+        };
+        ExpiryNotice { silence, outage }
+    }
+
+    /// The time until the lease ends, if it is about to.
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        self.forecast().ok()
+    }
+
+    /// Returns the time that is left if the lease is about to end, and otherwise the time until that can be the case.
+    fn forecast(&self) -> Result<Duration, Duration> {
+        let time = now();
+        let Some((_, end)) = self.lease.held_at(time).filter(|it| it.0 == self.token) else {
+            return Ok(Duration::ZERO);
+        };
+        let notice = self.notice();
+        let outage = *self.lease.owner().jobs.outage_deadline.borrow();
+        // A share's lease also ends with its drain timeout, for which the handover has its own early save.
+        let silence = Some(end).filter(|end| !self.lease.is_end_of_drain(self.token, *end));
+        let outage = outage.filter(|_| !notice.outage.is_zero());
+        let mut wait = Duration::MAX;
+        for (end, notice) in [(silence, notice.silence), (outage, notice.outage)] {
+            let left = end.map_or(Duration::MAX, |it: Instant| {
+                it.saturating_duration_since(time)
+            });
+            if left <= notice {
+                return Ok(left);
+            }
+            wait = wait.min(left - notice);
+        }
+        Err(wait)
+    }
+
+    /// Waits until the lease is about to end, and returns the time that is left.
+    pub(super) async fn near(&self) -> Duration {
+        let mut outages = self.lease.owner().jobs.outage_deadline.subscribe();
+        loop {
+            match self.forecast() {
+                Ok(left) => return left,
+                Err(wait) => drop(select(pin!(sleep(wait)), pin!(outages.changed())).await),
+            }
+        }
+    }
+
+    /// Waits until the lease is not about to end. The caller must stop waiting when the lease is over.
+    pub(super) async fn averted(&self) {
+        // A renewal wakes nobody, because it happens with every heartbeat.
+        while self.time_left().is_some() {
+            sleep(self.step()).await;
+        }
+    }
+
+    /// Waits until a save must not be put off any longer, because a third of the time before the end of the lease has passed.
+    pub(super) async fn urgent(&self) {
+        loop {
+            let left = self.near().await;
+            sleep(self.step().max(left / 3)).await;
+            if self.time_left().is_some() {
+                return;
+            }
+        }
+    }
+
+    /// The interval between two checks while the lease is about to end.
+    pub(super) fn step(&self) -> Duration {
+        (self.notice().silence / 8).clamp(Duration::from_millis(1), Duration::from_millis(100))
+    }
+}

@@ -61,6 +61,7 @@ fn a_slow_share_does_not_pause_the_leader() {
 
 /// Case 24. The share's work returns in the first plan, and meets the drain timeout in the second.
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_share_that_finishes_between_two_leaders_moves_at_once() {
     let features = Features {
         share_job: SLOW,
@@ -240,6 +241,7 @@ fn followers_that_stop_one_by_one_during_an_outage_do_not_stop_the_job() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
 fn a_run_that_a_handover_cuts_off_uses_no_attempt() {
     let features = Features {
         schedule: SLOW,

@@ -44,7 +44,7 @@ where
                 let _open = Open::new(&slot, token);
                 match load_until_ending(&log, &mut term, load(token)).await {
                     Some(Outcome(Ok(state))) => {
-                        serve(&log, term, expiry, &slot, state, &save).await
+                        serve(&log, term, expiry, &slot, state, &save).await;
                     }
                     Some(Outcome(Err(error))) => return Outcome(Err(error)),
                     None => {

@@ -2,12 +2,10 @@
 //!
 //! Absent here: any effect on the lease. It ends when it would have ended without a state.
 
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use futures_util::future::select;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::publisher::LeaseCell;
 use super::{Leadership, Token};
@@ -119,7 +117,9 @@ impl<'a> Expiry<'a> {
         loop {
             match self.forecast() {
                 Ok(left) => return left,
-                Err(wait) => drop(select(pin!(sleep(wait)), pin!(outages.changed())).await),
+                Err(wait) => {
+                    let _ = timeout(wait, outages.changed()).await;
+                }
             }
         }
     }

@@ -9,7 +9,9 @@ use crate::ledger::Subject;
 use crate::losses::notice;
 use crate::plan::{Event, KEYS, Plan, Work};
 use crate::register::Outage;
-use crate::timeline::{Done, Fault, Key, Lease, LeaseId, Outcome, Span, Timeline, Violation, ms};
+use crate::timeline::{
+    Done, Fault, Key, Lease, LeaseId, Life, Outcome, Span, Timeline, Violation, ms,
+};
 
 /// How long the standbys wait for a silent leader.
 const PROMISE: Duration = ms(500);
@@ -109,7 +111,7 @@ impl Judge<'_> {
             allowed.extend(self.pause_after_coincidence(fault, key));
         }
         // A replica can take over once it has joined. If it finds no leader, its shares wait for unknown owners.
-        let running = timeline.lives.values().map(|it| it.running());
+        let running = timeline.lives.values().map(Life::running);
         let joined = running.map(|it| Span(it.0 + PROMISE + self.handover(), it.1));
         for nobody in timeline.service.without(joined.filter(|it| it.0 < it.1)) {
             // The replicas that are still stopping keep the lease until their work has finished.
@@ -248,10 +250,10 @@ impl Judge<'_> {
             let mut faults = self.timeline.faults.iter();
             let lacks_standby =
                 faults.any(|it| it.victim.is_some() && it.span.meets(Span::at(*at)));
-            *at < lease.open().1
-                && !(id.1.is_none() && lacks_standby)
-                && !self.is_victim(id.0, Span::at(*at))
-                && !self.is_disturbed(is_near, allowed)
+            let has_reason = id.1.is_none() && lacks_standby
+                || self.is_victim(id.0, Span::at(*at))
+                || self.is_disturbed(is_near, allowed);
+            *at < lease.open().1 && !has_reason
         };
         let at = saves.find(is_needless)?;
         let is_expected = self.plan.features.saves_periodically;

@@ -185,7 +185,7 @@ impl<I: Id> ShareState<I> {
     }
 
     /// Releases the shares whose work has ended, unless the next leader has yet to learn of them. It would wait the whole `hold` for a
-    /// share that no ack has listed (case 18).
+    /// share that no ack has listed (case 24).
     fn release_finished(&mut self) {
         if !self.awaits_leader {
             self.owned.retain(|_, owned| !owned.is_finished);

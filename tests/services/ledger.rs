@@ -128,6 +128,8 @@ struct Books {
     /// Each with whether it needs the share of key 0, whose work may be slow.
     failed_requests: Vec<(FailedRequest, bool)>,
     slow_routes: Vec<FailedRequest>,
+    /// When each request last started again after its work, by the time at which it first began.
+    restarts: BTreeMap<Duration, Duration>,
 }
 
 pub(crate) struct Ledger {
@@ -408,12 +410,18 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn on_failed_request(&self, request: FailedRequest, meets_key_0: bool) {
+    /// A nested route has failed after the request's work. The time until now was spent on that work, not on waiting for an owner.
+    pub(crate) fn on_restart(&self, began: Duration) {
+        self.books().restarts.insert(began, self.now());
+    }
+
+    pub(crate) fn on_failed_request(&self, mut request: FailedRequest, meets_key_0: bool) {
         let (key, began, error) = (request.keys[0], request.span.0, &request.error);
         let text = format!("the request for {key:?} of {began:?} has failed: {error}");
         self.note(Some(request.processes[0]), text);
         let mut books = self.books();
         if books.serving_since.is_some_and(|since| since <= began) {
+            request.span.0 = books.restarts.remove(&began).unwrap_or(began);
             books.failed_requests.push((request, meets_key_0));
         }
     }

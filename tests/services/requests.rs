@@ -95,6 +95,8 @@ struct Request {
     key: Option<u8>,
     /// The handler also looks up the owner of this key.
     second: Option<u8>,
+    /// No two requests begin at the same time, so this identifies the request.
+    began: Duration,
 }
 
 enum Answer {
@@ -126,9 +128,10 @@ pub(crate) async fn clients(world: Rc<World>) {
         };
         let second = world.random(|rng| rng.random_range(0..KEYS));
         let second = Some(second).filter(|_| features.nests && key.is_some());
-        let (own, request) = (Rc::clone(&world), Request { key, second });
+        let began = world.ledger.now();
+        let (own, request) = (Rc::clone(&world), Request { key, second, began });
         world.executor.spawn(None, async move {
-            let (began, pid) = (own.ledger.now(), process.pid);
+            let pid = process.pid;
             let shares = process
                 .router
                 .borrow()
@@ -255,6 +258,7 @@ async fn serve(app: &App, router: &Router, request: Request, guard: &Guard) -> A
     if let Some(second) = request.second {
         let nested = plain.nested(router.route(Some(second), ROUTE_TIMEOUT));
         if nested.await.is_err() || plain.is_lost() {
+            ledger.on_restart(request.began);
             return Answer::Refused;
         }
     }

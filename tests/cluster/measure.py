@@ -1,4 +1,4 @@
-"""Runs the cases that `run` was given. Fails after an overlap, or if a program of this crate exceeds the limit of a case."""
+"""Runs the cases that `run` was given. Fails after an overlap, or if a program of this crate exceeds the limit of a case. `bank.py` has its own checks."""
 
 import os
 import random
@@ -7,6 +7,7 @@ import sys
 import time
 from contextlib import closing
 
+import bank
 from cases import CASES
 from logs import Process, Verdict, judge
 from programs import OURS, PROGRAMS, Deployment, wait_until
@@ -21,6 +22,7 @@ ALL = [
     "kube-scheduler:idle:1",
     "kube-scheduler:move,update:5",
     "kube-controller-manager:move,update:5",
+    "bank",
 ]
 
 
@@ -72,6 +74,9 @@ def main(plans: list[str]) -> bool:
     has_failed = False
     for plan in plans:
         program, cases, number, *_ = *plan.split(":"), "", ""
+        if program == "bank":
+            has_failed |= bank.main(cases)
+            continue
         if program not in PROGRAMS or not number.isdigit() or cases != "random" and set(cases.split(",")) - set(CASES):
             sys.exit(f"{plan}: write PROGRAM:CASE,CASE:TIMES, with one of {', '.join(PROGRAMS)}, and some of {', '.join(CASES)}")
         with closing(Deployment(program)) as it:

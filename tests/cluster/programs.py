@@ -20,7 +20,7 @@ PROGRAMS = (*OURS, *CLIENT_GO, "peer")
 
 
 def run(*command: str | Path, stdin: str = "") -> str:
-    done = subprocess.run(command, input=stdin, text=True, capture_output=True, timeout=400, check=False)
+    done = subprocess.run(command, input=stdin, text=True, capture_output=True, timeout=600, check=False)
     if done.returncode:
         raise RuntimeError(f"{command}: {done.stderr}")
     return done.stdout
@@ -35,6 +35,10 @@ def get(connection: HTTPConnection, path: str) -> str:
         return answer.read().decode()
 
 
+def is_ready(pod: dict[str, Any]) -> bool:
+    return "deletionTimestamp" not in pod["metadata"] and bool(pod["status"].get("containerStatuses", [{}])[0].get("ready"))
+
+
 def wait_until(condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + 300
     while time.monotonic() < deadline:
@@ -45,20 +49,12 @@ def wait_until(condition: Callable[[], bool]) -> None:
     raise TimeoutError(f"waited in vain for {condition.__name__}")
 
 
-class Deployment:
+class Namespace:
     def __init__(self, program: str) -> None:
         self.program = program
         self.namespace = f"{program}-{time.strftime('%H%M%S')}"
         self.logs = Logs(self.namespace)
-        example, self.name = ("service", "orders") if program in ("service", *CLIENT_GO) else ("operator", "operator")
         self.kubectl(f"create namespace {self.namespace}")
-        manifest = (EXAMPLES / example / "deployment.yaml").read_text()
-        self.objects = json.loads(self.kubectl("apply --dry-run=client -o json -f -", manifest))
-        if example == "operator":
-            self.kubectl("apply -f -", (EXAMPLES / "operator/orders.yaml").read_text())
-        if program not in OURS:  # they need other rights
-            self.kubectl(f"create clusterrolebinding {self.namespace} --clusterrole=cluster-admin --serviceaccount={self.namespace}:{self.name}")
-        self.roll_out(program)
 
     def close(self) -> None:
         self.kubectl(f"delete namespace {self.namespace} --wait=false")
@@ -66,6 +62,30 @@ class Deployment:
 
     def kubectl(self, arguments: str, stdin: str = "") -> str:
         return run("kubectl", "--namespace", self.namespace, *arguments.split(), stdin=stdin)
+
+    def pods(self) -> Any:
+        """Asks without kubectl, whose start takes enough CPU time to disturb a measurement."""
+        tls = ssl.create_default_context(cafile=CLUSTER / "pki/ca.crt")
+        tls.load_cert_chain(CLUSTER / "pki/apiserver-kubelet-client.crt", CLUSTER / "pki/apiserver-kubelet-client.key")
+        server = HTTPSConnection("10.200.0.1", 6443, context=tls, timeout=5)
+        return json.loads(get(server, f"/api/v1/namespaces/{self.namespace}/pods?labelSelector=app"))["items"]
+
+    def processes(self) -> list[Process]:
+        newest = {it.pod: it for it in self.logs.processes}
+        return [newest[it["metadata"]["name"]] for it in self.pods()]
+
+
+class Deployment(Namespace):
+    def __init__(self, program: str) -> None:
+        super().__init__(program)
+        example, self.name = ("service", "orders") if program in ("service", *CLIENT_GO) else ("operator", "operator")
+        manifest = (EXAMPLES / example / "deployment.yaml").read_text()
+        self.objects = json.loads(self.kubectl("apply --dry-run=client -o json -f -", manifest))
+        if example == "operator":
+            self.kubectl("apply -f -", (EXAMPLES / "operator/orders.yaml").read_text())
+        if program not in OURS:  # they need other rights
+            self.kubectl(f"create clusterrolebinding {self.namespace} --clusterrole=cluster-admin --serviceaccount={self.namespace}:{self.name}")
+        self.roll_out(program)
 
     def roll_out(self, program: str) -> None:
         """Replaces all pods with new ones of this program, by a rolling update."""
@@ -83,24 +103,13 @@ class Deployment:
         self.kubectl("apply -f -", json.dumps(objects))
         self.kubectl(f"rollout status deployment/{self.name}")
 
-    def pods(self) -> Any:
-        """Asks without kubectl, whose start takes enough CPU time to disturb a measurement."""
-        tls = ssl.create_default_context(cafile=CLUSTER / "pki/ca.crt")
-        tls.load_cert_chain(CLUSTER / "pki/apiserver-kubelet-client.crt", CLUSTER / "pki/apiserver-kubelet-client.key")
-        server = HTTPSConnection("10.200.0.1", 6443, context=tls, timeout=5)
-        return json.loads(get(server, f"/api/v1/namespaces/{self.namespace}/pods?labelSelector=app"))["items"]
-
-    def processes(self) -> list[Process]:
-        newest = {it.pod: it for it in self.logs.processes}
-        return [newest[it["metadata"]["name"]] for it in self.pods()]
-
     def leader(self) -> Process:
         return self.logs.rounds()[-1].process
 
     def is_steady(self) -> bool:
         """Three pods are ready, no other is left, and all work is under way."""
         pods = self.pods()
-        ready = [it for it in pods if "deletionTimestamp" not in it["metadata"] and it["status"].get("containerStatuses", [{}])[0].get("ready")]
+        ready = [it for it in pods if is_ready(it)]
         states = {it.order: it.state for it in self.logs.rounds()}
         return len(pods) == len(ready) == 3 and set(states.values()) == {"running"}
 

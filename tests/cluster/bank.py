@@ -1,0 +1,235 @@
+"""Operates the example `bank` under load, from its own manifest and with the steps of "Replicated state" in the guide's page about Kubernetes.
+
+Fails if a write is lost or repeated, if a step does not end with a full cluster, or if a rolling update logs a warning or fails a request.
+"""
+
+import json
+import re
+import secrets
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import closing
+
+from cases import send_sigkill
+from ledger import Ledger, Outcome, balance
+from logs import CLUSTER, Process
+from programs import EXAMPLES, Namespace, is_ready, wait_until
+
+VOTE = re.compile(r'"(?P<pod>bank-\d)" is (?P<change>now|no longer|not) a voter')
+WARNING = re.compile(r"^\S+ +(WARN|ERROR) |panicked|^Error")
+VOLUMES_PER_NODE = 10
+
+
+def names(begin: int, end: int) -> list[str]:
+    return [f"bank-{n}" for n in range(begin, end)]
+
+
+def peers(size: int) -> str:
+    return ",".join(f"{pod}.bank:7000" for pod in names(0, size))
+
+
+def edit(text: str, old: str, new: str) -> str:
+    assert text.count(old) == 1, old
+    return text.replace(old, new)
+
+
+class Bank(Namespace):
+    def __init__(self, size: int) -> None:
+        super().__init__("bank")
+        self.listed = self.replicas = size
+        self.recovery = ""
+        self.provide_volumes()
+        self.kubectl(f"label namespace {self.namespace} pod-security.kubernetes.io/enforce=restricted")
+        self.kubectl(f"create secret generic bank-peers --from-literal=secret={secrets.token_hex(32)}")
+        self.apply()
+        self.wait_until_full()
+        self.ledger = Ledger(self.kubectl("get service bank-http -o jsonpath={.spec.clusterIP}"))
+
+    def close(self) -> None:
+        self.ledger.closed.set()
+        super().close()
+
+    def provide_volumes(self) -> None:
+        """Stands in for a provisioner, with empty directories. A volume is never used again after its claim is deleted."""
+        default = {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}
+        kind = {"provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"}
+        items = [{"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": default, **kind}]
+        for number in range(2 * VOLUMES_PER_NODE):
+            node, name = f"n{number % 2 + 1}", f"{self.namespace}-{number}"
+            path = CLUSTER / node / "volumes" / name
+            path.mkdir(parents=True)
+            on_node = {"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}
+            spec = {
+                "storageClassName": "local",
+                "capacity": {"storage": "1Gi"},
+                "accessModes": ["ReadWriteOnce"],
+                "local": {"path": str(path)},
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}},
+            }
+            items.append({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec})
+        self.kubectl("apply -f -", json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
+
+    def apply(self) -> None:
+        """Edits the file as an operator would. With three pods, it is applied unchanged."""
+        manifest = (EXAMPLES / "bank/statefulset.yaml").read_text()
+        manifest = edit(manifest, f"BANK_PEERS: {peers(3)}\n", f"BANK_PEERS: {peers(self.listed)}\n{self.recovery}")
+        self.kubectl("apply -f -", edit(manifest, "replicas: 3\n", f"replicas: {self.replicas}\n"))
+
+    def lines(self, since: float = 0) -> list[tuple[float, str, Process]]:
+        lines = ((at, text, process) for process in self.logs.processes for at, text in process.lines[:] if at >= since)
+        return sorted(lines, key=lambda line: line[0])
+
+    def leader(self) -> Process:
+        return [process for _, text, process in self.lines() if "this replica leads" in text][-1]
+
+    def addresses(self) -> dict[str, str]:
+        return {it["metadata"]["name"]: it["status"]["podIP"] for it in self.pods()}
+
+    def wait_for_votes(self, pods: list[str], change: str, since: float) -> None:
+        def logs_show_the_change() -> bool:
+            latest = {found["pod"]: found["change"] for _, text, _ in self.lines(since) if (found := VOTE.search(text))}
+            return all(latest.get(pod) == change for pod in pods)
+
+        wait_until(logs_show_the_change)
+
+    def wait_until_full(self) -> None:
+        """Waits until exactly the listed pods run, all have been ready for `minReadySeconds`, and the budget allows one eviction."""
+
+        def all_pods_are_ready() -> bool:
+            pods = self.pods()
+            return [it["metadata"]["name"] for it in pods] == names(0, self.listed) and all(map(is_ready, pods))
+
+        wait_until(all_pods_are_ready)
+        self.kubectl(f"wait statefulset/bank --for=jsonpath={{.status.availableReplicas}}={self.listed} --timeout=300s")
+        self.kubectl("wait poddisruptionbudget/bank --for=jsonpath={.status.disruptionsAllowed}=1 --timeout=300s")
+
+    def restart_all(self) -> None:
+        self.kubectl("rollout restart statefulset/bank")
+        self.kubectl("rollout status statefulset/bank")
+        self.wait_for_pods(self.replicas)
+
+    def wait_for_pods(self, count: int) -> None:
+        wait_until(lambda: [is_ready(it) for it in self.pods()] == [True] * count)
+
+    def add_pods(self, size: int) -> None:
+        since, new = time.time(), names(self.replicas, size)
+        self.listed = size
+        self.apply()
+        self.restart_all()
+        self.replicas = size
+        self.apply()
+        self.wait_for_votes(new, "now", since)
+
+    def remove_pods(self, size: int) -> None:
+        since, old = time.time(), names(size, self.replicas)
+        self.listed = size
+        self.apply()
+        self.kubectl("delete pod bank-0")
+        self.wait_for_votes(old, "no longer", since)
+        self.replicas = size
+        self.apply()
+        self.delete_claims(old)
+        self.wait_until_full()
+        self.restart_all()
+
+    def delete_claims(self, pods: list[str]) -> None:
+        self.kubectl(f"delete pvc --wait=false {' '.join(f'data-{pod}' for pod in pods)}")
+
+    def lose_volumes(self, pods: list[str]) -> None:
+        """The processes get no chance to hand over, and their successors get empty volumes."""
+        victims = [it for it in self.processes() if it.pod in pods]
+        self.delete_claims(pods)
+        for victim in victims:
+            send_sigkill(victim)
+        self.kubectl(f"delete pod {' '.join(pods)}")
+
+
+def start(_: Bank) -> None:
+    """Only measures the undisturbed cluster."""
+    time.sleep(10)
+
+
+def grow(it: Bank) -> None:
+    it.add_pods(3)
+
+
+def update(it: Bank) -> None:
+    it.restart_all()
+
+
+def kill(it: Bank) -> None:
+    victim = it.leader()
+    send_sigkill(victim)
+    wait_until(lambda: victim not in it.processes())
+
+
+def volume(it: Bank) -> None:
+    since, victim = time.time(), it.leader().pod
+    it.lose_volumes([victim])
+    it.wait_for_votes([victim], "now", since)
+
+
+def five(it: Bank) -> None:
+    it.add_pods(5)
+
+
+def three(it: Bank) -> None:
+    it.remove_pods(3)
+
+
+def recover(it: Bank) -> None:
+    """The leader and one follower lose their volumes."""
+    survivor = max(set(names(0, 3)) - {it.leader().pod})
+    lost = [pod for pod in names(0, 3) if pod != survivor]
+    # The read is linearizable, so the survivor has every write that was acknowledged before it began.
+    since = time.time()
+    balance(it.addresses()[survivor], 0)
+    it.lose_volumes(lost)
+    it.ledger.at_risk = (since, time.time())
+    raise NotImplementedError
+
+
+STEPS: dict[str, Callable[[Bank], None]] = {it.__name__: it for it in (start, grow, update, kill, volume, five, three, recover)}
+# The first list starts from the unchanged manifest. The last `kill` hits the survivor, so the replacements must elect a leader.
+ALL = ["start,kill", "grow,update,kill,volume,five,three,recover,kill"]
+
+
+def measure(it: Bank, step: str) -> list[str]:
+    """Runs one step, and returns its problems."""
+    begin = time.time()
+    STEPS[step](it)
+    it.wait_until_full()
+    end = time.time()
+    outcomes = Counter(write.outcome for write in it.ledger.between(begin, end))
+    violations, lost_with_majority = it.ledger.audit(list(it.addresses().values()))
+    warnings = [f"{process.pod} {text}" for at, text, process in it.lines(begin) if at < end and WARNING.search(text)]
+    counts = ", ".join(f"{outcomes[outcome]} {outcome.value}" for outcome in Outcome)
+    print(
+        f"evidence | Kubernetes | bank {step}, {end - begin:.0f} s: longest pause {it.ledger.longest_pause(begin, end):.2f} s; writes: {counts}, "
+        f"{lost_with_majority} lost with a majority; {len(warnings)} warnings",
+        *(f"    {warning}" for warning in warnings),
+        sep="\n",
+        flush=True,
+    )
+    problems = [f"{count} writes were {violation}" for violation, count in violations.items()]
+    if not any(write.outcome is Outcome.ACKNOWLEDGED for write in it.ledger.between(end - 10, end)):
+        problems.append("the Service takes no writes")
+    if step in ("start", "update") and (warnings or outcomes[Outcome.REFUSED] or outcomes[Outcome.UNKNOWN]):
+        problems.append("a healthy cluster logged a warning or failed a request")
+    return problems
+
+
+def main(plan: str) -> bool:
+    """Returns whether a check has failed. A list that begins with `grow` starts with one pod."""
+    has_failed = False
+    for steps in (it.split(",") for it in ([plan] if plan else ALL)):
+        if set(steps) - set(STEPS):
+            sys.exit(f"bank:{plan}: write bank:STEP,STEP, with some of {', '.join(STEPS)}")
+        with closing(Bank(1 if steps[0] == "grow" else 3)) as it:
+            for step in steps:
+                for problem in measure(it, step):
+                    print(f"FAILED: bank {step}: {problem}", flush=True)
+                    has_failed = True
+    return has_failed

@@ -182,13 +182,13 @@ part_platforms() { may_skip tests/platforms; }
 part fuzz own 'no input causes a panic; needs a nightly toolchain'
 part_fuzz() { if is full; then may_skip tests/fuzz/run 600; else may_skip tests/fuzz/run 1; fi; }
 
-part kubernetes own 'the service and the operator in a real Kubernetes; needs a machine of its own'
+part kubernetes own 'the service, the operator and the bank in a real Kubernetes; needs a machine of its own'
 part_kubernetes() {
   if is full; then
     may_skip tests/cluster/run
     may_skip tests/cluster/run service:random:3600
   else
-    may_skip tests/cluster/run service:kill:1
+    may_skip tests/cluster/run service:kill:1 bank:kill
   fi
 }
 

@@ -99,11 +99,11 @@ spec:
             - { name: peers, containerPort: 7000 }
             - { name: http, containerPort: 8080 }
           startupProbe: # A pod reads its whole log before it answers.
-            httpGet: { path: /healthz, port: http }
+            httpGet: { path: /live, port: http }
             periodSeconds: 2
             failureThreshold: 150
           livenessProbe: # Never use /ready here: an outage of the majority would restart the healthy pods too.
-            httpGet: { path: /healthz, port: http }
+            httpGet: { path: /live, port: http }
             timeoutSeconds: 5
           readinessProbe:
             httpGet: { path: /ready, port: http }

@@ -17,7 +17,8 @@ from ledger import Ledger, Outcome, balance
 from logs import CLUSTER, Process
 from programs import EXAMPLES, Namespace, is_ready, wait_until
 
-VOTE = re.compile(r'"(?P<pod>bank-\d)" is (?P<change>now|no longer|not) a voter')
+VOTE = re.compile(r"(?P<pod>bank-\d) is (?P<change>now|no longer|not) a voter")
+POSITION = re.compile(r"the log position of this node is (\S+)")
 WARNING = re.compile(r"^\S+ +(WARN|ERROR) |panicked|^Error")
 VOLUMES_PER_NODE = 10
 
@@ -188,7 +189,13 @@ def recover(it: Bank) -> None:
     balance(it.addresses()[survivor], 0)
     it.lose_volumes(lost)
     it.ledger.at_risk = (since, time.time())
-    raise NotImplementedError
+    wait_until(lambda: [is_ready(pod) for pod in it.pods()] == [False] * 3)
+    wait_until(lambda: any(process.pod == survivor and POSITION.search(text) for _, text, process in it.lines(since)))
+    position = POSITION.findall(it.kubectl(f"logs {survivor}"))[-1]
+    it.recovery = f"  BANK_RECOVER_FROM: {position}\n"  # It stays set, because later restarts must ignore it.
+    it.apply()
+    it.kubectl(f"delete pod {survivor}")
+    it.wait_for_votes(lost, "now", since)
 
 
 STEPS: dict[str, Callable[[Bank], None]] = {it.__name__: it for it in (start, grow, update, kill, volume, five, three, recover)}

@@ -1,9 +1,12 @@
-//! Checks the platform files beside the examples with the platform's own tools.
+//! Checks the platform files beside the examples with the platform's own tools, or against the program and the manual.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::Command;
 
 use support::folder::Folder;
+use support::harness::Harness;
 
 #[test]
 fn systemd_accepts_the_unit_of_the_service() {
@@ -36,4 +39,106 @@ fn verify(file: &str, program: &str) -> String {
     let about_it = said.lines().filter(|line| line.contains("orders.service"));
     assert_eq!(about_it.collect::<Vec<_>>(), Vec::<&str>::new());
     unit
+}
+
+const BANK: &str = "examples/bank/statefulset.yaml";
+
+fn read(file: &str) -> String {
+    fs::read_to_string(support::root().join(file)).expect("a file")
+}
+
+/// Returns the word that follows each occurrence of `prefix`.
+fn words_after<'a>(text: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    let rests = text.split(prefix).skip(1);
+    rests.filter_map(|rest| rest.split([' ', '\n']).next())
+}
+
+/// Returns the number that follows the last occurrence of `prefix`, and must have this unit.
+#[track_caller]
+fn number(text: &str, prefix: &str, unit: &str) -> u64 {
+    let word = words_after(text, prefix).last().expect(prefix);
+    let digits = word.strip_suffix(unit).expect(unit);
+    digits.parse().expect("a number")
+}
+
+#[test]
+fn the_manifest_of_the_bank_has_the_sizes_that_the_manual_asks_for() {
+    const MB: u64 = 1_000_000;
+    let manifest = read(BANK);
+    let state = number(&manifest, "fit a state of ", "") * MB;
+    let advice = "Size the volume at five times the state, plus ";
+    let volume = 5 * state + number(&read("src/raft/store/disk.md"), advice, "") * MB;
+    assert!(number(&manifest, "storage: ", "Gi") << 30 >= volume);
+    assert!(read("src/guide/replicated_log.md").contains("room for about four copies"));
+    assert!(number(&manifest, "memory: ", "Mi") << 20 >= 4 * state);
+
+    let default = "waits for the job to finish. | `";
+    let drain_timeout = number(&read("src/replica/config.md"), default, "s`");
+    let stop = number(&manifest, "sleep: { seconds: ", "") + drain_timeout;
+    assert!(number(&manifest, "terminationGracePeriodSeconds: ", "") > stop);
+
+    // A simulation shows that the other manifest's pause outlasts cached addresses.
+    let pause = |manifest| number(manifest, "minReadySeconds: ", "");
+    let simulated = read("examples/service/statefulset.yaml");
+    assert!(pause(&manifest) >= pause(&simulated));
+}
+
+#[test]
+fn the_manifest_of_the_bank_lists_each_of_its_pods() {
+    let manifest = read(BANK);
+    let service = words_after(&manifest, "serviceName: ").next().unwrap();
+    let port = number(&manifest, "name: peers, containerPort: ", "");
+    let pods = 0..number(&manifest, "replicas: ", "");
+    let peers: Vec<_> = pods.map(|n| format!("bank-{n}.{service}:{port}")).collect();
+    let listed = words_after(&manifest, "BANK_PEERS: ").next();
+    assert_eq!(listed, Some(&*peers.join(",")));
+}
+
+#[test]
+fn one_pod_of_the_bank_passes_the_probes_of_its_manifest_without_a_warning() {
+    let (manifest, folder) = (read(BANK), Folder::new());
+    for mount in words_after(&manifest, "mountPath: /") {
+        fs::create_dir(folder.join(mount.trim_end_matches(','))).expect("a disk");
+    }
+    let key = words_after(&manifest, "--from-literal=").next().unwrap();
+    let (key, _) = key.split_once('=').unwrap();
+    fs::write(folder.join("secrets").join(key), "5f".repeat(32)).expect("a disk");
+
+    let mut command = Command::new(support::program::of_example("bank"));
+    for line in manifest.lines() {
+        let entry = line.trim().strip_prefix("- { name: ");
+        if let Some((name, value)) = entry.and_then(|it| it.split_once(", value: ")) {
+            let value = value.split(' ').next().unwrap().trim_matches('"');
+            match value.strip_prefix('/') {
+                Some(path) => command.env(name, folder.join(path)),
+                None => command.env(name, value),
+            };
+        }
+    }
+    command.envs([
+        ("BANK_PEERS", "bank-0.bank:7000"),
+        ("BANK_ID", "bank-0"),
+        ("BANK_LISTEN", "127.0.0.1:0"),
+        ("HTTP", "127.0.0.1:0"),
+    ]);
+    let mut harness = Harness::default();
+    let mut pod = harness.start(&mut command);
+    let address = harness.find("the address", |line| {
+        Some(line.text.strip_prefix("serving on http://")?.to_owned())
+    });
+    let probes: Vec<_> = words_after(&manifest, "httpGet: { path: ").collect();
+    assert_eq!(probes.len(), 3);
+    for path in probes {
+        support::until(|| {
+            let (mut server, mut response) = (TcpStream::connect(&address).unwrap(), String::new());
+            let request = format!("GET {} HTTP/1.0\r\n\r\n", path.trim_end_matches(','));
+            server.write_all(request.as_bytes()).unwrap();
+            server.read_to_string(&mut response).unwrap();
+            response.starts_with("HTTP/1.0 200")
+        });
+    }
+    pod.signal("TERM");
+    let (status, output) = pod.finish();
+    assert!(status.success(), "{output}");
+    assert!(!output.contains("WARN"), "{output}");
 }

@@ -96,23 +96,22 @@ class Bank(Namespace):
         wait_until(logs_show_the_change)
 
     def wait_until_full(self) -> None:
-        """Waits until exactly the listed pods run, all have been ready for `minReadySeconds`, and the budget allows one eviction."""
-
-        def all_pods_are_ready() -> bool:
-            pods = self.pods()
-            return [it["metadata"]["name"] for it in pods] == names(0, self.listed) and all(map(is_ready, pods))
-
-        wait_until(all_pods_are_ready)
-        self.kubectl(f"wait statefulset/bank --for=jsonpath={{.status.availableReplicas}}={self.listed} --timeout=300s")
+        """Waits until all pods are ready, DNS has forgotten their old addresses, and the budget allows one eviction."""
+        self.wait_for_pods()
+        time.sleep(int(self.kubectl("get statefulset bank -o jsonpath={.spec.minReadySeconds}")))
+        self.wait_for_pods()
         self.kubectl("wait poddisruptionbudget/bank --for=jsonpath={.status.disruptionsAllowed}=1 --timeout=300s")
 
     def restart_all(self) -> None:
         self.kubectl("rollout restart statefulset/bank")
         self.kubectl("rollout status statefulset/bank")
-        self.wait_for_pods(self.replicas)
+        self.wait_for_pods()
 
-    def wait_for_pods(self, count: int) -> None:
-        wait_until(lambda: [is_ready(it) for it in self.pods()] == [True] * count)
+    def wait_for_pods(self) -> None:
+        def all_pods_are_ready() -> bool:
+            return [is_ready(it) for it in self.pods()] == [True] * self.replicas
+
+        wait_until(all_pods_are_ready)
 
     def add_pods(self, size: int) -> None:
         since, new = time.time(), names(self.replicas, size)

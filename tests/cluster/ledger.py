@@ -7,6 +7,7 @@ import itertools
 import threading
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from enum import Enum
@@ -81,7 +82,9 @@ class Ledger:
     def audit(self, hosts: list[str]) -> tuple[Counter[str], int]:
         """Compares all writes so far with each pod. Returns the violations, and the number of writes that were lost with a majority."""
         writes = self.writes[:]
-        balances = {account: [balance(host, account) for host in hosts] for account in {it.account for it in writes}}
+        accounts = list({it.account for it in writes})
+        with ThreadPoolExecutor(8) as pool:
+            balances = dict(zip(accounts, pool.map(lambda account: [balance(host, account) for host in hosts], accounts), strict=True))
         violations: Counter[str] = Counter()
         lost_with_majority = 0
         for write in writes:

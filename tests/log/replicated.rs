@@ -3,6 +3,8 @@
 mod backups;
 mod clients;
 mod nodes;
+mod operate;
+mod readiness;
 mod samples;
 mod upgrades;
 

@@ -141,9 +141,10 @@ class Bank(Namespace):
         """The processes get no chance to hand over, and their successors get empty volumes."""
         victims = [it for it in self.processes() if it.pod in pods]
         self.delete_claims(pods)
+        # The deletion comes first, or kubelet would restart the containers on their old volumes. Their `preStop` sleep delays SIGTERM.
+        self.kubectl(f"delete pod --wait=false {' '.join(pods)}")
         for victim in victims:
             send_sigkill(victim)
-        self.kubectl(f"delete pod {' '.join(pods)}")
 
 
 def start(_: Bank) -> None:
@@ -228,12 +229,12 @@ def measure(it: Bank, step: str) -> list[str]:
 
 
 def main(plan: str) -> bool:
-    """Returns whether a check has failed. A list that begins with `grow` starts with one pod."""
+    """Returns whether a check has failed. A list that begins with `grow` starts with one pod, and with `three`, with five."""
     has_failed = False
     for steps in (it.split(",") for it in ([plan] if plan else ALL)):
         if set(steps) - set(STEPS):
             sys.exit(f"bank:{plan}: write bank:STEP,STEP, with some of {', '.join(STEPS)}")
-        with closing(Bank(1 if steps[0] == "grow" else 3)) as it:
+        with closing(Bank({"grow": 1, "three": 5}.get(steps[0], 3))) as it:
             for step in steps:
                 for problem in measure(it, step):
                     print(f"FAILED: bank {step}: {problem}", flush=True)

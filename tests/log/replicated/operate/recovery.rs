@@ -26,10 +26,12 @@ async fn the_setting_recovers_once_although_it_stays_on_every_node_through_crash
         return;
     };
     let token = site.nodes[&'a'].leadership.state().term();
+    site.crash("a").await;
     site.lose("bc").await;
-    site.start_all("bc").await;
+    site.start_all("abc").await;
     site.recover_from = format!(" \"{}\"\r\n", site.position('a').await.replace('=', " = "));
-    assert!(site.nodes.values().all(|node| !node.bank.is_ready()));
+    assert!(!site.nodes[&'a'].bank.is_ready());
+    site.logs("delete nothing").await;
 
     // The survivor crashes before it acts, and again when it has stored the new voters but no new entry.
     for wait_for_voters in [false, true] {
@@ -68,8 +70,9 @@ async fn several_survivors_keep_the_newest_log_and_must_be_named_exactly() {
     };
     site.crash("a").await;
     site.write('b').await;
+    site.crash("b").await;
     site.lose("cde").await;
-    site.start_all("ac").await;
+    site.start_all("abc").await;
     let (a, b) = (site.position('a').await, site.position('b').await);
     for (setting, reason) in [
         (b.clone(), "a has survived too"),

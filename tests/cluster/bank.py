@@ -155,6 +155,13 @@ def start(_: Bank) -> None:
 def grow(it: Bank) -> None:
     it.add_pods(3)
 
+    # A minute later, bank-0 logs the end of its warning, which must not count against the next step.
+    def warning_has_ended() -> bool:
+        warnings = [text for _, text, _ in it.lines() if "is the only voter" in text]
+        return not warnings or "ended: " in warnings[-1]
+
+    wait_until(warning_has_ended)
+
 
 def update(it: Bank) -> None:
     it.restart_all()
@@ -209,7 +216,9 @@ def measure(it: Bank, step: str) -> list[str]:
     STEPS[step](it)
     it.wait_until_full()
     end = time.time()
-    outcomes = Counter(write.outcome for write in it.ledger.between(begin, end))
+    writes = it.ledger.between(begin, end)
+    outcomes = Counter(write.outcome for write in writes)
+    failures = {write.reply: write.end for write in writes if write.outcome is not Outcome.ACKNOWLEDGED}
     violations, lost_with_majority = it.ledger.audit(list(it.addresses().values()))
     warnings = [f"{process.pod} {text}" for at, text, process in it.lines(begin) if at < end and WARNING.search(text)]
     counts = ", ".join(f"{outcomes[outcome]} {outcome.value}" for outcome in Outcome)
@@ -217,13 +226,14 @@ def measure(it: Bank, step: str) -> list[str]:
         f"evidence | Kubernetes | bank {step}, {end - begin:.0f} s: longest pause {it.ledger.longest_pause(begin, end):.2f} s; writes: {counts}, "
         f"{lost_with_majority} lost with a majority; {len(warnings)} warnings",
         *(f"    {warning}" for warning in warnings),
+        *(f"    last at {time.strftime('%T', time.localtime(at))}: {reply}" for reply, at in failures.items()),
         sep="\n",
         flush=True,
     )
     problems = [f"{count} writes were {violation}" for violation, count in violations.items()]
     if not any(write.outcome is Outcome.ACKNOWLEDGED for write in it.ledger.between(end - 10, end)):
         problems.append("the Service takes no writes")
-    if step in ("start", "update") and (warnings or outcomes[Outcome.REFUSED] or outcomes[Outcome.UNKNOWN]):
+    if step in ("start", "update") and (warnings or failures):
         problems.append("a healthy cluster logged a warning or failed a request")
     return problems
 

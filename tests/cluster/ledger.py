@@ -33,23 +33,25 @@ class Write:
     digit: int
     end: float
     outcome: Outcome
+    reply: str
     count: int | None = None  # how often the last audit found it
 
 
-def deposit(host: str, account: int, digit: int) -> Outcome:
+def deposit(host: str, account: int, digit: int) -> tuple[Outcome, str]:
     """Uses a new connection, so that the Service chooses a pod for each request. Never retries."""
     with closing(HTTPConnection(host, PORT, timeout=2)) as connection:
         try:
             connection.connect()
-        except OSError:
-            return Outcome.REFUSED
+        except OSError as error:
+            return Outcome.REFUSED, f"no connection: {error}"
         connection.sock.settimeout(15)  # `bank` gives up after 10 s
         try:
             connection.request("POST", f"/deposit/{account}/{4**digit}")
-            status = connection.getresponse().status
-        except (OSError, HTTPException):
-            return Outcome.UNKNOWN
-    return {200: Outcome.ACKNOWLEDGED, 503: Outcome.REFUSED}.get(status, Outcome.UNKNOWN)
+            response = connection.getresponse()
+            reply = f"{response.status} {response.read().decode().strip()}"
+        except (OSError, HTTPException) as error:
+            return Outcome.UNKNOWN, f"no response: {error}"
+    return {200: Outcome.ACKNOWLEDGED, 503: Outcome.REFUSED}.get(response.status, Outcome.UNKNOWN), reply
 
 
 def balance(host: str, account: int) -> int:
@@ -68,8 +70,8 @@ class Ledger:
     def write(self, host: str) -> None:
         while not self.closed.wait(PAUSE):
             account, digit = divmod(next(self.numbers), DIGITS)
-            outcome = deposit(host, account, digit)
-            self.writes.append(Write(account, digit, time.time(), outcome))
+            outcome, reply = deposit(host, account, digit)
+            self.writes.append(Write(account, digit, time.time(), outcome, reply))
 
     def between(self, begin: float, end: float) -> list[Write]:
         return [it for it in self.writes if begin <= it.end < end]

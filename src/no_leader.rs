@@ -52,6 +52,12 @@ pub(crate) enum NoLeader {
     NoVote {
         waits_for: Option<String>,
     },
+
+    // With a replicated log.
+    #[cfg(feature = "raft")]
+    LogIsEmpty,
+    #[cfg(feature = "raft")]
+    NotAMember,
 }
 
 impl fmt::Display for NoLeader {
@@ -140,7 +146,7 @@ impl fmt::Display for NoLeader {
                 has_log,
             } => {
                 let remedy = if *has_log {
-                    "set `recover_from` or call `force_nodes` on this node"
+                    "recover the cluster from this node, with the setting `RECOVER_FROM` or with `force_nodes`"
                 } else {
                     "restart this node on an empty disk as well, so that the nodes form a new cluster"
                 };
@@ -150,6 +156,15 @@ impl fmt::Display for NoLeader {
                      have their disks. Remount the disks. If they are permanently lost, {remedy}"
                 )
             }
+            #[cfg(feature = "raft")]
+            Self::LogIsEmpty => f.write_str(
+                "this node has an empty log, and cannot vote until a leader restores its vote. If the majority is permanently lost, \
+                 delete nothing, and recover the cluster from a node that has its disk",
+            ),
+            #[cfg(feature = "raft")]
+            Self::NotAMember => f.write_str(
+                "this node is not a member of its cluster: stop it if it was removed, or add it to the peer list",
+            ),
             Self::NoVote { waits_for } => explain_no_vote(f, waits_for.as_deref()),
         }
     }
@@ -161,12 +176,11 @@ fn explain_no_vote(f: &mut fmt::Formatter<'_>, waits_for: Option<&str>) -> fmt::
     match waits_for {
         Some(nodes) => write!(
             f,
-            "and the cluster has a replicated log, delete nothing, and use `recover_from` or `force_nodes` on a node \
-             that has its disk. Without a log, a new cluster forms once these nodes also run on empty disks: {nodes}. \
-             If they were removed, delete the store of this node"
+            "a new cluster forms once these nodes also run on empty disks: {nodes}. If they were removed, \
+             delete the store of this node"
         ),
         None => {
-            f.write_str("set `recover_from` or call `force_nodes` on this node to keep its log")
+            f.write_str("set `RECOVER_FROM` or call `force_nodes` on this node to keep its log")
         }
     }
 }

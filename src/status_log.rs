@@ -100,7 +100,9 @@ impl<I: Id> StatusLog<I> {
                     "{id:?} is not a voter until it has caught up, because its disk is new to the cluster"
                 );
             } else {
-                tracing::info!("{id:?} is no longer a voter: it was removed from the list");
+                tracing::info!(
+                    "{id:?} is no longer a voter: it was removed from the list, or left out by a recovery"
+                );
             }
         }
         for id in membership.voters.iter().filter(|id| !before.is_voter(id)) {

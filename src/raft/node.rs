@@ -363,7 +363,7 @@ impl<S: LogStore<I> + Unpin, I: Id> Stream for Raft<S, I> {
                 continue;
             }
             let election = this.core.election();
-            let explain = || election.explain_failure();
+            let explain = || oversight::explain_no_leader(election);
             this.waiting
                 .poll(election.state(), election.node_id(), cx, explain);
             match this.deadline() {

@@ -125,7 +125,9 @@ impl Recovery {
                 survivors,
             })),
             None if survivors.is_empty() => Ok(None),
-            None => Err(format!("{text:?} has no position: {fix}")),
+            None => Err(format!(
+                "{text:?} has no position that follows an id: {fix}"
+            )),
         }
     }
 

@@ -17,10 +17,13 @@ use crate::id::NodeId;
 use crate::membership::MembershipVersion;
 use crate::message::{ClusterTag, LogPosition, Message, MessageKind};
 use crate::notices::Notices;
-use crate::raft::{DiskLog, Raft, RaftMessage};
+use crate::raft::{DiskLog, Origin, Raft, RaftMessage};
 
-/// Two ticks pass before a restarted node can lead, so it learns of another cluster before it takes a write.
 const TICK: Duration = Duration::from_millis(250);
+
+/// For how many ticks after its start a node holds requests, if a majority of its list could still turn out to be another cluster. It
+/// cannot wait for good, because a single node that grows into a cluster has the same settings, and its peers may start much later.
+const HOLD_TICKS: u32 = 12;
 
 /// After this many ticks without a leader, the majority may be lost. Until then, the peers have time to connect and to answer.
 const OUTAGE_TICKS: u32 = 20;
@@ -49,6 +52,7 @@ pub(super) struct Supervisor {
     alarm: Alarm,
     leaderless_ticks: u32,
     lone_ticks: u32,
+    hold_ticks_left: u32,
     /// The position that was logged during the current outage.
     logged: Option<Position>,
     notices: Notices,
@@ -64,6 +68,7 @@ impl Supervisor {
             alarm: Alarm::default(),
             leaderless_ticks: 0,
             lone_ticks: 0,
+            hold_ticks_left: HOLD_TICKS,
             logged: None,
             notices: Notices::default(),
         }
@@ -86,6 +91,7 @@ impl Supervisor {
             self.watch_outage(node.get_ref());
             self.watch_size(node.get_ref());
             self.watch_other_cluster(node.get_mut());
+            self.hold_until_known(node.get_mut());
             self.recover(node.get_mut());
             self.probe(node, cx);
         }
@@ -95,6 +101,12 @@ impl Supervisor {
         let (me, peers) = (raft.node_id(), &self.settings.peers);
         if let Some(position) = position(raft) {
             tracing::info!("the log position of this node is {me}={position}");
+        }
+        if (self.settings.recovery.as_ref()).is_some_and(|it| it.node == *me) {
+            let (name, wait) = (&self.settings.recover_from, TICK * OUTAGE_TICKS);
+            tracing::info!(
+                "{name} names this node, which listens for a leader for {wait:?} before it checks that setting"
+            );
         }
         if !self.settings.listed.is_empty() {
             return;
@@ -128,6 +140,11 @@ impl Supervisor {
         let log = raft.log();
         // A position that is not durable yet may not survive the restart that applies it.
         let is_due = self.leaderless_ticks > OUTAGE_TICKS
+            && raft
+                .state()
+                .hard_state()
+                .membership()
+                .contains(raft.node_id())
             && log.is_saved()
             && log.durable() == log.last().index;
         if is_due
@@ -214,6 +231,21 @@ impl Supervisor {
             peers = self.settings.peers
         );
         raft.refuse_requests();
+    }
+
+    /// A second cluster must not acknowledge writes in the time that its peers need to connect and to answer.
+    fn hold_until_known(&mut self, raft: &mut Raft<DiskLog>) {
+        let outsiders = self.outsiders(raft);
+        let is_new = |origin: &Origin| origin.disk != 0 && origin.cluster_id == 0;
+        let ours = raft.state().hard_state().membership().cluster_id;
+        let suspects = raft.origins().filter(|(id, origin)| {
+            outsiders.contains(id) && !is_new(origin) && origin.cluster_id != ours
+        });
+        self.hold_ticks_left = match suspects.count() > self.settings.listed.len() / 2 {
+            true => self.hold_ticks_left.saturating_sub(1),
+            false => 0,
+        };
+        raft.hold_requests(self.hold_ticks_left > 0);
     }
 
     fn recover(&mut self, raft: &mut Raft<DiskLog>) {

@@ -9,8 +9,10 @@ use std::collections::BTreeMap;
 
 use super::Raft;
 use crate::clock::now;
+use crate::election::Election;
 use crate::id::Id;
 use crate::message::{LogPosition, MessageKind};
+use crate::no_leader::NoLeader;
 use crate::raft::message::RaftMessage;
 use crate::raft::store::LogStore;
 
@@ -29,6 +31,7 @@ pub(crate) struct Origin {
 pub(super) struct Oversight<I> {
     origins: BTreeMap<I, Origin>,
     is_refusing: bool,
+    pub(super) holds_requests: bool,
 }
 
 impl<I> Oversight<I> {
@@ -36,7 +39,20 @@ impl<I> Oversight<I> {
         Self {
             origins: BTreeMap::new(),
             is_refusing: false,
+            holds_requests: false,
         }
+    }
+}
+
+/// The election's own advice for an empty disk is to empty the other disks too, which would destroy the last copy of a log.
+pub(super) fn explain_no_leader<I: Id>(election: &Election<I>) -> Option<NoLeader> {
+    let membership = election.state().hard_state().membership();
+    match election.explain_failure() {
+        Some(NoLeader::NoVote { waits_for: Some(_) }) => Some(NoLeader::LogIsEmpty),
+        None if membership.is_founded() && !membership.contains(election.node_id()) => {
+            Some(NoLeader::NotAMember)
+        }
+        reason => reason,
     }
 }
 
@@ -60,6 +76,13 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             relaying.oversight.is_refusing = true;
             relaying.relay.close(now(), &mut self.core);
             self.resign();
+        }
+    }
+
+    /// Lets requests wait, until it is called with `false`. Poll the node afterwards.
+    pub(crate) fn hold_requests(&mut self, holds: bool) {
+        if let Some(relaying) = &mut self.relaying {
+            relaying.oversight.holds_requests = holds;
         }
     }
 

@@ -102,8 +102,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
 
     pub(super) fn relay_writes(&mut self, now: Instant, must_wait: bool, cx: &mut Context<'_>) {
         if let Some(relaying) = &mut self.relaying {
-            relaying.is_holding = must_wait;
-            if !must_wait {
+            relaying.is_holding = must_wait || relaying.oversight.holds_requests;
+            if !relaying.is_holding {
                 relaying.relay.poll_requests(now, &mut self.core, cx);
             }
         }

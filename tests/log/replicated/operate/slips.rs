@@ -72,6 +72,22 @@ async fn a_node_that_has_founded_a_second_cluster_refuses_requests_once_its_list
 
 #[tokio::test]
 #[ignore = "second level: `tests/long` runs it"]
+async fn a_single_node_with_a_longer_list_waits_for_its_peers_before_it_takes_a_write() {
+    let Some(mut site) = Site::founded("a").await else {
+        return;
+    };
+    site.stop("a").await;
+    site.list = "abc";
+    let started = tokio::time::Instant::now();
+    site.start('a').await;
+    site.write('a').await;
+    assert!(started.elapsed() > Duration::from_millis(2_500));
+    site.start_all("bc").await;
+    site.assert_full().await;
+}
+
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn a_healthy_rolling_update_to_new_rules_logs_no_warning() {
     let Some(mut site) = Site::founded("abc").await else {
         return;

@@ -57,7 +57,7 @@ impl<T: StateMachine> Replicated<T> {
     /// multiplied by the size of the state.
     ///
     /// It finds only what the commands bring out. A lost index shows when a later command uses it, and a clock shows only if one second
-    /// changes the result.
+    /// changes the result. Neither shows if it changes only the order of a list, because serde does not tell a list from a set.
     ///
     /// # Errors
     /// Names the first command that is refused or panics, whose answer cannot be delivered, or after which the copies differ or cannot be
@@ -127,7 +127,7 @@ impl Script {
     }
 
     fn run<T: StateMachine>(&mut self) -> Vec<T::Answer> {
-        if let Err(reason) = check_default::<T>() {
+        if let Err(reason) = document::caught(check_default::<T>) {
             self.failure = Some(CheckError(format!("before the first command, {reason}")));
             return Vec::new();
         }
@@ -214,7 +214,7 @@ impl Script {
     fn for_each(&mut self, mut step: impl FnMut(&[u8], u32) -> Result<(), String>) {
         let mut commands = self.commands.iter().enumerate();
         let failure = commands.find_map(|(index, command)| {
-            let reason = step(command, self.rules).err()?;
+            let reason = document::caught(|| step(command, self.rules)).err()?;
             let name = Tree::decode(command).ok().and_then(Tree::into_variant);
             let name = name.map(|name| format!(" ({name})")).unwrap_or_default();
             Some((index, format!("after commands[{index}]{name}, {reason}")))

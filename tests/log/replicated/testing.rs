@@ -155,6 +155,28 @@ fn a_state_that_cannot_be_stored_is_named() {
 }
 
 #[test]
+fn a_panic_of_serialize_is_named() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Stock(#[serde(serialize_with = "unsigned")] i64);
+
+    fn unsigned<S: serde::Serializer>(count: &i64, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_u64(u64::try_from(*count).unwrap())
+    }
+
+    impl StateMachine for Stock {
+        type Command = i64;
+        type Answer = ();
+
+        fn apply(&mut self, change: i64, _: u32) {
+            self.0 += change;
+        }
+    }
+
+    let error = Replicated::<Stock>::check([1, -2]).unwrap_err();
+    assert_says(&error.to_string(), &["commands[1]", "panicked"]);
+}
+
+#[test]
 fn a_command_that_cannot_be_stored_is_named() {
     let error = failure([Command::Note(Some(Value::Null))]);
     assert_says(&error, &["commands[3] cannot be stored"]);

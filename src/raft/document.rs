@@ -164,7 +164,7 @@ pub(crate) fn decode<T: Serialize + DeserializeOwned>(document: &[u8]) -> Result
 
 /// Checks that `value` has lost nothing but default fields of the document that it was decoded from.
 fn check_fields<T: Serialize + DeserializeOwned>(document: &[u8], value: &T) -> Result<(), String> {
-    let again = to_bytes(value)?;
+    let again = writer::again(value, None)?;
     // A `MessagePack` value is no prefix of another one, so the body is the same.
     if document.starts_with(&again) {
         return Ok(());

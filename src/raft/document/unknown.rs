@@ -10,7 +10,7 @@ use std::ops::Range;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::notes::Names;
+use super::notes::{Names, Recorder};
 use super::records::{Field, for_each_record, splice};
 use super::{MAX_TESTS, NIL, caught, fast_digest, from_bytes, printable, writer};
 
@@ -26,7 +26,9 @@ pub(super) fn check<T: Serialize + DeserializeOwned>(
     again: &[u8],
     value: &T,
 ) -> Result<(), String> {
-    let names = writer::with_notes(value)?.1.names;
+    let mut recorder = Recorder::new();
+    writer::again(value, Some(&mut recorder))?;
+    let names = recorder.notes.names;
     // For each place, the sum of its values' marks in the document, minus the sum of those that came back.
     let mut places: BTreeMap<u64, u64> = BTreeMap::new();
     let end = for_each_record(document, &names, |fields| {

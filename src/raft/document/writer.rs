@@ -17,18 +17,33 @@ use crate::raft::digest::MAX_LEVELS;
 
 /// Encodes a value without checking that it can be decoded.
 pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
-    write(value, None)
+    write(value, None, MAX_LEVELS)
 }
 
 pub(super) fn with_notes<T: Serialize>(value: &T) -> Result<(Vec<u8>, Notes), String> {
     let mut recorder = Recorder::new();
-    Ok((write(value, Some(&mut recorder))?, recorder.notes))
+    let bytes = write(value, Some(&mut recorder), MAX_LEVELS)?;
+    Ok((bytes, recorder.notes))
 }
 
-fn write<T: Serialize>(value: &T, recorder: Option<&mut Recorder>) -> Result<Vec<u8>, String> {
+/// Encodes a value that has just been decoded, so the stack has room for it. Release 0.1.4 stores values with more than [`MAX_LEVELS`]
+/// options and newtypes, and a node that refused one would stop.
+pub(super) fn again<T: Serialize>(
+    value: &T,
+    recorder: Option<&mut Recorder>,
+) -> Result<Vec<u8>, String> {
+    write(value, recorder, usize::MAX)
+}
+
+fn write<T: Serialize>(
+    value: &T,
+    recorder: Option<&mut Recorder>,
+    max_levels: usize,
+) -> Result<Vec<u8>, String> {
     let mut writer = Writer {
         bytes: Vec::with_capacity(128),
         recorder,
+        max_levels,
         ..Writer::default()
     };
     writer.value(value).map_err(|error| error.to_string())?;
@@ -72,6 +87,7 @@ struct Writer<'r> {
     depth: usize,
     /// The number of open values, including each `Some` and each newtype.
     levels: usize,
+    max_levels: usize,
     /// The Rust type of the value that began last.
     rust_type: &'static str,
     /// The running sum behind [`TYPES`].
@@ -99,7 +115,7 @@ const fn is_literal<T: ?Sized>() -> bool {
 impl<'r> Writer<'r> {
     #[inline]
     fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
-        if self.depth > MAX_DEPTH || self.levels > MAX_LEVELS {
+        if self.depth > MAX_DEPTH || self.levels > self.max_levels {
             return Err(ser::Error::custom(explain::TOO_DEEP));
         }
         self.rust_type = type_name::<T>();

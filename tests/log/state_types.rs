@@ -310,3 +310,62 @@ async fn a_snapshot_with_names_is_refused_by_a_type_that_would_drop_a_field() {
     assert_eq!(opened::<WithoutLimit>(state.clone()).await.tags, state.tags);
     assert_refused::<Old>(state, "`fee`").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_state_that_reads_more_fields_than_it_writes_gets_no_snapshot() {
+    types! {
+        struct Shop(#[serde(skip_serializing_if = "is_zero")] u64, Vec<u64>);
+        enum Event { Sold(#[serde(skip_serializing_if = "is_zero")] u64, Vec<u64>) }
+        struct Secret { #[serde(skip_serializing)] pin: u8, orders: Vec<u64> }
+        struct Cached(#[serde(skip)] u64, u8, #[serde(deserialize_with = "sorted_set")] Vec<u64>);
+        struct Aliased { #[serde(alias = "ids", deserialize_with = "sorted_set")] orders: Vec<u64>, marker: () }
+    }
+    // Postcard reads the length of the list as the missing field, and its first element as the length.
+    let orders = || vec![2, 1, 9];
+    for result in [
+        try_snapshot(Shop(0, orders())).await,
+        try_snapshot(Event::Sold(0, orders())).await,
+        try_snapshot(Secret {
+            pin: 0,
+            orders: orders(),
+        })
+        .await,
+    ] {
+        let error = result.unwrap_err();
+        assert!(error.contains("but 2 are read"), "{error}");
+    }
+
+    let (orders, marker) = (vec![7, 7], ());
+    let normalizing = (Cached(0, 1, vec![7, 7]), Aliased { orders, marker });
+    assert_eq!(snapshot(normalizing).await[0], 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_a_snapshot_has_the_path_and_no_value() {
+    types! {
+        struct Login { #[serde(serialize_with = "as_text")] pin: char, settings: serde_json::Value }
+    }
+    fn as_text<S: serde::Serializer>(_: &char, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str("271828")
+    }
+    let (pin, settings) = ('x', serde_json::Value::Null);
+    let error = try_snapshot(Login { pin, settings }).await.unwrap_err();
+    assert!(
+        error.contains("`.pin`") && !error.contains("271828"),
+        "{error}"
+    );
+}
+
+/// Release 0.1.4 limits the nesting of structs and collections, and does not count the newtypes and options between them.
+#[tokio::test(start_paused = true)]
+async fn a_stored_value_opens_however_many_newtypes_it_has() {
+    types! {
+        struct Link { next: Wrapper<Wrapper<Wrapper<Option<Box<Link>>>>> }
+        struct Wrapper<T>(T);
+    }
+    let head = postcard::to_extend(&Sessions::default().encode(), vec![2]).unwrap();
+    let stored = [head, b"\x81\xa4next".repeat(210), vec![0xc0]].concat();
+    let first: Link = restore(stored.into()).await.unwrap();
+    let links = std::iter::successors(Some(&first), |it| it.next.0.0.0.as_deref());
+    assert_eq!(links.count(), 210);
+}

@@ -10,6 +10,14 @@ use super::trace::{Expected, Names, Trace};
 /// Deeper parts are not compared, which bounds the stack.
 const MAX_DEPTH: usize = 64;
 
+/// Whether the type that reads a value can differ from the one that has written it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Edits {
+    Possible,
+    /// No regrouping of fields explains why a struct or a tuple reads more fields than were written.
+    Excluded,
+}
+
 /// Compares the stored shape with the trace of decoding `bytes` as a `T`. `restored` is the shape of the result, unless decoding failed.
 ///
 /// Returns the first struct whose number of fields has changed. That can be harmless, but it explains a state that fails to decode.
@@ -21,12 +29,14 @@ pub(super) fn compare<T: DeserializeOwned>(
     bytes: &[u8],
     trace: &Trace,
     restored: Option<&Shape<'_>>,
+    edits: Edits,
 ) -> Result<Option<String>, String> {
     let mut comparison = Comparison {
         unvisited: stored.0.iter().map(Some).collect(),
         trace,
         restored,
         has_variant: &|part, index| Trace::has_variant::<T>(bytes, part, index),
+        edits,
         depth: 0,
         edit: None,
     };
@@ -41,6 +51,7 @@ struct Comparison<'a> {
     trace: &'a Trace,
     restored: Option<&'a Shape<'a>>,
     has_variant: &'a dyn Fn(usize, u32) -> bool,
+    edits: Edits,
     depth: usize,
     edit: Option<String>,
 }
@@ -69,6 +80,19 @@ impl<'a> Comparison<'a> {
             _ => {}
         }
         for (at, &(step, child)) in node.children.iter().enumerate() {
+            // Serde reports neither `skip_serializing`, nor `skip_serializing_if` in a tuple struct or a tuple variant.
+            let (written, read) = match (step, expected) {
+                (Step::Item { len, .. }, Expected::Items(read)) => (len, read),
+                (Step::Field(_), Expected::Fields(names)) => {
+                    (node.children.len(), self.trace.len(part).min(names.len()))
+                }
+                _ => (0, 0),
+            };
+            if self.edits == Edits::Excluded && written < read {
+                return Err(format!(
+                    "serde has skipped a field of `{place}`: it has written {written}, but {read} are read"
+                ));
+            }
             let (slot, place) = match (step, expected) {
                 (Step::Field(name), Expected::Fields(names)) => {
                     let (stored, read) = (node.children.len(), self.trace.len(part));

@@ -22,11 +22,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::compare::compare;
+use super::compare::{Edits, compare};
 use super::shape::Shape;
 use super::trace::Trace;
 use crate::raft::digest::digest;
-use crate::raft::document;
+use crate::raft::document::{self, Draft};
 use crate::raft::session::{SessionLimits, Sessions};
 
 const FORMAT: u8 = 1;
@@ -86,6 +86,9 @@ where
         None => by_position,
     };
     by_position.map_err(|reason| {
+        // Finding the path to the value takes further decodes, which a type that only normalizes should not pay at each snapshot.
+        let explained = Draft::new(state).and_then(|draft| draft.check::<T>());
+        let named = explained.err().unwrap_or(named);
         format!(
             "the state cannot be stored by position ({reason}), nor with field names ({named}): change the serde attributes of `{}`, so \
              that it reads back what it writes",
@@ -121,7 +124,7 @@ where
     let contradicts = |reason| format!("its type is read differently than it is written: {reason}");
     let expected = digest(state);
     if digest(&restored) == expected {
-        match compare::<T>(&shape, content, &trace, Some(&shape)) {
+        match compare::<T>(&shape, content, &trace, Some(&shape), Edits::Possible) {
             Ok(_) => _ = Description::V1 { state_len, shape }.append_to(&mut snapshot),
             // Every state that cannot be digested has the digest 0, so that digest proves nothing.
             Err(reason) if expected == 0 => return Err(contradicts(reason)),
@@ -137,7 +140,8 @@ where
     // normalized state, the result contradicts its own type or cannot be stored again.
     let (changed, skipped) = Shape::of(&restored);
     for shape in [&shape, &changed] {
-        compare::<T>(shape, content, &trace, Some(&changed)).map_err(contradicts)?;
+        compare::<T>(shape, content, &trace, Some(&changed), Edits::Excluded)
+            .map_err(contradicts)?;
     }
     let (again, len) = write_by_position(&restored, sessions).map_err(contradicts)?;
     drop(restored);
@@ -175,8 +179,8 @@ where
     T: Serialize + DeserializeOwned,
 {
     let body = document::to_bytes(state)?;
-    let restored = document::from_bytes::<T>(&body);
-    let restored = restored.map_err(|error| format!("it cannot be decoded again: {error}"))?;
+    // The error of serde can quote a stored value, which must stay out of the log.
+    let restored = document::from_bytes::<T>(&body).map_err(|_| "it cannot be decoded again")?;
     let expected = digest(state);
     if digest(&restored) != expected {
         return Err("it changes when it is decoded again".to_owned());
@@ -222,7 +226,7 @@ pub(super) fn decode<T: Serialize + DeserializeOwned>(
     let mut is_aligned = matches!(parts, Ok((.., [])));
     if !is_aligned && let Some(Description::V1 { state_len, shape }) = Description::find(content) {
         let restored = parts.as_ref().ok().map(|(state, ..)| Shape::of(state).0);
-        let edit = compare::<T>(&shape, content, &trace, restored.as_ref());
+        let edit = compare::<T>(&shape, content, &trace, restored.as_ref(), Edits::Possible);
         let edit = edit.map_err(|reason| misread(&reason))?;
         is_aligned = matches!(parts, Ok((_, len, ..)) if len == state_len);
         if !is_aligned && let Some(edit) = edit {

@@ -1,6 +1,7 @@
 //! The defaults that this process has learned, so that it does not test each field of each document.
 //!
 //! They only choose which fields are tested. Each document proves its own default fields, so a wrong entry cannot make a reader drop data.
+//! But it proves them together, which covers a reader that drops only some of them unless one default depends on another field's absence.
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 

@@ -267,8 +267,13 @@ impl Call {
                         Err(error @ RequestError::UnreadableAnswer(_)) => return Err(error),
                         Err(error) => error.cause().to_owned(),
                         Ok(_) => {
-                            self.shared
-                                .follow_leader(finder, &response, began.elapsed());
+                            // Only a parked call can overrun its attempt, and that time says nothing about the node.
+                            let took = Some(began.elapsed()).filter(|it| *it <= patience);
+                            (self.shared).follow_leader(
+                                finder,
+                                &response,
+                                took.unwrap_or_default(),
+                            );
                             return response.result;
                         }
                     }

@@ -372,6 +372,31 @@ async fn a_client_waits_longer_for_a_node_whose_responses_are_slow() {
     .await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_parked_call_does_not_make_later_calls_wait_longer_for_a_frozen_node() {
+    let (log, _guard) = support::traces::listen(tracing::Level::DEBUG);
+    let has_received = tokio::sync::Notify::new();
+    let node = async |socket: &mut Socket| {
+        socket.receive().await;
+        socket.respond(Ok(Some(Vec::new()))).await;
+        has_received.notify_one();
+        socket.receive().await;
+        has_received.notify_one();
+    };
+    with_script(node, async |counter| {
+        // The first write is parked although its response has arrived. The second one gets no response.
+        for (pause, is_answered) in [(60_000, true), (1_100, false)] {
+            let mut write = pin!(counter.write(0));
+            futures::future::select(pin!(has_received.notified()), &mut write).await;
+            tokio::time::advance(ms(pause)).await;
+            tokio::task::yield_now().await;
+            assert_eq!(futures::poll!(write).is_ready(), is_answered);
+        }
+        assert_eq!(log.count("the node did not respond"), 1);
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_burst_of_callers_encodes_only_as_many_commands_as_the_client_has_connections() {
     static ENCODED: AtomicUsize = AtomicUsize::new(0);

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::future::{Either, select};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::yield_now;
 
 use super::encoder::Encoder;
 use super::handle::{ReplicatedHandle, Shared};
@@ -199,7 +200,11 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         (stored.position.term, stored.position.index) = (entry.term, entry.index);
         self.client.report_rules(&stored.sessions);
         self.snapshots.on_entry(entry);
-        if self.report.outcomes.len() >= MAX_BATCH || now() >= began + MAX_BATCH_TIME {
+        if now() >= began + MAX_BATCH_TIME {
+            self.end_batch().await;
+            // The encoder shares this task. While other nodes keep it busy, this node's deferred writes would wait for dozens of batches.
+            yield_now().await;
+        } else if self.report.outcomes.len() >= MAX_BATCH {
             self.end_batch().await;
         }
         Ok(())

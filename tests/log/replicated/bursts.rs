@@ -8,7 +8,7 @@ use std::task::{Context, Waker};
 use std::time::Instant;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, join_all, try_join_all};
+use futures::future::{BoxFuture, join_all, select, try_join_all};
 use serde::{Deserialize, Serialize, Serializer};
 use streamraft::raft::LogLimits;
 use streamraft::replicated::{ReplicatedHandle, RequestError, StateMachine};
@@ -161,4 +161,32 @@ async fn a_write_that_times_out_before_it_is_encoded_is_never_applied() {
     let next = burst(&count, Cost::Low, 1).remove(0);
     assert_eq!(group.until(next).await, Ok(1));
     assert_eq!(ENCODED.get(), 129);
+}
+
+/// Deferred commands are encoded only when the future that applies the log is polled anew, and all later writes wait for them.
+#[tokio::test(start_paused = true)]
+async fn a_backlog_of_slow_commands_does_not_keep_deferred_writes_from_being_encoded() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Slow;
+    impl StateMachine for Slow {
+        type Command = ();
+        type Answer = ();
+        fn apply(&mut self, (): (), _: u32) {
+            tokio::time::advance(ms(10)).now_or_never();
+        }
+    }
+    let mut group = Group::new(1, LogLimits::default());
+    let (slow, applying) = group.nodes.get_mut(&1).unwrap().replicate::<Slow>();
+    let mut applying = pin!(applying);
+    group
+        .until(select(pin!(slow.write(())), &mut applying))
+        .await;
+    let mut writes = pin!(try_join_all((0..20).map(|_| slow.write(()))));
+    assert!(futures::poll!(&mut writes).is_pending());
+    group.run(ms(10)).await;
+    for _ in 0..3 {
+        let began = tokio::time::Instant::now();
+        assert!(futures::poll!(&mut applying).is_pending());
+        assert_eq!(began.elapsed(), ms(10));
+    }
 }

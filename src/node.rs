@@ -213,7 +213,7 @@ impl<I: Id> TinyRaft<I> {
     /// it takes effect every time, even after the cluster has grown again.
     ///
     /// At its next start, a node with a store asks the cluster to grow back to the nodes in its settings, unless other
-    /// voters have been requested in the meantime.
+    /// voters have been requested in the meantime, or its settings lack one of these voters.
     ///
     /// # Errors
     /// Fails if the list is empty, has a duplicate id or too many nodes, if the node has stopped, or if the term

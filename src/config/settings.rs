@@ -124,7 +124,10 @@ fn restarted<I: Id>(
     }
     let own = saved.own.as_ref();
     let nodes = with_witness(&listed.voters, witness);
-    let regrows = saved.has_forced_target() && saved.membership.target != nodes;
+    // A program that changes its voters at run time can have an outdated list, which must not expel a survivor.
+    let target = &saved.membership.target;
+    let regrows =
+        saved.has_forced_target() && *target != nodes && target.iter().all(|id| nodes.contains(id));
     if own.is_none_or(|own| own.disk == 0 || own.listed == nodes && !regrows)
         || listed.voters.is_empty()
     {

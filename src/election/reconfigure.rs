@@ -293,9 +293,12 @@ impl<I: Id> Election<I> {
         let me = &self.settings.me;
         update_peers(&mut self.peers, &membership, me, notify_removed);
         self.recount_waiting();
+        let was_forced = self.state.hard_state.has_forced_target();
         self.state.hard_state.membership = membership;
-        if !self.has_say(&self.settings.me) {
-            // Drop the request, because it will be out of date by the time this node is a voter again.
+        let is_superseded = was_forced && !self.state.hard_state.has_forced_target();
+        if !self.has_say(&self.settings.me) || is_superseded {
+            // Drop the request, because it will be out of date by the time this node is a voter again, or the target returns to the
+            // forced voters.
             self.drop_request();
         }
         self.outbox.state_changed = true;

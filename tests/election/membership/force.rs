@@ -1,6 +1,8 @@
 //! `force_nodes` replaces a majority that is lost.
 
-use streamraft::{Command, Config, Election, Inbound, NodeType};
+use std::time::Instant;
+
+use streamraft::{Command, Config, Election, HardState, Inbound, NodeType};
 
 use crate::cluster::{Failed, holder, ms, order, separate, settled, state};
 use crate::membership::{await_voters, led, node_type, wish};
@@ -43,29 +45,43 @@ fn force_nodes_replaces_a_lost_majority() -> Result<(), Failed> {
     Ok(())
 }
 
+/// Starts node 1 with the list 1, 2, 3.
+fn start_listed(saved: Option<HardState<u64>>) -> Election<u64> {
+    let config = Config::with_id(1_u64, [1, 2, 3]).unwrap();
+    Election::new(config.restore(saved), Instant::now()).unwrap()
+}
+
+/// A leader that has forced itself to be the only voter, and then gets these commands. Returns its target after a restart.
+fn target_after(commands: &[Command<u64>]) -> Vec<u64> {
+    let mut node = start_listed(None);
+    let force = Inbound::FromSelf(Command::ForceNodes(vec![1]));
+    node.handle(Instant::now(), force).unwrap();
+    while node.state().node_type() != NodeType::Leader {
+        node.handle_timeout(node.poll_timeout().unwrap());
+    }
+    assert_eq!(node.state().target(), [1]);
+    let now = node.poll_timeout().unwrap();
+    for command in commands {
+        let command = Inbound::FromSelf(command.clone());
+        node.handle(now, command).unwrap();
+    }
+    let restarted = start_listed(Some(node.state().hard_state().clone()));
+    restarted.state().target().to_vec()
+}
+
 #[test]
 fn a_restart_after_force_nodes_requests_the_list_unless_other_voters_were_requested() {
-    let now = std::time::Instant::now();
-    let start = |saved| {
-        let config = Config::with_id(1_u64, [1, 2, 3]).unwrap();
-        Election::new(config.restore(saved), now).unwrap()
-    };
-    for (requested, target) in [(None, vec![1, 2, 3]), (Some(vec![1, 4]), vec![1, 4])] {
-        let mut node = start(None);
-        let force = Command::ForceNodes(vec![1]);
-        node.handle(now, Inbound::FromSelf(force)).unwrap();
-        while node.state().node_type() != NodeType::Leader {
-            node.handle_timeout(node.poll_timeout().unwrap());
-        }
-        assert_eq!(node.state().target(), [1]);
-        if let Some(nodes) = requested {
-            let now = node.poll_timeout().unwrap();
-            node.handle(now, Inbound::FromSelf(Command::SetNodes(nodes)))
-                .unwrap();
-        }
-        let restarted = start(Some(node.state().hard_state().clone()));
-        assert_eq!(restarted.state().target(), target);
-    }
+    assert_eq!(target_after(&[]), [1, 2, 3]);
+    let (grow, shrink) = (Command::SetNodes(vec![1, 4]), Command::SetNodes(vec![1]));
+    assert_eq!(target_after(std::slice::from_ref(&grow)), [1, 4]);
+    assert_eq!(target_after(&[grow, shrink]), [1]);
+}
+
+/// A program that changes its voters at run time keeps the list with which the cluster was founded.
+#[test]
+fn a_restart_after_force_nodes_expels_no_survivor_that_is_not_listed() {
+    assert_eq!(target_after(&[Command::ForceNodes(vec![1, 4])]), [1, 4]);
+    assert_eq!(target_after(&[Command::ForceNodes(vec![1, 2])]), [1, 2, 3]);
 }
 
 #[test]

@@ -373,7 +373,7 @@ impl ReplicaConfig {
     /// Not set by default. Only `Replicated` uses this setting.
     ///
     /// List the position that each survivor has logged, separated by commas, such as `bank-0=920123456789.17-3fa2c1d0`. A position is
-    /// valid only once, and only on the disk that it came from, so the setting can stay in place on all nodes.
+    /// valid only once, and only on the disk that it came from, so after the recovery the setting can stay in place on all nodes.
     pub fn recover_from(mut self, survivors: impl Into<String>) -> Self {
         self.recover_from = Some(survivors.into());
         self

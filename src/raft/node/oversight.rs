@@ -79,8 +79,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
                     && !matches!(message.kind, MessageKind::Disconnected { .. })
                 {
                     let is_founded = message.membership_version.number > 1;
-                    origin.cluster_id = if is_founded { message.cluster_id } else { 0 };
-                    origin.disk = message.disk;
+                    // A disk never leaves its cluster, but a node that asks for origins poses as a new one. If that counted, two
+                    // survivors would take each other for lost, and both recover.
+                    if is_founded || origin.disk != message.disk {
+                        origin.cluster_id = if is_founded { message.cluster_id } else { 0 };
+                        origin.disk = message.disk;
+                    }
                 }
                 return true;
             }

@@ -12,12 +12,15 @@ use tokio::time::sleep;
 
 use super::super::nodes::{PATIENCE, Running, alone};
 use super::super::{Bank, pad};
-use super::site::Site;
+use super::site::{OUTAGE, Site, skip};
 
 const RECOVERED: &str = "recovered the cluster";
 
-/// Longer than a node listens before it acts on the setting.
-const OUTAGE: Duration = Duration::from_secs(7);
+/// Lets restarted nodes hear their peers, and skips most of the remaining time for which they listen.
+async fn listen() {
+    sleep(Duration::from_secs(1)).await;
+    skip(Duration::from_secs(4)).await;
+}
 
 #[tokio::test]
 #[ignore = "second level: `tests/long` runs it"]
@@ -37,8 +40,12 @@ async fn the_setting_recovers_once_although_it_stays_on_every_node_through_crash
     for wait_for_voters in [false, true] {
         site.crash("abc").await;
         site.start_all("abc").await;
+        if wait_for_voters {
+            listen().await;
+        }
+        // The term shows the recovery for good, whereas the cluster can grow between two looks at the voters.
         until_async(PATIENCE, async || {
-            !wait_for_voters || site.voters('a') == "a"
+            !wait_for_voters || site.nodes[&'a'].leadership.state().term() > token + 1_000_000
         })
         .await;
     }
@@ -50,6 +57,7 @@ async fn the_setting_recovers_once_although_it_stays_on_every_node_through_crash
     // The survivor restarts while it hears nobody, which looks exactly like the first time.
     site.crash("abc").await;
     site.start('a').await;
+    skip(OUTAGE).await;
     site.logs("is used up").await;
     assert_eq!(site.voters('a'), "abc");
     site.start_all("bc").await;
@@ -75,7 +83,6 @@ async fn several_survivors_keep_the_newest_log_and_must_be_named_exactly() {
     site.start_all("abc").await;
     let (a, b) = (site.position('a').await, site.position('b').await);
     for (setting, reason) in [
-        (b.clone(), "a has survived too"),
         (
             format!("{a},{b},c"),
             "c has not answered as a voter with its disk",
@@ -85,6 +92,7 @@ async fn several_survivors_keep_the_newest_log_and_must_be_named_exactly() {
         site.recover_from = setting;
         site.stop("b").await;
         site.start('b').await;
+        listen().await;
         site.logs(reason).await;
     }
     assert_eq!(site.log.count(RECOVERED), 0);
@@ -92,8 +100,32 @@ async fn several_survivors_keep_the_newest_log_and_must_be_named_exactly() {
     site.recover_from = format!("{a}, {b}");
     site.stop("abc").await;
     site.start_all("abcde").await;
+    listen().await;
     site.assert_full().await;
     assert_eq!(site.log.count(RECOVERED), 1);
+}
+
+/// Both nodes ask their peers for their disks, and pose as new nodes to do so.
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
+async fn two_survivors_that_each_name_only_themselves_both_refuse() {
+    let Some(mut site) = Site::founded("abcd").await else {
+        return;
+    };
+    site.lose("cd").await;
+    let positions = [site.position('a').await, site.position('b').await];
+    site.stop("ab").await;
+    for (node, position) in "ab".chars().zip(positions) {
+        site.recover_from = position;
+        site.start(node).await;
+        // Each node asks and decides every 250 ms, so b's question is the last message that a gets before it decides.
+        sleep(Duration::from_millis(235)).await;
+    }
+    until_async(PATIENCE, async || {
+        assert_eq!(site.log.count(RECOVERED), 0);
+        site.log.count("has survived too") == 2
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -108,6 +140,7 @@ async fn a_wrong_position_a_wrong_disk_and_a_living_majority_change_nothing() {
 
     site.recover_from = right.replace('.', ".1");
     site.start('a').await;
+    skip(OUTAGE).await;
     site.logs(&format!("if the majority is lost, use {right}"))
         .await;
     site.stop("a").await;
@@ -116,6 +149,7 @@ async fn a_wrong_position_a_wrong_disk_and_a_living_majority_change_nothing() {
     let (disk, aside) = (site.directory('a'), site.folder.join("aside"));
     fs::rename(&disk, &aside).unwrap();
     site.start('a').await;
+    skip(OUTAGE).await;
     site.logs("this node's log is empty").await;
     site.lose("a").await;
     fs::rename(&aside, &disk).unwrap();
@@ -125,7 +159,7 @@ async fn a_wrong_position_a_wrong_disk_and_a_living_majority_change_nothing() {
     site.logs("the majority is not lost").await;
     site.assert_full().await;
     site.crash("bc").await;
-    sleep(OUTAGE).await;
+    skip(OUTAGE).await;
     site.start_all("bc").await;
     site.assert_full().await;
     assert_eq!(site.log.count(RECOVERED), 0);
@@ -174,11 +208,14 @@ async fn an_old_member_rejoins_unless_its_state_has_writes_that_the_cluster_has_
 
     site.start('a').await;
     site.recover_from = site.position('a').await;
-    site.roll("a").await;
+    site.stop("a").await;
+    site.start('a').await;
+    skip(OUTAGE).await;
     // The new log grows beyond b's snapshot.
     for _ in 0..60 {
         site.write('a').await;
     }
+    skip(2 * OUTAGE).await;
     site.logs("this node is the only voter").await;
     site.start('c').await;
     site.write('c').await;
@@ -209,6 +246,7 @@ async fn after_force_nodes_the_cluster_grows_only_at_a_start_without_that_call()
         site.nodes.insert('a', Running::new(survivor));
         site.write('a').await;
     }
+    skip(2 * OUTAGE).await;
     site.logs("restart it without that call").await;
     assert_eq!(site.voters('a'), "a");
     site.roll("a").await;

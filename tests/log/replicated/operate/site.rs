@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use example_support::reserved_port::ReservedPort;
 use streamraft::replicated::Replicated;
@@ -27,6 +28,18 @@ pub(super) struct Site {
     pub(super) folder: Folder,
     ports: BTreeMap<char, ReservedPort>,
     _listening: DefaultGuard,
+}
+
+/// Longer than a node waits without a leader before it logs its position or acts on the setting.
+pub(super) const OUTAGE: Duration = Duration::from_secs(6);
+
+/// Lets time pass in which the nodes only wait. The site's clock needs a thread switch for every 2 ms, which takes ten times as long on
+/// an overloaded host. Do not use this while a node must hear from a peer or a disk in time.
+pub(super) async fn skip(time: Duration) {
+    const STEP: Duration = Duration::from_millis(50);
+    for _ in 0..time.as_millis() / STEP.as_millis() {
+        tokio::time::advance(STEP).await;
+    }
 }
 
 fn id(node: char) -> String {
@@ -199,6 +212,7 @@ impl Site {
     /// Waits until a node without a leader warns with its position, and copies that as an operator does.
     pub(super) async fn position(&self, node: char) -> String {
         let text = format!("the log position of this node is {node}=");
+        skip(OUTAGE).await;
         until_async(PATIENCE, async || {
             let line = self
                 .log

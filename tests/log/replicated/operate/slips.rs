@@ -24,6 +24,8 @@ async fn a_forgotten_list_expels_nobody() {
     site.roll("c").await;
     site.logs("peers is not set, but this node belongs to a cluster")
         .await;
+    // A request for other voters shows here at once, but reaches the leader only with a later heartbeat.
+    assert_eq!(site.nodes[&'c'].leadership.state().target().len(), 3);
     site.list = "abc";
     site.assert_full().await;
     site.roll("c").await;

@@ -32,6 +32,11 @@ impl<I: Id> Peer<I> {
         let lag = self.extra().lag;
         lag.is_some_and(|lag| lag == Lag::Far || !self.progress.live)
     }
+
+    /// Whether this peer must catch up with a log before it gets a vote.
+    pub(super) fn is_lagging_learner(&self) -> bool {
+        !self.voter && self.extra().lag == Some(Lag::Far)
+    }
 }
 
 impl<I: Id> Election<I> {

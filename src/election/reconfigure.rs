@@ -191,13 +191,19 @@ impl<I: Id> Election<I> {
         let peer = |id: &I| self.peers.get(self.index_of(id)?);
         // The witness is silent while nobody needs it. So it counts as alive until the new voters have answered.
         let is_growing = !self.membership().learners.is_empty();
+        // The log allows a promotion for the sake of one learner. Another one that has only just answered must not take its place.
+        let is_passed_over = |peer: &Peer<I>| self.change_allowed && peer.is_lagging_learner();
         let step = self.membership().next_step(
             &self.settings.me,
             |id| {
                 let is_live = peer(id).is_some_and(|peer| peer.progress.live);
                 is_live || is_growing && self.settings.is_witness(id)
             },
-            |id| peer(id).is_some_and(|peer| peer.membership == Delivery::Confirmed),
+            |id| {
+                peer(id).is_some_and(|peer| {
+                    peer.membership == Delivery::Confirmed && !is_passed_over(peer)
+                })
+            },
             |id| peer(id).is_some_and(|peer| peer.extra().lost_disk.is_some()),
         );
         let step = self.wait_for_logs(step);

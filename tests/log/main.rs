@@ -13,6 +13,7 @@ mod formats;
 mod ids;
 mod input;
 mod jobs;
+mod joiners;
 mod known_bugs;
 mod lagging;
 mod linear;

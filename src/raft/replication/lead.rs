@@ -274,6 +274,12 @@ impl<I: Id> Replication<I> {
     /// Tells the election whether the next step of a membership change is allowed.
     pub(super) fn update_membership_permission(&mut self) {
         let is_allowed = self.may_change_membership();
+        if is_allowed && let LogRole::Leader(leader) = &self.role {
+            for learner in leader.followers.iter().filter(|it| !it.is_voter) {
+                self.election
+                    .mark_lag(&learner.id, learner.lag(self.commit));
+            }
+        }
         if is_allowed != self.is_change_allowed {
             self.is_change_allowed = is_allowed;
             self.election.allow_membership_change(is_allowed);

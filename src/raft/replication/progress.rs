@@ -180,10 +180,15 @@ impl<I> FollowerProgress<I> {
         self.matched >= self.heartbeat_ends[0]
     }
 
-    /// A follower is far behind if it lacks committed entries that are not on their way, or were committed over a period ago.
+    /// A follower is far behind if it lacks committed entries that are not on their way, or were committed over a period ago. A
+    /// learner is far behind until it has caught up.
     pub(super) fn lag(&self, commit: u64) -> Lag {
         let is_sent = matches!(self.state, ProgressState::Replicate) && self.next > commit;
-        if self.matched < commit && !is_sent || self.matched < self.period_commits[0] {
+        let is_far = match self.is_voter {
+            true => self.matched < commit && !is_sent || self.matched < self.period_commits[0],
+            false => !self.has_caught_up(),
+        };
+        if is_far {
             Lag::Far
         } else if self.has_caught_up() {
             Lag::Close

@@ -1,0 +1,54 @@
+//! Two nodes join at once, and only one of them catches up.
+
+use std::time::{Duration, Instant};
+
+use streamraft::raft::{LogLimits, MemoryLog, RaftMessage, Recovered, Replication};
+use streamraft::{Command, Config, MsgRouter};
+
+/// Node 2 gets no entries, and its slow disk delays its first answer by `delay` steps. Returns the voters at the end.
+fn voters_after(delay: u32) -> Vec<u64> {
+    const JOIN: u32 = 300;
+    let mut now = Instant::now();
+    let mut nodes = [1_u64, 2, 3].map(|id| {
+        let config = Config::with_id(id, 1..=if id == 1 { 1 } else { 3 }).unwrap();
+        let (config, limits) = (config.restore(None), LogLimits::default());
+        let node = Replication::new(config, limits, Recovered::default(), now);
+        (id, node.unwrap(), MemoryLog::new())
+    });
+    for step in 0..JOIN + 150 {
+        now += Duration::from_millis(10);
+        if step == JOIN - 50 {
+            let grow = Command::SetNodes(vec![1, 2, 3]);
+            nodes[0].1.command(now, grow).unwrap();
+        }
+        let mut sent = Vec::new();
+        for (id, node, store) in &mut nodes {
+            node.handle_timeout(now);
+            node.write_to(store);
+            if node.wants_flush() && (*id != 2 || step >= JOIN + delay) {
+                node.begin_flush(now);
+                node.flushed_at(now);
+            }
+            while let Some(output) = node.poll_output() {
+                if let MsgRouter::ToNode(to, message) = output {
+                    sent.push((*id, to, message));
+                }
+            }
+        }
+        for (from, to, message) in sent {
+            let is_lost = step < JOIN || to == 2 && !matches!(message, RaftMessage::Election(_));
+            if !is_lost {
+                let (_, node, _) = nodes.iter_mut().find(|it| it.0 == to).unwrap();
+                node.receive(now, &from, message);
+            }
+        }
+    }
+    nodes[0].1.state().voters().to_vec()
+}
+
+#[test]
+fn a_learner_that_has_only_just_answered_is_not_promoted_in_place_of_one_that_has_caught_up() {
+    let outcomes: Vec<_> = (0..50).map(voters_after).collect();
+    assert!(outcomes.iter().all(|it| !it.contains(&2)), "{outcomes:?}");
+    assert!(outcomes.contains(&vec![1, 3]), "{outcomes:?}");
+}

@@ -22,6 +22,8 @@ pub(crate) struct Moment {
     pub(crate) is_ending: bool,
     /// The work could not start for this long, so no run is claimed or begun.
     pub(crate) delay: u64,
+    /// The next run has been held back this long for the previous leader's program, which does not make it late.
+    pub(crate) waited: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -230,7 +232,7 @@ impl Timetable {
     /// Begins the run that has waited for the register, unless it is too late for that.
     fn redeem_claim(&mut self, now: Moment, calendar: &impl Calendar) -> Option<Step> {
         let run = self.claim.take()?;
-        let is_in_time = run.time >= self.policy.oldest(now.date);
+        let is_in_time = run.time >= self.policy.allowing(now.waited).oldest(now.date);
         if self.policy.is_at_most_once {
             // If another leader has raised the watermark, the run was that leader's.
             if run.then.0 != now.stored.mark || !now.is_own {
@@ -382,7 +384,7 @@ impl Timetable {
         if now.delay > 0 {
             return Step::Retry(now.date.saturating_add(now.delay));
         }
-        let policy = self.policy;
+        let policy = self.policy.allowing(now.waited);
         let attempted = self.plan.attempts.map(|it| it.time);
         let time = policy.choose(calendar, (first, now.date), attempted);
         let earlier = self.plan.attempts.as_mut().filter(|it| it.time == time);

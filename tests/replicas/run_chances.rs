@@ -4,6 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::error::Error;
 use std::future::pending;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use streamraft::{Schedule, Term};
@@ -167,6 +169,33 @@ fn a_crash_still_uses_an_attempt() {
 }
 
 #[test]
+fn a_clock_that_is_set_back_repeats_no_run() {
+    Service::run(async |service| {
+        let (attempts, is_set_back) = (Attempts::default(), Arc::new(AtomicBool::new(false)));
+        for _ in 0..2 {
+            let (attempts, is_set_back) = (Rc::clone(&attempts), Arc::clone(&is_set_back));
+            service.start_with(|mut replica, stop| {
+                let clock = service.clock();
+                let clock = move || clock() - secs(5) * u32::from(is_set_back.load(Relaxed));
+                let schedule = replica.schedule("payouts", calendar).unwrap();
+                let job = schedule.clock(clock).run(async move |_, _| {
+                    attempts.set(attempts.get() + 1);
+                    Ok(())
+                });
+                replica.run(job, stop)
+            });
+        }
+        service.at(DUE + 1_000).await;
+        assert_eq!(attempts.get(), 1);
+        is_set_back.store(true, Relaxed);
+        sleep(secs(2)).await;
+        service.stop(service.leader());
+        sleep(secs(6)).await;
+        assert_eq!(attempts.get(), 1);
+    });
+}
+
+#[test]
 fn a_completed_job_returns_its_status_although_the_register_never_stored_it() {
     // The stop comes while the work runs, while its status waits for the register, or after the lease has ended.
     for (stops_at, status) in [(1_500, 0), (5_000, 3), (40_000, 0)] {
@@ -241,6 +270,32 @@ mod programs {
                 assert_eq!(attempts.get(), 0, "the next leader waits, too");
                 sleep(secs(7)).await;
                 assert_eq!((attempts.get(), refused.get()), (1, 0));
+            });
+        }
+    }
+
+    /// The leader begins one or three seconds after the time, and then waits four seconds.
+    #[test]
+    fn the_wait_for_the_previous_program_does_not_make_a_run_too_late() {
+        if !in_own_process(256) {
+            return;
+        }
+        Program::init();
+        let policies: [fn(Schedule) -> Schedule; 3] = [
+            |it| it.skip_missed(secs(2)).at_most_once(),
+            |it| it.skip_missed(secs(2)).max_attempts(3),
+            |it| it.run_each_missed(secs(2)).max_attempts(3),
+        ];
+        for (policy, (late, runs)) in policies.map(|it| [(it, (0, 1)), (it, (2, 0))]).concat() {
+            Service::run(async |service| {
+                service.config = service.config.clone().promise(secs(4));
+                let (attempts, refused) = Default::default();
+                miss_the_time(service).await;
+                sleep(secs(late)).await;
+                start(service, policy, &attempts, &refused);
+                sleep(secs(6)).await;
+                let lines = service.log.lines();
+                assert_eq!((attempts.get(), refused.get()), (runs, 0), "{lines:#?}");
             });
         }
     }

@@ -52,6 +52,12 @@ impl Policy {
         self.pause(attempts).max(self.min_crash_pause)
     }
 
+    /// The policy for a run that may begin this much later than usual.
+    pub(super) const fn allowing(mut self, extra_delay: u64) -> Self {
+        self.max_delay = self.max_delay.saturating_add(extra_delay);
+        self
+    }
+
     /// The oldest time that may still run.
     pub(super) fn oldest(&self, date: u64) -> u64 {
         date.saturating_sub(self.max_delay)

@@ -48,6 +48,7 @@ impl Leader {
             is_own: false,
             is_ending: false,
             delay: 0,
+            waited: 0,
         };
         let (timetable, writes) = (Timetable::new(policy), 0);
         Self {

@@ -86,7 +86,7 @@ impl Runner {
     ) -> Option<(u64, Option<InProgress<'a>>)> {
         let (watermark, runs) = (&sources.watermark, sources.leadership.scheduled_runs());
         let mut changes = watermark.subscribe();
-        let mut in_progress = None;
+        let (mut in_progress, mut waited) = (None, 0);
         loop {
             // Before the decision, so that a failing job either waits for this run or has already blocked it.
             in_progress = in_progress.or_else(|| runs.begin(&watermark.name, self.is_brief));
@@ -99,6 +99,7 @@ impl Runner {
                 is_own: seen.is_own,
                 is_ending: is_ending || is_blocked,
                 delay: millis(self.delay(term)),
+                waited,
             };
             // After the lease has ended, the watermark may already come from the next leader, and must not start a run here.
             if sources.leadership.token() != Some(term.token()) {
@@ -132,8 +133,15 @@ impl Runner {
                     None
                 }
                 Step::Save => None,
-                Step::Retry(at) => Some(at),
+                Step::Retry(at) => {
+                    // After a stall, the wait for the previous program alone can exceed the limit of `skip_missed`.
+                    if !self.awaits_register {
+                        waited = waited.max(now.delay);
+                    }
+                    Some(at)
+                }
                 Step::Wait(until) => {
+                    waited = 0;
                     self.log.wait(now, until);
                     until
                 }

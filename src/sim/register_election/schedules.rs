@@ -141,6 +141,7 @@ impl Schedule {
                 is_own,
                 is_ending: election.is_draining(),
                 delay: 0,
+                waited: 0,
             };
             self.step(now, moment);
             if let Some(wanted) = self.timetable.request() {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 use super::publisher::LeaseCell;
-use super::{Leadership, Token};
+use super::{Jobs, Leadership, Token};
 use crate::clock::now;
 
 /// How long before the end of a leader's lease its state is saved.
@@ -20,31 +20,44 @@ pub(crate) struct ExpiryNotice {
     pub(crate) outage: Duration,
 }
 
-/// How long before the end of the shares' lease their states are saved, in milliseconds.
+/// How long before the end of a lease a state is saved if no renewal arrives, in milliseconds.
+///
+/// It follows the time that each renewal leaves. On a very slow network, each renewal would otherwise arrive within the notice, and no
+/// request would ever be served.
 #[derive(Debug, Default)]
-pub(crate) struct ShareNotice(AtomicU64);
+pub(crate) struct SilenceNotice(AtomicU64);
 
-impl ShareNotice {
-    /// This is about 1 s after the last renewal, which leaves a new leader the time to renew the lease after a failover.
-    const LONGEST: u64 = 800;
-
+impl SilenceNotice {
     /// One late renewal says little about the next, so it shortens the notice only by this much.
     const MAX_DECREASE: u64 = 10;
 
-    /// The lease was renewed, and has this much time left. On a very slow network, each renewal would otherwise arrive within the notice,
-    /// and no request would ever be served.
-    pub(crate) fn on_renewal(&self, left: Duration) {
-        let half = u64::try_from(left.as_millis() / 2).unwrap_or(u64::MAX);
-        let floor = self
-            .0
-            .load(Ordering::Relaxed)
-            .saturating_sub(Self::MAX_DECREASE);
-        self.0
-            .store(half.max(floor).min(Self::LONGEST), Ordering::Relaxed);
+    fn approach(&self, wanted: Duration) {
+        let wanted = u64::try_from(wanted.as_millis()).unwrap_or(u64::MAX);
+        let floor = (self.0.load(Ordering::Relaxed)).saturating_sub(Self::MAX_DECREASE);
+        self.0.store(wanted.max(floor), Ordering::Relaxed);
     }
 
     fn get(&self) -> Duration {
         Duration::from_millis(self.0.load(Ordering::Relaxed))
+    }
+}
+
+impl Jobs {
+    /// The lease of the shares was renewed, and has this much time left.
+    pub(crate) fn on_share_renewal(&self, left: Duration) {
+        // This is about 1 s after the last renewal, which leaves a new leader the time to renew the lease after a failover.
+        const LONGEST: Duration = Duration::from_millis(800);
+        self.share_notice.approach(LONGEST.min(left / 2));
+    }
+
+    /// The lease of a leader with a register was renewed, and has this much time left.
+    pub(crate) fn on_leader_renewal(&self, left: Duration) {
+        // The next renewal is due within a heartbeat interval, which is at most two thirds of this.
+        const MARGIN: Duration = Duration::from_millis(150);
+        if let Some(longest) = self.expiry_notice.get().map(|it| it.silence) {
+            let room = left.saturating_sub(MARGIN).max(left / 2);
+            self.leader_notice.approach(longest.min(room));
+        }
     }
 }
 
@@ -74,8 +87,8 @@ impl<'a> Expiry<'a> {
         let owner = self.lease.owner();
         let (silence, outage) = match (owner.share, owner.jobs.expiry_notice.get()) {
             (Some(_), _) => (owner.jobs.share_notice.get(), Duration::ZERO),
-            (None, Some(it)) if self.is_for_jobs => (it.silence, it.outage / 4),
-            (None, Some(it)) => (it.silence, it.outage),
+            (None, Some(it)) if self.is_for_jobs => (owner.jobs.leader_notice.get(), it.outage / 4),
+            (None, Some(it)) => (owner.jobs.leader_notice.get(), it.outage),
             // With the longest heartbeat interval that a `Config` allows, a third of the lease is left at each renewal.
             (None, None) => (self.lease.span() / 4, Duration::ZERO),
         };

@@ -33,7 +33,9 @@ pub(crate) struct Jobs {
     #[cfg(all(feature = "tcp", feature = "file"))]
     pub(crate) expiry_notice: std::sync::OnceLock<super::ExpiryNotice>,
     #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) share_notice: super::expiry::ShareNotice,
+    pub(crate) leader_notice: super::expiry::SilenceNotice,
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) share_notice: super::expiry::SilenceNotice,
     /// The number of jobs that have returned although they could still work.
     pub(crate) returned: AtomicU64,
 }

@@ -195,7 +195,7 @@ impl ShareViews {
             && self.lease_end.replace(end) != Some(end)
         {
             let left = end.saturating_duration_since(now());
-            self.jobs.share_notice.on_renewal(left);
+            self.jobs.on_share_renewal(left);
         }
         let owned = election.shares();
         let (done, spent) =

@@ -15,7 +15,7 @@ use streamraft::transport::PeerAddr;
 use streamraft::{Replica, ReplicaConfig};
 use support::store::{Fault, Store};
 use support::traces::{Log, listen};
-use tokio::io::{DuplexStream, duplex};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep_until};
 use tracing::Level;
@@ -25,6 +25,40 @@ pub(crate) const DATE: u64 = 1_800_000_000;
 
 pub(crate) const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
+}
+
+fn connect(latency: Duration) -> (DuplexStream, DuplexStream) {
+    let (client, near) = duplex(1 << 16);
+    if latency.is_zero() {
+        return (client, near);
+    }
+    let (far, server) = duplex(1 << 16);
+    let (near, far) = (split(near), split(far));
+    tokio::spawn(relay(near.0, far.1, latency));
+    tokio::spawn(relay(far.0, near.1, latency));
+    (client, server)
+}
+
+async fn relay(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    latency: Duration,
+) {
+    let (sender, mut chunks) = mpsc::unbounded();
+    let read = async move {
+        let mut buffer = [0; 4096];
+        while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            let _ = sender.unbounded_send((Instant::now() + latency, buffer[..length].to_vec()));
+        }
+    };
+    let write = async {
+        while let Some((at, chunk)) = chunks.next().await {
+            sleep_until(at).await;
+            let _ = to.write_all(&chunk).await;
+        }
+        let _ = to.shutdown().await;
+    };
+    tokio::join!(read, write);
 }
 
 struct Process {
@@ -38,6 +72,8 @@ pub(crate) struct Service {
     /// The warnings of all replicas.
     pub(crate) log: Log,
     pub(crate) config: ReplicaConfig,
+    /// The one-way delay on the connections of the replicas that start from here on.
+    pub(crate) latency: Duration,
     start: Instant,
     listeners: Arc<Mutex<Vec<mpsc::UnboundedSender<DuplexStream>>>>,
     processes: RefCell<Vec<Process>>,
@@ -57,6 +93,7 @@ impl Service {
                 store: Store::new(Fault::None),
                 log,
                 config: ReplicaConfig::named("orders"),
+                latency: Duration::ZERO,
                 start: Instant::now(),
                 listeners: Arc::default(),
                 processes: RefCell::default(),
@@ -90,10 +127,10 @@ impl Service {
         let (listener, incoming) = mpsc::unbounded();
         let incoming = incoming.map(|stream| Ok(ready(Ok(stream))));
         self.listeners.lock().unwrap().push(listener);
-        let listeners = Arc::clone(&self.listeners);
+        let (listeners, latency) = (Arc::clone(&self.listeners), self.latency);
         let dial = move |to: PeerAddr| {
             let port: usize = to.to_string().rsplit(':').next().unwrap().parse().unwrap();
-            let (client, server) = duplex(1 << 16);
+            let (client, server) = connect(latency);
             let sent = listeners.lock().unwrap()[port - 7_000].unbounded_send(server);
             ready(sent.map(|()| client).map_err(io::Error::other))
         };

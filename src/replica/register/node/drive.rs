@@ -233,6 +233,10 @@ impl RegisterNode {
     fn rebuild_state(&mut self, is_draining: bool) {
         let state = node_state(&self.election, is_draining);
         let mut before = std::mem::replace(&mut self.state, state);
+        if let Some(end) = self.state.lease.filter(|end| Some(*end) != before.lease) {
+            let left = end.saturating_duration_since(now());
+            self.leadership.jobs().on_leader_renewal(left);
+        }
         // Every heartbeat extends the lease. That alone is no new state for the stream.
         if before.lease.is_some() && self.state.lease.is_some() {
             before.lease = self.state.lease;

@@ -134,7 +134,7 @@ async fn admit_requests<S>(
         );
         let left = expiry.near().await;
         drop(slot.entry.send_replace(None));
-        log!(info, log, %token, "the lease ends in {left:.1?} unless it is renewed, so new requests wait while the state is saved");
+        log!(info, log, %token, "the lease ends in {left:.1?} unless it is renewed, so new requests wait, and the state is saved if it has changed");
         expiry.averted().await;
         log!(info, log, %token, "the lease was renewed, so the state serves requests again");
     }

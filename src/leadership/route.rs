@@ -194,7 +194,7 @@ impl fmt::Display for RouteError {
             }
             NoAddress::NotSet => "that replica has no address: set `service` on every replica",
             NoAddress::Own => {
-                "the last known address is this replica's own: if this persists, give each replica a different `service` address"
+                "the last known address is this replica's own, but it holds no lease: look for an outage in the log, or else give each replica a different `service` address"
             }
             NoAddress::NotLoaded => {
                 "this replica is the owner, but has not loaded the state: check that the job of `with_state` runs, and its log"

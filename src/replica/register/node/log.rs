@@ -200,7 +200,7 @@ impl RegisterNode {
             {
                 tracing::warn!(
                     "the job has stopped on this replica, because the standby {} stopped answering during an outage of the register: \
-                     the job resumes when that standby or the register is back",
+                     the job resumes when the register is back, or the same process of that standby answers again",
                     removal.standby
                 );
             }

@@ -54,9 +54,15 @@ pub(crate) enum NoLeader {
     },
 
     // With a replicated log.
-    #[cfg(feature = "raft")]
+    #[cfg_attr(
+        all(feature = "tcp", feature = "file", not(feature = "raft")),
+        expect(dead_code)
+    )]
     LogIsEmpty,
-    #[cfg(feature = "raft")]
+    #[cfg_attr(
+        all(feature = "tcp", feature = "file", not(feature = "raft")),
+        expect(dead_code)
+    )]
     NotAMember,
 }
 
@@ -145,28 +151,30 @@ impl fmt::Display for NoLeader {
                 all,
                 has_log,
             } => {
-                let remedy = if *has_log {
-                    "recover the cluster from this node, with the setting `RECOVER_FROM` or with `force_nodes`"
-                } else {
-                    "restart this node on an empty disk as well, so that the nodes form a new cluster"
-                };
+                let remedy = remedy_for_lost_disks(*has_log);
                 write!(
                     f,
                     "these voters lost their disks, and with them their votes: {lost}. {quorum} of {all} voters must \
                      have their disks. Remount the disks. If they are permanently lost, {remedy}"
                 )
             }
-            #[cfg(feature = "raft")]
             Self::LogIsEmpty => f.write_str(
                 "this node has an empty log, and cannot vote until a leader restores its vote. If the majority is permanently lost, \
                  delete nothing, and recover the cluster from a node that has its disk",
             ),
-            #[cfg(feature = "raft")]
             Self::NotAMember => f.write_str(
                 "this node is not a member of its cluster: stop it if it was removed, or add it to the peer list",
             ),
             Self::NoVote { waits_for } => explain_no_vote(f, waits_for.as_deref()),
         }
+    }
+}
+
+fn remedy_for_lost_disks(has_log: bool) -> &'static str {
+    if has_log {
+        "recover the cluster from this node, with the setting `RECOVER_FROM` or with `force_nodes`"
+    } else {
+        "restart this node on an empty disk as well, so that the nodes form a new cluster"
     }
 }
 

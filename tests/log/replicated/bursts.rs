@@ -163,7 +163,7 @@ async fn a_write_that_times_out_before_it_is_encoded_is_never_applied() {
     assert_eq!(ENCODED.get(), 129);
 }
 
-/// Deferred commands are encoded only when the future that applies the log is polled anew, and all later writes wait for them.
+/// Deferred commands are encoded only when the future that applies the log is polled again, and all later writes wait for them.
 #[tokio::test(start_paused = true)]
 async fn a_backlog_of_slow_commands_does_not_keep_deferred_writes_from_being_encoded() {
     #[derive(Default, Serialize, Deserialize)]

@@ -27,7 +27,8 @@ fn the_help_has_examples_exit_codes_and_every_setting_of_a_replica() {
     });
     assert!(config.is_ok());
     let (_, help) = shell.run("$S run --help");
-    for field in asked.take() {
+    // The command has no replicated state to recover.
+    for field in asked.take().iter().filter(|it| *it != "recover_from") {
         let option = format!("--{}", field.replace('_', "-").replace("cluster", "name"));
         assert!(
             help.contains(&option),

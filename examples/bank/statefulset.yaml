@@ -87,7 +87,7 @@ spec:
           resources:
             requests:
               cpu: 250m # Without a request, other pods can starve the leader of CPU.
-              memory: 512Mi # A snapshot needs room for four copies of the state.
+              memory: 512Mi # Memory peaks during a snapshot. "Large states" in the guide has measurements.
           envFrom:
             - configMapRef: { name: bank }
           env:
@@ -125,4 +125,4 @@ spec:
         accessModes: [ReadWriteOnce] # Use a block device or a local disk, not NFS.
         resources:
           requests:
-            storage: 1Gi # The log needs five times the state, plus 400 MB. This volume and the memory above fit a state of 100 MB.
+            storage: 1Gi # The log needs five times the state, plus 400 MB. This volume and the memory above fit a state of 10 MB.

@@ -69,8 +69,13 @@ fn the_manifest_of_the_bank_has_the_sizes_that_the_manual_asks_for() {
     let advice = "Size the volume at five times the state, plus ";
     let volume = 5 * state + number(&read("src/raft/store/disk.md"), advice, "") * MB;
     assert!(number(&manifest, "storage: ", "Gi") << 30 >= volume);
-    assert!(read("src/guide/replicated_log.md").contains("room for about four copies"));
-    assert!(number(&manifest, "memory: ", "Mi") << 20 >= 4 * state);
+    let (guide, row) = (
+        read("src/guide/replicated_log.md"),
+        format!("| {} MB | yes |", state / MB),
+    );
+    let row = guide.lines().find(|it| it.starts_with(&row)).unwrap();
+    let peak = number(row, " ms | ", "") * MB;
+    assert!(number(&manifest, "memory: ", "Mi") << 20 >= peak);
 
     let default = "waits for the job to finish. | `";
     let drain_timeout = number(&read("src/replica/config.md"), default, "s`");

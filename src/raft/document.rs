@@ -80,7 +80,6 @@ pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u
 pub(crate) struct Draft {
     body: Vec<u8>,
     notes: Notes,
-    fast_digest: Option<u64>,
     strict_digest: Option<u64>,
 }
 
@@ -91,7 +90,6 @@ impl Draft {
             Ok(Self {
                 body,
                 notes,
-                fast_digest: fast_digest(value),
                 strict_digest: strict_digest(value),
             })
         })
@@ -125,6 +123,31 @@ impl Draft {
         self.body.extend(ids.iter().flat_map(|id| id.to_le_bytes()));
         Ok(self.body)
     }
+}
+
+/// An encoded state for a comparison of replicas. It needs another digest than a [`Draft`], and each digest lengthens the state's pause.
+pub(crate) struct Specimen {
+    draft: Draft,
+    fast_digest: Option<u64>,
+}
+
+impl Specimen {
+    pub(crate) fn new<T: Serialize>(value: &T) -> Result<Self, String> {
+        caught(|| {
+            let (body, notes) = writer::with_notes(value)?;
+            let draft = Draft {
+                body,
+                notes,
+                strict_digest: None,
+            };
+            let fast_digest = fast_digest(value);
+            Ok(Self { draft, fast_digest })
+        })
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.draft.len()
+    }
 
     /// A digest for comparing replicas. It ignores the order of fields, of entries and of elements, and all fields that are empty or
     /// have their default. So two releases agree on it even if only one of them knows a new field.
@@ -132,19 +155,20 @@ impl Draft {
     /// It tests each field afresh, and uses nothing that the process has [`learned`]. A default can depend on other fields, so replicas
     /// that had learned it from different states would report different digests for equal states.
     pub(crate) fn fingerprint<T: Serialize + DeserializeOwned>(&self) -> Result<u64, String> {
-        let candidates = Candidates::of(self, Order::Ignored)?;
+        let draft = &self.draft;
+        let candidates = Candidates::of(draft, Order::Ignored)?;
         let mut values = Vec::new();
         for group in candidates.by_shape().into_iter().take(MAX_TESTS) {
-            let is_empty = records::fingerprint(group.value, &self.notes.names)? == 0;
+            let is_empty = records::fingerprint(group.value, &draft.notes.names)? == 0;
             if is_empty || !group.can_hide() {
                 continue;
             }
-            let digest = caught(|| Ok(fast_digest(&self.without::<T>(&[&group])?)));
+            let digest = caught(|| Ok(fast_digest(&draft.without::<T>(&[&group])?)));
             if digest == Ok(self.fast_digest) {
                 values.extend(group.values());
             }
         }
-        records::fingerprint(&splice(&self.body, values, NIL), &self.notes.names)
+        records::fingerprint(&splice(&draft.body, values, NIL), &draft.notes.names)
     }
 }
 

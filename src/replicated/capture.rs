@@ -3,7 +3,6 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::StateMachine;
-use super::document::Draft;
 use crate::blocking;
 
 /// From this size on, an encoded state is checked on another thread, while commands continue.
@@ -29,27 +28,29 @@ impl<R> Finished<R> {
 }
 
 impl<R: Send + 'static> Capture<R> {
-    /// Copies the state if that is [cheap](StateMachine::cheap_copy), and encodes it otherwise.
-    pub(super) fn new<T: StateMachine>(
+    /// Copies the state if that is [cheap](StateMachine::cheap_copy), and calls `encode` otherwise. `len` returns the size of its result.
+    pub(super) fn new<T: StateMachine, D: Send + 'static>(
         state: &T,
-        finish: impl FnOnce(Draft) -> Result<R, String> + Send + 'static,
+        encode: fn(&T) -> Result<D, String>,
+        len: fn(&D) -> usize,
+        finish: impl FnOnce(D) -> Result<R, String> + Send + 'static,
     ) -> Self {
-        let finish = move |draft: Result<Draft, String>| Finished {
-            len: draft.as_ref().map_or(0, Draft::len),
+        let finish = move |draft: Result<D, String>| Finished {
+            len: draft.as_ref().map_or(0, len),
             result: draft.and_then(|draft| guarded(|| finish(draft))),
         };
         let draft = match guarded(|| Ok(state.cheap_copy())) {
             Ok(Some(copy)) => {
                 // The copy is dropped before the checks, which need memory for a decoded state.
-                let work = Box::new(move || finish(guarded(move || Draft::new(&copy))));
+                let work = Box::new(move || finish(guarded(move || encode(&copy))));
                 let is_slow = true;
                 return Self { is_slow, work };
             }
-            Ok(None) => guarded(|| Draft::new(state)),
+            Ok(None) => guarded(|| encode(state)),
             Err(reason) => Err(reason),
         };
         Self {
-            is_slow: draft.as_ref().is_ok_and(|draft| draft.len() >= LARGE),
+            is_slow: draft.as_ref().is_ok_and(|draft| len(draft) >= LARGE),
             work: Box::new(move || finish(draft)),
         }
     }

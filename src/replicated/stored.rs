@@ -77,7 +77,7 @@ impl<T: StateMachine> Stored<T> {
     /// Begins a snapshot that can be finished without the state. Its error is only the cause, without the words of [`unstorable`].
     pub(super) fn capture(&self) -> Capture<Bytes> {
         let sessions = self.sessions.encode();
-        Capture::new(&self.state, move |state| {
+        Capture::new(&self.state, Draft::new, Draft::len, move |state| {
             Ok(join(&sessions, &state.finish::<T>()?))
         })
     }

@@ -26,7 +26,7 @@ pub(super) fn read<T: Stored>(written: &impl Stored) -> Result<T, String> {
 }
 
 pub(super) fn fingerprint<T: Stored>(value: &T) -> u64 {
-    Draft::new(value).unwrap().fingerprint::<T>().unwrap()
+    Specimen::new(value).unwrap().fingerprint::<T>().unwrap()
 }
 
 fn yes() -> bool {

@@ -7,6 +7,7 @@ use crate::clock::now;
 use crate::id::Id;
 use crate::notices::LineBudget;
 use crate::raft::Client;
+use crate::raft::document::Specimen;
 use crate::replicated::StateMachine;
 use crate::replicated::capture::{Capture, Finished};
 
@@ -39,7 +40,9 @@ impl<I: Id> Digests<I> {
             return;
         }
         if self.running.len() < MAX_RUNNING {
-            let capture = Capture::new(state, |draft| draft.fingerprint::<T>());
+            let capture = Capture::new(state, Specimen::new, Specimen::len, |it| {
+                it.fingerprint::<T>()
+            });
             self.running.push((index, Box::pin(capture.finish())));
             self.newest = index;
         } else if self.lines.take(now()).is_ok() {

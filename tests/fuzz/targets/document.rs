@@ -18,7 +18,7 @@ mod raft {
 
 use std::collections::{BTreeMap, HashSet};
 
-use raft::document::{Draft, decode, from_bytes, strict_digest, to_bytes};
+use raft::document::{Draft, Specimen, decode, from_bytes, strict_digest, to_bytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +79,7 @@ fn check<T: Serialize + DeserializeOwned>(data: &[u8]) {
     };
     assert_eq!(to_bytes(&value).ok(), rmp_serde::to_vec_named(&value).ok());
     let draft = Draft::new(&value).unwrap();
-    draft.fingerprint::<T>().unwrap();
+    Specimen::new(&value).unwrap().fingerprint::<T>().unwrap();
     match draft.finish::<T>() {
         Ok(document) => {
             let again = decode::<T>(&document).unwrap();

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::raft::digest::{digest, pair};
 use crate::raft::document::tests::{fingerprint, read, types};
-use crate::raft::document::{Draft, encode};
+use crate::raft::document::{Specimen, encode};
 use values::Any;
 use values::source::Source;
 
@@ -221,7 +221,7 @@ fn digests_are_those_of_earlier_releases_whatever_was_learned() {
     let of_type = |position| {
         (0..6).fold(0, |sum, seed| {
             let value = Any::one(seed, position).1;
-            let fingerprint = Draft::new(&value).and_then(|it| it.fingerprint::<Any>());
+            let fingerprint = Specimen::new(&value).and_then(|it| it.fingerprint::<Any>());
             let _ = encode(&value);
             pair(sum, pair(digest(&value), fingerprint.unwrap_or_default()))
         })

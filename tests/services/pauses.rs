@@ -251,6 +251,7 @@ impl Judge<'_> {
             let lacks_standby =
                 faults.any(|it| it.victim.is_some() && it.span.meets(Span::at(*at)));
             let has_reason = id.1.is_none() && lacks_standby
+                || id.1.is_some() && self.has_waited_for_write_limit(*at)
                 || self.is_victim(id.0, Span::at(*at))
                 || self.is_disturbed(is_near, allowed);
             *at < lease.open().1 && !has_reason
@@ -258,6 +259,14 @@ impl Judge<'_> {
         let at = saves.find(is_needless)?;
         let is_expected = self.plan.features.saves_periodically;
         (!is_expected).then(|| ("needless save", format!("{id:?} saved at {at:?}")))
+    }
+
+    /// Whether a write limit has left the service without a leader for longer than an ordinary failover, in the second before this time.
+    /// Nobody renews the shares meanwhile. [`Self::find_pause`] limits the length of that pause.
+    fn has_waited_for_write_limit(&self, at: Duration) -> bool {
+        let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span);
+        let pauses = Span(at.saturating_sub(ms(1_000)), at).without(leaders);
+        self.plan.has_write_limit && pauses.iter().any(|it| it.length() > PROMISE)
     }
 
     /// Each job starts with the lease, and only once under its token.

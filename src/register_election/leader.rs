@@ -14,7 +14,8 @@ pub(super) struct Leader {
     lapses: u64,
     /// During a handover: until when the work may drain, and then when the lease ended.
     handover: Option<Timestamp>,
-    handover_began_at: Option<Timestamp>,
+    /// When the handover began, or earlier if this leader has first waited for its shares.
+    handover_wanted_at: Option<Timestamp>,
     /// After a handover that nobody completed, the next one waits, because each attempt interrupts the work.
     handover_backoff: NotBefore,
     lease_ended_at: Option<Timestamp>,
@@ -59,7 +60,7 @@ impl Leader {
     /// Gives the work `drain` to finish, if there is a lease. Returns whether this began a handover.
     pub(super) fn begin_handover(&mut self, now: Timestamp, drain: Nanos) -> bool {
         let is_new = self.handover.is_none();
-        self.handover_began_at.get_or_insert(now);
+        self.handover_wanted_at.get_or_insert(now);
         self.handover
             .get_or_insert(now + self.lease.map_or(0, |_| drain));
         is_new
@@ -76,8 +77,17 @@ impl Leader {
         extra
     }
 
-    pub(super) fn handover_began_at(&self) -> Option<Timestamp> {
-        self.handover_began_at
+    /// Records whether a better replica should lead. That can be withdrawn until the handover has begun.
+    pub(super) fn set_outranked(&mut self, now: Timestamp, is_outranked: bool) {
+        if is_outranked {
+            self.handover_wanted_at.get_or_insert(now);
+        } else if self.handover.is_none() {
+            self.handover_wanted_at = None;
+        }
+    }
+
+    pub(super) fn handover_wanted_at(&self) -> Option<Timestamp> {
+        self.handover_wanted_at
     }
 
     pub(super) fn delay_next_handover(&mut self, until: NotBefore) {

@@ -59,6 +59,34 @@ fn a_slow_share_does_not_pause_the_leader() {
     });
 }
 
+/// Case 24. The third failure of the job moves the leadership while the stopping owner of the share still drains.
+#[test]
+fn a_slow_share_does_not_pause_a_leader_whose_job_keeps_failing() {
+    let features = Features {
+        job: Some(Work::Broken),
+        share_job: Some(Work::Hanging),
+        ..Features::default()
+    };
+    let settings = Settings {
+        shares: 1,
+        drain_timeout: 5 * SECOND,
+        ..SETTINGS
+    };
+    let ledger = check(&Plan {
+        seed: 2,
+        replicas: 3,
+        settings,
+        ..plan(features, &[(2, Event::Restart(Target::Any(2)))])
+    });
+    let timeline = ledger.timeline();
+    let shares = timeline.leases_of(Some(0)).map(|(_, it)| it);
+    let share = shares.min_by_key(|it| it.span).unwrap();
+    let draining = Span(share.open().1, share.span.1);
+    let mut successors = timeline.leases_of(None).filter(|(id, _)| id.0 != 1);
+    let has_moved = successors.any(|(_, it)| draining.meets(Span::at(it.span.0)));
+    assert!(has_moved, "{}", ledger.history());
+}
+
 /// Case 24. The share's work returns in the first plan, and meets the drain timeout in the second.
 #[test]
 #[ignore = "second level: `tests/long` runs it"]

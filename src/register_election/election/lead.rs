@@ -19,7 +19,10 @@ impl<I: Id> Election<I> {
         let record = &value.record;
         let live = self.peers.live(now, &self.settings, self.is_leaving());
         let successor = self.choose_successor(now, record, &live);
-        if self.should_hand_over(now, record, successor.map(|(_, peer)| peer)) {
+        let best = successor.map(|(_, peer)| peer);
+        let is_outranked = best.is_some_and(|it| self.should_yield_to(now, it));
+        self.leader.set_outranked(now, is_outranked);
+        if self.should_hand_over(now, record, best) {
             self.begin_handover(now);
         }
         if self.leader.drain_deadline().is_some_and(|at| at <= now) {
@@ -297,16 +300,20 @@ impl<I: Id> Election<I> {
         });
         // The value was deleted, and another replica knows a greater token from before (case 12).
         let has_stale_token = record.used() > record.token;
-        let own_merit = self.standing(now).merit();
-        let is_outranked = successor.is_some_and(|it| {
-            it.standing().merit() > own_merit && it.is_steady(now, &self.settings)
-        });
+        // If the work drained first, jobs and requests would pause while the leader waits for its shares (case 24). An unfit replica
+        // must stop its work at once.
+        let is_outranked = (self.leader.handover_wanted_at())
+            .is_some_and(|at| !self.fitness.is_fit || !self.waits_for_shares(now, at));
         let has_lost_register = successor.is_some_and(|it| self.can_write_instead(now, it))
             || self.blocks_others(now, record);
-        is_stopping
-            || has_lost_register
-            || has_stale_token
-            || is_outranked && self.leader.handover_backoff().has_passed(now)
+        is_stopping || has_lost_register || has_stale_token || is_outranked
+    }
+
+    /// Whether this successor is fitter than this leader or has a higher priority, and no handover has failed recently.
+    fn should_yield_to(&self, now: Timestamp, successor: &Peer) -> bool {
+        successor.standing().merit() > self.standing(now).merit()
+            && successor.is_steady(now, &self.settings)
+            && self.leader.handover_backoff().has_passed(now)
     }
 
     /// Whether a new replica still waits for the write that admits it (case 21), because the register limits its writes. In a rolling

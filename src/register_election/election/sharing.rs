@@ -91,7 +91,10 @@ impl<I: Id> Election<I> {
         let Some(shares) = &self.shares else {
             return true;
         };
-        let since = [self.shutdown.handover_at(), self.leader.handover_began_at()];
+        let since = [
+            self.shutdown.handover_at(),
+            self.leader.handover_wanted_at(),
+        ];
         let since = since.into_iter().flatten().min().unwrap_or(now);
         // Slow work needs the next leader to extend its lease, soon.
         let can_leave_slow_work = || {

@@ -36,6 +36,7 @@ pub(super) struct Saver<'a, S> {
     saved_early: u64,
     /// The number of failed saves in a row.
     failures: u32,
+    is_saving: bool,
 }
 
 impl<'a, S> Saver<'a, S> {
@@ -57,6 +58,7 @@ impl<'a, S> Saver<'a, S> {
             saved: 0,
             saved_early: 0,
             failures: 0,
+            is_saving: false,
         }
     }
 
@@ -177,7 +179,10 @@ impl<'a, S> Saver<'a, S> {
         let attempt = warn_while(attempt, |waited| {
             log!(warn, log, %token, "the state is still saving after {waited:?}, and no other save can begin until this one returns: give `save` a timeout");
         });
-        let Some(error) = self.term.catch(log.name(), None, attempt).await else {
+        self.is_saving = true;
+        let error = self.term.catch(log.name(), None, attempt).await;
+        self.is_saving = false;
+        let Some(error) = error else {
             self.failures = 0;
             return true;
         };
@@ -201,6 +206,9 @@ impl<S> Drop for Saver<'_, S> {
                 "the state was dropped without being saved, so its changes since the last save are lost"
             };
             log!(warn, self.log, %token, "{loss}: {}", self.log.cause_of_end(token));
+        } else if self.is_saving {
+            // A periodic save also runs without changes. It may have stored only a part of the state, or may still arrive.
+            log!(warn, self.log, %token, "the state was dropped during a save, but it had not changed since the last complete one: {}", self.log.cause_of_end(token));
         }
     }
 }

@@ -59,6 +59,27 @@ fn the_leader_saves_before_an_outage_ends_its_lease_and_its_work_is_not_told_to_
     assert_eq!(ends(&ledger, None), [false]);
 }
 
+/// Requests are held and their changes are saved, but the periodic saves go on until the lease ends.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_save_that_is_cut_off_is_logged_even_if_nothing_is_lost() {
+    let features = Features {
+        saves_periodically: true,
+        heeds_notice: true,
+        ..leader_state(SLOW)
+    };
+    let ledger = check(&Plan {
+        seed: 5,
+        ..plan(
+            features,
+            &[(0, Event::Outage(Outage::Refuses, 28 * SECOND))],
+        )
+    });
+    let history = ledger.history();
+    assert!(ledger.losses().is_empty(), "{history}");
+    assert!(history.contains("dropped during a save"), "{history}");
+}
+
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn all_shares_are_saved_when_an_outage_leaves_no_leader() {

@@ -46,6 +46,15 @@ impl Watermark {
             && stored.attempts.is_some_and(is_taken_back)
     }
 
+    /// Whether this progress only says that the at-most-once run whose claim the register holds is over.
+    fn closes_claim(&self, progress: Progress) -> bool {
+        let Some((stored, plan)) = self.seen.plan.zip(progress.plan) else {
+            return false;
+        };
+        (progress.mark, plan.due, plan.attempts) == (self.seen.mark, stored.due, None)
+            && stored.attempts.is_some_and(|it| it.time <= progress.mark)
+    }
+
     fn observe(&mut self, found: Progress, is_own: bool) {
         if found.mark > self.seen.mark {
             self.is_own = is_own;
@@ -95,7 +104,10 @@ impl Watermarks {
     /// The finished runs that the register lacks, for the other replicas (case 25). `None`: there are none.
     pub(super) fn unsaved_results(&self) -> Option<Arc<str>> {
         let results = self.0.iter().filter_map(|(name, it)| {
-            let (progress, _) = it.wanted.filter(|(to, _)| it.is_new_result(name, *to))?;
+            // The end of an at-most-once run becomes urgent in a handover. Until then, it is not worth a message per heartbeat.
+            let (progress, _) = it.wanted.filter(|&(to, is_urgent)| {
+                it.is_new_result(name, to) || is_urgent && it.closes_claim(to)
+            })?;
             // A completion has no plan, but the message needs one in each entry.
             let plan = progress.plan.or(Some(Plan::default()));
             Some((name.as_str(), Progress { plan, ..progress }))
@@ -109,7 +121,7 @@ impl Watermarks {
         for (name, mut progress) in decode_list(text) {
             progress.plan.take_if(|_| name == COMPLETED);
             let is_news = |it: &&mut Watermark| {
-                it.is_new_result(name, progress)
+                (it.is_new_result(name, progress) || it.closes_claim(progress))
                     && it.wanted.is_none_or(|(to, _)| to.mark < progress.mark)
             };
             if let Some(watermark) = self.0.get_mut(name).filter(is_news) {

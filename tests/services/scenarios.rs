@@ -423,3 +423,14 @@ fn a_rolling_update_on_a_register_with_one_write_per_second_moves_the_job_once()
     let starts = ledger.job_starts_after("Update");
     assert_eq!(starts.len(), 1, "{starts:?}\n{}", ledger.history());
 }
+
+/// Case 25. In this seed, leaders stop right after the claim of a run, so the register does not accept its result before the handover.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_finished_at_most_once_run_is_not_reported_as_lost_after_a_throttled_handover() {
+    let plan = Plan::random(2012);
+    // The ledger allows no warning in a gentle plan.
+    let fits = plan.is_gentle() && plan.has_write_limit && plan.features.is_at_most_once;
+    assert!(fits, "choose another seed: {plan:?}");
+    check(&plan);
+}

@@ -68,8 +68,11 @@ impl Judge<'_> {
 
     /// A planned handover takes a few round trips, and a write to the register.
     fn handover(&self) -> Duration {
-        let write_interval = ms(1_200) * u32::from(self.plan.has_write_limit);
-        ms(250) + self.plan.latency * 20 + self.plan.register_latency * 6 + write_interval
+        ms(250) + self.plan.latency * 20 + self.plan.register_latency * 6 + self.write_interval()
+    }
+
+    fn write_interval(&self) -> Duration {
+        ms(1_200) * u32::from(self.plan.has_write_limit)
     }
 
     fn find_pause(&self, key: Key, allowed: &[Span]) -> Option<Violation> {
@@ -98,6 +101,9 @@ impl Judge<'_> {
         let finished_at = lease.drained_at.filter(|_| failed_save.is_none());
         let ends = lease.work.iter().map(|it| it.span.1);
         let finished_at = finished_at.map(|at| ends.fold(at, Duration::max));
+        // The leader first stores the result of its last scheduled run, and that write may have to wait for the limit.
+        let has_run = lease.done(Subject::Schedule).next().is_some();
+        let finished_at = finished_at.map(|at| at + self.write_interval() * u32::from(has_run));
         let ends = [stalled_at, finished_at].into_iter().flatten();
         Span(began, ends.fold(ended, Duration::min))
     }
@@ -338,8 +344,25 @@ impl Judge<'_> {
             return self.is_disturbed(span, &closed) && !self.plan.is_gentle();
         }
         // The request must not have missed an owner that was ready for longer than a handover takes.
+        closed.extend(
+            request
+                .processes
+                .first()
+                .and_then(|it| self.slow_start(*it)),
+        );
         let open = span.without(closed);
         open.iter().all(|it| it.length() <= 2 * self.handover())
+    }
+
+    /// A new replica knows no owner before it has found the leader in the register. It gives up on its first read after a second.
+    fn slow_start(&self, process: Pid) -> Option<Span> {
+        let start = Span::at(self.timeline.lives[&process].started_at);
+        self.timeline.faults.iter().find_map(|it| match it.event {
+            Event::SlowRegister(latency, _) if it.span.meets(start) => {
+                Some(start.extended(ms(1_000) + latency))
+            }
+            _ => None,
+        })
     }
 
     /// Requests wait for the load, and for the work that a handover drains.

@@ -434,3 +434,17 @@ fn a_finished_at_most_once_run_is_not_reported_as_lost_after_a_throttled_handove
     assert!(fits, "choose another seed: {plan:?}");
     check(&plan);
 }
+
+/// Case 22. In this seed, the leader's shares rely on its lengthened lease when the retry of its job takes a new token.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_failing_job_does_not_cost_a_leader_the_state_of_its_shares() {
+    let ledger = check(&Plan::random(2057));
+    let timeline = ledger.timeline();
+    // The first process leads for the second time then, and owns all shares.
+    let tokens = timeline.leases_of(None).filter(|(id, _)| id.0 == 1);
+    let retried_at = Span::at(tokens.last().unwrap().1.span.0);
+    let mut shares = timeline.leases_of(Some(0)).filter(|(id, _)| id.0 == 1);
+    let has_lasted = shares.any(|(_, it)| it.span.0 < retried_at.0 && retried_at.1 < it.span.1);
+    assert!(has_lasted, "choose another seed:\n{}", ledger.history());
+}

@@ -20,6 +20,13 @@ pub(in crate::register_election) struct Lead<I> {
     pub(in crate::register_election) followers: Vec<I>,
 }
 
+impl<I: Id> Lead<I> {
+    /// Whether the table of an earlier lease is still right, because nobody else has led since (case 23).
+    fn can_resume(&self, table: &Assignor<I>) -> bool {
+        table.token >= self.record_token && !table.is_exhausted()
+    }
+}
+
 impl<I: Id> ShareState<I> {
     /// Extends the lease of the leader's own shares to the end of its leadership, which grows on an overloaded host (case 22).
     pub(super) fn borrow_lease(
@@ -28,9 +35,15 @@ impl<I: Id> ShareState<I> {
         settings: &Settings,
         lead: Option<&Lead<I>>,
     ) {
-        let token = self.assignor.active().map(|it| it.token);
-        let same = lead.filter(|lead| Some(lead.token) == token);
-        if same.is_none() && self.outlasts_hold(now, settings) {
+        // The retry of a failed job takes a new token, and its lease usually begins in the same step. If that lease covers the borrowed
+        // time, the shares stay, because dropping them would lose their unsaved state.
+        let continues = lead
+            .zip(self.assignor.active())
+            .is_some_and(|(lead, table)| {
+                table.token == lead.token
+                    || lead.can_resume(table) && lead.lease_end >= Some(self.borrowed_until)
+            });
+        if !continues && self.outlasts_hold(now, settings) {
             // The leadership has ended early. The next leader waits only for `hold` before it reassigns these shares.
             (self.lease, self.borrowed_until) = (now, now);
             self.expire(now);
@@ -56,7 +69,7 @@ impl<I: Id> ShareState<I> {
         !self.owned.is_empty() && self.outlasts_hold(now, settings)
     }
 
-    /// The table for this lease. That of an earlier lease is still right if nobody else has led since (case 23).
+    /// The table for this lease.
     fn take_assignor(
         &mut self,
         now: Timestamp,
@@ -65,9 +78,7 @@ impl<I: Id> ShareState<I> {
     ) -> Assignor<I> {
         match self.assignor.take() {
             Some(assignor) if assignor.token == lead.token => assignor,
-            Some(assignor) if assignor.token >= lead.record_token && !assignor.is_exhausted() => {
-                assignor.resume(now, lead.token)
-            }
+            Some(assignor) if lead.can_resume(&assignor) => assignor.resume(now, lead.token),
             _ => Assignor::new(now, lead.token, self.count, settings, self.assigned_at),
         }
     }

@@ -118,6 +118,13 @@ fn a_leader_that_is_cut_off_saves_before_its_lease_ends() {
 }
 
 #[test]
+fn a_leader_saves_and_continues_if_its_standby_is_killed_and_replaced_at_once() {
+    let kill = Event::Kill(Target::Any(1), ms(10));
+    let ledger = check_without_loss(&plan(leader_state(QUICK), &[(1, kill)]));
+    assert!(ledger.history().contains(RENEWAL), "{}", ledger.history());
+}
+
+#[test]
 fn a_failover_holds_no_request_for_the_shares_of_other_replicas() {
     let kill = Event::Kill(Target::Leader, SECOND);
     let ledger = check(&Plan {

@@ -254,8 +254,11 @@ impl Judge<'_> {
             // A leader sees its lease run out until it has removed a silent standby.
             let is_near = Span(*at, *at + ms(5_000) + notice(id.1));
             let mut faults = self.timeline.faults.iter();
-            let lacks_standby =
-                faults.any(|it| it.victim.is_some() && it.span.meets(Span::at(*at)));
+            let lacks_standby = faults.any(|it| {
+                // A killed standby stays silent, however soon its replacement starts.
+                let is_dead = matches!(it.event, Event::Kill(..)) && *at <= it.span.0 + PROMISE;
+                it.victim.is_some() && it.span.0 <= *at && (*at <= it.span.1 || is_dead)
+            });
             let has_reason = id.1.is_none() && lacks_standby
                 || id.1.is_some() && self.has_waited_for_write_limit(*at)
                 || self.is_victim(id.0, Span::at(*at))

@@ -125,8 +125,36 @@ impl Judge<'_> {
             let end = stops.map(|(_, it)| it.1).fold(nobody.1, Duration::max);
             allowed.push(Span(nobody.0, end + SETTLING));
         }
+        if key.is_some() {
+            allowed.extend(self.pauses_between_leaders(key));
+        }
         if key.is_some() && self.plan.changes_share_count() {
             allowed.extend(self.pauses_for_another_count());
+        }
+        allowed
+    }
+
+    /// If a follower releases a share while the leader changes, the new leader learns of no owner, and waits for an unknown one.
+    fn pauses_between_leaders(&self, key: Key) -> Vec<Span> {
+        let leaders = self.timeline.leases_of(None);
+        let leaders: Vec<_> = leaders
+            .map(|(id, it)| (id.0, self.in_use(id.0, it)))
+            .collect();
+        let (trips, mut allowed) = (self.plan.latency * 4, Vec::new());
+        for gap in self.timeline.service.without(leaders.iter().map(|it| it.1)) {
+            let last = leaders.iter().find(|it| it.1.1 == gap.0).map(|it| it.0);
+            let next = leaders.iter().find(|it| it.1.0 == gap.1).map(|it| it.0);
+            for (id, lease) in self.timeline.leases_of(key) {
+                // For a follower that is no standby, the change lasts until it has found the new leader.
+                let search = PROMISE * u32::from(next != Some(id.0));
+                let change = Span(gap.0.saturating_sub(trips), gap.1 + trips + search);
+                let has_failed = lease.work.iter().any(|it| it.outcome == Outcome::Failed);
+                let is_released = (lease.drained_at.is_some() || has_failed)
+                    && change.meets(Span::at(lease.span.1));
+                if is_released && last != next && last != Some(id.0) {
+                    allowed.push(Span(lease.span.1, gap.1 + HOLD));
+                }
+            }
         }
         allowed
     }

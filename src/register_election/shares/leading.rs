@@ -69,7 +69,7 @@ impl<I: Id> ShareState<I> {
         !self.owned.is_empty() && self.outlasts_hold(now, settings)
     }
 
-    /// The table for this lease.
+    /// The table for this lease, which may be that of an earlier one (case 23).
     fn take_assignor(
         &mut self,
         now: Timestamp,

@@ -59,6 +59,27 @@ fn the_leader_saves_before_an_outage_ends_its_lease_and_its_work_is_not_told_to_
     assert_eq!(ends(&ledger, None), [false]);
 }
 
+/// Requests are held and their changes are saved, but the periodic saves go on until the lease ends.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_save_that_is_cut_off_is_logged_even_if_nothing_is_lost() {
+    let features = Features {
+        saves_periodically: true,
+        heeds_notice: true,
+        ..leader_state(SLOW)
+    };
+    let ledger = check(&Plan {
+        seed: 5,
+        ..plan(
+            features,
+            &[(0, Event::Outage(Outage::Refuses, 28 * SECOND))],
+        )
+    });
+    let history = ledger.history();
+    assert!(ledger.losses().is_empty(), "{history}");
+    assert!(history.contains("dropped during a save"), "{history}");
+}
+
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn all_shares_are_saved_when_an_outage_leaves_no_leader() {
@@ -97,6 +118,13 @@ fn a_leader_that_is_cut_off_saves_before_its_lease_ends() {
 }
 
 #[test]
+fn a_leader_saves_and_continues_if_its_standby_is_killed_and_replaced_at_once() {
+    let kill = Event::Kill(Target::Any(1), ms(10));
+    let ledger = check_without_loss(&plan(leader_state(QUICK), &[(1, kill)]));
+    assert!(ledger.history().contains(RENEWAL), "{}", ledger.history());
+}
+
+#[test]
 fn a_failover_holds_no_request_for_the_shares_of_other_replicas() {
     let kill = Event::Kill(Target::Leader, SECOND);
     let ledger = check(&Plan {
@@ -106,6 +134,16 @@ fn a_failover_holds_no_request_for_the_shares_of_other_replicas() {
         ..plan(share_state(), &[(2, kill)])
     });
     assert!(!ledger.history().contains(HOLD), "{}", ledger.history());
+}
+
+/// In this seed, the leader stops just after it has recorded that a follower has left, so its successor must wait a second to write.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_handover_that_waits_for_a_write_limit_holds_requests_and_loses_nothing() {
+    let plan = Plan::random(1002);
+    assert!(plan.has_write_limit, "choose another seed: {plan:?}");
+    let history = check_without_loss(&plan).history();
+    assert!(history.contains(RENEWAL), "{history}");
 }
 
 /// With round trips of a second, each renewal leaves less time than the usual notice. The ledger's times do not apply to such a network.

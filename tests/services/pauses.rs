@@ -68,8 +68,11 @@ impl Judge<'_> {
 
     /// A planned handover takes a few round trips, and a write to the register.
     fn handover(&self) -> Duration {
-        let write_interval = ms(1_200) * u32::from(self.plan.has_write_limit);
-        ms(250) + self.plan.latency * 20 + self.plan.register_latency * 6 + write_interval
+        ms(250) + self.plan.latency * 20 + self.plan.register_latency * 6 + self.write_interval()
+    }
+
+    fn write_interval(&self) -> Duration {
+        ms(1_200) * u32::from(self.plan.has_write_limit)
     }
 
     fn find_pause(&self, key: Key, allowed: &[Span]) -> Option<Violation> {
@@ -98,6 +101,9 @@ impl Judge<'_> {
         let finished_at = lease.drained_at.filter(|_| failed_save.is_none());
         let ends = lease.work.iter().map(|it| it.span.1);
         let finished_at = finished_at.map(|at| ends.fold(at, Duration::max));
+        // The leader first stores the result of its last scheduled run, and that write may have to wait for the limit.
+        let has_run = lease.done(Subject::Schedule).next().is_some();
+        let finished_at = finished_at.map(|at| at + self.write_interval() * u32::from(has_run));
         let ends = [stalled_at, finished_at].into_iter().flatten();
         Span(began, ends.fold(ended, Duration::min))
     }
@@ -119,8 +125,36 @@ impl Judge<'_> {
             let end = stops.map(|(_, it)| it.1).fold(nobody.1, Duration::max);
             allowed.push(Span(nobody.0, end + SETTLING));
         }
+        if key.is_some() {
+            allowed.extend(self.pauses_between_leaders(key));
+        }
         if key.is_some() && self.plan.changes_share_count() {
             allowed.extend(self.pauses_for_another_count());
+        }
+        allowed
+    }
+
+    /// If a follower releases a share while the leader changes, the new leader learns of no owner, and waits for an unknown one.
+    fn pauses_between_leaders(&self, key: Key) -> Vec<Span> {
+        let leaders = self.timeline.leases_of(None);
+        let leaders: Vec<_> = leaders
+            .map(|(id, it)| (id.0, self.in_use(id.0, it)))
+            .collect();
+        let (trips, mut allowed) = (self.plan.latency * 4, Vec::new());
+        for gap in self.timeline.service.without(leaders.iter().map(|it| it.1)) {
+            let last = leaders.iter().find(|it| it.1.1 == gap.0).map(|it| it.0);
+            let next = leaders.iter().find(|it| it.1.0 == gap.1).map(|it| it.0);
+            for (id, lease) in self.timeline.leases_of(key) {
+                // For a follower that is no standby, the change lasts until it has found the new leader.
+                let search = PROMISE * u32::from(next != Some(id.0));
+                let change = Span(gap.0.saturating_sub(trips), gap.1 + trips + search);
+                let has_failed = lease.work.iter().any(|it| it.outcome == Outcome::Failed);
+                let is_released = (lease.drained_at.is_some() || has_failed)
+                    && change.meets(Span::at(lease.span.1));
+                if is_released && last != next && last != Some(id.0) {
+                    allowed.push(Span(lease.span.1, gap.1 + HOLD));
+                }
+            }
         }
         allowed
     }
@@ -248,9 +282,13 @@ impl Judge<'_> {
             // A leader sees its lease run out until it has removed a silent standby.
             let is_near = Span(*at, *at + ms(5_000) + notice(id.1));
             let mut faults = self.timeline.faults.iter();
-            let lacks_standby =
-                faults.any(|it| it.victim.is_some() && it.span.meets(Span::at(*at)));
+            let lacks_standby = faults.any(|it| {
+                // A killed standby stays silent, however soon its replacement starts.
+                let is_dead = matches!(it.event, Event::Kill(..)) && *at <= it.span.0 + PROMISE;
+                it.victim.is_some() && it.span.0 <= *at && (*at <= it.span.1 || is_dead)
+            });
             let has_reason = id.1.is_none() && lacks_standby
+                || id.1.is_some() && self.has_waited_for_write_limit(*at)
                 || self.is_victim(id.0, Span::at(*at))
                 || self.is_disturbed(is_near, allowed);
             *at < lease.open().1 && !has_reason
@@ -258,6 +296,14 @@ impl Judge<'_> {
         let at = saves.find(is_needless)?;
         let is_expected = self.plan.features.saves_periodically;
         (!is_expected).then(|| ("needless save", format!("{id:?} saved at {at:?}")))
+    }
+
+    /// Whether a write limit has left the service without a leader for longer than an ordinary failover, in the second before this time.
+    /// Nobody renews the shares meanwhile. [`Self::find_pause`] limits the length of that pause.
+    fn has_waited_for_write_limit(&self, at: Duration) -> bool {
+        let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span);
+        let pauses = Span(at.saturating_sub(ms(1_000)), at).without(leaders);
+        self.plan.has_write_limit && pauses.iter().any(|it| it.length() > PROMISE)
     }
 
     /// Each job starts with the lease, and only once under its token.
@@ -329,8 +375,25 @@ impl Judge<'_> {
             return self.is_disturbed(span, &closed) && !self.plan.is_gentle();
         }
         // The request must not have missed an owner that was ready for longer than a handover takes.
+        closed.extend(
+            request
+                .processes
+                .first()
+                .and_then(|it| self.slow_start(*it)),
+        );
         let open = span.without(closed);
         open.iter().all(|it| it.length() <= 2 * self.handover())
+    }
+
+    /// A new replica knows no owner before it has found the leader in the register. It gives up on its first read after a second.
+    fn slow_start(&self, process: Pid) -> Option<Span> {
+        let start = Span::at(self.timeline.lives[&process].started_at);
+        self.timeline.faults.iter().find_map(|it| match it.event {
+            Event::SlowRegister(latency, _) if it.span.meets(start) => {
+                Some(start.extended(ms(1_000) + latency))
+            }
+            _ => None,
+        })
     }
 
     /// Requests wait for the load, and for the work that a handover drains.

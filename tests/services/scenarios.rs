@@ -59,6 +59,34 @@ fn a_slow_share_does_not_pause_the_leader() {
     });
 }
 
+/// Case 24. The third failure of the job moves the leadership while the stopping owner of the share still drains.
+#[test]
+fn a_slow_share_does_not_pause_a_leader_whose_job_keeps_failing() {
+    let features = Features {
+        job: Some(Work::Broken),
+        share_job: Some(Work::Hanging),
+        ..Features::default()
+    };
+    let settings = Settings {
+        shares: 1,
+        drain_timeout: 5 * SECOND,
+        ..SETTINGS
+    };
+    let ledger = check(&Plan {
+        seed: 2,
+        replicas: 3,
+        settings,
+        ..plan(features, &[(2, Event::Restart(Target::Any(2)))])
+    });
+    let timeline = ledger.timeline();
+    let shares = timeline.leases_of(Some(0)).map(|(_, it)| it);
+    let share = shares.min_by_key(|it| it.span).unwrap();
+    let draining = Span(share.open().1, share.span.1);
+    let mut successors = timeline.leases_of(None).filter(|(id, _)| id.0 != 1);
+    let has_moved = successors.any(|(_, it)| draining.meets(Span::at(it.span.0)));
+    assert!(has_moved, "{}", ledger.history());
+}
+
 /// Case 24. The share's work returns in the first plan, and meets the drain timeout in the second.
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
@@ -394,4 +422,38 @@ fn a_rolling_update_on_a_register_with_one_write_per_second_moves_the_job_once()
     });
     let starts = ledger.job_starts_after("Update");
     assert_eq!(starts.len(), 1, "{starts:?}\n{}", ledger.history());
+}
+
+/// Case 25. In this seed, leaders stop right after the claim of a run, so the register does not accept its result before the handover.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_finished_at_most_once_run_is_not_reported_as_lost_after_a_throttled_handover() {
+    let plan = Plan::random(2012);
+    // The ledger allows no warning in a gentle plan.
+    let fits = plan.is_gentle() && plan.has_write_limit && plan.features.is_at_most_once;
+    assert!(fits, "choose another seed: {plan:?}");
+    check(&plan);
+}
+
+/// Case 22. In this seed, the leader's shares rely on its lengthened lease when the retry of its job takes a new token.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_failing_job_does_not_cost_a_leader_the_state_of_its_shares() {
+    let ledger = check(&Plan::random(2057));
+    let timeline = ledger.timeline();
+    // The first process leads for the second time then, and owns all shares.
+    let tokens = timeline.leases_of(None).filter(|(id, _)| id.0 == 1);
+    let retried_at = Span::at(tokens.last().unwrap().1.span.0);
+    let mut shares = timeline.leases_of(Some(0)).filter(|(id, _)| id.0 == 1);
+    let has_lasted = shares.any(|(_, it)| it.span.0 < retried_at.0 && retried_at.1 < it.span.1);
+    assert!(has_lasted, "choose another seed:\n{}", ledger.history());
+}
+
+/// Case 18. In these seeds, a follower releases a share for a stop or a retry before it has reached the new leader.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_share_that_a_follower_releases_between_two_leaders_pauses_only_for_the_hold() {
+    for seed in [3081, 3089, 3118] {
+        check(&Plan::random(seed));
+    }
 }

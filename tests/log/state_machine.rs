@@ -256,7 +256,7 @@ async fn a_state_that_no_snapshot_can_restore_loses_nothing() {
     let node = group.nodes.get_mut(&1).unwrap();
     tokio::spawn(node.state_machine(Owned::default(), run).1);
     group.run(ms(100)).await;
-    assert_failed(&group, "cannot restore the state's type");
+    assert_failed(&group, "serde has skipped the field `owner`");
 
     // Only a later state has the fault.
     let mut group = Group::new(1, limits);

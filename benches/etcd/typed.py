@@ -33,7 +33,6 @@ from collections import defaultdict
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from clusters import ROOT, Cluster, Etcds, Member, build, find_etcd, now
 from kv import SHARED, Kvs, Side, disk, load_average
@@ -67,13 +66,13 @@ class Nodes(Kvs):
     def is_healthy(self) -> bool:
         return True
 
-    def ask(self, member: Member, method: str, path: str) -> Any:
+    def ask(self, member: Member, method: str, path: str) -> Figures:
         port = self.ports[len(self.members) + self.members.index(member)]
         request = urllib.request.Request(f"http://127.0.0.1:{port}/{path}", method=method)
 
-        def ask() -> Any:
+        def ask() -> Figures:
             with urllib.request.urlopen(request, timeout=600) as answer:
-                return json.loads(answer.read() or "null")
+                return json.loads(answer.read() or "{}")
 
         return self.network.inside(ask)
 
@@ -82,9 +81,10 @@ class Nodes(Kvs):
         return self.members[(self.members.index(leader) + after_leader) % len(self.members)]
 
     def await_read(self, member: Member) -> None:
-        def read() -> Any:
+        def read() -> bool:
             with contextlib.suppress(OSError):
-                return self.ask(member, "GET", "kv/bench-0")
+                return bool(self.ask(member, "GET", "kv/bench-0"))
+            return False
 
         end = now() + 600
         while not read():
@@ -124,7 +124,7 @@ class Nodes(Kvs):
 class Users(Side):
     """A load of user records."""
 
-    def __init__(self, users: int, *side: Any) -> None:
+    def __init__(self, users: int, *side: object) -> None:
         super().__init__(*side)
         self.keys = users
 

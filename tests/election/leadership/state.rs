@@ -199,7 +199,10 @@ async fn a_leader_with_a_peer_list_saves_only_when_its_quorum_falls_silent() {
         let (leadership, saves) = (nodes[0].leadership(), RefCell::new(Vec::new()));
         let (counter, job) = leadership.with_state(
             async |_| Ok(AtomicU32::new(0)),
-            async |_, counter| Ok(saves.borrow_mut().push(counter.load(Relaxed))),
+            async |_, counter| {
+                saves.borrow_mut().push(counter.load(Relaxed));
+                Ok(())
+            },
         );
         let script = async {
             exchange(&mut nodes, 5 * SECOND).await;

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
-use streamraft::raft::RaftMessage;
+use streamraft::raft::{Batch, RaftMessage};
 use tokio::time::sleep;
 
 use super::world::{Event, World};
@@ -90,7 +90,7 @@ fn check_copies(world: &World, leader: u64, message: &RaftMessage<u64>) {
         return;
     };
     let mut appended = world.network.appended.borrow_mut();
-    for entry in append.entries.iter().flat_map(|batch| batch.entries()) {
+    for entry in append.entries.iter().flat_map(Batch::entries) {
         if let Some(first) = appended.get_mut(&(leader, entry.term, entry.data))
             && entry.term == append.header.term
         {

@@ -2,7 +2,7 @@
 
 // No public function reads a document without a running node, so this target includes the sources.
 #[path = "../../../src/raft"]
-#[allow(dead_code, unexpected_cfgs, unfulfilled_lint_expectations)]
+#[allow(dead_code, unfulfilled_lint_expectations)]
 mod raft {
     pub(crate) mod digest;
     pub(crate) mod document;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, join, select};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::expiry::Expiry;
 use super::job_log::{JobLog, log};
@@ -16,6 +16,8 @@ use super::runs::{Outcome, Runs};
 use super::saver::Saver;
 use super::slot::{Entry, Offer, Slot, Usage};
 use super::{Leadership, Term, Token};
+use crate::clock::now;
+use crate::notices::LineBudget;
 
 pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -105,16 +107,18 @@ async fn serve<S>(
     let mut saver = Saver::new(log, &term, slot, expiry, &state, &usage);
     let offer = Offer::Loaded(token, Arc::clone(&state), usage.clone());
     drop(slot.offer.send_replace(offer));
+    let mut ending_since = Instant::now();
     if !term.is_ending() {
         // This runs beside the saves, so that a slow one delays neither holding the requests nor releasing them.
         let admit = async {
             let admit = admit_requests(log, expiry, slot, token, &state, &usage);
             select(pin!(term.watch_ending()), pin!(admit)).await;
             drop(slot.entry.send_replace(None));
+            ending_since = Instant::now();
         };
         join(admit, saver.save_until_ending(save)).await;
     }
-    saver.save_last_changes(save).await;
+    saver.save_last_changes(ending_since, save).await;
 }
 
 /// Offers the state to requests, except while the lease is about to end. A request that began then could change the state after its last save.
@@ -126,17 +130,25 @@ async fn admit_requests<S>(
     state: &Arc<S>,
     usage: &Usage,
 ) {
+    let (mut entries, mut lines) = (slot.entry.subscribe(), LineBudget::default());
     expiry.averted().await;
     loop {
         drop(
             slot.entry
                 .send_replace(Some(Entry::new(token, state, usage))),
         );
-        let left = expiry.near().await;
+        let withdrawn = async { drop(entries.wait_for(Option::is_none).await) };
+        select(pin!(expiry.near()), pin!(withdrawn)).await;
         drop(slot.entry.send_replace(None));
-        log!(info, log, %token, "the lease ends in {left:.1?} unless it is renewed, so new requests wait, and the state is saved if it has changed");
+        // With a slow witness, the lease runs low at each renewal.
+        let left = expiry.time_left().filter(|_| lines.take(now()).is_ok());
+        if let Some(left) = left {
+            log!(info, log, %token, "the lease ends in {left:.1?} unless it is renewed, so new requests wait, and the state is saved if it has changed");
+        }
         expiry.averted().await;
-        log!(info, log, %token, "the lease was renewed, so the state serves requests again");
+        if left.is_some() {
+            log!(info, log, %token, "the lease was renewed, so the state serves requests again");
+        }
     }
 }
 

@@ -31,10 +31,16 @@ impl SilenceNotice {
     /// One late renewal says little about the next, so it shortens the notice only by this much.
     const MAX_DECREASE: u64 = 10;
 
-    fn approach(&self, wanted: Duration) {
-        let wanted = u64::try_from(wanted.as_millis()).unwrap_or(u64::MAX);
-        let floor = (self.0.load(Ordering::Relaxed)).saturating_sub(Self::MAX_DECREASE);
-        self.0.store(wanted.max(floor), Ordering::Relaxed);
+    /// `room` is the longest notice that the last renewal allows.
+    fn approach(&self, longest: Duration, room: Duration) {
+        let millis = |it: Duration| u64::try_from(it.as_millis()).unwrap_or(u64::MAX);
+        // The first lease can be short, because a slow takeover has used up most of it. That must not set the notice either.
+        let before = match self.0.load(Ordering::Relaxed) {
+            0 => millis(longest),
+            before => before,
+        };
+        let floor = before.saturating_sub(Self::MAX_DECREASE).max(1);
+        (self.0).store(millis(longest.min(room)).max(floor), Ordering::Relaxed);
     }
 
     fn get(&self) -> Duration {
@@ -47,7 +53,7 @@ impl Jobs {
     pub(crate) fn on_share_renewal(&self, left: Duration) {
         // This is about 1 s after the last renewal, which leaves a new leader the time to renew the lease after a failover.
         const LONGEST: Duration = Duration::from_millis(800);
-        self.share_notice.approach(LONGEST.min(left / 2));
+        self.share_notice.approach(LONGEST, left / 2);
     }
 
     /// The lease of a leader with a register was renewed, and has this much time left.
@@ -56,7 +62,7 @@ impl Jobs {
         const MARGIN: Duration = Duration::from_millis(150);
         if let Some(longest) = self.expiry_notice.get().map(|it| it.silence) {
             let room = left.saturating_sub(MARGIN).max(left / 2);
-            self.leader_notice.approach(longest.min(room));
+            self.leader_notice.approach(longest, room);
         }
     }
 }
@@ -111,7 +117,11 @@ impl<'a> Expiry<'a> {
         // A share's lease also ends with its drain timeout, for which the handover has its own early save.
         let silence = Some(end).filter(|end| !self.lease.is_end_of_drain(self.token, *end));
         let outage = outage.filter(|_| !notice.outage.is_zero());
-        let mut wait = Duration::MAX;
+        // A leader's own shares fall back to an ordinary lease if its leadership ends early, so a distant end is no reason to wait long.
+        let mut wait = match self.lease.owner().share {
+            Some(_) => self.lease.span() / 2,
+            None => Duration::MAX,
+        };
         for (end, notice) in [(silence, notice.silence), (outage, notice.outage)] {
             let left = end.map_or(Duration::MAX, |it: Instant| {
                 it.saturating_duration_since(time)

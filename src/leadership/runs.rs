@@ -335,7 +335,9 @@ impl<I: Id> Runs<I> {
     /// The work has returned. Says whether that leaves the job undone, and warns then.
     fn has_left(&self, token: Token) -> bool {
         let is_draining = self.leadership.states.borrow().is_draining();
-        let is_planned = is_draining || self.last.was_told_to_finish.load(Ordering::Relaxed);
+        let is_planned = is_draining
+            || self.last.was_told_to_finish.load(Ordering::Relaxed)
+            || self.leadership.token() != Some(token);
         // Another task may have the `Term`, and go on with the work.
         let has_left = !is_planned && Arc::strong_count(&self.last) == 1;
         if has_left {

@@ -7,8 +7,8 @@ use std::error::Error;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
-use tokio::time::{sleep, timeout};
+use futures_util::future::{Either, join, select};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::activation::{BoxError, patience, warn_while};
 use super::expiry::Expiry;
@@ -97,11 +97,13 @@ impl<'a, S> Saver<'a, S> {
             self.expiry.near().await;
             if !self.has_changes() {
                 sleep(self.expiry.step()).await;
-            } else if self.failures > 0 {
-                let _ = timeout(FIRST_PAUSE, self.expiry.urgent()).await;
+                continue;
             }
-            if self.has_changes() && self.expiry.time_left().is_some() {
-                return self.await_guards().await;
+            // The pause after a failure runs beside the wait for the guards, so that the two do not add up.
+            let pause = FIRST_PAUSE * self.failures.min(1);
+            let (uses, _) = join(self.await_guards(), timeout(pause, self.expiry.urgent())).await;
+            if self.expiry.time_left().is_some() {
+                return uses;
             }
         }
     }
@@ -117,13 +119,16 @@ impl<'a, S> Saver<'a, S> {
     /// Saves after the last request, and again whenever a job has used the state since, until no job is left.
     ///
     /// The first save does not wait for the jobs, because one that hangs would then cost the changes of all requests.
+    /// The handover began at `since`, and a periodic save may have used up part of it.
     pub(super) async fn save_last_changes(
         &mut self,
+        since: Instant,
         save: &impl AsyncFn(Token, &S) -> Result<(), BoxError>,
     ) {
         let (log, token) = (self.log, self.term.token());
         let (jobs, patience) = (&log.owner().job_terms, patience(log.drain_timeout()));
-        let (mut half_time, mut has_waited) = (pin!(sleep(patience)), false);
+        let (mut half_time, mut has_waited) =
+            (pin!(sleep(patience.saturating_sub(since.elapsed()))), false);
         self.failures = 0;
         loop {
             while self.has_changes() {

@@ -34,6 +34,12 @@ impl<S> Slot<S> {
         drop(self.offer.send_replace(Offer::Closed(token)));
     }
 
+    /// Withdraws this entry from requests, unless it has already been replaced. The job offers a new one when the lease is renewed.
+    pub(super) fn hold_requests(&self, entry: &Arc<Entry<S>>) {
+        self.entry
+            .send_if_modified(|it| it.take_if(|it| Arc::ptr_eq(it, entry)).is_some());
+    }
+
     /// Withdraws the state from jobs if the condition holds. No job can take the state between the check and the withdrawal.
     pub(super) fn close_if(&self, token: Token, holds: impl FnOnce() -> bool) -> bool {
         self.offer.send_if_modified(|offer| {

@@ -248,6 +248,11 @@ impl<S> Stateful<S> {
 
     fn admit(&self) -> Option<StateGuard<S>> {
         let entry = self.slot.entry.borrow().clone()?;
+        // After a stall, a request can run before the job that holds requests when the lease is about to end.
+        if Expiry::new(&self.view, entry.token).time_left().is_some() {
+            self.slot.hold_requests(&entry);
+            return None;
+        }
         let guard = self.view.admit().filter(|it| it.token() == entry.token)?;
         Some(StateGuard { entry, guard })
     }

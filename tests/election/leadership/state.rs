@@ -253,6 +253,32 @@ async fn a_stalled_request_costs_only_its_own_write() {
     }
 }
 
+/// A periodic save hangs through the first three quarters of the handover.
+#[tokio::test(start_paused = true)]
+async fn the_early_save_counts_its_time_from_the_beginning_of_the_handover() {
+    let (manual, saves) = (ManualLeadership::new(), RefCell::new(Vec::new()));
+    let (counter, job) = manual.leadership().with_state(
+        async |_| Ok(AtomicU32::new(0)),
+        async |_, counter| {
+            let (value, is_first) = (counter.load(Relaxed), saves.borrow().is_empty());
+            sleep(if is_first { DRAIN * 3 / 4 } else { SECOND }).await;
+            saves.borrow_mut().push(value);
+            Ok(())
+        },
+    );
+    counter.save_every(SECOND);
+    let script = async move {
+        manual.grant();
+        let stalled = guard(&counter).await;
+        sleep(SECOND * 3 / 2).await;
+        add_after(guard(&counter).await, Duration::ZERO).await;
+        manual.hand_over(DRAIN).await;
+        drop(stalled);
+    };
+    tokio::join!(job, script);
+    assert_eq!(saves.into_inner(), [0, 1]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn state_that_is_lost_has_a_warning_and_is_never_served_again() {
     for is_planned in [false, true] {

@@ -283,9 +283,13 @@ impl<I: Id> Election<I> {
         self.register.record()
     }
 
-    /// Whether this replica is the leader of the newest record. It may have no lease.
+    /// Whether this replica is the leader of the newest record, and follows no successor. It may have no lease.
     #[must_use]
     pub fn leads(&self) -> bool {
+        self.is_leader_of_record() && self.claims.claimed().is_none()
+    }
+
+    fn is_leader_of_record(&self) -> bool {
         // A restored backup can name this replica, although others have led since (case 9).
         let newest = self
             .record()
@@ -399,7 +403,13 @@ impl<I: Id> Election<I> {
             }
             self.end_lease(now);
         }
+        // If the drain timeouts of the job and of a share elapse together, this leader has no time left to reassign the share (case 24).
+        let is_forced = self.leader.drain_deadline().is_some_and(|at| at <= now);
+        let has_next_leader = is_forced && self.leads() && self.successor(now).is_some();
         if let Some(shares) = &mut self.shares {
+            if has_next_leader {
+                shares.await_leader();
+            }
             shares.expire(now);
         }
         now
@@ -410,7 +420,9 @@ impl<I: Id> Election<I> {
         if self.shares.as_ref().is_some_and(ShareState::needs_token) {
             self.end_lease(now);
         }
-        self.shutdown.advance(now, &self.settings, self.has_work());
+        if self.shutdown.is_requested() {
+            self.shutdown.advance(now, &self.settings, self.has_work());
+        }
         if self.shutdown.has_timed_out() {
             self.end_lease(now);
         } else if self.leads() {
@@ -476,8 +488,10 @@ impl<I: Id> Election<I> {
         );
     }
 
+    /// A leader between two leases counts, too. Otherwise a new token during a stop would cost the work most of its drain timeout.
     fn has_work(&self) -> bool {
-        self.leader.has_lease() || self.has_shares_to_settle()
+        let may_lead = || self.leads() && self.leader.released_at().is_none();
+        self.leader.has_lease() || self.has_shares_to_settle() || may_lead()
     }
 
     /// The record of the leader that this replica follows, and since when. It may be only a claim.

@@ -64,23 +64,14 @@ impl<I: Id> Follower<I> {
     }
 
     /// The leader is alive, and has asked for `promise`. It counts as silent shortly before that promise ends.
-    pub(super) fn expect_leader(
-        &mut self,
-        now: Timestamp,
-        settings: &Settings,
-        promise: Nanos,
-        is_standby: bool,
-    ) {
+    pub(super) fn expect_leader(&mut self, now: Timestamp, settings: &Settings, promise: Nanos) {
         // During a rolling update, the leader's heartbeat interval may differ from this replica's.
         let interval = settings.heartbeat();
         let silent_at = now + (promise - heartbeat(promise).min(interval) * 2);
         self.silent_at = Some(silent_at);
         // After a handover or a proven exit, the next leader does not wait for a long promise. It knows only its standbys, so the other
-        // replicas must greet it early.
-        self.next_hello = NotBefore::at(match is_standby {
-            true => silent_at,
-            false => silent_at.min(now + interval * MAX_MISSED_HEARTBEATS),
-        });
+        // replicas must greet it early. So must a standby that the leader has removed and forgotten while it was stalled.
+        self.next_hello = NotBefore::at(silent_at.min(now + interval * MAX_MISSED_HEARTBEATS));
     }
 
     pub(super) fn on_leader_silent(&mut self) {

@@ -15,6 +15,10 @@ pub(super) const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
 /// The field of [`Record::more`] with a token that has been used already.
 pub(super) const USED: &str = "used";
 
+/// The field of [`Record::more`] with the token of a free record that has replaced a leader without a handover. Leaders before 0.1.5 keep
+/// the field, but have another token.
+pub(super) const FAILOVER: &str = "failover";
+
 /// The field of [`Record::more`] that lets a replica on the leader's host prove that the leader has exited.
 pub(crate) const PLACE: &str = "place";
 
@@ -120,6 +124,11 @@ impl<I: Id> Record<I> {
         record.number += 1;
         record.more.insert(USED.to_owned(), token.to_string());
         record
+    }
+
+    /// Whether a stopping standby has freed this record, because the last leader had failed.
+    pub(super) fn is_freed_after_failure(&self) -> bool {
+        self.is_free && self.more.get(FAILOVER) == Some(&self.token.to_string())
     }
 
     /// Whether a replica can have written this record.

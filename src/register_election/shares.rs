@@ -110,7 +110,7 @@ pub(super) struct ShareState<I> {
     assigned_at: Option<Timestamp>,
     /// As of the last step: this replica owns shares, or other replicas would wait for the whole `hold` if it exited.
     is_needed: bool,
-    /// This replica has led, and no leader has confirmed one of its acks since that lease ended.
+    /// The last leader has released its lease or has fallen silent, and no leader has confirmed an ack since.
     awaits_leader: bool,
     assignor: AssignorSlot<I>,
 }
@@ -172,7 +172,7 @@ impl<I: Id> ShareState<I> {
     pub(super) fn release(&mut self, shares: &[(u32, u64)]) {
         for (number, token) in shares {
             match self.owned.get_mut(number).filter(|it| it.token() == *token) {
-                Some(owned) if self.awaits_leader && owned.deadline.is_some() => {
+                Some(owned) if self.awaits_leader => {
                     owned.is_finished = true;
                 }
                 Some(_) => {
@@ -191,6 +191,11 @@ impl<I: Id> ShareState<I> {
             self.owned.retain(|_, owned| !owned.is_finished);
             self.acks.on_release();
         }
+    }
+
+    /// No leader is known to receive the next ack, so a share whose work ends must wait for one.
+    pub(super) fn await_leader(&mut self) {
+        self.awaits_leader = true;
     }
 
     pub(super) fn set_unfit(&mut self, shares: &[u32]) {

@@ -10,6 +10,9 @@ pub(crate) use policy::Policy;
 /// How long a handover waits for the register to store the result of an attempt that does not change the watermark.
 const FLUSH_TIMEOUT: u64 = 1_000;
 
+/// How long a handover waits for a heartbeat to pass a result on to the successor.
+const PASS_ON_TIME: u64 = 200;
+
 /// The situation of a leader with a lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
@@ -20,6 +23,8 @@ pub(crate) struct Moment {
     pub(crate) is_own: bool,
     /// No new run may begin, because the token is about to end.
     pub(crate) is_ending: bool,
+    /// This leader cannot reach the register, and hands over to a standby that can.
+    pub(crate) successor_writes: bool,
     /// The work could not start for this long, so no run is claimed or begun.
     pub(crate) delay: u64,
     /// The next run has been held back this long for the previous leader's program, which does not make it late.
@@ -110,6 +115,8 @@ pub(crate) struct Timetable {
     /// The run that begins when the register has it.
     claim: Option<Run>,
     running: Option<Run>,
+    /// The time of the last run that this process has begun.
+    last_begun: u64,
     /// This leadership has been idle or has begun a run, so no earlier leader can have tried the next time.
     is_settled: bool,
     changes: Changes,
@@ -134,7 +141,7 @@ impl Timetable {
     pub(crate) fn step(&mut self, now: Moment, calendar: &impl Calendar) -> Step {
         self.adopt(now, calendar);
         if now.stored.mark < self.mark {
-            return Step::Save;
+            return self.pass_on(now).unwrap_or(Step::Save);
         }
         if let Some(step) = self.redeem_claim(now, calendar) {
             return step;
@@ -147,7 +154,7 @@ impl Timetable {
         if let Some(since) = self.ending_since {
             let may_wait = (since..since + FLUSH_TIMEOUT).contains(&now.date);
             return match self.unsaved() {
-                Some(_) if may_wait => Step::Save,
+                Some(_) if may_wait => self.pass_on(now).unwrap_or(Step::Save),
                 _ => Step::Finish,
             };
         }
@@ -161,6 +168,17 @@ impl Timetable {
             Some(due) => self.follow_plan(now, calendar, due),
             None => self.try_to_resume(now, calendar),
         }
+    }
+
+    /// The step of a leader that leaves its unsaved progress to its successor. If it waited for the register instead, its other jobs,
+    /// which have stopped for the handover, would stay stopped until the drain timeout.
+    fn pass_on(&self, now: Moment) -> Option<Step> {
+        let since = self.ending_since.filter(|_| now.successor_writes)?;
+        let until = since + PASS_ON_TIME;
+        Some(match (since..until).contains(&now.date) {
+            true => Step::Retry(until),
+            false => Step::Finish,
+        })
     }
 
     /// The next request for [`Election::save_progress`](super::Election::save_progress). Call it after each step.
@@ -406,6 +424,8 @@ impl Timetable {
         if time > first && run.earlier.is_none() || is_too_old {
             // The watermark stays behind while runs fail, but the times up to the last attempt have run, or were reported before.
             let missed = match attempted.filter(|it| (first..time).contains(it)) {
+                // Another leader has counted this attempt in advance, and may never have begun it.
+                Some(attempted) if attempted != self.last_begun => Some(attempted),
                 Some(attempted) => next(calendar, attempted).filter(|it| *it < time || is_too_old),
                 None => Some(first),
             };
@@ -433,7 +453,7 @@ impl Timetable {
     }
 
     fn begin(&mut self, run: Run) -> Step {
-        (self.running, self.is_settled) = (Some(run), true);
+        (self.running, self.is_settled, self.last_begun) = (Some(run), true, run.time);
         self.changes_ahead.agree(self.last.map_or(0, |it| it.date));
         Step::Run(run.time)
     }

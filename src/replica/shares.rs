@@ -258,7 +258,12 @@ impl ShareViews {
             let (token, is_draining) = (share.token, share.is_draining);
             (state.hard_state.term, state.lease) = (token, Some(share.lease_end));
             let before = before.replace(share);
-            if before.is_some_and(|it| it.token == token && it.is_draining == is_draining) {
+            // An extension wakes nobody. A lease that has become shorter must wake the work, whose timers are set for its old end.
+            let is_extended = |it: OwnedShare| {
+                (it.token, it.is_draining) == (token, is_draining)
+                    && it.lease_end <= share.lease_end
+            };
+            if before.is_some_and(is_extended) {
                 publisher.update(&state);
             } else {
                 state.set_draining(is_draining);

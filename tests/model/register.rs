@@ -337,6 +337,23 @@ fn leases_do_not_overlap_if_only_the_leader_loses_the_register() {
     });
 }
 
+/// The second fault can hit every step in which the old leader begins to follow its successor, without a read.
+#[test]
+fn a_share_has_one_owner_if_only_the_leader_loses_the_register() {
+    check(Bounds {
+        name: "register-one-sided-shares",
+        first: 700 * MS,
+        quiet: 1_200 * MS,
+        next: LONG,
+        lifetime: 2,
+        lifetimes: &[6, 6],
+        rates: &[100],
+        begins: &[Fault::LoseRegister],
+        shares: 2,
+        ..two()
+    });
+}
+
 /// The second fault can hit every step around the standby's abstention, or around the release to the newcomer.
 #[test]
 #[ignore = "takes long: `tests/evidence` runs it"]

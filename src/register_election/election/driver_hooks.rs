@@ -57,10 +57,18 @@ impl<I: Id> Election<I> {
         Some(at.instant(self.origin))
     }
 
-    /// The leader that was replaced at [`failover_at`](Self::failover_at). `None`: the record named none, as at the first start.
-    pub(crate) fn failed_leader(&self) -> Option<&I> {
-        let (_, leader) = self.failover.as_ref().filter(|_| self.leads())?;
-        leader.as_ref().filter(|it| **it != self.me)
+    /// When this replica replaced a leader that had not handed over, and which one. A stopping replica has only freed the record.
+    pub(crate) fn failed_leader(&self) -> Option<(Instant, &I)> {
+        let has_freed = || self.record().is_some_and(Record::is_freed_after_failure);
+        let failover = self.failover.as_ref();
+        let (at, leader) = failover.filter(|_| self.leads() || has_freed())?;
+        let leader = leader.as_ref().filter(|it| **it != self.me)?;
+        Some((at.instant(self.origin), leader))
+    }
+
+    /// Whether this leader has ended its lease for a handover.
+    pub(crate) fn has_released(&self) -> bool {
+        self.leader.released_at().is_some()
     }
 
     /// On the leader: a standby of the record or of the pending write, whose silence ends the lease.

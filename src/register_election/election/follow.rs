@@ -127,7 +127,8 @@ impl<I: Id> Election<I> {
             self.adaptive_lease
                 .inherit(now, &self.settings, last.promise, last.at);
         }
-        let has_handed_over = record.is_free || self.follower.is_released(record);
+        let has_handed_over =
+            record.is_free && !record.is_freed_after_failure() || self.follower.is_released(record);
         self.failover = (!has_handed_over).then(|| (now, record.leader.clone()));
         // The standbys of an expired record are probably gone, and those of a 0.1.1 leader cannot connect with this replica.
         let inherits = right != Right::RecordExpired && !self.secrets.are_missing();

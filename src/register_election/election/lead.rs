@@ -154,6 +154,10 @@ impl<I: Id> Election<I> {
             {
                 self.send(id.clone(), Message::Finished(Arc::clone(results)));
             }
+            // No read will tell this replica who has taken over, so it asks for the next leader's heartbeats (case 20).
+            if is_over && self.register.is_failing() {
+                self.send(id.clone(), Message::Hello);
+            }
             if checks_standbys && is_standby {
                 self.send(id.clone(), Message::CheckRegister);
             }
@@ -295,7 +299,10 @@ impl<I: Id> Election<I> {
         // Scaling down stops several replicas within moments. If the leader left at once, its successor could be the next to stop.
         // The job also keeps running while the leader waits for its shares to move.
         let is_stopping = self.shutdown.handover_at().is_some_and(|at| {
-            let is_due = successor.is_none() || at <= now && !self.waits_for_shares(now, at);
+            let is_due = match successor {
+                None => !(self.leader.has_lease() && self.awaits_followers(now)),
+                Some(_) => at <= now && !self.waits_for_shares(now, at),
+            };
             is_due && !self.owes_throttled_write(now, at)
         });
         // The value was deleted, and another replica knows a greater token from before (case 12).
@@ -307,6 +314,13 @@ impl<I: Id> Election<I> {
         let has_lost_register = successor.is_some_and(|it| self.can_write_instead(now, it))
             || self.blocks_others(now, record);
         is_stopping || has_lost_register || has_stale_token || is_outranked
+    }
+
+    /// Whether this leader is so new that the replicas which are no standbys may not have found it yet. If it freed the record now, they
+    /// would notice only at their next read, seconds later.
+    fn awaits_followers(&self, now: Timestamp) -> bool {
+        let last_leader = self.follower.last_heartbeat();
+        last_leader.is_some_and(|it| now < it.at + self.settings.promise() * 3 / 2)
     }
 
     /// Whether this successor is fitter than this leader or has a higher priority, and no handover has failed recently.

@@ -74,6 +74,16 @@ impl<I: Id> Election<I> {
         written_at.is_some_and(|at| self.is_leaving() || now < at + self.settings.promise() * 4)
     }
 
+    /// Whether this leader is handing over to a standby that can write in its place. It need not wait for the register then, because that
+    /// standby stores the results of its runs (case 25).
+    #[cfg(any(feature = "sim", all(feature = "tcp", feature = "file")))]
+    pub(crate) fn leaves_writes_to_successor(&self) -> bool {
+        self.called_at.is_some_and(|now| {
+            let successor = || self.peers.get(&self.successor(now)?);
+            self.is_draining() && successor().is_some_and(|it| self.can_write_instead(now, it))
+        })
+    }
+
     /// Whether this leader has no lease, cannot get one without the register, and keeps others from taking over by its heartbeats.
     pub(super) fn blocks_others(&self, now: Timestamp, record: &Record<I>) -> bool {
         let Some((since, failing_since)) = self

@@ -9,7 +9,7 @@ use crate::id::Id;
 use crate::register_election::admission::Admission;
 use crate::register_election::foreign_holder::HOLDER;
 use crate::register_election::not_before::NotBefore;
-use crate::register_election::record::{PLACE, USED};
+use crate::register_election::record::{FAILOVER, PLACE, USED};
 use crate::register_election::register_state::Observed;
 use crate::register_election::settings::TOKENS_PER_RECORD;
 use crate::register_election::{Action, Outcome, Record, VersionedRecord};
@@ -104,7 +104,8 @@ impl<I: Id> Election<I> {
             return;
         }
         let newest_token = self.register.newest_token();
-        let keeps_leading = self.leads() && record.token == newest_token;
+        // A leader that has followed a false claim must still remember that it has released its lease under this token (case 6).
+        let keeps_leading = self.is_leader_of_record() && record.token == newest_token;
         let is_new_leader =
             record.token > newest_token || record.leader.iter().any(|id| !self.is_named(id));
         let was_followed = self.claims.on_confirmed(record, is_new_leader);
@@ -205,6 +206,11 @@ impl<I: Id> Election<I> {
         match self.exit_proof.clone().filter(|_| leader.is_some()) {
             Some(proof) => more.insert(PLACE.to_owned(), proof),
             None => more.remove(PLACE),
+        };
+        // The next leader must still warn that the failed leader's last run may be repeated.
+        match leader.is_none() && !self.leads() && self.failover.is_some() {
+            true => more.insert(FAILOVER.to_owned(), token.to_string()),
+            false => more.remove(FAILOVER),
         };
         if token > known.record.used() {
             more.remove(USED);

@@ -87,6 +87,10 @@ impl<I: Id> Election<I> {
                 if *successor == self.me && self.claims.claimed().is_some() {
                     self.claims.verify_by(now);
                 }
+                // Only the successor hears of the handover before the lease is released.
+                if let Some(shares) = self.shares.as_mut().filter(|_| *successor != self.me) {
+                    shares.await_leader();
+                }
                 self.claims.add_successor(I::clone(&successor));
             }
             Message::Order(assignment) if self.follows(&from) => {
@@ -150,7 +154,9 @@ impl<I: Id> Election<I> {
         }
         let is_expected = token > self.token() && self.is_likely_next_leader(now, from)
             || self.claims.is_claimant(from);
-        let is_claim = is_expected && !self.leads() && self.is_plausible(record);
+        // A leader that has handed over because it lost the register can learn of its successor only in this way (case 20).
+        let may_follow = !self.leads() || self.leader.released_at().is_some();
+        let is_claim = is_expected && may_follow && self.is_plausible(record);
         if is_claim {
             // A standby must be ready to take over, so it reads at once. The other replicas spread their reads.
             let is_standby = record.members.contains(&self.me);
@@ -206,8 +212,7 @@ impl<I: Id> Election<I> {
         });
         let is_standby = self.is_leader_or_standby();
         if may_have_lease && !is_over {
-            self.follower
-                .expect_leader(now, &self.settings, promise, is_standby);
+            self.follower.expect_leader(now, &self.settings, promise);
         } else {
             self.follower.on_leader_silent();
         }

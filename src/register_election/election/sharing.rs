@@ -8,7 +8,7 @@ use crate::id::Id;
 use crate::register_election::settings::TOKENS_PER_RECORD;
 use crate::register_election::shares::{Assignment, Lead, ShareState};
 
-/// A leader that hands over waits this many promises for revoked shares. Work that takes longer finishes under its successor.
+/// Before a leader stops its job for a handover, it waits this many promises for revoked shares. Work that takes longer finishes under its successor.
 const MOVE_PROMISES: u64 = 2;
 
 impl<I: Id> Election<I> {
@@ -96,13 +96,15 @@ impl<I: Id> Election<I> {
             self.leader.handover_wanted_at(),
         ];
         let since = since.into_iter().flatten().min().unwrap_or(now);
-        // Slow work needs the next leader to extend its lease, soon.
+        // The job has already stopped, so only quick work is worth waiting for. Slow work needs the next leader to extend its lease, soon.
+        let can_take_over = |id: I| {
+            let can_write =
+                || (self.peers.get(&id)).is_some_and(|it| self.can_write_instead(now, it));
+            shares.can_leave_to(&id) && (!self.register.is_failing() || can_write())
+        };
         let can_leave_slow_work = || {
-            !self.waits_for_shares(now, since)
-                && !self.register.is_failing()
-                && self
-                    .successor(now)
-                    .is_some_and(|it| shares.can_leave_to(&it))
+            since + self.settings.heartbeat() <= now
+                && self.successor(now).is_some_and(can_take_over)
         };
         !shares.relies_on_leadership(now, &self.settings)
             && (shares.is_settled() || can_leave_slow_work())
@@ -116,6 +118,9 @@ impl<I: Id> Election<I> {
         if self.claims.claimed().is_none() {
             let token = self.register.newest_token();
             shares.forget_false_assignments(now, &self.settings, token..=token + TOKENS_PER_RECORD);
+        }
+        if !self.leads() && self.follower.is_leader_silent() {
+            shares.await_leader();
         }
         let is_able = self.fitness.is_fit && self.is_available() && !self.is_stuck();
         // Without a lease, a leader may already have been replaced, so it must not extend the leases of shares (case 17).

@@ -44,10 +44,15 @@ impl Worker {
         self.is_able && self.joins_at.is_none_or(|at| at <= now)
     }
 
-    fn candidate(&self, now: Timestamp) -> Candidate<'_> {
+    fn candidate(&self, now: Timestamp, settings: &Settings) -> Candidate<'_> {
+        // If the replica has crashed, a share that it gets now has no owner until `silent_at`.
+        let is_overdue = now.since(self.heard_at) > settings.promise();
         Candidate {
             uptime: (self.acked_at - self.returned_at).saturating_mul(MICROSECOND),
-            health: self.probation.health(now),
+            health: match is_overdue {
+                true => Health::Silent,
+                false => self.probation.health(now),
+            },
             unfit: &self.unfit,
         }
     }
@@ -254,7 +259,7 @@ impl<I: Id> Assignor<I> {
     pub(super) fn divide(&mut self, now: Timestamp, settings: &Settings, refuge: Option<&I>) {
         self.has_changed = false;
         self.expire(now, nanos(settings.calm));
-        self.balance(now, refuge);
+        self.balance(now, settings, refuge);
         if now >= self.next_round {
             self.next_round = now + settings.heartbeat();
         }
@@ -296,7 +301,7 @@ impl<I: Id> Assignor<I> {
     }
 
     /// Revokes the shares that should move, and assigns the free ones.
-    fn balance(&mut self, now: Timestamp, refuge: Option<&I>) {
+    fn balance(&mut self, now: Timestamp, settings: &Settings, refuge: Option<&I>) {
         let only_newcomers = !self.workers.values().any(|it| it.is_candidate(now));
         for worker in self.workers.values_mut() {
             worker.probation.advance(now, self.warm_up);
@@ -305,8 +310,9 @@ impl<I: Id> Assignor<I> {
         // A replica may still work with another number of shares, where the same key has another number (case 19).
         let may_assign = !self.workers.values().any(|worker| worker.is_foreign);
         let candidates = self.workers.iter().filter(|(_, it)| it.is_candidate(now));
-        let (ids, mut candidates): (Vec<&I>, Vec<_>) =
-            candidates.map(|(id, it)| (id, it.candidate(now))).unzip();
+        let (ids, mut candidates): (Vec<&I>, Vec<_>) = candidates
+            .map(|(id, it)| (id, it.candidate(now, settings)))
+            .unzip();
         for (id, candidate) in ids.iter().zip(&mut candidates) {
             if refuge.is_some_and(|refuge| refuge != *id) {
                 candidate.health = Health::Suspended;

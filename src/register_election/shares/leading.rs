@@ -35,18 +35,14 @@ impl<I: Id> ShareState<I> {
         settings: &Settings,
         lead: Option<&Lead<I>>,
     ) {
-        // The retry of a failed job takes a new token, and its lease usually begins in the same step. If that lease covers the borrowed
-        // time, the shares stay, because dropping them would lose their unsaved state.
         let continues = lead
             .zip(self.assignor.active())
-            .is_some_and(|(lead, table)| {
-                table.token == lead.token
-                    || lead.can_resume(table) && lead.lease_end >= Some(self.borrowed_until)
-            });
+            .is_some_and(|(lead, table)| table.token == lead.token);
         if !continues && self.outlasts_hold(now, settings) {
-            // The leadership has ended early. The next leader waits only for `hold` before it reassigns these shares.
-            (self.lease, self.borrowed_until) = (now, now);
-            self.expire(now);
+            // The leader's lease has ended early, and the next leader waits only for `hold` before it reassigns these shares. That time
+            // is enough to get a renewal from any leader, or else to save their state.
+            let end = now + settings.minus_drift(nanos(settings.hold));
+            (self.lease, self.borrowed_until) = (end, end);
         }
         if let Some(end) = lead
             .and_then(|it| it.lease_end)
@@ -60,7 +56,7 @@ impl<I: Id> ShareState<I> {
         self.borrowed_until.since(now) > settings.minus_drift(nanos(settings.hold))
     }
 
-    /// Whether this leader would lose shares if it released its lease now.
+    /// Whether this leader would shorten the lease of its shares if it released its own lease now.
     pub(in crate::register_election) fn relies_on_leadership(
         &self,
         now: Timestamp,

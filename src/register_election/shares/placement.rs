@@ -38,6 +38,8 @@ pub(super) enum Health {
     Suspended,
     /// It gets one share, to find out whether it works again.
     Probing,
+    /// Its acks are overdue, so it gets no further share, even if the work fails on all others.
+    Silent,
 }
 
 /// The state of a share. The numbers are indexes of candidates.
@@ -103,7 +105,8 @@ impl<'a> Plan<'a> {
     }
 
     fn is_trusted(&self, at: usize) -> bool {
-        self.trusts_all || self.candidates[at].health == Health::Good
+        let health = self.candidates[at].health;
+        health == Health::Good || self.trusts_all && health != Health::Silent
     }
 
     fn fails(&self, at: usize, share: u32) -> bool {
@@ -254,7 +257,7 @@ impl<'a> Plan<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::Health::{Good, Probing, Suspended};
+    use super::Health::{Good, Probing, Silent, Suspended};
     use super::*;
 
     /// The uptime in seconds, the health, and the unfit shares.
@@ -316,6 +319,8 @@ mod tests {
             ("one probe at a time", &[probed, OLD], "bbabbb", "bbabbb"),
             ("a failed probe leaves", &[broken, OLD], "bbAbbb", "bbbbbb"),
             ("a probe takes no replica's only share", &[(600, Probing, &[]), OLD], "b", "b"),
+            ("a silent replica keeps what runs, and gets no more", &[(600, Silent, &[]), OLD], "abb.", "abbb"),
+            ("a silent replica is worse than a broken one", &[(600, Silent, &[]), broken], "B.", "bb"),
             ("all are broken", &[broken, probed], "ABA.", "abab"),
         ];
         for (name, replicas, before, after) in table {

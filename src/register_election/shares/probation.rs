@@ -44,7 +44,7 @@ impl Probation {
         let has_failed = match self.health(now) {
             Health::Good => evidence.is_all_failing,
             Health::Probing => evidence.has_released,
-            Health::Suspended => false,
+            Health::Suspended | Health::Silent => false,
         };
         if has_failed {
             let recent = self.pause.filter(|(end, _)| now < *end + period * MEMORY);

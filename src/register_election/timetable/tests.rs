@@ -47,6 +47,7 @@ impl Leader {
             stored,
             is_own: false,
             is_ending: false,
+            successor_writes: false,
             delay: 0,
             waited: 0,
         };
@@ -100,6 +101,17 @@ impl Leader {
     fn notices(&mut self) -> Vec<Notice> {
         std::mem::take(&mut self.timetable.notices)
     }
+}
+
+/// The first leader stores the attempt, and loses its lease before it has the answer.
+#[test]
+fn a_time_that_was_counted_but_never_begun_is_reported_when_it_is_skipped() {
+    let mut first = Leader::new(policy(false, false, 99), planned(10, 20));
+    assert_eq!(first.try_at(25, &every(10, 0)), Save);
+    first.now.stored = first.timetable.request().unwrap().0;
+    let mut second = first.successor();
+    assert_eq!(second.at(35, &every(10, 0)), Run(30 * S));
+    assert_eq!(second.notices(), [Notice::Skipped(20 * S)]);
 }
 
 #[test]

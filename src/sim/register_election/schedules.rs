@@ -140,6 +140,7 @@ impl Schedule {
                 stored,
                 is_own,
                 is_ending: election.is_draining(),
+                successor_writes: election.leaves_writes_to_successor(),
                 delay: 0,
                 waited: 0,
             };

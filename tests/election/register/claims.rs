@@ -49,6 +49,30 @@ fn no_heartbeat_gives_a_right_before_the_register_names_its_sender() {
     }
 }
 
+/// Cases 6 and 20. The real successor may take over at any time, because it was told of the release.
+#[test]
+fn a_leader_that_has_followed_a_false_successor_gets_no_lease_under_the_record_that_it_has_released()
+ {
+    let mut leader = Replica::succeeding(&guarded(1_000, 9, &[1, 2]));
+    leader.run(0, 1_000, &[2]);
+    leader.handle(Input::Resign);
+    leader.handle(Input::WorkDone);
+    let mut released = leader.election.record().unwrap().clone();
+    assert!(leader.hears(&guarded(1 << 40, 2, &[])).is_some());
+    assert_eq!(leader.election.leader(), Some(&2));
+    // A standby has rewritten the record, to show that it reaches the register.
+    released.number += 1;
+    leader.finds(&released);
+    assert!(leader.election.leads());
+    for time in (1_100..2_500).step_by(100) {
+        leader.run(time, time, &[2]);
+        if leader.writes().is_some() {
+            leader.swapped();
+        }
+        assert_eq!(leader.lease(), None);
+    }
+}
+
 #[test]
 fn a_standby_answers_a_new_leader_before_a_slow_register_has_confirmed_it() {
     let mut standby = Replica::guarding(&guarded(1_000, 9, &[1, 2]));

@@ -37,6 +37,32 @@ fn a_standby_takes_over_if_the_successor_misses_the_handover() {
     assert_eq!(world.leader(), standby);
 }
 
+/// The last replica is no standby, so the new leader hears of it only a few heartbeats after the handover.
+#[test]
+fn a_leader_that_stops_right_after_its_takeover_waits_for_the_other_replicas_to_find_it() {
+    let mut world = World::new(2, 0);
+    let (first, second) = (world.leader(), world.another());
+    world.tell(first, Input::Resign);
+    world.run(20);
+    assert_eq!(world.leader(), second);
+    world.stop(second);
+    world.run(1_000);
+    assert_eq!(world.leader(), first);
+    let pause = world.longest_without_leader;
+    assert!(pause <= ms(10), "{pause:?}");
+}
+
+/// The retry of a failed job takes a new token, which leaves the leader without a lease for one step.
+#[test]
+fn a_new_token_during_a_stop_leaves_the_work_its_whole_drain_timeout() {
+    let mut leader = Replica::leading(&[2]);
+    leader.run(0, 1_000, &[2]);
+    leader.handle(Input::Stop);
+    leader.handle(Input::LeaseSeenToEnd);
+    leader.run(1_100, 9_000, &[2]);
+    assert!(leader.election.is_draining());
+}
+
 /// Replica 2 asks for the lead, but never takes it.
 #[test]
 fn a_failed_handover_is_undone_after_two_seconds_and_not_repeated_for_a_lifetime() {

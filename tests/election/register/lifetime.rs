@@ -149,6 +149,37 @@ fn a_leader_that_has_lost_the_register_hands_over_to_the_standby_that_can_write(
     }
 }
 
+/// Case 20. Only the heartbeats of its successor can tell the old leader who leads.
+#[test]
+fn a_leader_that_has_lost_the_register_follows_its_successor_and_keeps_its_shares() {
+    let mut world = World::with_lifetime(3, 6, ms(MINUTES));
+    let old = world.leader();
+    world.cut_off.insert(old);
+    world.run(21_000);
+    let new = world.leader();
+    assert_ne!(new, old);
+    assert_eq!(world.replicas[&old].leader(), Some(&new));
+    assert!(world.starts.is_empty(), "{:?}", world.starts);
+}
+
+/// Cases 20 and 24. The leader becomes unfit during its handover, and the work on its shares never ends.
+#[test]
+fn a_slow_share_does_not_hold_up_a_leader_that_has_lost_the_register() {
+    let mut world = World::with_lifetime(3, 6, ms(MINUTES));
+    let old = world.leader();
+    world.cut_off.insert(old);
+    (world.is_job_endless, world.is_endless) = (true, true);
+    while !world.replicas[&old].is_draining() {
+        world.run(100);
+        assert!(world.now < ms(MINUTES));
+    }
+    world.tell(old, Input::SetFit(false));
+    world.run(10);
+    world.is_job_endless = false;
+    world.run(300);
+    assert_ne!(world.leader(), old);
+}
+
 /// Case 20.
 #[test]
 fn a_leader_stays_if_no_standby_can_write() {

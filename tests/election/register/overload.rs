@@ -102,17 +102,54 @@ fn a_leader_that_stalls_alone_is_replaced_and_the_other_replicas_keep_their_shar
 
 /// Case 22. The world checks that no share has two owners.
 #[test]
-fn a_leader_whose_lease_ends_early_drops_the_shares_that_relied_on_it() {
+fn a_leader_whose_lease_ends_early_keeps_its_shares_only_as_long_as_a_follower_would() {
+    for stalls in [false, true] {
+        let mut world = overloaded();
+        let leader = world.leader();
+        world.is_job_endless = true;
+        world.tell(leader, Input::Resign);
+        // The drain timeout forces the handover.
+        world.run(3_000);
+        if stalls {
+            world.stalled.insert(leader, world.now + ms(10_000));
+        }
+        world.run(2_500);
+        assert_ne!(world.leader(), leader);
+        let kept = world.owners.values().filter(|it| it.0 == leader).count();
+        match stalls {
+            true => assert_eq!((kept, world.starts.len()), (0, 6)),
+            // The next leader has extended their lease. It then moves four shares to even out the load.
+            false => assert!(world.longest_gap <= ms(10), "{:?}", world.longest_gap),
+        }
+    }
+}
+
+/// Case 22. After another stall, the next lease begins only when the standbys have answered again.
+#[test]
+fn a_new_token_does_not_cost_an_overloaded_leader_its_shares() {
     let mut world = overloaded();
     let leader = world.leader();
-    world.is_job_endless = true;
-    world.tell(leader, Input::Resign);
-    // The drain timeout forces the handover, and the old leader stalls right after it.
-    world.run(3_000);
-    world.stalled.insert(leader, world.now + ms(10_000));
-    world.run(2_500);
-    assert_eq!(world.loads()[&leader], 0);
-    assert_eq!(world.loads().values().sum::<usize>(), 6);
+    starve(&mut world, leader, 5_000, 0);
+    world.tell(leader, Input::LeaseSeenToEnd);
+    world.run(1_000);
+    assert_eq!((world.leader(), world.starts.len()), (leader, 0));
+}
+
+/// The leader has removed and forgotten the standby, which wakes up to old heartbeats that ask for a long promise.
+#[test]
+fn a_standby_that_was_removed_during_its_stall_is_soon_a_standby_again() {
+    let mut world = World::new(2, 0);
+    let leader = world.leader();
+    for _ in 0..2 {
+        starve(&mut world, leader, 600, 300);
+    }
+    let (leader, standby) = (world.leader(), world.another());
+    let standbys = |world: &World| world.replicas[&leader].record().unwrap().members.clone();
+    world.stalled.insert(standby, world.now + ms(5_000));
+    world.run(4_900);
+    assert_eq!(standbys(&world), [0; 0]);
+    world.run(2_000);
+    assert_eq!(standbys(&world), [standby]);
 }
 
 /// Case 22.

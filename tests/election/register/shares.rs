@@ -75,6 +75,55 @@ fn lost_messages_delay_a_clean_stop_by_little() {
     }
 }
 
+/// Case 24. An ack to the dead leader would leave the next one without an owner to learn of.
+#[test]
+fn a_follower_that_stops_during_a_failover_hands_its_shares_to_the_next_leader() {
+    let mut world = World::new(3, 6);
+    let follower = world.another();
+    world.kill(world.leader());
+    world.run(350);
+    world.stop(follower);
+    world.run(1_000);
+    assert_eq!(world.loads().into_values().collect::<Vec<_>>(), [4]);
+}
+
+/// Case 24. Without a successor, the job and the shares are told to finish in the same step.
+#[test]
+fn shares_that_meet_the_drain_timeout_together_with_the_job_move_at_once() {
+    let mut world = World::new(1, 4);
+    (world.is_endless, world.is_job_endless) = (true, true);
+    world.stop(1);
+    world.run(100);
+    let newcomer = world.start(4);
+    world.run(3_200);
+    assert_eq!(world.loads()[&newcomer], 4);
+}
+
+/// Case 24. Its job has stopped at once, so each moment that it waits for the share is a pause.
+#[test]
+fn an_unfit_leader_does_not_wait_for_a_slow_share() {
+    let mut world = World::new(2, 4);
+    let (leader, other) = (world.leader(), world.another());
+    world.is_endless = true;
+    world.tell(leader, Input::SetFit(false));
+    world.run(250);
+    assert_eq!(world.leader(), other);
+    world.run(3_000);
+    assert_eq!(world.loads()[&other], 4);
+    assert!(world.longest_gap <= ms(10), "{:?}", world.longest_gap);
+}
+
+#[test]
+fn a_share_that_moves_just_after_a_crash_does_not_go_to_the_crashed_replica() {
+    let mut world = World::new(3, 6);
+    let leader = world.leader();
+    world.kill(world.another());
+    world.run(600);
+    world.stop(world.another());
+    world.run(100);
+    assert_eq!(world.loads()[&leader], 4);
+}
+
 /// Replicas ask for the new leader at every heartbeat, so one question that arrives is enough.
 #[test]
 fn lost_questions_for_the_new_leader_cost_no_shares() {

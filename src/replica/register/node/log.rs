@@ -138,7 +138,7 @@ impl RegisterNode {
     /// A leader that has crashed logs nothing, so its successor is the only witness.
     fn warn_of_failover(&mut self) {
         let (election, log) = (&self.election, &mut self.log);
-        let Some((at, leader)) = election.failover_at().zip(election.failed_leader()) else {
+        let Some((at, leader)) = election.failed_leader() else {
             return;
         };
         if log.failover_at.replace(at) != Some(at) && log.incidents.take(now()).is_ok() {
@@ -148,7 +148,11 @@ impl RegisterNode {
                     "stopped answering without a handover: check whether it has crashed, stalled or lost its network"
                 }
             };
-            tracing::warn!("this replica has taken over from {leader}, which {cause}");
+            let only = match election.leads() {
+                true => "",
+                false => "; this replica is stopping, so it leaves the job to the next one",
+            };
+            tracing::warn!("this replica has taken over from {leader}, which {cause}{only}");
         }
     }
 
@@ -159,6 +163,7 @@ impl RegisterNode {
             if self.log.outage_at.take().is_some()
                 && self.state.lease.is_none()
                 && has_all_standbys()
+                && !(self.election.has_released() && self.log.lease > Some(now()))
             {
                 tracing::warn!(
                     "the job has stopped on this replica, because the lease expired during an outage of the register"
@@ -341,6 +346,7 @@ fn explain(me: &ReplicaId, election: &Election<ReplicaId>, client: &Client) -> N
         Some(leader) if election.has_diverged() => {
             NoLeader::RegisterIsACopy(leader.to_string(), lifetime)
         }
+        Some(leader) if leader == me && election.has_released() => NoLeader::WaitingForOthers,
         Some(leader) if leader == me => NoLeader::StandbysAreSilent,
         Some(leader) if election.hears_leader() => NoLeader::LeaderDoesNotWrite(leader.to_string()),
         Some(ReplicaId { id, address }) => NoLeader::LeaderIsSilent {

@@ -44,7 +44,8 @@ impl Wake for TaskWaker {
 struct State {
     tasks: BTreeMap<u64, Task>,
     spawned: u64,
-    frozen: BTreeSet<Pid>,
+    /// A process is listed once for each stall, because stalls can overlap.
+    frozen: Vec<Pid>,
     dead: BTreeSet<Pid>,
     is_finished: bool,
 }
@@ -72,11 +73,14 @@ impl Executor {
     }
 
     pub(crate) fn freeze(&self, process: Pid) {
-        self.state.borrow_mut().frozen.insert(process);
+        self.state.borrow_mut().frozen.push(process);
     }
 
     pub(crate) fn thaw(&self, process: Pid) {
-        self.state.borrow_mut().frozen.remove(&process);
+        let mut state = self.state.borrow_mut();
+        let at = state.frozen.iter().position(|it| *it == process);
+        state.frozen.remove(at.expect("the process is frozen"));
+        drop(state);
         self.wake(process);
     }
 

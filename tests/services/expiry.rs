@@ -110,6 +110,32 @@ fn an_owner_that_is_cut_off_saves_and_continues_if_its_lease_is_renewed() {
     }
 }
 
+/// The requests that have arrived during the stall run before the job of the state does.
+#[test]
+fn an_owner_admits_no_request_when_it_wakes_up_just_before_its_lease_ends() {
+    let stall = Event::Stall(Target::Any(1), ms(1_500));
+    check_without_loss(&plan(share_state(), &[(1, stall)]));
+}
+
+/// In this seed, the write limit delays the takeover, which leaves the new leader 50 ms of its first lease.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_first_lease_that_is_nearly_over_admits_no_request() {
+    let plan = Plan::random(15938);
+    assert!(plan.has_write_limit, "choose another seed: {plan:?}");
+    check(&plan);
+}
+
+/// In this seed, a periodic save fails just before the lease runs low, and a request holds the state until the end.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn the_pause_after_a_failed_save_does_not_delay_the_last_one() {
+    let plan = Plan::random(44923);
+    let fits = plan.features.has_hanging_requests() && plan.features.saves_periodically;
+    assert!(fits, "choose another seed: {plan:?}");
+    check(&plan);
+}
+
 #[test]
 fn a_leader_that_is_cut_off_saves_before_its_lease_ends() {
     let partition = Event::Partition(Target::Leader, SECOND, true);

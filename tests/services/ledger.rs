@@ -1,4 +1,4 @@
-//! Records what a user would see, and checks it for safety, progress and honesty.
+//! Records what a user would see, and checks it for safety and progress. At the end of a run, it applies the rules of the other files.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,18 +8,17 @@ use std::time::Duration;
 use streamraft::Token;
 use tokio::time::Instant;
 
+use crate::allowances::Judge;
 use crate::application::Database;
 use crate::executor::Pid;
 use crate::losses::{self, Loss};
-use crate::pauses::{FailedRequest, Judge};
+use crate::pauses::FailedRequest;
 use crate::plan::{Features, KEYS, Plan, Settings, Work};
-use crate::timeline::{Done, Key, LeaseId, Outcome, Span, Timeline, Violation};
+use crate::timeline::{Done, Key, LeaseId, Outcome, Span, Timeline, Violation, ms};
+use crate::warnings::{Log, Run};
 
 /// The longest pause of a quick job in a planned handover.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-
-/// A save that takes this long must have a warning.
-const SLOW_SAVE: Duration = Duration::from_millis(10_100);
 
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
@@ -66,46 +65,12 @@ impl Unit {
         let subject = Subject::Load;
         Self { subject, ..self }
     }
-
-    /// The words of a log line that reports this unit as cut off.
-    fn words(&self) -> Vec<String> {
-        let words: &[&str] = match (self.subject, self.share) {
-            (Subject::Job, _) => &["WARN", "cancel", "invoices"],
-            (Subject::CarelessJob, _) => &["cancel", "import"],
-            (Subject::Schedule, _) => &["WARN", "cancel", "report"],
-            (Subject::ShareJob, _) => &["WARN", "job was cancel"],
-            (Subject::Request, _) => &["WARN", "requests"],
-            (Subject::Load, _) => &["cancel"],
-            (Subject::State, _) => &["WARN", "the state was dropped"],
-        };
-        let share = self.share.map(|it| format!("share={it}"));
-        words.iter().map(|&it| it.to_owned()).chain(share).collect()
-    }
-}
-
-struct Line {
-    time: Duration,
-    process: Option<Pid>,
-    text: String,
-}
-
-/// A log line that must exist at the end of the run.
-struct Owed {
-    rule: &'static str,
-    event: String,
-    /// `None`: any process may log it.
-    process: Option<Pid>,
-    /// The earliest time of the line.
-    since: Duration,
-    words: Vec<String>,
 }
 
 #[derive(Default)]
 struct Books {
-    lines: Vec<Line>,
     digest: DefaultHasher,
     violations: Vec<Violation>,
-    owed: Vec<Owed>,
     running: BTreeMap<u64, (Pid, Unit, Token, Duration)>,
     units: u64,
     /// The highest token that has worked on each key, and its process.
@@ -115,8 +80,7 @@ struct Books {
     /// The acknowledged writes to each key since it was last loaded: the count, the lease and the time.
     written: BTreeMap<Key, Vec<(u64, LeaseId, Duration)>>,
     losses: Vec<Loss>,
-    /// The last scheduled time that began, and when and where it did.
-    last_run: Option<(u64, Duration, Pid)>,
+    last_run: Option<Run>,
     has_run_succeeded: bool,
     missing: BTreeSet<(Subject, Option<u8>)>,
     /// Between the first success of everything and the shutdown.
@@ -135,6 +99,7 @@ struct Books {
 pub(crate) struct Ledger {
     pub(crate) origin: Instant,
     books: RefCell<Books>,
+    log: RefCell<Log>,
     timeline: RefCell<Timeline>,
 }
 
@@ -161,13 +126,7 @@ impl Drop for Entry<'_> {
     fn drop(&mut self) {
         let since = self.0.now();
         if let Some((process, unit, _)) = self.0.end(self.1, Outcome::CutOff) {
-            self.0.books().owed.push(Owed {
-                rule: "silent cut",
-                event: format!("p{process} cut off {unit:?} at {since:?}"),
-                process: Some(process),
-                since,
-                words: unit.words(),
-            });
+            self.0.log.borrow_mut().on_cut(process, &unit, since);
         }
     }
 }
@@ -195,6 +154,7 @@ impl Ledger {
         Self {
             origin: Instant::now(),
             books: RefCell::default(),
+            log: RefCell::default(),
             timeline: RefCell::default(),
         }
     }
@@ -212,13 +172,9 @@ impl Ledger {
     }
 
     pub(crate) fn note(&self, process: Option<Pid>, text: impl Into<String>) {
-        let (time, text, mut books) = (self.now(), text.into(), self.books());
-        (time, process, &text).hash(&mut books.digest);
-        books.lines.push(Line {
-            time,
-            process,
-            text,
-        });
+        let (time, text) = (self.now(), text.into());
+        (time, process, &text).hash(&mut self.books().digest);
+        self.log.borrow_mut().add(time, process, text);
     }
 
     pub(crate) fn log(&self, process: Option<Pid>, line: &str) {
@@ -339,54 +295,30 @@ impl Ledger {
         let mut books = self.books();
         let written = books.written.remove(&key).unwrap_or_default();
         if let Some(&(acknowledged, lease, since)) = written.iter().find(|it| it.0 > count) {
-            let ((process, share, _), subject, keys) = (lease, Subject::State, vec![key]);
-            books.losses.push(Loss {
+            let loss = Loss {
                 lease,
                 key,
                 written_at: since,
-            });
-            books.owed.push(Owed {
-                rule: "silent loss",
-                event: format!("p{process} acknowledged {acknowledged} for {key:?} at {since:?}, but {count} was loaded"),
-                process: Some(process),
-                since,
-                words: Unit { subject, share, keys }.words(),
-            });
+            };
+            books.losses.push(loss);
+            self.log.borrow_mut().on_loss(&loss, acknowledged, count);
         }
     }
 
     /// A scheduled run for this time begins.
     pub(crate) fn on_run(&self, process: Pid, time: u64, plan: &Plan) {
         self.note(Some(process), format!("runs {time}"));
-        let (period, last) = (plan.period, self.books().last_run);
+        let last = self.books().last_run;
         let has_succeeded = std::mem::take(&mut self.books().has_run_succeeded);
         if last.is_some_and(|(last, ..)| time <= last)
             && (plan.features.is_at_most_once || has_succeeded && !plan.may_repeat_success())
         {
             self.fail("needless repeat", format!("p{process} runs {time} again"));
         }
-        let mut books = self.books();
-        let Some((last, since, before)) = books.last_run.replace((time, self.now(), process))
-        else {
-            return;
-        };
-        let (rule, word) = match time.checked_sub(last) {
-            Some(step) if step == period => return,
-            Some(0) | None => ("silent repeat", "the run for"),
-            Some(_) if plan.features.is_at_most_once => ("silent skip", " run"),
-            Some(_) => ("silent skip", "skipping"),
-        };
-        books.owed.push(Owed {
-            rule,
-            event: format!("p{process} runs {time} after p{before} ran {last} at {since:?}"),
-            process: None,
-            // An edit is logged once, before the first attempt at the overdue run.
-            since: match rule {
-                "silent skip" if plan.edits_calendar() => Duration::ZERO,
-                _ => since,
-            },
-            words: ["WARN", "report", word].map(str::to_owned).into(),
-        });
+        let run = (time, self.now(), process);
+        if let Some(last) = self.books().last_run.replace(run) {
+            self.log.borrow_mut().on_run(last, run, plan);
+        }
     }
 
     pub(crate) fn on_job_end(&self) {
@@ -479,15 +411,6 @@ impl Ledger {
             self.on_load(key, database.count(key));
         }
         self.check_promises(plan);
-        self.expect_warnings_of_slow_saves();
-        self.expect_warnings_of_failovers();
-        let owed = std::mem::take(&mut self.books().owed);
-        for owed in owed.into_iter().filter(|it| !self.is_excused(it)) {
-            self.fail(
-                owed.rule,
-                format!("{}, and no line has {:?}", owed.event, owed.words),
-            );
-        }
         if plan.is_gentle() {
             self.check_gentle_run(plan);
         }
@@ -499,62 +422,14 @@ impl Ledger {
         let requests: Vec<_> = failed.chain(&books.slow_routes).collect();
         let mut found = losses::check(timeline, plan, &books.losses);
         found.extend(Judge { timeline, plan }.check(&requests));
+        found.extend(self.log.borrow_mut().check(timeline, plan));
         drop(books);
         for (rule, text) in found {
             self.fail(rule, text);
         }
     }
 
-    fn expect_warnings_of_slow_saves(&self) {
-        let timeline = self.timeline();
-        for (&(process, share, _), lease) in &timeline.leases {
-            let saves = lease.done(Subject::State).map(|it| it.span);
-            for save in saves.filter(|it| timeline.awake(process, *it) > SLOW_SAVE) {
-                let words = ["WARN", "still saving"].map(str::to_owned).into_iter();
-                self.books().owed.push(Owed {
-                    rule: "silent hang",
-                    event: format!("p{process} saved in {save:?}"),
-                    process: Some(process),
-                    since: save.0,
-                    words: words.chain(share.map(|it| format!("share={it}"))).collect(),
-                });
-            }
-        }
-    }
-
-    /// A killed leader logs nothing, so its successor must name it.
-    fn expect_warnings_of_failovers(&self) {
-        let timeline = self.timeline();
-        for (&(process, ..), lease) in timeline.leases_of(None) {
-            let since = lease.span.1;
-            let has_successor = timeline.leases_of(None).any(|it| it.1.span.0 > since);
-            if timeline.was_killed_by(process, since) && has_successor {
-                self.books().owed.push(Owed {
-                    rule: "silent failover",
-                    event: format!("the leader p{process} was killed at {since:?}"),
-                    process: None,
-                    since,
-                    words: vec![
-                        "WARN".to_owned(),
-                        format!("has taken over from p{process}."),
-                    ],
-                });
-            }
-        }
-    }
-
-    fn is_excused(&self, owed: &Owed) -> bool {
-        let books = self.books();
-        let mut lines = books.lines.iter().filter(|line| line.time >= owed.since);
-        owed.process.is_some_and(|it| books.killed.contains(&it))
-            || lines.any(|line| {
-                owed.process.is_none_or(|it| line.process == Some(it))
-                    && !line.text.starts_with("VIOLATION")
-                    && owed.words.iter().all(|word| line.text.contains(word))
-            })
-    }
-
-    /// Without faults, nothing warns, and slow work delays only itself.
+    /// Without faults, slow work delays only itself.
     fn check_gentle_run(&self, plan: &Plan) {
         let (features, books) = (&plan.features, self.books());
         let is_slow = |work: &[Option<Work>]| work.contains(&Some(Work::Slow));
@@ -563,29 +438,11 @@ impl Ledger {
         let is_share_slow = is_slow(&[features.share_job, features.key_requests]);
         let mut found = Vec::new();
 
-        let is_warning = |it: &&Line| it.text.starts_with("WARN") || it.text.starts_with("ERROR");
-        // These warnings are true: the service has shut down, or the plan has made a schedule miss a run or has left a replica idle.
-        let is_true = |it: &&Line| {
-            books.ended_at <= Some(it.time) && it.text.contains("no leader")
-                || is_leader_slow && it.text.contains("skipping missed runs")
-                || plan.changes_share_count() && it.text.contains("gets no shares")
-        };
-        let warning = books
-            .lines
-            .iter()
-            .filter(is_warning)
-            .find(|it| !is_true(it));
-        found.extend(
-            warning.map(|it| ("needless warning", format!("at {:?}: {}", it.time, it.text))),
-        );
-
         let (pause, at) = books.longest_pause;
-        let saves = if is_slow(&[features.state]) {
-            Duration::from_secs(2)
-        } else {
-            Duration::ZERO
-        };
-        if pause > MAX_PAUSE + saves && !is_leader_slow {
+        let saves = ms(2_000) * u32::from(is_slow(&[features.state]));
+        // The leader first stores the result of its last scheduled run, and that write waits for the limit, too.
+        let writes = ms(500) * u32::from(plan.has_write_limit && features.schedule.is_some());
+        if pause > MAX_PAUSE + saves + writes && !is_leader_slow {
             found.push((
                 "paused job",
                 format!("the job paused for {pause:?} at {at:?}"),
@@ -597,7 +454,7 @@ impl Ledger {
             // No share may have an owner under the new count while one has an owner under the old count.
             // And the new count applies only once an updated replica leads.
             Some(_) if plan.changes_share_count() => {
-                is_share_slow || is_leader_slow || is_slow(&[features.schedule])
+                is_share_slow || is_leader_slow || is_slow(&[features.schedule, features.state])
             }
             Some(_) => is_share_slow && *meets_key_0,
         };
@@ -622,8 +479,7 @@ impl Ledger {
     /// How long after the last line with this text the job started, each time until the service shut down.
     pub(crate) fn job_starts_after(&self, text: &str) -> Vec<Duration> {
         let books = self.books();
-        let line = books.lines.iter().rfind(|it| it.text.contains(text));
-        let since = line.expect("a line has the text").time;
+        let since = self.log.borrow().time_of_last(text);
         let starts = books.job_starts.iter();
         let starts = starts.filter(|at| Some(**at) < books.ended_at);
         starts.filter_map(|at| at.checked_sub(since)).collect()
@@ -638,10 +494,6 @@ impl Ledger {
     }
 
     pub(crate) fn history(&self) -> String {
-        let line = |it: &Line| {
-            let process = it.process.map(|it| format!("p{it}")).unwrap_or_default();
-            format!("{:8.3} {process:3} {}\n", it.time.as_secs_f64(), it.text)
-        };
-        self.books().lines.iter().map(line).collect()
+        self.log.borrow().to_string()
     }
 }

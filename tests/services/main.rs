@@ -2,6 +2,7 @@
 //!
 //! `plan` chooses what a seed does, `application` and `requests` are the user's program, and `ledger` checks what the user sees.
 
+mod allowances;
 mod application;
 mod executor;
 mod expiry;
@@ -16,6 +17,7 @@ mod requests;
 mod scenarios;
 mod script;
 mod timeline;
+mod warnings;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +42,7 @@ fn check(plan: &Plan) -> Ledger {
 }
 
 /// The fewest quick seeds that contain each kind of fault and work. After a change to `Plan::random`, `choose_default_seeds` finds new ones.
-const DEFAULT_SEEDS: [u64; 4] = [84, 10805, 20791, 20863];
+const DEFAULT_SEEDS: [u64; 5] = [7, 3405, 20863, 27556, 40429];
 
 #[test]
 fn random_services_are_safe_live_and_honest() {
@@ -65,7 +67,7 @@ fn kinds_of(seeds: impl IntoIterator<Item = u64>) -> BTreeSet<String> {
 #[test]
 fn the_default_seeds_contain_each_kind_of_fault_and_work() {
     let all = kinds_of(0..1_000);
-    assert!(all.len() >= 34, "the plans lack a kind: {all:?}");
+    assert!(all.len() >= 35, "the plans lack a kind: {all:?}");
     assert_eq!(kinds_of(DEFAULT_SEEDS), all);
 }
 

@@ -111,6 +111,8 @@ pub(crate) enum Event {
     Partition(Target, Duration, bool),
     /// The register fails for all replicas, which recover one by one.
     Outage(Outage, Duration),
+    /// The register fails for one replica, which still reaches the others.
+    LoseRegister(Target, Outage, Duration),
     SlowRegister(Duration, Duration),
 }
 
@@ -175,8 +177,12 @@ impl Plan {
 
     /// Whether a run may begin again after it has succeeded, because its leader can be gone before anyone else has heard of that.
     pub(crate) fn may_repeat_success(&self) -> bool {
-        let keeps_replicas =
-            |(_, event): &(_, Event)| matches!(event, Event::Outage(..) | Event::SlowRegister(..));
+        let keeps_replicas = |(_, event): &(_, Event)| {
+            matches!(
+                event,
+                Event::Outage(..) | Event::LoseRegister(..) | Event::SlowRegister(..)
+            )
+        };
         !(self.is_gentle() || self.events.iter().all(keeps_replicas))
     }
 
@@ -254,6 +260,7 @@ impl Plan {
             | Event::Stall(_, time)
             | Event::Partition(_, time, _)
             | Event::Outage(_, time)
+            | Event::LoseRegister(_, _, time)
             | Event::SlowRegister(_, time) => *pause + time,
             _ => *pause,
         };
@@ -358,6 +365,11 @@ fn event(rng: &mut Rng, is_gentle: bool, first: Settings) -> Event {
     };
     let longest = *[1_000, 8_000, 8_000, 45_000].choose(rng).unwrap();
     let time = millis(rng, 100, longest);
+    // A leader hands over about 7 s after its first failed write, so the outage of one replica must last longer than that.
+    let outage = |outage| match time.as_millis() % 3 {
+        0 => Event::LoseRegister(target, outage, time + Duration::from_secs(8)),
+        _ => Event::Outage(outage, time),
+    };
     match rng.random_range(0..if is_gentle { 4 } else { 18 }) {
         0 | 1 => Event::Restart(target),
         2 => Event::Update(first, rng.random()),
@@ -367,9 +379,9 @@ fn event(rng: &mut Rng, is_gentle: bool, first: Settings) -> Event {
         5 | 16 => Event::Stall(target, time),
         6 | 17 => Event::Partition(target, time, rng.random()),
         7 => Event::SlowRegister(millis(rng, 100, 2_000), time),
-        8 => Event::Outage(Outage::Refuses, time),
-        9 => Event::Outage(Outage::Hangs, time),
+        8 => outage(Outage::Refuses),
+        9 => outage(Outage::Hangs),
         10 => Event::Outage(Outage::Throttles, time),
-        _ => Event::Outage(Outage::LosesAnswer, time),
+        _ => outage(Outage::LosesAnswer),
     }
 }

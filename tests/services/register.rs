@@ -4,9 +4,13 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use streamraft::register_election::{Record, ReplicaId};
 use streamraft::{Register, Versioned};
 use support::store::Store;
 use tokio::time::Instant;
+
+use crate::network::process_at;
+use crate::timeline::Stored;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) enum Outage {
@@ -20,12 +24,18 @@ pub(crate) enum Outage {
     Throttles,
 }
 
+struct Write {
+    at: Instant,
+    value: Vec<u8>,
+    is_answered: bool,
+}
+
 #[derive(Clone, Default)]
 pub(crate) struct Connection {
     store: Store,
     /// Each write waits until a second has passed since the last one, as the client of an object store retries a throttled write.
     has_write_limit: bool,
-    last_write: Arc<Mutex<Option<Instant>>>,
+    writes: Arc<Mutex<Vec<Write>>>,
     outage: Arc<Mutex<Outage>>,
 }
 
@@ -57,9 +67,42 @@ impl Connection {
         !matches!(self.outage(), Outage::None | Outage::Throttles)
     }
 
+    /// Every record that the register has held, with its time since `origin`.
+    pub(crate) fn history(&self, origin: Instant) -> Vec<Stored> {
+        let pid = |it: &ReplicaId| process_at(&it.address);
+        let stored = |write: &Write| {
+            let record = Record::<ReplicaId>::decode(&write.value).unwrap();
+            Stored {
+                at: write.at - origin,
+                is_answered: write.is_answered,
+                leader: record.leader.as_ref().map(pid),
+                standbys: record.members.iter().map(pid).collect(),
+            }
+        };
+        self.writes.lock().unwrap().iter().map(stored).collect()
+    }
+
     fn is_early(&self) -> bool {
-        let last_write = *self.last_write.lock().unwrap();
-        last_write.is_some_and(|at| at.elapsed() < Duration::from_secs(1))
+        let writes = self.writes.lock().unwrap();
+        (writes.last()).is_some_and(|it| it.at.elapsed() < Duration::from_secs(1))
+    }
+
+    async fn write(
+        &self,
+        before: Option<String>,
+        value: Vec<u8>,
+        is_answered: bool,
+    ) -> Result<Option<String>, String> {
+        let version = self.store.swap(before, value.clone()).await?;
+        if version.is_some() {
+            let at = Instant::now();
+            self.writes.lock().unwrap().push(Write {
+                at,
+                value,
+                is_answered,
+            });
+        }
+        Ok(version)
     }
 
     fn outage(&self) -> Outage {
@@ -94,16 +137,10 @@ impl Register for Connection {
             Outage::Throttles if self.is_early() => self.fail("too many requests").await,
             Outage::LosesAnswer => {
                 self.set(Outage::Refuses);
-                self.store.swap(before, value).await?;
+                self.write(before, value, false).await?;
                 self.fail("connection reset").await
             }
-            Outage::None | Outage::Throttles => {
-                let version = self.store.swap(before, value).await?;
-                if version.is_some() {
-                    *self.last_write.lock().unwrap() = Some(Instant::now());
-                }
-                Ok(version)
-            }
+            Outage::None | Outage::Throttles => self.write(before, value, true).await,
         }
     }
 }

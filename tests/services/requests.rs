@@ -101,8 +101,8 @@ struct Request {
 
 enum Answer {
     Served,
-    /// Nothing has happened, so the request may be repeated.
-    Refused,
+    /// Nothing has happened, so the request may be repeated. This process has refused it.
+    Refused(Pid),
     /// The handler's own work has failed.
     Rejected,
     /// No owner was ready in time.
@@ -144,9 +144,10 @@ pub(crate) async fn clients(world: Rc<World>) {
             };
             let meets_key_0 = key.into_iter().chain(second).any(is_slow);
             let answer = call(&own, pid, request, false).await;
+            let has_timed_out = !matches!(answer, Answer::Broken(..));
             let (owner, error) = match answer {
                 Answer::Served | Answer::Rejected => return,
-                Answer::Refused => (None, "refused".to_owned()),
+                Answer::Refused(owner) => (Some(owner), "refused".to_owned()),
                 Answer::Unrouted(error) => (None, error),
                 Answer::Broken(owner, error) => (Some(owner), error.to_owned()),
             };
@@ -154,7 +155,7 @@ pub(crate) async fn clients(world: Rc<World>) {
                 keys: [key].into_iter().chain(second.map(Some)).collect(),
                 span: Span(began, own.ledger.now()),
                 processes: [pid].into_iter().chain(owner).collect(),
-                has_timed_out: owner.is_none(),
+                has_timed_out,
                 error,
             };
             own.ledger.on_failed_request(request, meets_key_0);
@@ -167,7 +168,7 @@ async fn call(world: &Rc<World>, pid: Pid, request: Request, is_forwarded: bool)
     let process = world.process(pid);
     let router = process.router.borrow().clone();
     let Some(router) = router.filter(|_| world.executor.is_alive(pid)) else {
-        return Answer::Refused;
+        return Answer::Refused(pid);
     };
     let (answer, answered) = oneshot::channel();
     let app = App {
@@ -198,11 +199,11 @@ async fn handle(app: &App, router: &Router, request: Request, is_forwarded: bool
         }
         let answer = match routed {
             Ok(Ok(guard)) => serve(app, router, request, &guard).await,
-            _ if is_forwarded => Answer::Refused,
+            _ if is_forwarded => Answer::Refused(app.process.pid),
             Ok(Err(owner)) => forward(app, router, request, &owner).await,
             Err(error) => Answer::Unrouted(error.to_string()),
         };
-        if !matches!(answer, Answer::Refused) || Instant::now() >= deadline {
+        if !matches!(answer, Answer::Refused(_)) || Instant::now() >= deadline {
             return answer;
         }
         sleep(RETRY).await;
@@ -259,7 +260,7 @@ async fn serve(app: &App, router: &Router, request: Request, guard: &Guard) -> A
         let nested = plain.nested(router.route(Some(second), ROUTE_TIMEOUT));
         if nested.await.is_err() || plain.is_lost() {
             ledger.on_restart(request.began);
-            return Answer::Refused;
+            return Answer::Refused(pid);
         }
     }
     if let Guard::State(guard) = guard {

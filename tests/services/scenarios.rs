@@ -190,6 +190,48 @@ fn a_run_that_a_crash_repeats_has_a_warning() {
     assert!(history.contains("may be a repeat"), "{history}");
 }
 
+/// The standby takes over only to free the record, and the next leader has never heard the one that was killed.
+#[test]
+fn a_crash_has_its_warnings_even_if_the_standby_is_stopping() {
+    let features = Features {
+        schedule: SLOW,
+        ..Features::default()
+    };
+    let mut plan = plan(features, &[(3, Event::Kill(Target::Leader, SECOND))]);
+    plan.events.push((ms(100), Event::Stop(Target::Any(0))));
+    let history = check(&plan).history();
+    assert!(history.contains("leaves the job to the next"), "{history}");
+    assert!(history.contains("may be a repeat"), "{history}");
+}
+
+/// Cases 20 and 25. The ledger allows only the pause of a planned handover, no repeated run, and no warning of an expired lease.
+#[test]
+fn a_leader_that_has_lost_the_register_hands_over_without_waiting_to_record_its_run() {
+    let features = Features {
+        job: QUICK,
+        schedule: QUICK,
+        ..Features::default()
+    };
+    let loss = Event::LoseRegister(Target::Leader, Outage::Refuses, 12 * SECOND);
+    let ledger = check(&plan(features, &[(3, loss)]));
+    let starts = ledger.job_starts_after("loses the register");
+    assert!(starts.len() == 1 && starts[0] < 10 * SECOND, "{starts:?}");
+}
+
+/// Case 24. The slow register keeps the service without a leader while the follower stops.
+#[test]
+fn a_follower_that_stops_between_two_leaders_hands_its_shares_over_at_once() {
+    let features = Features {
+        share_job: QUICK,
+        ..Features::default()
+    };
+    let mut plan = plan(features, &[(3, Event::Stop(Target::Leader))]);
+    plan.events.push((ms(300), Event::Stop(Target::Any(0))));
+    (plan.replicas, plan.settings.shares) = (3, 6);
+    plan.register_latency = ms(100);
+    check(&plan);
+}
+
 #[test]
 fn a_schedule_resumes_after_a_write_was_committed_without_an_answer() {
     let features = Features {

@@ -30,6 +30,10 @@ pub(crate) async fn run(world: Rc<World>) {
         .executor
         .spawn(None, requests::clients(Rc::clone(&world)));
     await_progress(&world, 1).await;
+    // A plan without work expects no progress, and would otherwise begin before the first election.
+    while world.ledger.timeline().leases.is_empty() && world.ledger.now() < RECOVERY {
+        sleep(Duration::from_millis(250)).await;
+    }
     world.ledger.begin_service();
 
     world.is_troubled.set(true);
@@ -58,6 +62,7 @@ pub(crate) async fn run(world: Rc<World>) {
     for process in world.running() {
         stop(&world, &process).await;
     }
+    world.ledger.timeline().records = world.register.history(world.ledger.origin);
     world.ledger.close(&world.plan, &world.database);
     world.executor.finish();
 }
@@ -182,6 +187,14 @@ async fn apply(world: &Rc<World>, event: Event) -> Option<()> {
                 process.register.set(Outage::None);
             });
             join_all(recoveries).await;
+        }
+        Event::LoseRegister(target, outage, time) => {
+            let process = pick(world, target)?;
+            world.ledger.note(Some(process.pid), "loses the register");
+            record(Some(process.pid), time);
+            process.register.set(outage);
+            sleep(time).await;
+            process.register.set(Outage::None);
         }
         Event::SlowRegister(latency, time) => {
             record(None, time + 2 * latency);

@@ -42,6 +42,11 @@ impl Span {
         Self(self.0, self.1 + by)
     }
 
+    /// The part of this span that the other one covers.
+    pub(crate) fn within(self, other: Self) -> Option<Self> {
+        Some(Self(self.0.max(other.0), self.1.min(other.1))).filter(|it| it.0 <= it.1)
+    }
+
     /// The parts of this span that none of the others covers.
     pub(crate) fn without(self, others: impl IntoIterator<Item = Self>) -> Vec<Self> {
         let mut others: Vec<_> = others.into_iter().filter(|it| it.meets(self)).collect();
@@ -124,13 +129,37 @@ impl Life {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fault {
     pub(crate) event: Event,
-    /// `None`: it hits the register.
+    /// `None`: it hits the register, for all replicas.
     pub(crate) victim: Option<Pid>,
     pub(crate) span: Span,
 }
 
+impl Fault {
+    /// Whether all replicas keep running, and keep reaching each other.
+    pub(crate) fn hits_only_register(&self) -> bool {
+        self.victim.is_none() || matches!(self.event, Event::LoseRegister(..))
+    }
+
+    /// Whether the replicas take it for a sign of overload, and lengthen their promises.
+    pub(crate) fn is_delay(&self) -> bool {
+        matches!(self.event, Event::Stall(..) | Event::Partition(..))
+    }
+}
+
+/// A record, and when the register stored it.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    pub(crate) at: Duration,
+    /// `None`: the record is free.
+    pub(crate) leader: Option<Pid>,
+    pub(crate) standbys: Vec<Pid>,
+    /// Its writer has learned that the write succeeded.
+    pub(crate) is_answered: bool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Timeline {
+    pub(crate) records: Vec<Stored>,
     pub(crate) leases: BTreeMap<LeaseId, Lease>,
     pub(crate) lives: BTreeMap<Pid, Life>,
     pub(crate) faults: Vec<Fault>,
@@ -153,6 +182,21 @@ impl Timeline {
     pub(crate) fn leases_of(&self, key: Key) -> impl Iterator<Item = (&LeaseId, &Lease)> {
         let leases = self.leases.iter();
         leases.filter(move |(_, lease)| lease.keys.contains(&key))
+    }
+
+    /// Each record with the time in which the register held it.
+    pub(crate) fn held_records(&self) -> impl Iterator<Item = (Span, &Stored)> {
+        let ends = self.records.iter().skip(1).map(|it| it.at);
+        let ends = ends.chain([self.service.1]);
+        (self.records.iter().zip(ends)).map(|(it, end)| (Span(it.at, end.max(it.at)), it))
+    }
+
+    /// Each process that was asked to stop during the service, and how long that took.
+    pub(crate) fn stops(&self) -> impl Iterator<Item = (Pid, Span)> {
+        let stop =
+            |(pid, it): (&Pid, &Life)| Some((*pid, Span(it.asked_to_stop_at?, it.ended_at?)));
+        let stops = self.lives.iter().filter_map(stop);
+        stops.filter(|(_, it)| it.0 < self.service.1)
     }
 
     pub(crate) fn stalls(&self, process: Pid) -> impl Iterator<Item = Span> {

@@ -1,0 +1,338 @@
+//! The times in which the manual lets the leadership or a key be without an owner. `pauses.rs` requires work at all other times.
+
+use std::time::Duration;
+
+use crate::executor::Pid;
+use crate::ledger::Subject;
+use crate::plan::{Event, Plan};
+use crate::register::Outage;
+use crate::timeline::{Done, Fault, Key, Lease, Outcome, Span, Timeline, ms};
+
+/// How long the standbys wait for a silent leader.
+pub(crate) const PROMISE: Duration = ms(500);
+
+/// The same, after stalls or late answers.
+const LONGEST_PROMISE: Duration = ms(8_000);
+
+/// How long a silent owner keeps its shares, and a new leader waits for owners that it does not know.
+pub(crate) const HOLD: Duration = ms(2_000);
+
+/// How long the job runs at least in an outage of the register.
+pub(crate) const OUTAGE_TOLERANCE: Duration = ms(16_900);
+
+/// The longest failover, after the leader and all standbys were lost.
+const LIFETIME: Duration = ms(30_000);
+
+/// How often a replica that hears no leader reads the register.
+pub(crate) const POLL: Duration = ms(5_000);
+
+/// How often a replica that is neither the leader nor a standby retries in an outage, at least.
+const RETRY: Duration = ms(10_000);
+
+/// How long a replica waits at most for an answer of the register.
+const OPERATION_TIMEOUT: Duration = ms(8_400);
+
+/// How long the service may take to be back at full strength after a disturbance, with standbys and an owner for each share.
+pub(crate) const SETTLING: Duration = ms(3_000);
+
+pub(crate) struct Judge<'a> {
+    pub(crate) timeline: &'a Timeline,
+    pub(crate) plan: &'a Plan,
+}
+
+impl Judge<'_> {
+    /// A planned handover takes a few round trips, and a write to the register.
+    pub(crate) fn handover(&self) -> Duration {
+        ms(250) + self.plan.latency * 20 + self.plan.register_latency * 6 + self.write_interval()
+    }
+
+    pub(crate) fn write_interval(&self) -> Duration {
+        ms(1_200) * u32::from(self.plan.has_write_limit)
+    }
+
+    /// The part of a lease in which its work could run. A handover has no reason to wait once the work has finished.
+    pub(crate) fn in_use(&self, process: Pid, lease: &Lease) -> Span {
+        let Span(began, ended) = lease.span;
+        let mut stalls = self.timeline.stalls(process);
+        let stalled_at = stalls.find(|it| it.meets(Span::at(ended))).map(|it| it.0);
+        let is_retrying = |it: &&Done| it.outcome == Outcome::Failed;
+        let failed_save = lease.done(Subject::State).next_back().filter(is_retrying);
+        let finished_at = lease.drained_at.filter(|_| failed_save.is_none());
+        let ends = lease.work.iter().map(|it| it.span.1);
+        let finished_at = finished_at.map(|at| ends.fold(at, Duration::max));
+        // The leader first stores the result of its last scheduled run, and that write may have to wait for the limit.
+        let has_run = lease.done(Subject::Schedule).next().is_some();
+        let finished_at = finished_at.map(|at| at + self.write_interval() * u32::from(has_run));
+        let ends = [stalled_at, finished_at].into_iter().flatten();
+        Span(began, ends.fold(ended, Duration::min))
+    }
+
+    /// The times in which the manual lets this key be without an owner.
+    pub(crate) fn allowed_pauses(&self, key: Key) -> Vec<Span> {
+        let (timeline, hold) = (self.timeline, HOLD * u32::from(key.is_some()));
+        let mut allowed = Vec::new();
+        for fault in &timeline.faults {
+            allowed.extend(self.pause_after(fault, key));
+            allowed.extend(self.pauses_after_coincidence(fault, key));
+        }
+        let stranded = self.pauses_without_standby().into_iter();
+        allowed.extend(stranded.map(|it| it.extended(hold)));
+        // A replica can take over once it has joined. If it finds no leader, its shares wait for unknown owners.
+        let available = timeline.lives.keys().flat_map(|it| self.available(*it));
+        for nobody in timeline.service.without(available) {
+            // The replicas that are still stopping keep the lease until their work has finished.
+            let stops = timeline.stops().filter(|(_, it)| it.meets(nobody));
+            let end = stops.map(|(_, it)| it.1).fold(nobody.1, Duration::max);
+            allowed.push(Span(nobody.0, end + SETTLING));
+        }
+        if key.is_some() {
+            allowed.extend(self.pauses_between_leaders(key));
+        }
+        if key.is_some() && self.plan.changes_share_count() {
+            allowed.extend(self.pauses_for_another_count());
+        }
+        allowed
+    }
+
+    /// If a follower releases a share before it has heard that the leader is gone, the next leader waits for an unknown owner.
+    fn pauses_between_leaders(&self, key: Key) -> Vec<Span> {
+        let leaders = self.timeline.leases_of(None);
+        let leaders: Vec<_> = leaders.map(|(id, it)| (id.0, it.span)).collect();
+        let (trips, mut allowed) = (self.plan.latency * 4, Vec::new());
+        for gap in self.timeline.service.without(leaders.iter().map(|it| it.1)) {
+            let last = leaders.iter().find(|it| it.1.1 == gap.0).map(|it| it.0);
+            let next = leaders.iter().find(|it| it.1.0 == gap.1).map(|it| it.0);
+            // A leader announces its release once the register accepts the next write.
+            let announced_at = gap.0 + self.write_interval();
+            let unaware = Span(gap.0.saturating_sub(trips), announced_at + trips);
+            for (id, lease) in self.timeline.leases_of(key).filter(|_| last != next) {
+                let end = lease.span.1;
+                if unaware.meets(Span::at(end)) && last != Some(id.0) {
+                    allowed.push(Span(end, gap.1 + HOLD));
+                } else if gap.0 <= end && next != Some(id.0) && !self.is_standby(id.0, gap.1) {
+                    // The new leader knows only its standbys, and the other replicas must find it.
+                    allowed.push(Span(end, gap.1 + PROMISE));
+                }
+            }
+        }
+        allowed
+    }
+
+    fn is_standby(&self, process: Pid, at: Duration) -> bool {
+        let record = self.timeline.records.iter().rfind(|it| it.at <= at);
+        record.is_some_and(|it| it.standbys.contains(&process))
+    }
+
+    /// The longest promise at this time. It grows after a delay, for 15 s after a single one, and for three minutes after several.
+    fn promise(&self, at: Duration) -> Duration {
+        let delays = self.timeline.faults.iter().filter(|it| it.is_delay());
+        let ends: Vec<_> = (delays.filter(|it| it.span.0 < at))
+            .map(|it| it.span.1)
+            .collect();
+        let memory = ms(if ends.len() > 1 { 180_000 } else { 15_000 });
+        match ends.iter().any(|end| at <= *end + memory) {
+            true => LONGEST_PROMISE,
+            false => PROMISE,
+        }
+    }
+
+    /// The fault, and the time after it in which a request to the register can still hang. The timeout doubles with each failure.
+    pub(crate) fn effect(&self, fault: &Fault) -> Span {
+        let (Event::Outage(Outage::Hangs, time)
+        | Event::LoseRegister(_, Outage::Hangs, time)
+        | Event::Partition(_, time, true)) = fault.event
+        else {
+            return fault.span;
+        };
+        let mut others = self.timeline.faults.iter();
+        let is_alone = others.all(|it| std::ptr::eq(it, fault) || it.span.0 > fault.span.1);
+        let timeout = if is_alone {
+            time + 2 * PROMISE
+        } else {
+            Duration::MAX
+        };
+        fault.span.extended(timeout.min(OPERATION_TIMEOUT))
+    }
+
+    /// The pause that a fault causes by itself.
+    fn pause_after(&self, fault: &Fault, key: Key) -> Option<Span> {
+        let Span(began, ended) = self.effect(fault);
+        let owns = |key, span| {
+            let mut leases = self.timeline.leases_of(key);
+            leases.any(|(id, it)| Some(id.0) == fault.victim && it.span.meets(span))
+        };
+        let (leads, promise) = (owns(None, Span::at(began)), self.promise(began));
+        let hold = HOLD * u32::from(key.is_some());
+        let failover =
+            Span::at(began).extended(promise * u32::from(leads) + hold + self.handover());
+        // Until the victim has been silent for a promise, a share that moves can be assigned to it.
+        let unnoticed = Span::at(began).extended(PROMISE + self.plan.latency);
+        let moves = || {
+            let mut leases = self.timeline.leases_of(key);
+            key.is_some() && leases.any(|(_, it)| unnoticed.meets(Span::at(it.span.1)))
+        };
+        match fault.event {
+            Event::Outage(Outage::Throttles, _) | Event::SlowRegister(..) => None,
+            // A standby takes over in a planned handover.
+            Event::LoseRegister(..) => None,
+            Event::Outage(..) => Some(Span(began + OUTAGE_TOLERANCE, ended + SETTLING + hold))
+                .filter(|_| ended + SETTLING > began + OUTAGE_TOLERANCE),
+            // A leader that is cut off may keep the record, and all other replicas then lose their shares.
+            Event::Partition(..) if leads => Some(failover),
+            // A slow failover outlasts the lease of all shares.
+            _ if leads && promise > PROMISE => Some(failover),
+            // The lease can expire before the register accepts the write that removes a standby.
+            _ if self.plan.has_write_limit => Some(failover.extended(PROMISE)),
+            _ => (owns(key, Span::at(began)) || moves()).then_some(failover),
+        }
+    }
+
+    /// If a fault meets another one or a handover, each step of either can cost a failover, and a failover needs the register.
+    fn pauses_after_coincidence(&self, fault: &Fault, key: Key) -> Vec<Span> {
+        let (own, hold) = (self.effect(fault), HOLD * u32::from(key.is_some()));
+        let failover = |at| Span::at(at).extended(self.promise(at) + SETTLING + hold);
+        let mut allowed = Vec::new();
+        for other in self.other_disturbances(fault, key) {
+            let Some(both) = own.extended(SETTLING).within(other.extended(SETTLING)) else {
+                continue;
+            };
+            if fault.hits_only_register() {
+                allowed.push(Span(both.0, failover(own.1).1));
+            }
+            let steps = [own.0, fault.span.1, other.0, other.1].into_iter();
+            allowed.extend(steps.filter(|at| both.meets(Span::at(*at))).map(failover));
+        }
+        allowed
+    }
+
+    fn other_disturbances(&self, fault: &Fault, key: Key) -> Vec<Span> {
+        let timeline = self.timeline;
+        let others = timeline.faults.iter();
+        let others = others.filter(|it| !std::ptr::eq(*it, fault));
+        let mut others: Vec<_> = others.map(|it| self.effect(it)).collect();
+        let is_outage = matches!(fault.event, Event::Outage(..));
+        for (process, stop) in timeline.stops() {
+            let mut leases = timeline.leases_of(None);
+            let leads = leases.any(|(id, it)| id.0 == process && it.span.meets(stop));
+            // A standby that shuts down cleanly during an outage does not stop the job.
+            if leads || !is_outage || key.is_some() {
+                others.push(stop);
+            }
+        }
+        // Work that fails makes its leader hand over, or use up the tokens of its record.
+        let mut has_failed = Vec::new();
+        for (id, lease) in timeline.leases_of(None) {
+            let mut failed = lease.work.iter().filter(|it| it.outcome == Outcome::Failed);
+            if failed.any(|it| !matches!(it.subject, Subject::Request | Subject::State)) {
+                has_failed.push(id.0);
+            }
+            // With a write limit, each write of a leader that regains the register during its handover delays the successor again.
+            if has_failed.contains(&id.0) || self.plan.has_write_limit && fault.hits_only_register()
+            {
+                others.push(Span(lease.open().1, lease.span.1));
+            }
+        }
+        others
+    }
+
+    /// While the record names no replica that can act, the others wait for its lifetime. If it is free, they need only read it.
+    pub(crate) fn pauses_without_standby(&self) -> Vec<Span> {
+        let timeline = self.timeline;
+        let outages = timeline.faults.iter().filter(|it| it.victim.is_none());
+        let outages: Vec<_> = outages.map(|it| self.effect(it)).collect();
+        let (mut allowed, mut last) = (Vec::new(), None);
+        for (held, record) in timeline.held_records() {
+            let last = last.replace(record);
+            let last_leader = last.and_then(|it| it.leader);
+            if record.leader.is_none() {
+                // A leader frees the record only if it reaches nobody. Otherwise its stopping successor has done that.
+                let leader_left_at =
+                    last_leader.and_then(|it| timeline.lives[&it].asked_to_stop_at);
+                let mut stops = timeline.stops().filter(|it| Some(it.0) != last_leader);
+                let mut faults = timeline.faults.iter();
+                let is_unannounced = leader_left_at.is_none()
+                    || stops.any(|it| it.1.meets(Span::at(held.0)))
+                    || faults.any(|it| it.span.extended(POLL).meets(Span::at(held.0)));
+                allowed.extend(is_unannounced.then(|| Span(held.0, held.1.min(held.0 + POLL))));
+                continue;
+            }
+            // If the leader got no answer to this write, it could not tell a new standby.
+            let is_told = |standby: &&Pid| {
+                record.is_answered || last.is_some_and(|it| it.standbys.contains(standby))
+            };
+            let named = record
+                .leader
+                .iter()
+                .chain(record.standbys.iter().filter(is_told));
+            for stranded in held.without(named.flat_map(|it| self.able(*it))) {
+                // A replica counts the lifetime from its first read.
+                let available = timeline.lives.keys().flat_map(|it| self.available(*it));
+                let waits = available.filter_map(|it| it.within(stranded));
+                let waits =
+                    waits.flat_map(|it| it.without(outages.iter().map(|it| it.extended(RETRY))));
+                let waits = waits.filter(|it| it.length() > POLL + LIFETIME);
+                let end = waits.map(|it| it.0 + POLL + LIFETIME).min();
+                allowed.push(Span(stranded.0, end.unwrap_or(stranded.1)));
+            }
+        }
+        let with_retries = |pause: Span| {
+            let ends = outages.iter().filter(|it| it.extended(RETRY).meets(pause));
+            let end = ends.map(|it| it.1 + RETRY).fold(pause.1, Duration::max);
+            Span(pause.0, end + SETTLING)
+        };
+        allowed.into_iter().map(with_retries).collect()
+    }
+
+    /// The times in which this process could take work: it has joined, is not stopping, and no partition separates it from a stopping leader.
+    fn available(&self, process: Pid) -> Vec<Span> {
+        let timeline = self.timeline;
+        let running = timeline.lives[&process].running();
+        let joined = Span(running.0 + PROMISE + self.handover(), running.1);
+        let mut separated = Vec::new();
+        for (id, lease) in timeline.leases_of(None) {
+            let Some(since) = timeline.lives[&id.0].asked_to_stop_at else {
+                continue;
+            };
+            let separates = |it: &&Fault| {
+                matches!(it.event, Event::Partition(..))
+                    && [Some(process), Some(id.0)].contains(&it.victim)
+            };
+            let faults = timeline.faults.iter().filter(separates);
+            separated.extend(faults.filter_map(|it| it.span.within(Span(since, lease.span.1))));
+        }
+        let able = self
+            .able(process)
+            .into_iter()
+            .filter_map(|it| it.within(joined));
+        able.flat_map(|it| it.without(separated.iter().copied()))
+            .collect()
+    }
+
+    /// The times in which this process is alive and awake, and no partition cuts it off from the register.
+    fn able(&self, process: Pid) -> Vec<Span> {
+        let life = &self.timeline.lives[&process];
+        let disables = |it: &&Fault| {
+            it.victim == Some(process) && !matches!(it.event, Event::Partition(_, _, false))
+        };
+        let faults = self.timeline.faults.iter().filter(disables);
+        let life = Span(life.started_at, life.ended_at.unwrap_or(Duration::MAX));
+        life.without(faults.map(|it| self.effect(it)))
+    }
+
+    /// While replicas differ in their number of shares, each stop can pause all shares until the slowest work has finished.
+    fn pauses_for_another_count(&self) -> Vec<Span> {
+        let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span.0);
+        let longest = self.plan.longest_drain_timeout();
+        let slowest = |at| {
+            let leases = self.timeline.leases.values();
+            let draining =
+                leases.filter(|it| it.drained_at.is_some() && it.span.1 <= at + longest + HOLD);
+            let draining = draining.filter(|it| it.span.meets(Span::at(at)));
+            draining.map(|it| it.span.1).fold(at, Duration::max)
+        };
+        let changes = leaders.map(|at| Span(at, slowest(at) + HOLD));
+        changes
+            .chain(self.timeline.stops().map(|(_, it)| it))
+            .collect()
+    }
+}

@@ -1,0 +1,236 @@
+//! The promises about the log: the events that need a warning, and the warnings that need an event.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::allowances::OUTAGE_TOLERANCE;
+use crate::executor::Pid;
+use crate::ledger::{Subject, Unit};
+use crate::losses::Loss;
+use crate::plan::{Plan, Work};
+use crate::timeline::{Span, Timeline, Violation};
+
+/// A save that takes this long must have a warning.
+const SLOW_SAVE: Duration = Duration::from_millis(10_100);
+
+/// A scheduled time in seconds, and when and where its run began.
+pub(crate) type Run = (u64, Duration, Pid);
+
+struct Line {
+    time: Duration,
+    process: Option<Pid>,
+    text: String,
+}
+
+/// A log line that must exist at the end of the run.
+struct Owed {
+    rule: &'static str,
+    event: String,
+    /// `None`: any process may log it.
+    process: Option<Pid>,
+    /// The earliest time of the line.
+    since: Duration,
+    words: Vec<String>,
+}
+
+/// The merged log of all processes, with the simulation's own notes.
+#[derive(Default)]
+pub(crate) struct Log {
+    lines: Vec<Line>,
+    owed: Vec<Owed>,
+}
+
+impl Log {
+    pub(crate) fn add(&mut self, time: Duration, process: Option<Pid>, text: String) {
+        self.lines.push(Line {
+            time,
+            process,
+            text,
+        });
+    }
+
+    pub(crate) fn time_of_last(&self, text: &str) -> Duration {
+        let line = self.lines.iter().rfind(|it| it.text.contains(text));
+        line.expect("a line has the text").time
+    }
+
+    pub(crate) fn on_cut(&mut self, process: Pid, unit: &Unit, since: Duration) {
+        self.owed.push(Owed {
+            rule: "silent cut",
+            event: format!("p{process} cut off {unit:?} at {since:?}"),
+            process: Some(process),
+            since,
+            words: words_for_cut(unit.subject, unit.share),
+        });
+    }
+
+    pub(crate) fn on_loss(&mut self, loss: &Loss, acknowledged: u64, loaded: u64) {
+        let ((process, share, _), key, since) = (loss.lease, loss.key, loss.written_at);
+        self.owed.push(Owed {
+            rule: "silent loss",
+            event: format!(
+                "p{process} acknowledged {acknowledged} for {key:?} at {since:?}, but {loaded} was loaded"
+            ),
+            process: Some(process),
+            since,
+            words: words_for_cut(Subject::State, share),
+        });
+    }
+
+    /// A run has begun after the last one.
+    pub(crate) fn on_run(
+        &mut self,
+        (last, since, before): Run,
+        (time, _, process): Run,
+        plan: &Plan,
+    ) {
+        let (rule, word) = match time.checked_sub(last) {
+            Some(step) if step == plan.period => return,
+            Some(0) | None => ("silent repeat", "the run for"),
+            Some(_) if plan.features.is_at_most_once => ("silent skip", " run"),
+            Some(_) => ("silent skip", "skipping"),
+        };
+        self.owed.push(Owed {
+            rule,
+            event: format!("p{process} runs {time} after p{before} ran {last} at {since:?}"),
+            process: None,
+            // An edit is logged once, before the first attempt at the overdue run.
+            since: match rule {
+                "silent skip" if plan.edits_calendar() => Duration::ZERO,
+                _ => since,
+            },
+            words: words(&["WARN", "report", word], None),
+        });
+    }
+
+    pub(crate) fn check(&mut self, timeline: &Timeline, plan: &Plan) -> Vec<Violation> {
+        self.expect_warnings_of_slow_saves(timeline);
+        self.expect_warnings_of_failovers(timeline);
+        let missing = self.owed.iter().filter(|it| !self.is_paid(it, timeline));
+        let missing = missing.map(|it| {
+            let text = format!("{}, and no line has {:?}", it.event, it.words);
+            (it.rule, text)
+        });
+        let is_warning = |it: &&Line| it.text.starts_with("WARN") || it.text.starts_with("ERROR");
+        let mut warnings = self.lines.iter().filter(is_warning);
+        let needless = warnings.find(|it| !is_justified(it, timeline, plan));
+        let needless = needless.map(|it| format!("at {:?}: {}", it.time, it.text));
+        (missing.chain(needless.map(|it| ("needless warning", it)))).collect()
+    }
+
+    fn expect_warnings_of_slow_saves(&mut self, timeline: &Timeline) {
+        for (&(process, share, _), lease) in &timeline.leases {
+            let saves = lease.done(Subject::State).map(|it| it.span);
+            for save in saves.filter(|it| timeline.awake(process, *it) > SLOW_SAVE) {
+                self.owed.push(Owed {
+                    rule: "silent hang",
+                    event: format!("p{process} saved in {save:?}"),
+                    process: Some(process),
+                    since: save.0,
+                    words: words(&["WARN", "still saving"], share),
+                });
+            }
+        }
+    }
+
+    /// A killed leader logs nothing, so its successor must name it. If the leader had stalled before, that may have happened already.
+    fn expect_warnings_of_failovers(&mut self, timeline: &Timeline) {
+        for (&(process, ..), lease) in timeline.leases_of(None) {
+            let Span(since, end) = lease.span;
+            let has_successor = timeline.leases_of(None).any(|it| it.1.span.0 > since);
+            if timeline.was_killed_by(process, end) && has_successor {
+                let name = format!("has taken over from p{process}.");
+                self.owed.push(Owed {
+                    rule: "silent failover",
+                    event: format!("the leader p{process} was killed at {end:?}"),
+                    process: None,
+                    since,
+                    words: words(&["WARN", &name], None),
+                });
+            }
+        }
+    }
+
+    /// A killed process owes nothing.
+    fn is_paid(&self, owed: &Owed, timeline: &Timeline) -> bool {
+        let mut lines = self.lines.iter().filter(|line| line.time >= owed.since);
+        owed.process.is_some_and(|it| timeline.lives[&it].is_killed)
+            || lines.any(|line| {
+                owed.process.is_none_or(|it| line.process == Some(it))
+                    && !line.text.starts_with("VIOLATION")
+                    && owed.words.iter().all(|word| line.text.contains(word))
+            })
+    }
+}
+
+impl fmt::Display for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for line in &self.lines {
+            let process = line.process.map(|it| format!("p{it}")).unwrap_or_default();
+            writeln!(
+                f,
+                "{:8.3} {process:3} {}",
+                line.time.as_secs_f64(),
+                line.text
+            )?;
+        }
+        Ok(())
+    }
+}
+
+fn words(words: &[&str], share: Option<u32>) -> Vec<String> {
+    let share = share.map(|it| format!("share={it}"));
+    words.iter().map(|&it| it.to_owned()).chain(share).collect()
+}
+
+/// The words of the line that reports this work as cut off.
+fn words_for_cut(subject: Subject, share: Option<u32>) -> Vec<String> {
+    let of_subject: &[&str] = match subject {
+        Subject::Job => &["WARN", "cancel", "invoices"],
+        Subject::CarelessJob => &["cancel", "import"],
+        Subject::Schedule => &["WARN", "cancel", "report"],
+        Subject::ShareJob => &["WARN", "job was cancel"],
+        Subject::Request => &["WARN", "requests"],
+        Subject::Load => &["cancel"],
+        Subject::State => &["WARN", "the state was dropped"],
+    };
+    words(of_subject, share)
+}
+
+/// Whether the warning tells the truth. With only planned handovers, hardly any does.
+fn is_justified(line: &Line, timeline: &Timeline, plan: &Plan) -> bool {
+    let (features, has) = (&plan.features, |text| line.text.contains(text));
+    if plan.is_gentle() {
+        // All jobs and requests of the leader share one token, so a handover waits for the slowest.
+        let is_leader_slow = [features.job, features.leader_requests].contains(&Some(Work::Slow));
+        // With a write limit, a handover can take longer than the period of the schedule.
+        return has("no leader") && timeline.service.1 <= line.time
+            || has("skipping missed runs") && (is_leader_slow || plan.has_write_limit)
+            || has("gets no shares") && plan.changes_share_count();
+    }
+    if let Some((_, rest)) = line.text.split_once("has taken over from p") {
+        let leader: Pid = rest.split('.').next().unwrap().parse().unwrap();
+        let mut faults = timeline.faults.iter().filter(|it| it.span.0 <= line.time);
+        // A standby that is cut off takes over if the leader cannot remove it in time.
+        return faults.any(|it| [None, Some(leader), line.process].contains(&it.victim))
+            || timeline.was_killed_by(leader, line.time);
+    }
+    if has("the lease expired during an outage") {
+        // The lease outlasts a shorter outage, unless the process or a standby has stalled.
+        let mut faults = timeline.faults.iter().filter(|it| it.span.0 <= line.time);
+        return faults
+            .any(|it| it.span.0 + OUTAGE_TOLERANCE <= line.time || !it.hits_only_register());
+    }
+    // No plan has the causes of these.
+    let causes = [
+        "the job has returned",
+        "the job cannot start",
+        "the calendar keeps returning",
+        "was deleted or emptied",
+        "a copy of another",
+        "edited by hand",
+        "has panicked",
+        "correct the clock",
+    ];
+    !causes.into_iter().any(has)
+}

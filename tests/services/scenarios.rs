@@ -490,12 +490,3 @@ fn a_failing_job_does_not_cost_a_leader_the_state_of_its_shares() {
     let has_lasted = shares.any(|(_, it)| it.span.0 < retried_at.0 && retried_at.1 < it.span.1);
     assert!(has_lasted, "choose another seed:\n{}", ledger.history());
 }
-
-/// Case 18. In these seeds, a follower releases a share for a stop or a retry before it has reached the new leader.
-#[test]
-#[ignore = "second level: `tests/long` runs it"]
-fn a_share_that_a_follower_releases_between_two_leaders_pauses_only_for_the_hold() {
-    for seed in [3081, 3089, 3118] {
-        check(&Plan::random(seed));
-    }
-}

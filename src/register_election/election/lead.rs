@@ -34,7 +34,7 @@ impl<I: Id> Election<I> {
         let standbys = self.choose_standbys(now, record, &live);
         self.extend_lease(now, record, &standbys);
         if !self.drive_pending_operation(now) {
-            self.update_record(now, record, standbys, successor.is_some());
+            self.update_record(now, record, standbys, best);
         }
     }
 
@@ -223,7 +223,7 @@ impl<I: Id> Election<I> {
         now: Timestamp,
         record: &Record<I>,
         mut standbys: Vec<I>,
-        has_successor: bool,
+        successor: Option<&Peer>,
     ) {
         // A standby can leave at any moment of an outage, and the write that removes it then stays pending. If that write also named a
         // replacement, the lease would depend on one more replica until the register is back. So the removal is stored first (case 3).
@@ -241,12 +241,16 @@ impl<I: Id> Election<I> {
         });
         let is_stopping = self.shutdown.is_requested();
         let has_released = self.leader.released_at().is_some();
+        let has_successor = successor.is_some();
         let needs_token = match self.handover_fails_at() {
             Some(at) => !has_successor || at <= now,
             None => !self.leader.has_tokens_left(),
         };
+        // A successor that has lost the register says that it is unfit, and never takes over. It counts as absent once it has had its chance.
+        let is_stranded = needs_token && successor.is_some_and(|it| !it.standing().is_fit);
         // The last replica leaves a free record, so that the next start need not wait for the lifetime.
-        let is_last = is_stopping && has_released && !has_successor && standbys.is_empty();
+        let is_alone = !has_successor && standbys.is_empty();
+        let is_last = is_stopping && has_released && (is_alone || is_stranded);
         let has_news = standbys != record.members || self.next_renewal().has_passed(now);
         // If the register limits its writes, one more by this leader would make the successor wait for another interval.
         let is_successors_turn = has_released && self.register.write_interval() > 0;
@@ -260,6 +264,7 @@ impl<I: Id> Election<I> {
             self.write(now, token, Some(self.me.clone()), standbys);
         } else if is_last || has_news && !is_successors_turn {
             let leader = (!is_last).then(|| self.me.clone());
+            standbys.retain(|_| !is_last);
             self.write(now, record.token, leader, standbys);
         } else if has_released && self.register.next_poll().has_passed(now) {
             self.register
@@ -300,7 +305,7 @@ impl<I: Id> Election<I> {
         // The job also keeps running while the leader waits for its shares to move.
         let is_stopping = self.shutdown.handover_at().is_some_and(|at| {
             let is_due = match successor {
-                None => !(self.leader.has_lease() && self.awaits_followers(now)),
+                None => !(self.leader.has_lease() && self.awaits_followers(now, at)),
                 Some(_) => at <= now && !self.waits_for_shares(now, at),
             };
             is_due && !self.owes_throttled_write(now, at)
@@ -318,9 +323,10 @@ impl<I: Id> Election<I> {
 
     /// Whether this leader is so new that the replicas which are no standbys may not have found it yet. If it freed the record now, they
     /// would notice only at their next read, seconds later.
-    fn awaits_followers(&self, now: Timestamp) -> bool {
-        let last_leader = self.follower.last_heartbeat();
-        last_leader.is_some_and(|it| now < it.at + self.settings.promise() * 3 / 2)
+    fn awaits_followers(&self, now: Timestamp, due_at: Timestamp) -> bool {
+        let (last_leader, promise) = (self.follower.last_heartbeat(), self.settings.promise());
+        // A replaced leader that has lost the register keeps sending heartbeats, so their end alone would not limit the wait.
+        last_leader.is_some_and(|it| now < it.at + promise * 3 / 2) && now < due_at + promise
     }
 
     /// Whether this successor is fitter than this leader or has a higher priority, and no handover has failed recently.

@@ -413,3 +413,18 @@ fn followers_do_not_all_write_at_once_when_the_lease_ends_in_an_outage() {
     world.run(1_500);
     assert_eq!(world.leases.len(), 2);
 }
+
+/// Cases 6 and 20. The old leader is the only successor, and cannot take over.
+#[test]
+fn a_stopping_leader_frees_the_record_if_its_only_successor_has_lost_the_register() {
+    let mut world = World::with_lifetime(2, 0, ms(MINUTES));
+    world.cut_off.insert(world.leader());
+    world.run(21_000);
+    let stopped = world.leader();
+    world.stop(stopped);
+    world.run(5_000);
+    assert!(!world.replicas.contains_key(&stopped));
+    let replacement = world.start(0);
+    world.run(100);
+    assert_eq!(world.leader(), replacement);
+}

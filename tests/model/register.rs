@@ -337,7 +337,7 @@ fn leases_do_not_overlap_if_only_the_leader_loses_the_register() {
     });
 }
 
-/// The second fault can hit every step in which the old leader begins to follow its successor, without a read.
+/// Case 20. The second fault can hit every step in which the old leader begins to follow its successor, without a read.
 #[test]
 fn a_share_has_one_owner_if_only_the_leader_loses_the_register() {
     check(Bounds {

@@ -25,6 +25,9 @@ const MAX_LATENCY: Duration = Duration::from_secs(8);
 /// For this long, the result of a read counts as the register's current version.
 const FRESH_READ: Duration = Duration::from_millis(10);
 
+/// How soon a failed write of the probe is repeated while a takeover waits for it.
+const PROBE_RETRY: Duration = Duration::from_millis(250);
+
 /// The register refuses a write from the version that it returns for reads.
 #[derive(Debug)]
 struct RefusesOwnVersion;
@@ -85,6 +88,7 @@ pub(super) struct Client {
     latency: Duration,
     failures: Failures,
     probe_failures: Failures,
+    probe_retry_at: Option<Instant>,
     idle: Option<IdlePolicy>,
     alarm: Alarm,
 }
@@ -132,6 +136,7 @@ impl Client {
             latency: Duration::ZERO,
             failures: Failures::default(),
             probe_failures: Failures::default(),
+            probe_retry_at: None,
             alarm: Alarm::default(),
         }
     }
@@ -273,6 +278,14 @@ impl Client {
             self.held = Some((running.number, outcome));
             self.written = Some(running.action).filter(|it| *it != Action::Read);
         }
+        // The record already names this replica, so nobody leads until the probe has passed, and no new value will repeat its write.
+        while let Some(at) = self.probe_retry_at.filter(|_| self.held.is_some())
+            && self.alarm.poll(at, cx).is_ready()
+        {
+            self.probe_retry_at = None;
+            self.probe.iter_mut().for_each(|it| it.on_value(None));
+            self.poll_probe(cx);
+        }
         let has_passed = self.probe.as_ref().is_some_and(Probe::has_passed);
         let done = self.held.take_if(|_| has_passed);
         done.map_or(Poll::Pending, Poll::Ready)
@@ -311,7 +324,10 @@ impl Client {
         }
         match (probe.poll(cx), probe.broken_rule()) {
             (Poll::Ready(_), Some(rule)) => tracing::error!("the register: {rule}"),
-            (Poll::Ready(error), None) => self.probe_failures.add(now(), &describe(&error)),
+            (Poll::Ready(error), None) => {
+                self.probe_failures.add(now(), &describe(&error));
+                self.probe_retry_at = Some(now() + PROBE_RETRY);
+            }
             (Poll::Pending, _) if probe.has_passed() => self.probe_failures = Failures::default(),
             (Poll::Pending, _) => {}
         }

@@ -29,6 +29,9 @@ pub(crate) const POLL: Duration = ms(5_000);
 /// How often a replica that is neither the leader nor a standby retries in an outage, at least.
 const RETRY: Duration = ms(10_000);
 
+/// How long after its first failed write a leader hands over to a standby that can write, including the timeout of that write.
+const YIELD: Duration = ms(8_000);
+
 /// How long a replica waits at most for an answer of the register.
 const OPERATION_TIMEOUT: Duration = ms(8_400);
 
@@ -74,9 +77,10 @@ impl Judge<'_> {
         for fault in &timeline.faults {
             allowed.extend(self.pause_after(fault, key));
             allowed.extend(self.pauses_after_coincidence(fault, key));
+            allowed.extend(self.drains_without_register(fault, key));
         }
         let stranded = self.pauses_without_standby().into_iter();
-        allowed.extend(stranded.map(|it| it.extended(hold)));
+        allowed.extend(stranded.map(|it| self.with_retries(it).extended(SETTLING + hold)));
         // A replica can take over once it has joined. If it finds no leader, its shares wait for unknown owners.
         let available = timeline.lives.keys().flat_map(|it| self.available(*it));
         for nobody in timeline.service.without(available) {
@@ -109,7 +113,10 @@ impl Judge<'_> {
                 let end = lease.span.1;
                 if unaware.meets(Span::at(end)) && last != Some(id.0) {
                     allowed.push(Span(end, gap.1 + HOLD));
-                } else if gap.0 <= end && next != Some(id.0) && !self.is_standby(id.0, gap.1) {
+                } else if (gap.0..gap.1 + PROMISE).contains(&end)
+                    && next != Some(id.0)
+                    && !self.is_standby(id.0, gap.1)
+                {
                     // The new leader knows only its standbys, and the other replicas must find it.
                     allowed.push(Span(end, gap.1 + PROMISE));
                 }
@@ -173,7 +180,6 @@ impl Judge<'_> {
         };
         match fault.event {
             Event::Outage(Outage::Throttles, _) | Event::SlowRegister(..) => None,
-            // A standby takes over in a planned handover.
             Event::LoseRegister(..) => None,
             Event::Outage(..) => Some(Span(began + OUTAGE_TOLERANCE, ended + SETTLING + hold))
                 .filter(|_| ended + SETTLING > began + OUTAGE_TOLERANCE),
@@ -187,17 +193,40 @@ impl Judge<'_> {
         }
     }
 
+    /// A replica that has lost the register hands over as planned, but its lease can end before the drain timeout. For the leadership,
+    /// that happens as in an outage. Shares are renewed only for a while by a new leader that the replica cannot confirm.
+    fn drains_without_register(&self, fault: &Fault, key: Key) -> Vec<Span> {
+        let Span(began, ended) = self.effect(fault);
+        let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span.0);
+        let since = match key {
+            None => Some(began + OUTAGE_TOLERANCE),
+            Some(_) => leaders.filter(|at| began <= *at).min(),
+        };
+        let (Some(since), Event::LoseRegister(..)) = (since, fault.event) else {
+            return Vec::new();
+        };
+        let leases = self.timeline.leases_of(key);
+        let drained =
+            leases.filter(|(id, it)| Some(id.0) == fault.victim && it.drained_at.is_some());
+        let ends = drained.map(|(_, it)| Span::at(it.span.1));
+        ends.filter_map(|it| it.within(Span(since, ended + RETRY)))
+            .collect()
+    }
+
     /// If a fault meets another one or a handover, each step of either can cost a failover, and a failover needs the register.
     fn pauses_after_coincidence(&self, fault: &Fault, key: Key) -> Vec<Span> {
         let (own, hold) = (self.effect(fault), HOLD * u32::from(key.is_some()));
         let failover = |at| Span::at(at).extended(self.promise(at) + SETTLING + hold);
         let mut allowed = Vec::new();
-        for other in self.other_disturbances(fault, key) {
+        for other in self.other_disturbances(fault) {
             let Some(both) = own.extended(SETTLING).within(other.extended(SETTLING)) else {
                 continue;
             };
-            if fault.hits_only_register() {
+            if fault.victim.is_none() {
                 allowed.push(Span(both.0, failover(own.1).1));
+            } else if fault.hits_only_register() {
+                let end = own.1.min(both.1.min(other.1).max(both.0) + YIELD);
+                allowed.push(Span(both.0, failover(end).1));
             }
             let steps = [own.0, fault.span.1, other.0, other.1].into_iter();
             allowed.extend(steps.filter(|at| both.meets(Span::at(*at))).map(failover));
@@ -205,17 +234,16 @@ impl Judge<'_> {
         allowed
     }
 
-    fn other_disturbances(&self, fault: &Fault, key: Key) -> Vec<Span> {
+    fn other_disturbances(&self, fault: &Fault) -> Vec<Span> {
         let timeline = self.timeline;
         let others = timeline.faults.iter();
         let others = others.filter(|it| !std::ptr::eq(*it, fault));
         let mut others: Vec<_> = others.map(|it| self.effect(it)).collect();
-        let is_outage = matches!(fault.event, Event::Outage(..));
         for (process, stop) in timeline.stops() {
             let mut leases = timeline.leases_of(None);
             let leads = leases.any(|(id, it)| id.0 == process && it.span.meets(stop));
-            // A standby that shuts down cleanly during an outage does not stop the job.
-            if leads || !is_outage || key.is_some() {
+            // A follower that shuts down cleanly needs no register to hand its shares over, and does not stop the job.
+            if leads || !fault.hits_only_register() {
                 others.push(stop);
             }
         }
@@ -275,12 +303,15 @@ impl Judge<'_> {
                 allowed.push(Span(stranded.0, end.unwrap_or(stranded.1)));
             }
         }
-        let with_retries = |pause: Span| {
-            let ends = outages.iter().filter(|it| it.extended(RETRY).meets(pause));
-            let end = ends.map(|it| it.1 + RETRY).fold(pause.1, Duration::max);
-            Span(pause.0, end + SETTLING)
-        };
-        allowed.into_iter().map(with_retries).collect()
+        allowed
+    }
+
+    /// A replica that is no standby retries slowly, so a fault of the register lengthens each wait for its read.
+    pub(crate) fn with_retries(&self, wait: Span) -> Span {
+        let faults = (self.timeline.faults.iter()).filter(|it| it.hits_only_register());
+        let retries = faults.map(|it| self.effect(it).extended(RETRY));
+        let ends = retries.filter(|it| it.meets(wait)).map(|it| it.1);
+        Span(wait.0, ends.fold(wait.1, Duration::max))
     }
 
     /// The times in which this process could take work: it has joined, is not stopping, and no partition separates it from a stopping leader.

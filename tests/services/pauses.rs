@@ -136,16 +136,20 @@ impl Judge<'_> {
 
     /// A follower that is no standby stops looking for a new leader when the old one returns from a stall, until that one has stepped down.
     fn has_followed_replaced_leader(&self, process: Pid, at: Duration) -> bool {
-        self.timeline.held_records().any(|(held, record)| {
-            let mut stalls = record
-                .leader
-                .into_iter()
-                .flat_map(|it| self.timeline.stalls(it));
-            !record.standbys.contains(&process)
-                && stalls.any(|it| {
-                    held.meets(it) && Span::at(it.1).extended(PROMISE).meets(Span::at(at))
-                })
-        })
+        let records = &self.timeline.records;
+        records
+            .iter()
+            .zip(records.iter().skip(1))
+            .any(|(old, new)| {
+                let mut stalls = old.leader.iter().flat_map(|it| self.timeline.stalls(*it));
+                let has_misled = |stall: Span| {
+                    stall.extended(PROMISE).meets(Span::at(new.at))
+                        && Span::at(stall.1).extended(PROMISE).meets(Span::at(at))
+                };
+                old.leader != new.leader
+                    && !old.standbys.contains(&process)
+                    && stalls.any(has_misled)
+            })
     }
 
     /// Whether a write limit has left the service without a leader for longer than an ordinary failover, in the second before this time.
@@ -244,7 +248,7 @@ impl Judge<'_> {
     /// A leader that was no standby is known only to the replicas that have read the register since.
     fn times_with_unknown_leader(&self) -> impl Iterator<Item = Span> {
         let stranded = self.pauses_without_standby().into_iter();
-        stranded.map(|it| it.extended(POLL - SETTLING))
+        stranded.map(|it| self.with_retries(it.extended(POLL + PROMISE)))
     }
 
     /// A new replica knows no owner before it has found the leader in the register. It gives up on its first read after a second.

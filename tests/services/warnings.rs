@@ -8,7 +8,7 @@ use crate::executor::Pid;
 use crate::ledger::{Subject, Unit};
 use crate::losses::Loss;
 use crate::plan::{Plan, Work};
-use crate::timeline::{Span, Timeline, Violation};
+use crate::timeline::{Span, Timeline, Violation, ms};
 
 /// A save that takes this long must have a warning.
 const SLOW_SAVE: Duration = Duration::from_millis(10_100);
@@ -216,10 +216,11 @@ fn is_justified(line: &Line, timeline: &Timeline, plan: &Plan) -> bool {
             || timeline.was_killed_by(leader, line.time);
     }
     if has("the lease expired during an outage") {
-        // The lease outlasts a shorter outage, unless the process or a standby has stalled.
-        let mut faults = timeline.faults.iter().filter(|it| it.span.0 <= line.time);
-        return faults
-            .any(|it| it.span.0 + OUTAGE_TOLERANCE <= line.time || !it.hits_only_register());
+        // The lease outlasts a shorter outage, unless the process or a standby has just stalled. Outages can follow each other.
+        let faults = || timeline.faults.iter().filter(|it| it.span.0 <= line.time);
+        let recent = || faults().filter(|it| line.time <= it.span.1 + ms(10_000));
+        let is_long = faults().any(|it| it.span.0 + OUTAGE_TOLERANCE <= line.time);
+        return recent().any(|it| is_long || !it.hits_only_register());
     }
     // No plan has the causes of these.
     let causes = [

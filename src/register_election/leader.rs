@@ -19,6 +19,8 @@ pub(super) struct Leader {
     /// After a handover that nobody completed, the next one waits, because each attempt interrupts the work.
     handover_backoff: NotBefore,
     lease_ended_at: Option<Timestamp>,
+    /// When the handover last waited only for the register to accept the successor's write.
+    ready_at: Option<Timestamp>,
     /// A new replica waits for the next write (case 21).
     is_write_requested: bool,
 }
@@ -84,6 +86,14 @@ impl Leader {
         } else if self.handover.is_none() {
             self.handover_wanted_at = None;
         }
+    }
+
+    pub(super) fn on_ready(&mut self, now: Timestamp) {
+        self.ready_at = Some(now);
+    }
+
+    pub(super) fn ready_at(&self) -> Option<Timestamp> {
+        self.ready_at
     }
 
     pub(super) fn handover_wanted_at(&self) -> Option<Timestamp> {

@@ -207,6 +207,11 @@ impl<I: Id> ShareState<I> {
         self.assignor.active().is_none_or(Assignor::is_settled)
     }
 
+    /// For the leader: whether it still waits for the owner of a share, which takes at most `hold`.
+    pub(super) fn awaits_owners(&self) -> bool {
+        self.assignor.active().is_some_and(Assignor::awaits_owners)
+    }
+
     /// For the leader: whether this successor can take over the shares that are still draining.
     pub(super) fn can_leave_to(&self, successor: &I) -> bool {
         let assignor = self.assignor.active();

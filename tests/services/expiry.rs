@@ -162,14 +162,16 @@ fn a_failover_holds_no_request_for_the_shares_of_other_replicas() {
     assert!(!ledger.history().contains(HOLD), "{}", ledger.history());
 }
 
-/// In this seed, the leader stops just after it has recorded that a follower has left, so its successor must wait a second to write.
+/// In the first seed, the leader stops just after it has recorded that a follower has left, so its successor must wait a second to write.
+/// In the second, the owner of a share is no standby, and must find that successor first.
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
-fn a_handover_that_waits_for_a_write_limit_holds_requests_and_loses_nothing() {
-    let plan = Plan::random(1002);
-    assert!(plan.has_write_limit, "choose another seed: {plan:?}");
-    let history = check_without_loss(&plan).history();
-    assert!(history.contains(RENEWAL), "{history}");
+fn a_handover_that_waits_for_a_write_limit_holds_no_request() {
+    for plan in [1002, 51885].map(Plan::random) {
+        assert!(plan.has_write_limit, "choose another seed: {plan:?}");
+        let history = check(&plan).history();
+        assert!(!history.contains(HOLD), "{history}");
+    }
 }
 
 /// With round trips of a second, each renewal leaves less time than the usual notice. The ledger's times do not apply to such a network.

@@ -216,6 +216,24 @@ fn a_leader_that_has_lost_the_register_hands_over_without_waiting_to_record_its_
     let ledger = check(&plan(features, &[(3, loss)]));
     let starts = ledger.job_starts_after("loses the register");
     assert!(starts.len() == 1 && starts[0] < 10 * SECOND, "{starts:?}");
+    assert!(ledger.history().contains("is handing over, because"));
+}
+
+/// Cases 20 and 25. The stop comes before the leader has asked its standby, while a run waits to be recorded.
+#[test]
+fn a_stopping_leader_that_has_lost_the_register_does_not_wait_for_its_drain_timeout() {
+    let features = Features {
+        job: QUICK,
+        schedule: QUICK,
+        ..Features::default()
+    };
+    let loss = Event::LoseRegister(Target::Leader, Outage::Refuses, 14 * SECOND);
+    let ledger = check(&plan(
+        features,
+        &[(3, loss), (2, Event::Stop(Target::Leader))],
+    ));
+    let took = ledger.job_starts_after("loses the register")[0];
+    assert!(took < 10 * SECOND, "{took:?}");
 }
 
 /// Case 24. The slow register keeps the service without a leader while the follower stops.
@@ -489,4 +507,12 @@ fn a_failing_job_does_not_cost_a_leader_the_state_of_its_shares() {
     let mut shares = timeline.leases_of(Some(0)).filter(|(id, _)| id.0 == 1);
     let has_lasted = shares.any(|(_, it)| it.span.0 < retried_at.0 && retried_at.1 < it.span.1);
     assert!(has_lasted, "choose another seed:\n{}", ledger.history());
+}
+
+/// In this seed, the register accepts the takeover of a new replica, and then throttles the probe of its conditional writes.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_takeover_repeats_a_failed_probe_at_once() {
+    let history = check(&Plan::random(55782)).history();
+    assert!(history.contains("too many requests"), "{history}");
 }

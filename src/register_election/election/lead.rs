@@ -154,8 +154,11 @@ impl<I: Id> Election<I> {
             {
                 self.send(id.clone(), Message::Finished(Arc::clone(results)));
             }
+            if is_over && is_successor {
+                self.claims.add_successor(id.clone());
+            }
             // No read will tell this replica who has taken over, so it asks for the next leader's heartbeats (case 20).
-            if is_over && self.register.is_failing() {
+            if self.register.is_failing() && (is_over || self.claims.successors().contains(&id)) {
                 self.send(id.clone(), Message::Hello);
             }
             if checks_standbys && is_standby {
@@ -253,7 +256,9 @@ impl<I: Id> Election<I> {
         let is_last = is_stopping && has_released && (is_alone || is_stranded);
         let has_news = standbys != record.members || self.next_renewal().has_passed(now);
         // If the register limits its writes, one more by this leader would make the successor wait for another interval.
-        let is_successors_turn = has_released && self.register.write_interval() > 0;
+        let is_ready =
+            (self.leader.ready_at()).is_some_and(|at| now <= at + self.settings.heartbeat() * 2);
+        let is_successors_turn = (has_released || is_ready) && self.register.write_interval() > 0;
         if !self.register.next_write().has_passed(now) {
             return;
         }
@@ -356,8 +361,15 @@ impl<I: Id> Election<I> {
 
     /// The work has drained. The leader stays as long as a handover would harm the shares.
     pub(super) fn on_work_done(&mut self, now: Timestamp) {
-        if self.is_draining() && self.shares_allow_handover(now) {
-            self.end_lease(now);
+        if !self.is_draining() || !self.shares_allow_handover(now) {
+            return;
+        }
+        // Only a leader with a lease renews the shares. If it released that lease before the register accepts the successor's write,
+        // the shares of a follower that must first find the successor could expire.
+        let is_early = self.shares.is_some() && !self.register.next_write().has_passed(now);
+        match is_early && self.successor(now).is_some() {
+            true => self.leader.on_ready(now),
+            false => self.end_lease(now),
         }
     }
 

@@ -16,8 +16,14 @@ impl<I: Id> Election<I> {
     }
 
     pub(super) fn should_check_standbys(&self, now: Timestamp) -> bool {
-        let since = self.register.failing_since().filter(|_| !self.is_leaving());
+        // During a handover, the writes of the standbys could delay the takeover. But until one has succeeded, a schedule keeps waiting.
+        let lacks_evidence = || {
+            let mut peers = self.peers.iter();
+            self.leader.has_lease() && !peers.any(|(_, it)| self.can_write_instead(now, it))
+        };
+        let since = self.register.failing_since();
         since.is_some_and(|since| since + self.outage_grace() <= now)
+            && (!self.is_leaving() || lacks_evidence())
     }
 
     /// On a standby: the leader asks whether this replica can write.
@@ -70,7 +76,7 @@ impl<I: Id> Election<I> {
             .filter(|_| peer.standing().is_fit);
         let written_at =
             since.and_then(|since| peer.write_evidence().sustained(since, self.outage_grace()));
-        // The standby is not asked during the handover, and must remain the successor while the work drains.
+        // The standby is not asked again during the handover, and must remain the successor while the work drains.
         written_at.is_some_and(|at| self.is_leaving() || now < at + self.settings.promise() * 4)
     }
 

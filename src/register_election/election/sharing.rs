@@ -82,8 +82,9 @@ impl<I: Id> Election<I> {
     /// Whether a leader that has wanted to hand over since `since` should give its shares more time to move. A new leader would delay a
     /// share that is between two owners by the whole `hold` (case 18).
     pub(super) fn waits_for_shares(&self, now: Timestamp, since: Timestamp) -> bool {
-        now < since + self.settings.promise() * MOVE_PROMISES
-            && self.shares.as_ref().is_some_and(|it| !it.is_settled())
+        let has_time = now < since + self.settings.promise() * MOVE_PROMISES;
+        let shares = self.shares.as_ref();
+        shares.is_some_and(|it| has_time && !it.is_settled() || it.awaits_owners())
     }
 
     /// Whether the leader can release its lease without delaying a share that is moving, or cutting off the work on one (cases 22, 24).

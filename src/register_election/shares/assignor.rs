@@ -135,6 +135,11 @@ impl<I: Id> Assignor<I> {
         self.shares.iter().all(is_settled)
     }
 
+    /// Whether this leader is new, and still waits for the owner of a share (case 18).
+    pub(super) fn awaits_owners(&self) -> bool {
+        self.known_at.is_some() && self.shares.iter().any(|it| it.owner == Owner::Unknown)
+    }
+
     /// Whether this successor divides work too, and would learn every owner from the acks, because no share is on its way to one (case 24).
     pub(super) fn can_leave_to(&self, successor: &I) -> bool {
         let is_at_rest = |share: &Share<I>| share.owner == Owner::Nobody || share.is_taken;
@@ -314,7 +319,7 @@ impl<I: Id> Assignor<I> {
             .map(|(id, it)| (id, it.candidate(now, settings)))
             .unzip();
         for (id, candidate) in ids.iter().zip(&mut candidates) {
-            if refuge.is_some_and(|refuge| refuge != *id) {
+            if refuge.is_some_and(|refuge| refuge != *id) && candidate.health != Health::Silent {
                 candidate.health = Health::Suspended;
             }
         }

@@ -162,6 +162,19 @@ fn a_leader_that_has_lost_the_register_follows_its_successor_and_keeps_its_share
     assert!(world.starts.is_empty(), "{:?}", world.starts);
 }
 
+/// Case 20. The leader hands over before a write has failed, so it chooses the youngest replica, which is no standby.
+#[test]
+fn a_leader_without_the_register_follows_a_successor_that_was_no_standby() {
+    let mut world = World::new(2, 0);
+    let (old, new) = (world.leader(), world.start(0));
+    world.run(500);
+    world.cut_off.insert(old);
+    world.tell(old, Input::Resign);
+    world.run(2_000);
+    assert_eq!(world.leader(), new);
+    assert_eq!(world.replicas[&old].leader(), Some(&new));
+}
+
 /// Cases 20 and 24. The leader becomes unfit during its handover, and the work on its shares never ends.
 #[test]
 fn a_slow_share_does_not_hold_up_a_leader_that_has_lost_the_register() {

@@ -113,6 +113,22 @@ fn an_unfit_leader_does_not_wait_for_a_slow_share() {
     assert!(world.longest_gap <= ms(10), "{:?}", world.longest_gap);
 }
 
+/// Cases 18 and 24. The new leader must wait for the shares of the dead one, or its successor would begin that wait again.
+#[test]
+fn a_leader_that_stops_right_after_a_failover_keeps_its_job_running_until_it_can_hand_over() {
+    let mut world = World::new(3, 6);
+    world.kill(world.leader());
+    world.run(600);
+    let leader = world.leader();
+    world.is_job_endless = true;
+    world.stop(leader);
+    world.run(1_700);
+    assert!(!world.replicas[&leader].is_draining());
+    world.is_job_endless = false;
+    world.run(500);
+    assert_eq!(world.loads().into_values().collect::<Vec<_>>(), [6]);
+}
+
 #[test]
 fn a_share_that_moves_just_after_a_crash_does_not_go_to_the_crashed_replica() {
     let mut world = World::new(3, 6);

@@ -60,6 +60,8 @@ pub(super) struct NodeLog {
     late_removal: Option<LateRemoval>,
     /// The last failover that was checked for a warning.
     failover_at: Option<Instant>,
+    /// The last token whose handover was logged, because this replica had lost the register.
+    yielded_token: Option<u64>,
     /// The last record whose deletion this replica has noticed. A leader reads the loss twice before it has put its record back.
     deleted: Option<Rank>,
     /// That deletion has not been logged yet.
@@ -91,6 +93,7 @@ impl RegisterNode {
             .entered();
         self.log.drops.expire(now);
         self.warn_of_outage();
+        self.warn_of_lost_register();
         self.warn_of_late_removal();
         self.warn_of_failover();
         self.warn_of_deletion();
@@ -179,6 +182,18 @@ impl RegisterNode {
                  can reach it by then"
             );
             self.log.outage_at = Some(time + OUTAGE_REPEAT);
+        }
+    }
+
+    fn warn_of_lost_register(&mut self) {
+        let token = self.election.token();
+        if self.election.leaves_writes_to_successor()
+            && self.log.yielded_token.replace(token) != Some(token)
+            && self.log.incidents.take(now()).is_ok()
+        {
+            tracing::warn!(
+                "this replica is handing over, because it cannot write to the register and a standby can: check its network and its credentials"
+            );
         }
     }
 

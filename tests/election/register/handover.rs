@@ -138,12 +138,14 @@ fn after_a_proven_exit_only_standbys_write_at_once() {
     assert!(world.longest_without_leader <= ms(10));
 }
 
-/// The old leader wakes up from a stall without the register, so it never learns that it was replaced, and keeps sending heartbeats.
+/// The old leader wakes up from a stall without the register, and its greetings are lost. So it never learns that it was replaced, and keeps
+/// sending heartbeats.
 #[test]
 fn heartbeats_of_a_replaced_leader_do_not_hold_up_the_stop_of_the_next_one() {
     let mut world = World::new(2, 0);
     let (old, new) = (world.leader(), world.another());
     world.cut_off.insert(old);
+    world.lost = (Duration::MAX, |it| matches!(it, Message::Hello));
     world.stalled.insert(old, world.now + ms(2_000));
     world.run(5_000);
     assert_eq!(world.leader(), new);

@@ -162,6 +162,18 @@ fn a_leader_that_has_lost_the_register_follows_its_successor_and_keeps_its_share
     assert!(world.starts.is_empty(), "{:?}", world.starts);
 }
 
+/// Case 20.
+#[test]
+fn a_leader_without_the_register_follows_the_standby_that_has_replaced_it_during_a_stall() {
+    let mut world = World::with_lifetime(3, 0, ms(MINUTES));
+    let old = world.leader();
+    world.cut_off.insert(old);
+    world.stalled.insert(old, world.now + ms(2_000));
+    world.run(8_000);
+    assert_ne!(world.leader(), old);
+    assert_eq!(world.replicas[&old].leader(), Some(&world.leader()));
+}
+
 /// Case 20. The leader hands over before a write has failed, so it chooses the youngest replica, which is no standby.
 #[test]
 fn a_leader_without_the_register_follows_a_successor_that_was_no_standby() {

@@ -179,8 +179,9 @@ impl Judge<'_> {
             key.is_some() && leases.any(|(_, it)| unnoticed.meets(Span::at(it.span.1)))
         };
         match fault.event {
-            Event::Outage(Outage::Throttles, _) | Event::SlowRegister(..) => None,
-            Event::LoseRegister(..) => None,
+            Event::Outage(Outage::Throttles, _)
+            | Event::SlowRegister(..)
+            | Event::LoseRegister(..) => None,
             Event::Outage(..) => Some(Span(began + OUTAGE_TOLERANCE, ended + SETTLING + hold))
                 .filter(|_| ended + SETTLING > began + OUTAGE_TOLERANCE),
             // A leader that is cut off may keep the record, and all other replicas then lose their shares.

@@ -14,6 +14,9 @@ use crate::timeline::{Done, Fault, Key, Lease, LeaseId, Outcome, Span, Violation
 /// How long a stopping replica may take beyond the drain: for its handover, to route late requests, and to close its connections.
 const EXIT: Duration = ms(7_000);
 
+/// How long before an outage of the register ends the leader's lease its requests are held, and its state is saved.
+const OUTAGE_NOTICE: Duration = ms(5_000);
+
 #[derive(Clone, Debug)]
 pub(crate) struct FailedRequest {
     /// Its own key, and the one that it looks up as well.
@@ -111,8 +114,10 @@ impl Judge<'_> {
     ) -> Option<Violation> {
         let mut saves = lease.done(Subject::State).map(|it| it.span.0);
         let is_needless = |at: &Duration| {
-            let is_near = Span(*at, *at + ms(5_000) + notice(id.1));
+            let is_near = Span(*at, *at + OUTAGE_NOTICE + notice(id.1));
             let has_reason = id.1.is_none() && self.has_silent_standby(*at)
+                || id.1.is_none()
+                    && self.is_disturbed(Span::at(*at), &self.times_without_register())
                 || id.1.is_some() && self.has_waited_for_write_limit(*at)
                 || id.1.is_some() && self.has_followed_replaced_leader(id.0, *at)
                 || self.is_victim(id.0, Span::at(*at))
@@ -202,7 +207,10 @@ impl Judge<'_> {
                 .plan
                 .features
                 .state
-                .map_or(Duration::ZERO, |_| ms(5_000));
+                .map_or(Duration::ZERO, |_| OUTAGE_NOTICE);
+            if key.is_none() && !notice.is_zero() {
+                closed.extend(self.times_without_register());
+            }
             for pause in self.allowed_pauses(*key) {
                 let is_outage = |it: &Fault| it.span.0 + OUTAGE_TOLERANCE == pause.0;
                 let is_foreseen = self.timeline.faults.iter().any(is_outage);
@@ -241,6 +249,20 @@ impl Judge<'_> {
             let led = led.filter(|_| matches!(fault.event, Event::Partition(..)));
             let cut_off = led.filter_map(|(_, it)| it.span.within(fault.span));
             times.extend(cut_off.map(|it| it.extended(HOLD)));
+        }
+        times
+    }
+
+    /// A leader that alone has lost the register, and has not handed over yet, can see its lease run out as in an outage.
+    fn times_without_register(&self) -> Vec<Span> {
+        let mut times = Vec::new();
+        let faults = self.timeline.faults.iter();
+        for fault in faults.filter(|it| matches!(it.event, Event::LoseRegister(..))) {
+            let Span(began, ended) = self.effect(fault);
+            let late = Span(began + OUTAGE_TOLERANCE - OUTAGE_NOTICE, ended + SETTLING);
+            let leases = self.timeline.leases_of(None);
+            let own = leases.filter(|(id, _)| Some(id.0) == fault.victim);
+            times.extend(own.filter_map(|(_, it)| it.span.within(late)));
         }
         times
     }

@@ -269,8 +269,17 @@ impl Judge<'_> {
 
     /// A leader that was no standby is known only to the replicas that have read the register since.
     fn times_with_unknown_leader(&self) -> impl Iterator<Item = Span> {
-        let stranded = self.pauses_without_standby().into_iter();
-        stranded.map(|it| self.with_retries(it.extended(POLL + PROMISE)))
+        let records = &self.timeline.records;
+        let changes = records.iter().zip(records.iter().skip(1));
+        // Outside an outage, such a leader is a successor that the last leader has announced.
+        let in_outages = changes.filter_map(|(old, new)| {
+            let is_named = old.leader == new.leader || old.standbys.contains(&new.leader?);
+            let mut outages = self.timeline.faults.iter().filter(|it| it.victim.is_none());
+            let at = Span::at(new.at);
+            (!is_named && outages.any(|it| self.effect(it).meets(at))).then_some(at)
+        });
+        let waits = self.pauses_without_standby().into_iter().chain(in_outages);
+        waits.map(|it| self.with_retries(it.extended(POLL + PROMISE)))
     }
 
     /// A new replica knows no owner before it has found the leader in the register. It gives up on its first read after a second.

@@ -425,6 +425,27 @@ fn without_a_register_every_replica_says_that_nobody_leads() {
     }
 }
 
+/// The outage spares the newcomer, which takes over when the record has expired. The others learn of that when the outage ends.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_new_leader_is_not_reported_as_unreachable_before_it_could_be_heard() {
+    let outage = Event::Outage(Outage::Refuses, 45 * SECOND);
+    let plan = plan(
+        quick_job(),
+        &[(2, outage), (1, Event::Kill(Target::Leader, SECOND))],
+    );
+    let history = check(&plan).history();
+    let is_about = |text| {
+        history
+            .lines()
+            .any(|it| it.contains(text) && it.contains(" p2 "))
+    };
+    assert!(
+        is_about(": p3.") && !is_about("the leader p3."),
+        "{history}"
+    );
+}
+
 /// Case 10. The 17 s before the kill include the 2 s of the stall.
 #[test]
 fn failover_is_fast_15_seconds_after_one_stall_and_slow_after_two() {

@@ -203,8 +203,11 @@ fn is_justified(line: &Line, timeline: &Timeline, plan: &Plan) -> bool {
     if plan.is_gentle() {
         // All jobs and requests of the leader share one token, so a handover waits for the slowest.
         let is_leader_slow = [features.job, features.leader_requests].contains(&Some(Work::Slow));
-        // With a write limit, a handover can take longer than the period of the schedule.
-        return has("no leader") && timeline.service.1 <= line.time
+        // With a write limit, a handover can take longer than the period of the schedule, and a leader can stop before anyone has joined.
+        let was_freed =
+            (timeline.records.iter()).any(|it| it.leader.is_none() && it.at <= line.time);
+        return has("no leader")
+            && (timeline.service.1 <= line.time || plan.has_write_limit && was_freed)
             || has("skipping missed runs") && (is_leader_slow || plan.has_write_limit)
             || has("gets no shares") && plan.changes_share_count();
     }

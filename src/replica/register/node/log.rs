@@ -266,6 +266,10 @@ impl RegisterNode {
             written_at: (!election.has_heard_leader()).then_some(time),
             is_logged: false,
         });
+        // A new leader has had no chance to be heard yet, however long the last one was silent.
+        if unheard.rank.0 != record.token {
+            unheard.since = time;
+        }
         if std::mem::replace(&mut unheard.rank, record.rank()) != record.rank() {
             unheard.written_at = Some(time);
         }

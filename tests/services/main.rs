@@ -15,6 +15,7 @@ mod plan;
 mod register;
 mod requests;
 mod scenarios;
+mod schedules;
 mod script;
 mod timeline;
 mod warnings;

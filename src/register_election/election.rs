@@ -403,13 +403,7 @@ impl<I: Id> Election<I> {
             }
             self.end_lease(now);
         }
-        // If the drain timeouts of the job and of a share elapse together, this leader has no time left to reassign the share (case 24).
-        let is_forced = self.leader.drain_deadline().is_some_and(|at| at <= now);
-        let has_next_leader = is_forced && self.leads() && self.successor(now).is_some();
         if let Some(shares) = &mut self.shares {
-            if has_next_leader {
-                shares.await_leader();
-            }
             shares.expire(now);
         }
         now

@@ -112,6 +112,8 @@ pub(super) struct ShareState<I> {
     is_needed: bool,
     /// The last leader has released its lease or has fallen silent, and no leader has confirmed an ack since.
     awaits_leader: bool,
+    /// A share has met its drain timeout since the last step.
+    has_timed_out: bool,
     assignor: AssignorSlot<I>,
 }
 
@@ -131,6 +133,7 @@ impl<I: Id> ShareState<I> {
             assigned_at: None,
             is_needed: false,
             awaits_leader: false,
+            has_timed_out: false,
             assignor: AssignorSlot::new(),
         }
     }
@@ -164,7 +167,7 @@ impl<I: Id> ShareState<I> {
             }
             let working = self.owned.values().filter(|owned| !owned.is_finished);
             self.first_deadline = working.filter_map(|owned| owned.deadline).min();
-            self.release_finished();
+            self.has_timed_out = true;
         }
     }
 
@@ -380,6 +383,11 @@ impl<I: Id> ShareState<I> {
         lead: Option<Lead<I>>,
     ) -> Vec<(I, Message<I>)> {
         self.borrow_lease(now, settings, lead.as_ref());
+        // The leader's lease can meet its own drain timeout in the same step, so only now is it clear who would learn of a release (case 24).
+        self.awaits_leader |= lead.is_none() && self.assignor.active().is_some();
+        if mem::take(&mut self.has_timed_out) {
+            self.release_finished();
+        }
         if !is_able {
             self.drain_if(now, settings, |_| true);
         }
@@ -393,7 +401,6 @@ impl<I: Id> ShareState<I> {
     }
 
     fn follow(&mut self, now: Timestamp, me: &I, is_able: bool) -> Vec<(I, Message<I>)> {
-        self.awaits_leader |= self.assignor.active().is_some();
         let leader = self.leader.clone().filter(|leader| leader != me);
         if leader.is_some() {
             self.assignor.discard();

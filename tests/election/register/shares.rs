@@ -99,6 +99,20 @@ fn shares_that_meet_the_drain_timeout_together_with_the_job_move_at_once() {
     assert_eq!(world.loads()[&newcomer], 4);
 }
 
+/// Case 24. The retries of two failed jobs began together, so the driver ends the leader's lease just as the share's time is up.
+#[test]
+fn a_share_that_times_out_just_as_the_driver_ends_the_lease_moves_at_once() {
+    let mut world = World::new(2, 2);
+    let (leader, other) = (world.leader(), world.another());
+    (world.is_endless, world.is_job_endless) = (true, true);
+    world.stop(leader);
+    world.run(2_999);
+    world.now += ms(1);
+    world.tell(leader, Input::LeaseSeenToEnd);
+    world.run(300);
+    assert_eq!(world.loads()[&other], 2);
+}
+
 /// Case 24. Its job has stopped at once, so each moment that it waits for the share is a pause.
 #[test]
 fn an_unfit_leader_does_not_wait_for_a_slow_share() {

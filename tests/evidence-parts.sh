@@ -12,7 +12,8 @@ declare -A kinds summaries paths
 part() { names+=("$1") && kinds[$1]=$2 && summaries[$1]=$3 && paths[$1]=${*:4}; }
 
 target=${CARGO_TARGET_DIR:-target}
-releases=(3335a9c 591148c aa73668 0d6ee5b c45527e)
+# The released commits, oldest first.
+mapfile -t releases < <(sed -nE 's/^## .*\(commit ([0-9a-f]+)\)$/\1/p' CHANGELOG.md | tac)
 core=('src/register_election*' 'src/config*' 'src/election*' 'src/groups*' 'src/membership*' 'src/message*' 'src/sim*' 'src/state*' 'src/witness*')
 
 is() { [ "${level:?}" = "$1" ]; }

@@ -93,20 +93,6 @@ fn every_claim_of_the_safety_chapter_names_a_function_and_a_test() {
 }
 
 #[test]
-fn the_program_of_every_release_runs_on_the_first_level() {
-    let first_level = read("tests/replicas/main.rs");
-    let programs = fs::read_dir(root().join("tests/released")).expect("a folder");
-    let names = programs.map(|it| it.expect("an entry").file_name().into_string());
-    for name in names.flatten().filter(|name| name.ends_with(".rs")) {
-        let attribute = format!("#[path = \"../released/{name}\"]");
-        assert!(
-            first_level.contains(&attribute),
-            "tests/replicas/main.rs lacks {attribute}"
-        );
-    }
-}
-
-#[test]
 fn every_chapter_is_in_the_guide() {
     let guide = read("src/guide.rs");
     let chapters = files("src/guide", ".md");

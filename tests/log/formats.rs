@@ -23,6 +23,7 @@ use streamraft::{
     Message, MessageKind, MsgRouter, NodeId, TinyRaft, Witnessed,
 };
 use support::folder::Folder;
+use support::releases;
 use support::row::Row;
 use support::sample::{assert_sample, sample};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -239,13 +240,25 @@ async fn stored_logs_open_whole() {
 /// The switch to rules 1 is an entry of its own, and the snapshot has the newer form of sessions.
 #[tokio::test]
 async fn a_stored_log_under_rules_1_opens_whole() {
-    log_under_rules_1_opens_whole("aa73668", 920_703_177_437, 0x2994_40f8).await;
-    log_under_rules_1_opens_whole("0d6ee5b", 920_774_108_452, 0xc01f_8c9a).await;
-    log_under_rules_1_opens_whole("c45527e", 920_846_082_380, 0x3d36_b8e8).await;
+    for commit in releases::since("aa73668") {
+        log_under_rules_1_opens_whole(&commit).await;
+    }
 }
 
-async fn log_under_rules_1_opens_whole(commit: &str, term: u64, checksum: u32) {
+/// The term and the checksum that the release has put into the name of its snapshot, `snapshot-TERM-42-CHECKSUM`.
+fn term_and_checksum(node: &Path) -> (u64, u32) {
+    let parse = |file: fs::DirEntry| {
+        let name = file.file_name().into_string().ok()?;
+        let (term, checksum) = name.strip_prefix("snapshot-")?.split_once("-42-")?;
+        Some((term.parse().ok()?, u32::from_str_radix(checksum, 16).ok()?))
+    };
+    let mut files = fs::read_dir(node).unwrap().flatten();
+    files.find_map(parse).expect("a snapshot at index 42")
+}
+
+async fn log_under_rules_1_opens_whole(commit: &str) {
     let folder = unpacked(commit);
+    let (term, checksum) = term_and_checksum(&folder.join("kv-1"));
     let at = |index| LogPosition::new(term, index);
     for node in [1, 2, 3] {
         let (recovered, entries, snapshot) = read_log(&folder, node).await;
@@ -265,7 +278,7 @@ async fn log_under_rules_1_opens_whole(commit: &str, term: u64, checksum: u32) {
 /// The example would also answer if only two of its three logs were whole.
 #[tokio::test]
 async fn each_stored_log_of_the_example_settings_opens_whole() {
-    let folders = ["591148c", "aa73668", "0d6ee5b", "c45527e"].map(unpacked);
+    let folders = Vec::from_iter(releases::since("591148c").iter().map(|it| unpacked(it)));
     let logs = |folder| ["a", "b", "c"].map(|name| (folder, name));
     for (folder, name) in folders.iter().flat_map(logs) {
         let path = folder.join(format!("settings/{name}.node"));

@@ -2,7 +2,7 @@
 
 mod any_value;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 
 use bytes::Bytes;
@@ -250,6 +250,36 @@ async fn a_state_keeps_its_positions_unless_only_names_restore_it() {
     assert_eq!(format(Cached { cache: 0, total: 3 }).await, 1);
     assert_eq!(format(Shifted::First).await, 2);
     assert!(try_snapshot(Shifted::Local).await.is_err());
+}
+
+/// Release 0.1.5 wrote both samples. A hash map has no fixed order, so only the digest at the end of its snapshot can be compared.
+#[tokio::test(start_paused = true)]
+async fn the_stored_snapshots_with_names_open_and_keep_their_format() {
+    types! {
+        struct Shop<T> { #[serde(default, skip_serializing_if = "is_zero")] refunds: u64, #[serde(default)] fee: u64, orders: T }
+    }
+    fn shop<T>(orders: T) -> Shop<T> {
+        Shop {
+            refunds: 0,
+            fee: 0,
+            orders,
+        }
+    }
+    let name = "store/state_machine_named.hex";
+    let ordered = shop(vec![Status::Closed, Status::Frozen { since: 1, until: 2 }]);
+    assert_sample(name, &snapshot(ordered.clone()).await);
+    assert_eq!(restore(sample(name).into()).await, Ok(ordered));
+
+    let hashed = shop(
+        (0..32_u64)
+            .map(|it| (it, it * 2))
+            .collect::<HashMap<_, _>>(),
+    );
+    let today = snapshot(hashed.clone()).await;
+    let stored = sample("store/state_machine_named_digest.hex");
+    assert_eq!(today.len(), stored.len());
+    assert_eq!(today.last_chunk::<8>(), stored.last_chunk());
+    assert_eq!(restore(stored.into()).await, Ok(hashed));
 }
 
 #[tokio::test(start_paused = true)]

@@ -137,10 +137,9 @@ fn each_change_is_made_once_while_leaders_are_killed_stopped_and_paused() {
 /// `tests/data/README.md` describes the archive.
 #[test]
 fn the_settings_of_an_earlier_release_are_all_there() {
-    settings_are_all_there("591148c");
-    settings_are_all_there("aa73668");
-    settings_are_all_there("0d6ee5b");
-    settings_are_all_there("c45527e");
+    for commit in support::releases::since("591148c") {
+        settings_are_all_there(&commit);
+    }
 }
 
 fn settings_are_all_there(commit: &str) {

@@ -2,6 +2,8 @@
 
 mod check;
 mod container;
+mod released;
+mod released_0c803b8;
 mod released_0d6ee5b;
 mod released_c45527e;
 mod results;

@@ -6,6 +6,8 @@ mod incidents;
 mod mistakes;
 mod peer_settings;
 mod registers;
+#[path = "../released/0c803b8.rs"]
+mod released_0c803b8;
 #[path = "../released/0d6ee5b.rs"]
 mod released_0d6ee5b;
 #[path = "../released/3335a9c.rs"]

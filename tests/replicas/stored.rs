@@ -5,15 +5,18 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::TryStreamExt;
+use serde_json::Value;
 use streamraft::register_election::{Record, ReplicaId};
 use streamraft::store::FileStore;
-use streamraft::{Member, NodeId, Register, Replica, ReplicaConfig, Schedule, register};
-use support::PATIENCE;
+use streamraft::{Member, NodeId, Register, Replica, ReplicaConfig, Schedule, Versioned, register};
 use support::folder::Folder;
 use support::reserved_port::ReservedPort;
 use support::sample::{sample, unpack};
+use support::{PATIENCE, releases};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+
+use crate::service::{DATE, Service, secs};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -32,60 +35,44 @@ async fn lead(mut replica: Replica) -> u64 {
     replica.state().term()
 }
 
-#[test]
-fn stored_votes_open_whole() {
-    votes_open_whole(
-        "591148c",
-        920_576_150_777,
-        (1, "b"),
-        920_576_153_372,
-        (0, "a"),
-    );
-    votes_open_whole(
-        "aa73668",
-        920_703_177_636,
-        (1, "b"),
-        920_703_180_200,
-        (0, "a"),
-    );
-    votes_open_whole(
-        "0d6ee5b",
-        920_774_108_700,
-        (0, "a"),
-        920_774_111_265,
-        (0, "a"),
-    );
-    votes_open_whole(
-        "c45527e",
-        920_846_082_672,
-        (0, "a"),
-        920_846_085_236,
-        (1, "b"),
-    );
+/// The term of node a, how many terms node b is ahead of it, and the vote of node b.
+type Votes = (u64, u64, &'static str);
+
+/// The votes in each archive: those of the example `node`, and those of the cluster with a witness.
+fn stored_votes(commit: &str) -> (Votes, Votes) {
+    match commit {
+        "591148c" => ((920_576_150_777, 1, "b"), (920_576_153_372, 0, "a")),
+        "aa73668" => ((920_703_177_636, 1, "b"), (920_703_180_200, 0, "a")),
+        "0d6ee5b" => ((920_774_108_700, 0, "a"), (920_774_111_265, 0, "a")),
+        "c45527e" => ((920_846_082_672, 0, "a"), (920_846_085_236, 1, "b")),
+        "0c803b8" => ((920_881_674_318, 0, "a"), (920_881_676_883, 0, "a")),
+        _ => panic!("add the votes in the archive of {commit} to this table"),
+    }
 }
 
-/// `of_b` is how many terms node b is ahead of the other nodes, and its vote. `of_witnessed_b` is the same in the cluster with a witness.
-fn votes_open_whole(
-    commit: &str,
-    of_nodes: u64,
-    of_b: (u64, &str),
-    with_witness: u64,
-    of_witnessed_b: (u64, &str),
-) {
+#[test]
+fn stored_votes_open_whole() {
+    for commit in releases::since("591148c") {
+        votes_open_whole(&commit);
+    }
+}
+
+fn votes_open_whole(commit: &str) {
+    let (plain, witnessed) = stored_votes(commit);
     let folder = Folder::new();
     unpack(commit, &folder);
     for (place, cluster, third, name, term, voted_for) in [
-        ("node", "", "c", "a", of_nodes, "a"),
-        ("node", "", "c", "b", of_nodes + of_b.0, of_b.1),
-        ("node", "", "c", "c", of_nodes, "a"),
-        ("witness", "demo", "witness", "a", with_witness, "a"),
+        ("node", "", "c", "a", plain.0, "a"),
+        ("node", "", "c", "b", plain.0 + plain.1, plain.2),
+        ("node", "", "c", "c", plain.0, "a"),
+        ("witness", "demo", "witness", "a", witnessed.0, "a"),
         (
             "witness",
             "demo",
             "witness",
             "b",
-            with_witness + of_witnessed_b.0,
-            of_witnessed_b.1,
+            witnessed.0 + witnessed.1,
+            witnessed.2,
         ),
     ] {
         let path = folder.join(format!("{place}/{name}.vote"));
@@ -103,10 +90,10 @@ fn votes_open_whole(
 /// The other replica is away, and a witness that has lost its value cannot vote.
 #[tokio::test]
 async fn a_replica_leads_with_the_vote_of_a_stored_witness() {
-    for commit in ["3335a9c", "591148c", "aa73668", "0d6ee5b", "c45527e"] {
+    for commit in releases::all() {
         let folder = Folder::new();
         let [a, b] = [(); 2].map(|()| ReservedPort::new().unwrap());
-        unpack(commit, &folder);
+        unpack(&commit, &folder);
         let peers = format!("a={},b={}", a.address(), b.address());
         let config = ReplicaConfig::new("demo", [peers], folder.join("witness")).id("a");
         let address = format!("file:{}/witness/register", folder.display());
@@ -118,26 +105,40 @@ async fn a_replica_leads_with_the_vote_of_a_stored_witness() {
     }
 }
 
-fn seat(name: &str, address: &str) -> ReplicaId {
-    ReplicaId {
-        id: id(name),
-        address: address.into(),
+/// The JSON in a register file, which this reads without the code under test.
+fn stored_json(path: &Path) -> Value {
+    let text = std::fs::read_to_string(path).unwrap();
+    let (_header, json) = text.split_once('\n').unwrap();
+    serde_json::from_str(json).unwrap()
+}
+
+/// The record that this JSON must decode to.
+fn expected_record(json: &Value) -> Record<ReplicaId> {
+    let seat = |seat: &Value| ReplicaId {
+        id: id(seat["id"].as_str().unwrap()),
+        address: seat["address"].as_str().unwrap().into(),
+    };
+    let mut fields = json.as_object().unwrap().clone();
+    // `words` holds the secrets, which `Record::decode` omits.
+    fields.retain(|name, _| !["form", "service", "check", "words"].contains(&name.as_str()));
+    let mut take = |name| fields.remove(name).unwrap();
+    Record {
+        number: take("number").as_u64().unwrap(),
+        token: take("token").as_u64().unwrap(),
+        leader: Some(&take("leader")).filter(|it| !it.is_null()).map(seat),
+        is_free: take("free").as_bool().unwrap(),
+        members: Vec::from_iter(take("members").as_array().unwrap().iter().map(seat)),
+        promise: Duration::from_millis(take("promise").as_u64().unwrap()),
+        lifetime: Duration::from_millis(take("lifetime").as_u64().unwrap()),
+        more: BTreeMap::from_iter(fields.into_iter().map(|(name, it)| (name, it.to_string()))),
     }
 }
 
-/// The record after a clean stop. `more` holds the text fields that the first release with records did not know.
-fn free_record(number: u64, token: u64, more: &[(&str, &str)]) -> Record<ReplicaId> {
-    let field = |(name, text): &(&str, &str)| ((*name).to_owned(), format!("\"{text}\""));
-    Record {
-        number,
-        token,
-        leader: None,
-        is_free: true,
-        members: Vec::new(),
-        promise: Duration::from_millis(500),
-        lifetime: Duration::from_secs(2),
-        more: more.iter().map(field).collect::<BTreeMap<_, _>>(),
-    }
+/// The number after `name=` in the field `marks`, which has only that entry.
+fn mark(marks: &str, name: &str) -> u64 {
+    let (found, value) = marks.trim_matches('"').split_once('=').unwrap();
+    assert_eq!(found, name);
+    value.parse().unwrap()
 }
 
 async fn read_record(path: &Path, service: &str) -> Record<ReplicaId> {
@@ -150,101 +151,31 @@ fn replica(path: &Path, service: &str) -> Replica {
     Replica::new(ReplicaConfig::with_register(service, address)).unwrap()
 }
 
-/// Returns what the next leader writes in place of `stopped`.
-async fn records_open_whole(
-    commit: &str,
-    stopped: Record<ReplicaId>,
-    killed: Record<ReplicaId>,
-) -> String {
-    let folder = Folder::new();
-    unpack(commit, &folder);
-    let path = |name| folder.join("anywhere").join(name);
-    assert_eq!(read_record(&path("stopped"), "orders").await, stopped);
-    assert_eq!(read_record(&path("killed"), "orders").await, killed);
-    // With the other record, a replica would dial ports that may belong to another program.
-    assert!(lead(replica(&path("stopped"), "orders")).await > stopped.token);
-    std::fs::read_to_string(path("stopped")).unwrap()
-}
-
 #[tokio::test]
-async fn the_records_of_591148c_open_whole_and_the_next_token_is_greater() {
-    let killed = Record {
-        leader: Some(seat("vm.c8e5d361", "127.0.0.1:38511")),
-        is_free: false,
-        members: vec![
-            seat("vm.093687b8", "127.0.0.1:38257"),
-            seat("vm.13a0fc1a", "127.0.0.1:35473"),
-        ],
-        ..free_record(12, 920_576_163_701, &[])
-    };
-    records_open_whole("591148c", free_record(7, 920_576_158_535, &[]), killed).await;
-}
-
-#[tokio::test]
-async fn the_records_of_aa73668_open_whole_and_the_next_token_is_greater() {
-    let stopped = free_record(14, 920_703_185_329, &[("salt", "caf29d2d2ca4e6cf")]);
-    let more = [
-        ("place", "e3860652a90d7cd7 faa9a6aabe06dc05"),
-        ("salt", "3281a02634e9fc9d"),
-    ];
-    let killed = Record {
-        leader: Some(seat("vm.5HDkuUhijOlEwk3c", "127.0.0.1:40695")),
-        is_free: false,
-        members: vec![
-            seat("vm.VsLN5sq8UlOFMjXT", "127.0.0.1:36969"),
-            seat("vm.fYyyKOHYiutps5sx", "127.0.0.1:45091"),
-        ],
-        ..free_record(12, 920_703_190_009, &more)
-    };
-    let next = records_open_whole("aa73668", stopped, killed).await;
-    // `Record::decode` omits the secrets. The next leader has understood the stored one if it passes it on.
-    assert!(next.contains("d87d6f6004b130edfd533a5e8ebdd1b3"), "{next}");
-}
-
-fn admitting(mut record: Record<ReplicaId>) -> Record<ReplicaId> {
-    let token = record.token.to_string();
-    record.more.insert("admits".into(), token);
-    record
-}
-
-#[tokio::test]
-async fn the_records_of_0d6ee5b_open_whole_and_the_next_token_is_greater() {
-    let stopped = free_record(14, 920_774_116_396, &[("salt", "0d7d6f308cc30bd0")]);
-    let more = [
-        ("place", "f277688da4663e73 d0485761e062ac5d"),
-        ("salt", "10c56d16097983a2"),
-    ];
-    let killed = Record {
-        leader: Some(seat("vm.VFDexXPZpJ4AfYGX", "127.0.0.1:42287")),
-        is_free: false,
-        members: vec![
-            seat("vm.AYQdIp6R4zOHe1JZ", "127.0.0.1:36525"),
-            seat("vm.GTEwd8featbsCYlM", "127.0.0.1:46681"),
-        ],
-        ..free_record(12, 920_774_121_081, &more)
-    };
-    let next = records_open_whole("0d6ee5b", admitting(stopped), admitting(killed)).await;
-    assert!(next.contains("4a7fb606308056fe74c3c1eec3afcdfc"), "{next}");
-}
-
-#[tokio::test]
-async fn the_records_of_c45527e_open_whole_and_the_next_token_is_greater() {
-    let stopped = free_record(14, 920_846_090_372, &[("salt", "1c34faa5deb1ed65")]);
-    let more = [
-        ("place", "baa6ba768e9178ad 0f9b9db9f9425e1d"),
-        ("salt", "a594f506aad85149"),
-    ];
-    let killed = Record {
-        leader: Some(seat("vm.Q2zGCNKbps05YoR7", "127.0.0.1:40425")),
-        is_free: false,
-        members: vec![
-            seat("vm.FKndfzVNJLl44HG2", "127.0.0.1:42587"),
-            seat("vm.hO63GchktgPOslgh", "127.0.0.1:46707"),
-        ],
-        ..free_record(12, 920_846_095_060, &more)
-    };
-    let next = records_open_whole("c45527e", admitting(stopped), admitting(killed)).await;
-    assert!(next.contains("8096769c888ce43bfe585c1fb17530ac"), "{next}");
+async fn stored_records_open_whole_and_the_next_token_is_greater() {
+    for commit in releases::since("591148c") {
+        let folder = Folder::new();
+        unpack(&commit, &folder);
+        let [stopped, killed] = ["stopped", "killed"].map(|it| folder.join("anywhere").join(it));
+        for (path, is_free, standbys) in [(&stopped, true, 0), (&killed, false, 2)] {
+            let expected = expected_record(&stored_json(path));
+            assert_eq!(
+                (expected.is_free, expected.members.len()),
+                (is_free, standbys)
+            );
+            assert_eq!(read_record(path, "orders").await, expected, "{commit}");
+        }
+        // With the other record, a replica would dial ports that may belong to another program.
+        let stored = stored_json(&stopped);
+        let token = lead(replica(&stopped, "orders")).await;
+        assert!(token > stored["token"].as_u64().unwrap(), "{commit}");
+        // The next leader has understood the stored secret if it passes it on. The first release with records had none.
+        if commit != "591148c" {
+            let (_, secret) = stored["words"].as_str().unwrap().rsplit_once(' ').unwrap();
+            let next = std::fs::read_to_string(&stopped).unwrap();
+            assert!(next.contains(secret), "{commit}: {next}");
+        }
+    }
 }
 
 fn time(millis: u64) -> SystemTime {
@@ -279,13 +210,11 @@ async fn first_run(
 /// If the last run were lost, the schedule would begin at the present time and skip the missed runs.
 #[tokio::test]
 async fn a_schedule_continues_after_its_stored_last_run() {
-    for (commit, last_run) in [
-        ("aa73668", time(1_798_248_480_000)),
-        ("0d6ee5b", time(1_798_387_020_000)),
-        ("c45527e", time(1_798_527_600_000)),
-    ] {
+    for commit in releases::since("aa73668") {
         let folder = Folder::new();
-        unpack(commit, &folder);
+        unpack(&commit, &folder);
+        let stored = stored_json(&folder.join("jobs/schedule"));
+        let last_run = time(mark(stored["marks"].as_str().unwrap(), "report"));
         let mut replica = replica(&folder.join("jobs/schedule"), "orders");
         let schedule = replica.schedule("report", every(60)).unwrap();
         let (first, _) = first_run(replica, schedule, last_run + 10 * MINUTE).await;
@@ -324,25 +253,55 @@ async fn stored_attempts_keep_their_count_and_their_backoff() {
     assert_eq!(first, due + Duration::from_secs(10));
 }
 
+/// The record is free, so only its field `failover` tells that the last leader crashed and may have begun the run.
+#[test]
+fn a_stored_failover_warns_the_next_leader_of_a_repeated_run() {
+    let stored = sample("store/failover.json");
+    let mut handed_over: Value = serde_json::from_slice(&stored).unwrap();
+    let fields = handed_over.as_object_mut().unwrap();
+    fields.retain(|name, _| name != "failover" && name != "check");
+    for (value, warnings) in [(stored, 1), (handed_over.to_string().into_bytes(), 0)] {
+        Service::run(async |service| {
+            let version = "stored".to_owned();
+            service
+                .store
+                .with(|it| it.value = Some(Versioned { version, value }));
+            service.at(70_000).await;
+            let (tell, mut told) = mpsc::unbounded_channel();
+            service.start_with(|mut replica, stop| {
+                let schedule = replica.schedule("report", every(60)).unwrap();
+                let schedule = schedule.clock(service.clock());
+                replica.run(
+                    schedule.run(async move |time, _| Ok(tell.send(time)?)),
+                    stop,
+                )
+            });
+            service.at(75_000).await;
+            assert_eq!(told.try_recv(), Ok(UNIX_EPOCH + secs(DATE) + MINUTE));
+            service.assert_logged("may be a repeat", warnings);
+        });
+    }
+}
+
 /// A replica that starts after a job was completed runs the job again, and must not report the stored status as its own.
 #[tokio::test]
 async fn a_stored_completion_is_replaced_by_the_next_one() {
-    completion_is_replaced("aa73668", 920_703_223_883).await;
-    completion_is_replaced("0d6ee5b", 920_774_156_235).await;
-    completion_is_replaced("c45527e", 920_846_133_323).await;
+    for commit in releases::since("aa73668") {
+        completion_is_replaced(&commit).await;
+    }
 }
 
-async fn completion_is_replaced(commit: &str, stored_at: u64) {
+async fn completion_is_replaced(commit: &str) {
     let folder = Folder::new();
     unpack(commit, &folder);
     let path = folder.join("jobs/once");
     // The time of the completion as a token, and the status in the lowest byte.
     let completion = async || {
         let record = read_record(&path, "backup").await;
-        let field = record.more["marks"].trim_matches('"');
-        let value: u64 = field.strip_prefix("(completed)=").unwrap().parse().unwrap();
+        let value = mark(&record.more["marks"], "(completed)");
         (value >> 8, value & 0xff)
     };
+    let stored_at = mark(stored_json(&path)["marks"].as_str().unwrap(), "(completed)") >> 8;
     assert_eq!(completion().await, (stored_at, 7));
     let run =
         replica(&path, "backup").run_once(async |_| Ok(Some(3)), std::future::pending::<()>());

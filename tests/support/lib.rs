@@ -24,6 +24,7 @@ pub mod pages;
 pub mod postgres;
 pub mod prerequisites;
 pub mod program;
+pub mod releases;
 pub mod row;
 pub mod sample;
 pub mod seeds;

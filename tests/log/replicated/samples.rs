@@ -230,16 +230,30 @@ async fn the_stored_nodes_of_the_example_bank_have_all_accounts_and_take_writes(
     if !support::program::in_own_process(256) {
         return;
     }
+    for commit in support::releases::since("c45527e") {
+        bank_has_all_accounts_and_takes_writes(&commit).await;
+    }
+}
+
+async fn bank_has_all_accounts_and_takes_writes(commit: &str) {
     let folder = Folder::new();
-    unpack("c45527e", &folder);
+    unpack(commit, &folder);
+    let last_indexes = match commit {
+        "c45527e" => [24, 24, 24],
+        "0c803b8" => [27, 24, 24],
+        _ => panic!("add the last index of each log in the archive of {commit} to this table"),
+    };
     // The cluster would also answer if only two of its three logs were whole.
-    for name in ["a", "b", "c"] {
+    for (name, last) in ["a", "b", "c"].into_iter().zip(last_indexes) {
         let (path, id) = (format!("bank/{name}.node"), NodeId::new(name).unwrap());
         let mut log = DiskLog::open(folder.join(path), &id, "bank").unwrap();
         let recovered = log.recovered();
         let first = recovered.purged.index + 1;
         let batch = poll_fn(|cx| log.poll_read(cx, first, 100_000)).await;
-        assert_eq!((first, batch.unwrap().last(), recovered.last), (2, 24, 24));
+        assert_eq!(
+            (first, batch.unwrap().last(), recovered.last),
+            (2, last, last)
+        );
     }
     let (configs, _ports) = cluster(&folder.join("bank"));
     let nodes = configs.map(|config| Replicated::<Accounts>::new(config).unwrap());

@@ -43,14 +43,14 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed() {
 /// `tests/data/README.md` describes the archives.
 #[test]
 fn a_store_of_an_earlier_release_has_all_its_keys() {
-    for (commit, name, rules) in [
+    let without_rules = [
         ("0f01ebe", "bin-old", 0),
         ("3335a9c", "bin", 0),
         ("591148c", "591148c", 0),
-        ("aa73668", "aa73668", 1),
-        ("0d6ee5b", "0d6ee5b", 1),
-        ("c45527e", "c45527e", 1),
-    ] {
+    ];
+    let later = support::releases::since("aa73668");
+    let with_rules = later.iter().map(|it| (it.as_str(), it.as_str(), 1));
+    for (commit, name, rules) in without_rules.into_iter().chain(with_rules) {
         let folder = Folder::new();
         sample::unpack(commit, &folder);
         for node in 1..=3 {

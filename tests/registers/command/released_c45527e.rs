@@ -1,125 +1,27 @@
 //! Scripts written against the `streamraft` command of commit c45527e, with what that commit has added: options, environment variables,
 //! signals, exit codes and keys of `status --json`. A later release may add to all of these, and may reword any text.
 //!
-//! This file is never edited, so it has its own helpers. If it no longer passes, a later release breaks its users.
-
-use std::fs;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+//! These scripts are never edited. If they no longer pass, a later release breaks its users.
 
 use serde_json::{Value, json};
 
-/// The limit of every wait. Nothing takes that long, even on an overloaded machine.
-const PATIENCE: Duration = Duration::from_secs(300);
+use super::released::{Running, Shell, spellings, until};
 
-#[track_caller]
-fn until(mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < PATIENCE, "it never happens");
-        thread::sleep(Duration::from_millis(20));
-    }
+/// A trait, because the scripts of other releases have a `status` of their own.
+trait Status {
+    fn status(&self, options: &str) -> (Option<i32>, Value);
 }
 
-/// A process that is killed with the test.
-struct Running(Child);
-
-impl Running {
-    #[track_caller]
-    fn exit_code(mut self) -> Option<i32> {
-        until(|| self.0.try_wait().unwrap().is_some());
-        self.0.wait().unwrap().code()
-    }
-
-    fn signal(&self, name: &str) {
-        let kill = format!("kill -s {name} {}", self.0.id());
-        assert!(
-            Command::new("sh")
-                .args(["-c", &kill])
-                .status()
-                .unwrap()
-                .success()
-        );
-    }
-
-    #[track_caller]
-    fn stop(self, signal: &str) -> Option<i32> {
-        self.signal(signal);
-        self.exit_code()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// A shell in a directory that is removed with the test. The directory is also the default register.
-struct Shell(PathBuf);
-
-impl Shell {
-    fn new(name: &str) -> Self {
-        let name = format!("streamraft-c45527e-command-{name}-{}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        fs::create_dir_all(path.join("bin")).unwrap();
-        let binary = std::path::absolute(super::binary()).unwrap();
-        std::os::unix::fs::symlink(binary, path.join("bin/streamraft")).unwrap();
-        Self(path)
-    }
-
-    /// A shell whose service `job` has an empty value, so that its first replica leads at once.
-    fn initialized(name: &str) -> Self {
-        let shell = Self::new(name);
-        shell.expect("streamraft init --name job --confirm-stopped", 0);
-        shell
-    }
-
-    /// Starts one command, which may begin with assignments to environment variables.
-    fn start(&self, line: &str) -> Running {
-        let path = format!(
-            "{}/bin:{}",
-            self.0.display(),
-            std::env::var("PATH").unwrap()
-        );
-        let mut command = Command::new("sh");
-        command.args(["-c", &format!("exec env {line}")]);
-        command.env_clear().env("PATH", path).current_dir(&self.0);
-        command.env("STREAMRAFT_REGISTER", format!("file:{}", self.0.display()));
-        Running(command.stdin(Stdio::null()).spawn().unwrap())
-    }
-
-    /// Starts a replica of the service `job`.
-    fn replica(&self, arguments: &str) -> Running {
-        self.start(&format!("streamraft run --name job {arguments} 2>> log"))
-    }
-
-    /// Checks the exit code, and returns the standard output.
-    #[track_caller]
-    fn expect(&self, line: &str, code: i32) -> String {
-        let found = self.start(&format!("{line} > out 2> err")).exit_code();
-        assert_eq!(found, Some(code), "{line}\n{}", self.read("err"));
-        self.read("out")
-    }
-
-    fn read(&self, file: &str) -> String {
-        fs::read_to_string(self.0.join(file)).unwrap_or_default()
-    }
-
-    fn write(&self, file: &str, text: &str) {
-        fs::write(self.0.join(file), text).unwrap();
-    }
-
+impl Status for Shell {
     /// The exit code and the output of `status --json` with these options.
     fn status(&self, options: &str) -> (Option<i32>, Value) {
         let line = format!("streamraft status --name job --json {options} > out 2> err");
         let code = self.start(&line).exit_code();
         (code, serde_json::from_str(&self.read("out")).unwrap())
     }
+}
 
+impl Shell {
     /// Starts a replica whose program logs each signal, and waits until that program runs.
     fn trapping(&self, line: &str) -> Running {
         let script = "for s in USR1 USR2 ALRM WINCH HUP; do trap \"echo $s >> events\" $s; done
@@ -134,33 +36,6 @@ impl Shell {
         until(|| self.read("events") == "began\n");
         replica
     }
-}
-
-impl Drop for Shell {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            eprintln!("{}{}", self.read("log"), self.read("err"));
-        }
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
-/// The three ways to write these settings: `--name value`, `--name=value` and `STREAMRAFT_NAME=value`. A switch has no value.
-/// In `line`, `{}` marks the place of the options.
-fn spellings(line: &str, settings: &[(&str, &str)]) -> [String; 3] {
-    let (mut spaced, mut joined, mut variables) = (String::new(), String::new(), String::new());
-    for &(name, value) in settings {
-        let full = if value.is_empty() { "true" } else { value };
-        let variable = name.to_uppercase().replace('-', "_");
-        spaced += &format!(" --{name} {value}");
-        joined += &format!(" --{name}={full}");
-        variables += &format!("STREAMRAFT_{variable}={full} ");
-    }
-    [
-        line.replace("{}", &spaced),
-        line.replace("{}", &joined),
-        variables + &line.replace("{}", ""),
-    ]
 }
 
 /// The register of the service `job`, whose schedule has failed twice.

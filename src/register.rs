@@ -108,8 +108,8 @@
 //!
 //! Connection attempts to the hosts, and to the IP addresses of each name, start 250 ms apart, beginning with the one
 //! that last worked. While one attempt hangs, the servers that refused are retried twice a second, so a promoted
-//! standby is found quickly. `connect_timeout` limits each attempt, in seconds, and defaults to 6 s if there are
-//! several candidates. An operation takes at most 10 s.
+//! standby is found quickly. `connect_timeout` limits each attempt, in seconds, and defaults to 12 s if there are
+//! several candidates. An operation takes at most 15 s.
 //!
 //! ## Several schemas or roles
 //!
@@ -155,7 +155,7 @@
 //!   account.
 //! - **TLS** trusts the system's CAs, or those in `SSL_CERT_FILE`. For S3, `AWS_CA_BUNDLE` adds more.
 //!   `allow_invalid_certificates=true` disables verification, which lets anyone on the network impersonate the store.
-//! - **The HTTP client** honors `timeout` (10 s by default), `connect_timeout`, `read_timeout`, `pool_idle_timeout`,
+//! - **The HTTP client** honors `timeout` (15 s by default), `connect_timeout`, `read_timeout`, `pool_idle_timeout`,
 //!   `pool_max_idle_per_host`, `proxy_url`, `proxy_excludes`, `proxy_ca_certificate`, `disable_system_certificates` and
 //!   `user_agent`. It logs a warning for an unsupported option, such as those for HTTP/2.
 //! - **If a host name has several IP addresses**, they are tried as for Postgres, until one accepts a TCP connection.
@@ -240,6 +240,15 @@ pub use check::check;
 use crate::clock::seed;
 use crate::error::debug_as_display;
 
+/// An operation fails after this time, which includes opening a connection. By default, a leader has 17 s for a renewal.
+#[cfg(any(
+    feature = "tcp",
+    feature = "postgres",
+    feature = "object-store",
+    feature = "kubernetes"
+))]
+pub(crate) const LIMIT: std::time::Duration = std::time::Duration::from_secs(15);
+
 /// A small value that several processes share and that changes only by compare-and-swap.
 ///
 /// An implementation must uphold two rules, or two nodes can lead at the same time:
@@ -247,7 +256,8 @@ use crate::error::debug_as_display;
 ///   backup, delete the value, because a deleted value is safe but an outdated one is not.
 /// - **A read returns the latest acknowledged write.**
 ///
-/// Operations may run concurrently, and their futures may be dropped at any point.
+/// Operations may run concurrently, and their futures may be dropped at any point. A replica retries a slow operation
+/// while that operation is still running, so one that hangs should not block the others.
 pub trait Register: Send + Sync + 'static {
     /// The error of a failed operation. A failed operation may still have taken effect.
     type Error: Into<Box<dyn Error + Send + Sync>>;

@@ -6,19 +6,16 @@ use std::error::Error;
 #[cfg(feature = "kubernetes")]
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio_rustls::rustls::ClientConfig;
 
 pub(super) use self::resolver::Resolver;
+use super::LIMIT;
 #[cfg(feature = "kubernetes")]
 use super::{RegisterError, tls};
 
 /// The characters at which the host of a URL ends.
 const HOST_ENDS: [char; 4] = ['/', '?', '#', '\\'];
-
-/// A request fails after this time.
-const LIMIT: Duration = Duration::from_secs(10);
 
 /// A client that trusts the CAs in this PEM file, or else those of the system.
 #[cfg(feature = "kubernetes")]

@@ -15,7 +15,6 @@ use std::error::Error;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use tokio::time::timeout;
 
@@ -24,11 +23,8 @@ use self::dial::{Dial, Refusal, Server};
 use self::failure::{Failure, explain};
 use self::settings::Settings;
 use super::source::Source;
-use super::{Register, RegisterError, Versioned, hex};
+use super::{LIMIT, Register, RegisterError, Versioned, hex};
 use crate::clock::seed;
-
-/// An operation fails after this time.
-const LIMIT: Duration = Duration::from_secs(10);
 
 static OPERATION: LazyLock<String> = LazyLock::new(|| {
     let lines = include_str!("postgres/operation.sql").lines();

@@ -129,19 +129,19 @@ impl<I: Id> RegisterState<I> {
             newest_before,
             ..
         } = self.in_flight.take()?;
-        let min_timeout = settings.promise() * 2;
         let first = self.failures.take().map_or(began, |(first, _)| first);
-        if matches!(outcome, Outcome::Unknown) {
-            self.failures = Some((first, began));
-            // With the default lifetime, this is a little more than the 8 s that a register may take.
-            let max_timeout = settings.lifetime() / 25 * 7;
-            self.operation_timeout = (self.operation_timeout * 2)
-                .min(max_timeout)
-                .max(min_timeout);
-        } else if now.since(began) <= self.operation_timeout / 4 {
-            // Only a quick answer resets the timeout. Otherwise every other operation on a slow register would fail.
-            self.operation_timeout = min_timeout;
-        }
+        let timeout = match (&outcome, &self.pending) {
+            (Outcome::Unknown, _) => {
+                self.failures = Some((first, began));
+                self.operation_timeout * 2
+            }
+            (Outcome::Read(_), _) | (_, None) => now.since(began).saturating_mul(4),
+            // The answer to a repeated write may be that of its first attempt.
+            (_, Some(write)) => now.since(write.first_sent_at).saturating_mul(4),
+        };
+        // With the default lifetime, this is a little more than the 8 s that a register may take.
+        let max_timeout = settings.lifetime() / 25 * 7;
+        self.operation_timeout = timeout.min(max_timeout).max(settings.promise() * 2);
         match (outcome, &self.pending) {
             (Outcome::Unknown, _) => None,
             (Outcome::Read(found), _) => Some(self.on_read(now, settings, newest_before, found)),

@@ -17,7 +17,7 @@ use crate::register::race::{look_up, prefer, race};
 
 /// The default `connect_timeout` if there is a choice of servers. It ends before a replica gives up on an operation, so that the log
 /// shows why the other servers have refused.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A server to which a connection was made.
 #[derive(Clone)]

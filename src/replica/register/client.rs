@@ -1,4 +1,7 @@
 //! [`Client`]: carries out the operations of an election on its register, and tells the operator what goes wrong there.
+//!
+//! A timeout cannot tell a slow register from a dead connection. So the election's retry runs beside the attempt that has timed out,
+//! and the first answer counts. Cancelling that attempt would close its connection, and a new one takes several round trips.
 
 use std::error::Error;
 use std::fmt;
@@ -10,7 +13,9 @@ use super::idle::IdlePolicy;
 use super::open::as_opened;
 use crate::clock::{Alarm, now, seed};
 use crate::register::probe::{BoxError, Operation, Probe};
-use crate::register::{Others, Register, RegisterError, WriteLimit, read_shared, swap_or_restore};
+use crate::register::{
+    LIMIT, Others, Register, RegisterError, WriteLimit, read_shared, swap_or_restore,
+};
 use crate::register_election::record::Rank;
 use crate::register_election::{
     Action, Election, Outcome, Record, ReplicaId, Settings, VersionedRecord,
@@ -54,7 +59,6 @@ type Operate = Box<dyn Fn(Action<ReplicaId>, Hints) -> Operation<Outcome<Replica
 
 struct Running {
     number: u64,
-    action: Action<ReplicaId>,
     began: Instant,
     first: Operation<Outcome<ReplicaId>>,
     /// The newest attempt that runs beside the first one, and when the next attempt starts.
@@ -69,11 +73,15 @@ pub(super) struct Client {
     server: Option<String>,
     operate: Operate,
     write_limit: Box<dyn Fn() -> Option<WriteLimit> + Send>,
+    /// The election's last operation.
+    action: Action<ReplicaId>,
     running: Option<Running>,
+    /// The attempts at `action` that have timed out, oldest first, and when each is cancelled.
+    overdue: Vec<(Operation<Outcome<ReplicaId>>, Instant)>,
+    /// How long such an attempt may run. If it blocks the retries in a custom register, one of them must still be able to save the lease.
+    patience: Duration,
     /// An outcome that makes this replica the leader. The election gets it only after the register has passed the probe.
     held: Option<(u64, Outcome<ReplicaId>)>,
-    /// The write that led to `held`, so that a retry of it is recognized.
-    written: Option<Action<ReplicaId>>,
     /// `None` if this replica never leads. Its credentials may then be read-only.
     probe: Option<Probe>,
     /// The last record that the probe was told of.
@@ -125,9 +133,11 @@ impl Client {
                     hints,
                 ))
             }),
+            action: Action::Read,
             running: None,
+            overdue: Vec::new(),
+            patience: LIMIT.min(lifetime / 2),
             held: None,
-            written: None,
             probe: settings.can_lead.then_some(probe),
             seen: None,
             refused: None,
@@ -175,31 +185,30 @@ impl Client {
         )
     }
 
-    /// Begins an operation in place of the last one.
+    /// Begins an operation. It replaces the last one, unless it is a retry.
     pub(super) fn begin(
         &mut self,
         number: u64,
         action: Action<ReplicaId>,
         election: &Election<ReplicaId>,
     ) {
-        // A write to MinIO can take two requests. If each retry of the election restarted it, it would never complete on a slow server.
-        if let Some(running) = &mut self.running
-            && matches!(action, Action::Swap(..))
-            && running.action == action
-            && now() < running.began + self.read_time * 5 / 2
-        {
-            running.number = number;
-            return;
-        }
-        let lost = self.running.take();
-        if let Some(lost) = &lost {
+        let is_retry = std::mem::replace(&mut self.action, action.clone()) == action;
+        let has_timed_out = self.running.is_some();
+        if let Some(lost) = self.running.take() {
             self.failures.add(lost.began, &self.timeout_reason());
+            let attempts = std::iter::once(lost.first).chain(lost.second);
+            let until = lost.began + self.patience;
+            self.overdue.extend(attempts.map(|it| (it, until)));
+        }
+        if !is_retry {
+            self.overdue.clear();
+        } else if !election.is_leader_or_standby() {
+            // There can be a thousand such replicas, and each attempt may hold a connection.
+            self.overdue.truncate(1);
         }
         // On a slow register, a write and the probe take longer than the election waits. The write has succeeded, so sending
         // it again would only cause a conflict.
-        if let Some((_, outcome)) = self.held.take()
-            && self.written.take().as_ref() == Some(&action)
-        {
+        if let Some((_, outcome @ Outcome::Swapped(_))) = self.held.take().filter(|_| is_retry) {
             self.held = Some((number, outcome));
             return;
         }
@@ -218,18 +227,16 @@ impl Client {
         };
         let first = match (&action, self.broken_rule()) {
             (Action::Swap(..), Some(rule)) => Box::pin(async move { Err(rule.into()) }),
-            _ => (self.operate)(action.clone(), hints),
+            _ => (self.operate)(action, hints),
         };
-        // A request that was sent during an outage may still hang when the register is back. Cancelling it early would starve a register
-        // that is merely slow, so further attempts run beside it.
+        // A request that was sent during an outage may still hang when the register is back, and the next retry is seconds away.
         let began = now();
         let down_at = self.failures.since.map(|since| since + MAX_LATENCY);
         let hedge_at = down_at.filter(|_| {
-            lost.is_some() && election.is_leader_or_standby() && self.latency < HEDGE_DELAY
+            has_timed_out && election.is_leader_or_standby() && self.latency < HEDGE_DELAY
         });
         self.running = Some(Running {
             number,
-            action,
             began,
             first,
             second: None,
@@ -263,20 +270,20 @@ impl Client {
             && let Some(running) = self.running.take()
         {
             let outcome = self.record_outcome(&running, done);
-            let value = match (&running.action, &outcome) {
+            let value = match (&self.action, &outcome) {
                 (Action::Swap(_, record), Outcome::Swapped(version)) => Some((version, record)),
                 (_, Outcome::Read(Some(it))) => it.version.as_ref().zip(Some(&it.record)),
                 _ => None,
             };
+            let leads = value.is_some_and(|(_, record)| record.leader.as_ref() == Some(&self.me));
             if let Some((version, record)) = value {
                 self.on_value(record.rank(), version);
                 self.poll_probe(cx);
             }
-            if value.is_none_or(|(_, record)| record.leader.as_ref() != Some(&self.me)) {
+            if !leads {
                 return Poll::Ready((running.number, outcome));
             }
             self.held = Some((running.number, outcome));
-            self.written = Some(running.action).filter(|it| *it != Action::Read);
         }
         // The record already names this replica, so nobody leads until the probe has passed, and no new value will repeat its write.
         while let Some(at) = self.probe_retry_at.filter(|_| self.held.is_some())
@@ -294,9 +301,9 @@ impl Client {
     /// Whether a takeover must let the probe go first. A register that limits its writes may also throttle the probe's for a second
     /// after the takeover, and this replica could not lead during that second.
     fn awaits_probe(&self) -> bool {
-        let is_takeover = |it: &Running| matches!(&it.action, Action::Swap(_, record) if record.leader.as_ref() == Some(&self.me));
+        let is_takeover = matches!(&self.action, Action::Swap(_, record) if record.leader.as_ref() == Some(&self.me));
         self.probe.as_ref().is_some_and(Probe::is_running)
-            && self.running.as_ref().is_some_and(is_takeover)
+            && is_takeover
             && self.write_interval().is_some()
     }
 
@@ -337,9 +344,27 @@ impl Client {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Outcome<ReplicaId>, BoxError>> {
+        self.overdue.retain(|(_, until)| now() < *until);
         let Some(running) = &mut self.running else {
             return Poll::Pending;
         };
+        let mut index = 0;
+        while let Some((attempt, _)) = self.overdue.get_mut(index) {
+            match attempt.as_mut().poll(cx) {
+                Poll::Pending => index += 1,
+                // The election needs a value that was read after it asked. So read again, on the connection that is free now.
+                Poll::Ready(Ok(Outcome::Read(_))) => {
+                    self.overdue.clear();
+                    running.second = Some((self.operate)(Action::Read, Hints::default()));
+                    running.hedge_at = None;
+                }
+                Poll::Ready(Ok(outcome)) => return Poll::Ready(Ok(outcome)),
+                Poll::Ready(Err(error)) => {
+                    drop(self.overdue.remove(index));
+                    self.failures.add(running.began, &describe(&error));
+                }
+            }
+        }
         loop {
             for one in std::iter::once(&mut running.first).chain(&mut running.second) {
                 if let Poll::Ready(done) = one.as_mut().poll(cx) {
@@ -348,7 +373,7 @@ impl Client {
             }
             match running.hedge_at {
                 Some(at) if at <= now() => {
-                    running.second = Some((self.operate)(running.action.clone(), Hints::default()));
+                    running.second = Some((self.operate)(self.action.clone(), Hints::default()));
                     running.hedge_at = Some(now() + HEDGE_DELAY);
                 }
                 Some(at) if self.alarm.poll(at, cx).is_ready() => {}
@@ -363,7 +388,7 @@ impl Client {
         running: &Running,
         done: Result<Outcome<ReplicaId>, BoxError>,
     ) -> Outcome<ReplicaId> {
-        if let Action::Swap(before, _) = &running.action {
+        if let Action::Swap(before, _) = &self.action {
             let is_refused = match &done {
                 Ok(outcome) => matches!(outcome, Outcome::Conflict),
                 Err(error) => error.is::<RefusesOwnVersion>(),
@@ -380,6 +405,7 @@ impl Client {
         }
         match done {
             Ok(outcome) => {
+                self.overdue.clear();
                 if std::mem::take(&mut self.failures).since.is_none() {
                     self.latency = now() - running.began;
                 } else if self.broken_rule().is_none() {

@@ -23,7 +23,7 @@ use crate::replica::{ReplicaConfig, ReplicaError};
 const RETRY: Duration = Duration::from_secs(1);
 
 /// A custom register may have no timeout of its own.
-const READ_TIMEOUT: Duration = Duration::from_secs(11);
+const READ_TIMEOUT: Duration = crate::register::LIMIT.saturating_add(Duration::from_secs(1));
 
 /// Yields the parts that replace the provisional ones.
 pub(super) type Startup = Pin<Box<dyn Future<Output = Result<Parts, ReplicaError>> + Send>>;

@@ -1,43 +1,72 @@
-//! If a slow register makes the crash of a standby restart the job, the log names a promise that prevents it. Time is virtual.
+//! A register that is slow, or whose connection hangs. Time is virtual.
 
-use std::convert::Infallible;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
 use futures::{SinkExt, StreamExt};
 use streamraft::register::Versioned;
 use streamraft::{Inbound, MsgRouter, Register, RegisterNode, ReplicaConfig};
+use support::store::{Fault, Store};
 use tokio::time::{sleep, timeout};
 use tracing::Level;
 
 use crate::cluster::ms;
 
-/// A value, and the milliseconds that each operation takes.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Connection {
+    #[default]
+    Open,
+    Closed,
+    /// Requests on it never get an answer.
+    Hanging,
+}
+
+/// The path from one replica to the register. Times are in milliseconds.
+#[derive(Clone, Copy, Debug, Default)]
+struct Path {
+    request: u64,
+    answer: u64,
+    idle: Connection,
+    /// The server accepts no new connection.
+    is_full: bool,
+}
+
+/// Like the clients of Postgres and HTTP, it keeps a connection only if the operation on it completes.
 #[derive(Clone)]
-struct Slow(Arc<Mutex<Versioned>>, u64);
+struct Slow(Store, Arc<Mutex<Path>>);
 
-impl Register for Slow {
-    type Error = Infallible;
-
-    async fn read(&self) -> Result<Option<Versioned>, Infallible> {
-        sleep(ms(self.1)).await;
-        Ok(Some(self.0.lock().unwrap().clone()))
+impl Slow {
+    fn set(&self, path: Path) {
+        *self.1.lock().unwrap() = path;
     }
 
-    async fn swap(
-        &self,
-        before: Option<String>,
-        value: Vec<u8>,
-    ) -> Result<Option<String>, Infallible> {
-        sleep(ms(self.1)).await;
-        let mut stored = self.0.lock().unwrap();
-        if before.as_ref() != Some(&stored.version) {
-            return Ok(None);
+    async fn send<T>(&self, request: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+        let path = *self.1.lock().unwrap();
+        self.1.lock().unwrap().idle = Connection::Closed;
+        match path.idle {
+            Connection::Open => {}
+            Connection::Closed if path.is_full => return Err("too many connections".to_owned()),
+            Connection::Closed => sleep(ms(path.request + path.answer) * 3).await,
+            Connection::Hanging => pending().await,
         }
-        stored.version.push('+');
-        stored.value = value;
-        Ok(Some(stored.version.clone()))
+        sleep(ms(path.request)).await;
+        let answer = request.await;
+        sleep(ms(path.answer)).await;
+        self.1.lock().unwrap().idle = Connection::Open;
+        answer
+    }
+}
+
+impl Register for Slow {
+    type Error = String;
+
+    async fn read(&self) -> Result<Option<Versioned>, String> {
+        self.send(self.0.read()).await
+    }
+
+    async fn swap(&self, before: Option<String>, value: Vec<u8>) -> Result<Option<String>, String> {
+        self.send(self.0.swap(before, value)).await
     }
 }
 
@@ -64,10 +93,10 @@ async fn run(nodes: &mut [RegisterNode], millis: u64) {
     timeout(ms(millis), drive).await.unwrap_err();
 }
 
-/// Returns whether the leader's job survives the crash of its standby, and the warnings.
-async fn crash_standby(latency: u64, promise: &str) -> (bool, Vec<String>) {
-    let (version, value) = (String::new(), Vec::new());
-    let register = Slow(Arc::new(Mutex::new(Versioned { version, value })), latency);
+/// Starts a leader and its standby, and returns them with their registers. The leader renews its record within the next 10 s.
+async fn start(latency: u64, promise: &str) -> (Vec<RegisterNode>, [Slow; 2]) {
+    let store = Store::new(Fault::None);
+    let registers = [(); 2].map(|()| Slow(store.clone(), Arc::default()));
     let config = ReplicaConfig::from_variables("ORDERS", |name| match name {
         "ORDERS_REGISTER" | "ORDERS_ADDRESS" | "ORDERS_ID" => Some("unused".to_owned()),
         "ORDERS_PROMISE" => Some(promise.to_owned()),
@@ -75,10 +104,84 @@ async fn crash_standby(latency: u64, promise: &str) -> (bool, Vec<String>) {
     });
     let config = config.unwrap();
     let mut nodes = Vec::new();
-    for _ in 0..2 {
+    for register in &registers {
+        register.1.lock().unwrap().request = latency;
         nodes.push(RegisterNode::new(&config, register.clone()).unwrap());
         run(&mut nodes, 7_000).await;
     }
+    (nodes, registers)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_register_that_suddenly_becomes_slow_costs_no_lease() {
+    use Connection::{Closed, Hanging, Open};
+    for (idle, is_full, rtt) in [
+        (Open, false, 2_200),
+        (Open, false, 8_000),
+        (Open, true, 8_000),
+        (Closed, false, 2_200),
+        (Closed, false, 3_500),
+        (Hanging, false, 3_500),
+    ] {
+        for (request, answer) in [(rtt, 0), (0, rtt)] {
+            let path = Path {
+                request,
+                answer,
+                idle,
+                is_full,
+            };
+            let (mut nodes, registers) = start(0, "500ms").await;
+            let token = nodes[0].leadership().token().unwrap();
+            registers.iter().for_each(|it| it.set(path));
+            run(&mut nodes, 45_000).await;
+            assert_eq!(nodes[0].leadership().token(), Some(token), "{path:?}");
+
+            // By now, the leader expects slow answers.
+            let (log, _guard) = support::traces::listen(Level::WARN);
+            let store = &registers[0].0;
+            let before = store.with(|it| it.requests);
+            run(&mut nodes, 30_000).await;
+            assert_eq!(store.with(|it| it.requests) - before, 3, "{path:?}");
+            assert_eq!(log.lines(), [""; 0], "{path:?}");
+        }
+    }
+}
+
+/// The leader must read after a conflict. The answer to a read that has timed out is too old to use, but its connection is not.
+#[tokio::test(start_paused = true)]
+async fn a_register_that_becomes_slow_just_before_a_read_costs_no_lease() {
+    let (mut nodes, [register, standby]) = start(0, "500ms").await;
+    let (token, store) = (nodes[0].leadership().token().unwrap(), &register.0);
+    store.with(|it| (it.refusals, it.fault) = (0, Fault::RefusesWrites));
+    register.set(Path {
+        answer: 100,
+        ..Path::default()
+    });
+    while store.with(|it| it.refusals) == 0 {
+        run(&mut nodes, 50).await;
+    }
+    store.with(|it| it.fault = Fault::None);
+    register.1.lock().unwrap().answer = 2_200;
+    standby.1.lock().unwrap().request = 2_200;
+    run(&mut nodes, 30_000).await;
+    assert_eq!(nodes[0].leadership().token(), Some(token));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_hangs_is_replaced_after_a_second() {
+    let (mut nodes, [register, _]) = start(0, "500ms").await;
+    let before = register.0.record();
+    register.1.lock().unwrap().idle = Connection::Hanging;
+    while register.1.lock().unwrap().idle == Connection::Hanging {
+        run(&mut nodes, 50).await;
+    }
+    run(&mut nodes, 1_050).await;
+    assert_ne!(register.0.record(), before);
+}
+
+/// Returns whether the leader's job survives the crash of its standby, and the warnings.
+async fn crash_standby(latency: u64, promise: &str) -> (bool, Vec<String>) {
+    let (mut nodes, _) = start(latency, promise).await;
     let token = nodes[0].leadership().token().unwrap();
     let (log, _guard) = support::traces::listen(Level::WARN);
     nodes.pop();
@@ -86,6 +189,7 @@ async fn crash_standby(latency: u64, promise: &str) -> (bool, Vec<String>) {
     (nodes[0].leadership().token().unwrap() == token, log.lines())
 }
 
+/// If a slow register makes the crash of a standby restart the job, the log names a promise that prevents it.
 #[tokio::test(start_paused = true)]
 #[ignore = "second level: `tests/long` runs it"]
 async fn the_log_names_the_cause_and_a_promise_that_is_long_enough() {

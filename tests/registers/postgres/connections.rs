@@ -1,14 +1,16 @@
 //! Passwords, idle connections and `pgbouncer`.
 
+use std::collections::BTreeSet;
+use std::future::pending;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 use std::{env, fs, io};
 
 use example_support::reserved_port::ReservedPort;
-use streamraft::Register;
 use streamraft::register::{check, open};
+use streamraft::{Register, Replica, ReplicaConfig};
 use support::postgres::{Server, is_root};
 use support::process::Process;
 use support::{PATIENCE, until_async};
@@ -71,6 +73,8 @@ struct Nat {
     reset: AtomicUsize,
     /// Connections below this number lose their answers, and are closed once the server has committed.
     cut: AtomicUsize,
+    /// Each round trip takes this many milliseconds more.
+    delay: AtomicU64,
 }
 
 impl Nat {
@@ -107,7 +111,10 @@ impl Nat {
                     size if size == 0 || is(&self.reset) => return Ok(()),
                     _ if is(&self.forgotten) => {}
                     size => {
-                        self.requests.fetch_add(usize::from(is_answered), SeqCst);
+                        if is_answered {
+                            self.requests.fetch_add(1, SeqCst);
+                            time::sleep(Duration::from_millis(self.delay.load(SeqCst))).await;
+                        }
                         is_answered = false;
                         server.write_all(&up[..size]).await?;
                     }
@@ -156,6 +163,31 @@ async fn an_operation_is_one_round_trip_and_survives_a_forgotten_connection() {
     let swapped = register.swap(version, vec![4]).await;
     swapped.expect_err("a write that was carried out is no conflict");
     assert_eq!(register.read().await.unwrap().unwrap().value, [4]);
+}
+
+/// The first timeout comes after 1 s. A new connection would take 6 s, which is more than this lifetime leaves.
+#[tokio::test]
+async fn a_server_that_suddenly_becomes_slow_costs_no_lease() {
+    let server = Server::require("");
+    let (nat, address) = Nat::start(&server).await;
+    let config = ReplicaConfig::named("orders").address("127.0.0.1");
+    let config = config.lifetime(Duration::from_secs(10));
+    let replica = Replica::with_register(&config, open(&address, "orders").unwrap()).unwrap();
+    let leadership = replica.leadership();
+    tokio::spawn(replica.run(pending::<()>(), pending::<()>()));
+    until_async(PATIENCE, async || leadership.is_leader()).await;
+    let token = leadership.token().unwrap();
+
+    nat.delay.store(1_500, SeqCst);
+    let (admin, mut versions) = (admin(&server).await, BTreeSet::new());
+    // The leader sends the second renewal only after it has the answer to the first.
+    until_async(PATIENCE, async || {
+        let row = admin.query_one("select version from streamraft_registers", &[]);
+        versions.insert(row.await.unwrap().get::<_, String>(0));
+        assert_eq!(leadership.token(), Some(token));
+        versions.len() > 2
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -82,6 +82,8 @@ pub(super) struct Client {
     patience: Duration,
     /// An outcome that makes this replica the leader. The election gets it only after the register has passed the probe.
     held: Option<(u64, Outcome<ReplicaId>)>,
+    /// `held` is the outcome of a write, and can answer one retry of it. A second retry leads to a read, which restarts a probe that hangs.
+    may_answer_retry: bool,
     /// `None` if this replica never leads. Its credentials may then be read-only.
     probe: Option<Probe>,
     /// The last record that the probe was told of.
@@ -138,6 +140,7 @@ impl Client {
             overdue: Vec::new(),
             patience: LIMIT.min(lifetime / 2),
             held: None,
+            may_answer_retry: false,
             probe: settings.can_lead.then_some(probe),
             seen: None,
             refused: None,
@@ -208,7 +211,8 @@ impl Client {
         }
         // On a slow register, a write and the probe take longer than the election waits. The write has succeeded, so sending
         // it again would only cause a conflict.
-        if let Some((_, outcome @ Outcome::Swapped(_))) = self.held.take().filter(|_| is_retry) {
+        let is_answered = std::mem::take(&mut self.may_answer_retry) && is_retry;
+        if let Some((_, outcome)) = self.held.take().filter(|_| is_answered) {
             self.held = Some((number, outcome));
             return;
         }
@@ -284,6 +288,7 @@ impl Client {
                 return Poll::Ready((running.number, outcome));
             }
             self.held = Some((running.number, outcome));
+            self.may_answer_retry = self.action != Action::Read;
         }
         // The record already names this replica, so nobody leads until the probe has passed, and no new value will repeat its write.
         while let Some(at) = self.probe_retry_at.filter(|_| self.held.is_some())

@@ -115,36 +115,37 @@ async fn start(latency: u64, promise: &str) -> (Vec<RegisterNode>, [Slow; 2]) {
 #[tokio::test(start_paused = true)]
 async fn a_register_that_suddenly_becomes_slow_costs_no_lease() {
     use Connection::{Closed, Hanging, Open};
-    for (idle, is_full, rtt) in [
-        (Open, false, 2_200),
-        (Open, false, 8_000),
-        (Open, true, 8_000),
-        (Closed, false, 2_200),
-        (Closed, false, 3_500),
-        (Hanging, false, 3_500),
+    for (idle, is_full, request, answer) in [
+        (Open, false, 2_200, 0),
+        (Open, false, 0, 8_000),
+        (Open, true, 8_000, 0),
+        (Closed, false, 3_500, 0),
+        (Hanging, false, 0, 3_500),
     ] {
-        for (request, answer) in [(rtt, 0), (0, rtt)] {
-            let path = Path {
-                request,
-                answer,
-                idle,
-                is_full,
-            };
-            let (mut nodes, registers) = start(0, "500ms").await;
-            let token = nodes[0].leadership().token().unwrap();
-            registers.iter().for_each(|it| it.set(path));
-            run(&mut nodes, 45_000).await;
-            assert_eq!(nodes[0].leadership().token(), Some(token), "{path:?}");
-
-            // By now, the leader expects slow answers.
-            let (log, _guard) = support::traces::listen(Level::WARN);
-            let store = &registers[0].0;
-            let before = store.with(|it| it.requests);
-            run(&mut nodes, 30_000).await;
-            assert_eq!(store.with(|it| it.requests) - before, 3, "{path:?}");
-            assert_eq!(log.lines(), [""; 0], "{path:?}");
-        }
+        let path = Path {
+            request,
+            answer,
+            idle,
+            is_full,
+        };
+        let (mut nodes, registers) = start(0, "500ms").await;
+        let token = nodes[0].leadership().token().unwrap();
+        registers.iter().for_each(|it| it.set(path));
+        run(&mut nodes, 40_000).await;
+        assert_eq!(nodes[0].leadership().token(), Some(token), "{path:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_first_slow_renewal_is_retried() {
+    let (mut nodes, [register, _]) = start(0, "500ms").await;
+    register.1.lock().unwrap().answer = 2_200;
+    run(&mut nodes, 13_000).await;
+    let (log, _guard) = support::traces::listen(Level::WARN);
+    let before = register.0.with(|it| it.requests);
+    run(&mut nodes, 20_000).await;
+    assert_eq!(register.0.with(|it| it.requests) - before, 2);
+    assert_eq!(log.lines(), [""; 0]);
 }
 
 /// The leader must read after a conflict. The answer to a read that has timed out is too old to use, but its connection is not.

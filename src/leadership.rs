@@ -50,8 +50,6 @@ use crate::id::{Id, NodeId};
 use crate::state::NodeState;
 
 #[cfg(all(feature = "tcp", feature = "file"))]
-pub(crate) use expiry::ExpiryNotice;
-#[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use jobs::Jobs;
 pub use manual::ManualLeadership;
 use publisher::LeaseCell;
@@ -68,6 +66,8 @@ pub use stateful::{StateGuard, StateRoute, Stateful};
 pub use term::Term;
 pub(crate) use tracker::LeadershipTracker;
 pub use while_leader::WhileLeader;
+#[cfg(all(feature = "tcp", feature = "file"))]
+pub(crate) use {activation::activate, expiry::ExpiryNotice};
 
 /// A fencing token: a number that identifies one term of leadership and its lease. Send it with every write.
 ///

@@ -4,19 +4,22 @@ use std::error::Error;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{Either, join, select};
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout};
 
 use super::expiry::Expiry;
 use super::job_log::{JobLog, log};
 use super::manual::DRAIN_TIMEOUT;
 use super::runs::{Outcome, Runs};
-use super::saver::Saver;
+use super::saver::{Saver, Siblings};
 use super::slot::{Entry, Offer, Slot, Usage};
-use super::{Leadership, Term, Token};
+use super::{Leadership, Stateful, Term, Token};
 use crate::clock::now;
+use crate::id::NodeId;
 use crate::notices::LineBudget;
 
 pub(super) type BoxError = Box<dyn Error + Send + Sync>;
@@ -25,59 +28,152 @@ pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 pub(super) const SLOW_CALL: Duration = Duration::from_secs(10);
 
 #[track_caller]
-pub(super) fn activate<S, L, V>(
+pub(crate) fn activate<S, L, V>(
     view: &Leadership,
-    slot: Arc<Slot<S>>,
+    siblings: Arc<Siblings>,
     load: L,
     save: V,
-) -> impl Future<Output = ()> + use<S, L, V>
+) -> (Stateful<S>, impl Future<Output = ()> + use<S, L, V>)
 where
     L: AsyncFn(Token) -> Result<S, BoxError>,
     V: AsyncFn(Token, &S) -> Result<(), BoxError>,
 {
-    let mut runs = Runs::new(view, true);
-    let (log, view) = (runs.log(), view.clone());
-    async move {
-        while let Some(mut term) = runs.next().await {
-            term.mark_keeper();
+    let (mut runs, slot) = (Runs::new(view, true), Arc::<Slot<S>>::default());
+    let keeper = Keeper {
+        log: runs.log(),
+        view: view.clone(),
+        slot: Arc::clone(&slot),
+        siblings,
+    };
+    let job = async move {
+        while let Some(term) = runs.next().await {
             let token = term.token();
-            let expiry = Expiry::new(&view, token);
-            let work = Box::pin(async {
-                let _open = Open::new(&slot, token);
-                match load_until_ending(&log, &mut term, load(token)).await {
-                    Some(Outcome(Ok(state))) => {
-                        serve(&log, term, expiry, &slot, state, &save).await;
+            let is_open = || keeper.view.admitted_token() == Some(token);
+            keeper.slot.has_refused.store(false, Ordering::Relaxed);
+            keeper.attempt(&mut runs, term, &load, &save).await;
+            // The load has failed. The renewal closes the token at once, unless it has to wait for a scheduled run.
+            if is_open() {
+                let retries = async {
+                    while is_open() {
+                        let term = runs.begin(token);
+                        keeper.attempt(&mut runs, term, &load, &save).await;
                     }
-                    Some(Outcome(Err(error))) => return Outcome(Err(error)),
-                    None => {
-                        log!(info, log, %token, "cancelled loading the state, because of a handover");
-                    }
-                }
-                Outcome(Ok(()))
-            });
-            runs.attempt(token, work).await;
+                };
+                join(keeper.renew(token), retries).await;
+            }
         }
-    }
+    };
+    let view = view.clone();
+    (Stateful { view, slot }, job)
 }
 
-/// Returns `None` if a handover begins first, and no job is left that could need the state. Nobody has seen it then, so there is
-/// nothing to save.
-async fn load_until_ending<S>(
-    log: &JobLog,
-    term: &mut Term,
-    load: impl Future<Output = Result<S, BoxError>>,
-) -> Option<Outcome<S>> {
-    let token = term.token();
-    let unwanted = async {
-        term.ending().await;
-        log.owner().job_terms.idle().await;
-    };
-    let loading = warn_while(select(Box::pin(unwanted), Box::pin(load)), |waited| {
-        log!(warn, log, %token, "the state is still loading after {waited:?}, so its requests are waiting or failing: give `load` a timeout");
-    });
-    match loading.await {
-        Either::Left(_) => None,
-        Either::Right((loaded, _)) => Some(Outcome(loaded)),
+/// Loads, offers and saves one state.
+pub(super) struct Keeper<S> {
+    pub(super) log: JobLog,
+    pub(super) view: Leadership,
+    pub(super) slot: Arc<Slot<S>>,
+    pub(super) siblings: Arc<Siblings>,
+}
+
+impl<S> Keeper<S> {
+    /// Returns when the token has ended, or after the pause that follows a failed load.
+    async fn attempt(
+        &self,
+        runs: &mut Runs<NodeId>,
+        mut term: Term,
+        load: &impl AsyncFn(Token) -> Result<S, BoxError>,
+        save: &impl AsyncFn(Token, &S) -> Result<(), BoxError>,
+    ) {
+        term.mark_keeper();
+        let (log, token) = (&self.log, term.token());
+        let work = Box::pin(async {
+            drop(self.slot.offer.send_replace(Offer::Loading(token)));
+            let _open = Open(&self.slot, token);
+            // Nobody has seen the state before it is loaded, so a handover waits for it only while a job could need it.
+            let unwanted = async {
+                term.ending().await;
+                log.owner().job_terms.idle().await;
+            };
+            let loading = select(Box::pin(unwanted), Box::pin(load(token)));
+            let loading = warn_while(loading, |waited| {
+                log!(warn, log, %token, "the state is still loading after {waited:?}, so its requests are waiting or failing: give `load` a timeout");
+            });
+            let state = match loading.await {
+                Either::Right((Ok(state), _)) => state,
+                Either::Right((Err(error), _)) => return Outcome(Err(error)),
+                Either::Left(_) => {
+                    log!(info, log, %token, "cancelled loading the state, because of a handover");
+                    return Outcome(Ok(()));
+                }
+            };
+            self.serve(term, Arc::new(state), save).await;
+            Outcome(Ok(()))
+        });
+        runs.attempt(token, work).await;
+        self.siblings.report_soon().await;
+    }
+
+    /// Ends the token of a failed load once no scheduled run is in progress, unless a retry succeeds first. A job that was refused
+    /// the state may have given up, so it gets its restart in either case.
+    async fn renew(&self, token: Token) {
+        let mut offers = self.slot.offer.subscribe();
+        let has_recovered = |offer: &Offer<S>| {
+            matches!(offer, Offer::Loaded(..)) && !self.slot.has_refused.load(Ordering::Relaxed)
+        };
+        let recovered = pin!(async { drop(offers.wait_for(has_recovered).await) });
+        // With hundreds of shares in one task, tokio's budget runs out, and the wait would pass for a scheduled run.
+        let blocked = pin!(unconstrained(self.view.scheduled_runs().block()));
+        let first = self.view.until_lost(token, select(recovered, blocked));
+        if let Some(Either::Right((_blocked, _))) = first.await {
+            self.view.end_token(token).await;
+        }
+    }
+
+    async fn serve(
+        &self,
+        term: Term,
+        state: Arc<S>,
+        save: &impl AsyncFn(Token, &S) -> Result<(), BoxError>,
+    ) {
+        term.report_itself();
+        let (token, usage) = (term.token(), Usage::default());
+        let mut saver = Saver::new(self, &term, &state, &usage);
+        let offer = Offer::Loaded(token, Arc::clone(&state), usage.clone());
+        drop(self.slot.offer.send_replace(offer));
+        let mut ending_since = Instant::now();
+        if !term.is_ending() {
+            // This runs beside the saves, so that a slow one delays neither holding the requests nor releasing them.
+            let admit = async {
+                let admit = self.admit_requests(token, &state, &usage);
+                select(pin!(term.watch_ending()), pin!(admit)).await;
+                drop(self.slot.entry.send_replace(None));
+                ending_since = Instant::now();
+            };
+            join(admit, saver.save_until_ending(save)).await;
+        }
+        saver.save_last_changes(ending_since, save).await;
+    }
+
+    /// Offers the state to requests, except while the lease is about to end. A request that began then could change the state after its last save.
+    async fn admit_requests(&self, token: Token, state: &Arc<S>, usage: &Usage) {
+        let (log, entry, expiry) = (&self.log, &self.slot.entry, Expiry::new(&self.view, token));
+        let (mut entries, mut lines) = (entry.subscribe(), LineBudget::default());
+        expiry.averted().await;
+        loop {
+            drop(entry.send_replace(Some(Entry::new(token, state, usage))));
+            let withdrawn = async { drop(entries.wait_for(Option::is_none).await) };
+            select(pin!(expiry.near()), pin!(withdrawn)).await;
+            drop(entry.send_replace(None));
+            // With a slow witness, the lease runs low at each renewal.
+            let left = expiry.time_left().filter(|_| lines.take(now()).is_ok());
+            if let Some(left) = left {
+                log!(info, log, %token, "the lease ends in {left:.1?} unless it is renewed, so new requests wait, and the state is saved if it has changed");
+            }
+            expiry.averted().await;
+            if left.is_some() {
+                log!(info, log, %token, "the lease was renewed, so the state serves requests again");
+            }
+        }
     }
 }
 
@@ -94,79 +190,13 @@ pub(super) async fn warn_while<F: Future>(work: F, warn: impl Fn(Duration)) -> F
     }
 }
 
-async fn serve<S>(
-    log: &JobLog,
-    term: Term,
-    expiry: Expiry<'_>,
-    slot: &Slot<S>,
-    state: S,
-    save: &impl AsyncFn(Token, &S) -> Result<(), BoxError>,
-) {
-    term.report_itself();
-    let (token, state, usage) = (term.token(), Arc::new(state), Usage::default());
-    let mut saver = Saver::new(log, &term, slot, expiry, &state, &usage);
-    let offer = Offer::Loaded(token, Arc::clone(&state), usage.clone());
-    drop(slot.offer.send_replace(offer));
-    let mut ending_since = Instant::now();
-    if !term.is_ending() {
-        // This runs beside the saves, so that a slow one delays neither holding the requests nor releasing them.
-        let admit = async {
-            let admit = admit_requests(log, expiry, slot, token, &state, &usage);
-            select(pin!(term.watch_ending()), pin!(admit)).await;
-            drop(slot.entry.send_replace(None));
-            ending_since = Instant::now();
-        };
-        join(admit, saver.save_until_ending(save)).await;
-    }
-    saver.save_last_changes(ending_since, save).await;
-}
-
-/// Offers the state to requests, except while the lease is about to end. A request that began then could change the state after its last save.
-async fn admit_requests<S>(
-    log: &JobLog,
-    expiry: Expiry<'_>,
-    slot: &Slot<S>,
-    token: Token,
-    state: &Arc<S>,
-    usage: &Usage,
-) {
-    let (mut entries, mut lines) = (slot.entry.subscribe(), LineBudget::default());
-    expiry.averted().await;
-    loop {
-        drop(
-            slot.entry
-                .send_replace(Some(Entry::new(token, state, usage))),
-        );
-        let withdrawn = async { drop(entries.wait_for(Option::is_none).await) };
-        select(pin!(expiry.near()), pin!(withdrawn)).await;
-        drop(slot.entry.send_replace(None));
-        // With a slow witness, the lease runs low at each renewal.
-        let left = expiry.time_left().filter(|_| lines.take(now()).is_ok());
-        if let Some(left) = left {
-            log!(info, log, %token, "the lease ends in {left:.1?} unless it is renewed, so new requests wait, and the state is saved if it has changed");
-        }
-        expiry.averted().await;
-        if left.is_some() {
-            log!(info, log, %token, "the lease was renewed, so the state serves requests again");
-        }
-    }
-}
-
 /// How long a handover waits for guards before the early save, and a job for a load. The other half is left for the last save.
 pub(super) fn patience(drain_timeout: Option<Duration>) -> Duration {
     drain_timeout.unwrap_or(DRAIN_TIMEOUT) / 2
 }
 
-/// Tells jobs that the state is loading, and closes the slot however the load ends. A scheduled run that kept waiting for a failed load
-/// would block the retry of that load, which waits for scheduled runs.
+/// Closes the slot however the load ends. A scheduled run that kept waiting for a failed load would keep this replica from handing over.
 struct Open<'a, S>(&'a Slot<S>, Token);
-
-impl<'a, S> Open<'a, S> {
-    fn new(slot: &'a Slot<S>, token: Token) -> Self {
-        drop(slot.offer.send_replace(Offer::Loading(token)));
-        Self(slot, token)
-    }
-}
 
 impl<S> Drop for Open<'_, S> {
     fn drop(&mut self) {

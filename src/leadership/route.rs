@@ -332,17 +332,7 @@ impl Leadership {
             self.admitted_token()?;
         }
         // The guard counts before the check. So either the node sees the guard when it drains, or this check sees the drain.
-        let generation = self.lease.guards.add();
-        if self.lease.admitted_token(&self.states.borrow()) != Some(token) {
-            self.release(generation);
-            return None;
-        }
-        let view = self.clone();
-        Some(RouteGuard {
-            token,
-            generation,
-            view,
-        })
+        self.guard_if(token, || self.lease.admitted_token(&self.states.borrow()))
     }
 
     /// Returns a guard even during a handover, unless the lease has ended. The handover cannot pass the guard, because it is still
@@ -351,8 +341,13 @@ impl Leadership {
         // The first check keeps a late job from being reported as a request that was cut off. The second one sees a lease that was
         // replaced before the guard counted.
         let token = self.token().filter(|it| *it == term.token())?;
+        self.guard_if(token, || self.token())
+    }
+
+    /// Counts a guard, and returns it if `current` returns its token afterwards.
+    fn guard_if(&self, token: Token, current: impl Fn() -> Option<Token>) -> Option<RouteGuard> {
         let generation = self.lease.guards.add();
-        if self.token() != Some(token) {
+        if current() != Some(token) {
             self.release(generation);
             return None;
         }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::busy::Busy;
 use super::job_log::{Cause, JobLog, log};
-use super::jobs::{Failure, Owner};
+use super::jobs::Failure;
 use super::publisher::LeaseCell;
 use super::scheduled_runs::Blocked;
 use super::{Leadership, Term, Token};
@@ -199,58 +199,39 @@ impl<I: Id> Runs<I> {
                 continue;
             }
             if self.last.threads.are_idle() {
-                let jobs = &self.leadership.lease.owner().jobs;
-                jobs.count(self.log.name(), None);
-                self.last = Arc::new(Run {
-                    #[cfg(all(feature = "process", target_os = "linux"))]
-                    began: Some(Instant::now()),
-                    ..Run::default()
-                });
-                self.token = Some(token);
-                return Some(Term::new(&self.leadership, token, &self.last));
+                return Some(self.begin(token));
             }
             let threads = self.await_threads(token);
             self.leadership.until_lost(token, threads).await;
         }
     }
 
+    pub(super) fn begin(&mut self, token: Token) -> Term<I> {
+        self.log.owner().jobs.count(self.log.name(), None);
+        self.last = Arc::new(Run {
+            #[cfg(all(feature = "process", target_os = "linux"))]
+            began: Some(Instant::now()),
+            ..Run::default()
+        });
+        self.token = Some(token);
+        Term::new(&self.leadership, token, &self.last)
+    }
+
     /// Ends this token, once no scheduled run is in progress. A request of the run that has failed may still be on its way, and with
     /// the same token, no fence could tell it from a request of the next run.
     async fn renew(&mut self, token: Token) {
-        let (leadership, began) = (self.leadership.clone(), Instant::now());
-        let (lease, owner) = (&leadership.lease, leadership.lease.owner());
-        let blocked = leadership.until_lost(token, self.await_scheduled_runs(owner));
-        let blocked = blocked.await;
+        let (leadership, began) = (&self.leadership, Instant::now());
+        let blocked = await_scheduled_runs(&self.log);
+        let blocked = leadership.until_lost(token, blocked).await;
         // The wait is no sign of recovery. Otherwise a job beside long runs would never fail often enough to move.
         self.failed_at = self.failed_at.map(|at| at + began.elapsed());
         let Some(_blocked) = blocked else {
             return;
         };
         if let Some(at) = self.failed_at.filter(|_| self.is_unfit) {
-            lease.set_unfit_for(RECOVERY.saturating_sub(at.elapsed()));
+            (leadership.lease).set_unfit_for(RECOVERY.saturating_sub(at.elapsed()));
         }
-        lease.replace(token);
-        if let Some(manual) = owner.manual.upgrade() {
-            leadership.until_lost(token, manual.renew()).await;
-        }
-        leadership.lost(token).await;
-    }
-
-    async fn await_scheduled_runs<'a>(&self, owner: &'a Owner) -> Blocked<'a> {
-        let (mut blocked, mut pause) = (pin!(owner.scheduled_runs.block()), FIRST_PAUSE);
-        loop {
-            if let Ok(blocked) = timeout(pause, blocked.as_mut()).await {
-                return blocked;
-            }
-            log!(
-                warn,
-                self.log,
-                schedule = owner.scheduled_runs.oldest().as_deref(),
-                "the job is waiting for a scheduled run to finish, because its retry renews the token of all jobs: give the job a share \
-                 of its own if it cannot wait"
-            );
-            pause = WAIT_REPEAT;
-        }
+        leadership.end_token(token).await;
     }
 
     /// Warns if the program has forgotten to run its replica.
@@ -379,6 +360,35 @@ impl<I: Id> Runs<I> {
         };
         log!(warn, self.log, %token, error, failures, "the job failed: retrying in {pause:?}{or}");
         pause
+    }
+}
+
+impl<I: Id> Leadership<I> {
+    /// Tells all jobs to finish, and waits until the node has given this token up for a new one.
+    pub(super) async fn end_token(&self, token: Token) {
+        self.lease.replace(token);
+        if let Some(manual) = self.lease.owner().manual.upgrade() {
+            self.until_lost(token, manual.renew()).await;
+        }
+        self.lost(token).await;
+    }
+}
+
+async fn await_scheduled_runs(log: &JobLog) -> Blocked<'_> {
+    let runs = &log.owner().scheduled_runs;
+    let (mut blocked, mut pause) = (pin!(runs.block()), FIRST_PAUSE);
+    loop {
+        if let Ok(blocked) = timeout(pause, blocked.as_mut()).await {
+            return blocked;
+        }
+        log!(
+            warn,
+            log,
+            schedule = runs.oldest().as_deref(),
+            "the job is waiting for a scheduled run to finish, because its retry renews the token of all jobs: give the job a share \
+             of its own if it cannot wait"
+        );
+        pause = WAIT_REPEAT;
     }
 }
 

@@ -5,16 +5,18 @@
 
 use std::error::Error;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{Either, join, select};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::activation::{BoxError, patience, warn_while};
+use super::activation::{BoxError, Keeper, patience, warn_while};
 use super::expiry::Expiry;
-use super::job_log::{JobLog, log};
+use super::job_log::{Cause, JobLog, log};
 use super::runs::Outcome;
-use super::slot::{Slot, Usage};
+use super::slot::Usage;
 use super::{Term, Token};
 
 /// The pause after the first failed save. It doubles with each failure.
@@ -22,18 +24,60 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
+/// The jobs of all shares react to the same event within this time.
+const MOMENT: Duration = Duration::from_millis(5);
+
+/// What the states of one call of `with_state` have in common. They share a database, and their leases run out together.
+#[derive(Default)]
+pub(crate) struct Siblings {
+    /// Has a receiver for each used state whose save is due.
+    due: watch::Sender<()>,
+    /// The unused states that were dropped unsaved, and are not in the log yet.
+    cut_off: watch::Sender<Vec<(JobLog, Cause)>>,
+}
+
+impl Siblings {
+    /// Waits for the states that are dropped at the same time, so that one line counts them all.
+    pub(super) async fn report_soon(&self) {
+        if !self.cut_off.borrow().is_empty() {
+            sleep(MOMENT).await;
+            self.report();
+        }
+    }
+
+    fn report(&self) {
+        let cut_off = self.cut_off.send_replace(Vec::new());
+        if let Some((log, cause)) = cut_off.first() {
+            let (service, states) = (log.owner().jobs.service.as_deref(), cut_off.len());
+            tracing::warn!(
+                service,
+                job = log.label(),
+                states,
+                "the state was dropped during a save or without one, but no request or job had used it since it was loaded or last saved: {cause}"
+            );
+        }
+    }
+}
+
+impl Drop for Siblings {
+    fn drop(&mut self) {
+        self.report();
+    }
+}
+
 /// Closes the slot when it is dropped, however the job ends.
 pub(super) struct Saver<'a, S> {
-    log: &'a JobLog,
+    keeper: &'a Keeper<S>,
     term: &'a Term,
-    slot: &'a Slot<S>,
     expiry: Expiry<'a>,
     state: &'a S,
     usage: &'a Usage,
     /// How many uses had ended before the last complete save began.
     saved: u64,
-    /// How many uses had begun by the end of the last save that did not wait for them.
-    saved_early: u64,
+    /// How many accesses the database reflects.
+    saved_accesses: u64,
+    /// Makes the unused siblings wait.
+    priority: Option<watch::Receiver<()>>,
     /// The number of failed saves in a row.
     failures: u32,
     is_saving: bool,
@@ -41,29 +85,46 @@ pub(super) struct Saver<'a, S> {
 
 impl<'a, S> Saver<'a, S> {
     pub(super) fn new(
-        log: &'a JobLog,
+        keeper: &'a Keeper<S>,
         term: &'a Term,
-        slot: &'a Slot<S>,
-        expiry: Expiry<'a>,
         state: &'a S,
         usage: &'a Usage,
     ) -> Self {
         Self {
-            log,
+            keeper,
             term,
-            slot,
-            expiry,
+            expiry: Expiry::new(&keeper.view, term.token()),
             state,
             usage,
             saved: 0,
-            saved_early: 0,
+            saved_accesses: keeper.slot.accesses.load(Ordering::Acquire),
+            priority: None,
             failures: 0,
             is_saving: false,
         }
     }
 
+    /// Whether the state was in service since the last complete save. It can change without a guard, as through a task of its own.
     fn has_changes(&self) -> bool {
         self.usage.begun() > self.saved
+    }
+
+    /// Whether a request or a job has had a guard since the last successful save began.
+    fn is_used(&self) -> bool {
+        self.keeper.slot.accesses.load(Ordering::Acquire) > self.saved_accesses
+    }
+
+    /// Lets the used states go first, or hundreds of unused ones would fill the database's queue until the lease has ended. If it is
+    /// about to end, an unused state also waits for their guards and retries, but keeps half of the time in case one of them hangs.
+    async fn await_turn(&mut self) {
+        let due = &self.keeper.siblings.due;
+        self.priority = self.is_used().then(|| due.subscribe());
+        if self.priority.is_none() {
+            sleep(MOMENT).await;
+            if let Some(left) = self.expiry.time_left() {
+                let _ = timeout(left / 2, due.closed()).await;
+            }
+        }
     }
 
     /// Saves periodically if the program has asked for that, and before the lease runs out. A failure does not end the token.
@@ -71,7 +132,7 @@ impl<'a, S> Saver<'a, S> {
         &mut self,
         save: &impl AsyncFn(Token, &S) -> Result<(), BoxError>,
     ) {
-        let mut intervals = self.slot.interval.subscribe();
+        let mut intervals = self.keeper.slot.interval.subscribe();
         loop {
             let interval = intervals.borrow_and_update().unwrap_or(Duration::MAX);
             let due = {
@@ -84,21 +145,22 @@ impl<'a, S> Saver<'a, S> {
                 }
             };
             if self.try_save(save).await
-                && let Ok(uses) = due
+                && let Ok(Some(uses)) = due
             {
-                self.on_saved(uses);
+                self.saved = uses;
             }
         }
     }
 
     /// Waits until the state must be saved because its lease is about to end. Returns the number of uses if all of them have ended.
-    async fn await_expiry(&self) -> Option<u64> {
+    async fn await_expiry(&mut self) -> Option<u64> {
         loop {
             self.expiry.near().await;
             if !self.has_changes() {
                 sleep(self.expiry.step()).await;
                 continue;
             }
+            self.await_turn().await;
             // The pause after a failure runs beside the wait for the guards, so that the two do not add up.
             let pause = FIRST_PAUSE * self.failures.min(1);
             let (uses, _) = join(self.await_guards(), timeout(pause, self.expiry.urgent())).await;
@@ -125,13 +187,14 @@ impl<'a, S> Saver<'a, S> {
         since: Instant,
         save: &impl AsyncFn(Token, &S) -> Result<(), BoxError>,
     ) {
-        let (log, token) = (self.log, self.term.token());
+        let (log, token) = (&self.keeper.log, self.term.token());
         let (jobs, patience) = (&log.owner().job_terms, patience(log.drain_timeout()));
         let (mut half_time, mut has_waited) =
             (pin!(sleep(patience.saturating_sub(since.elapsed()))), false);
         self.failures = 0;
         loop {
             while self.has_changes() {
+                self.await_turn().await;
                 let uses = match has_waited {
                     true => Some(self.await_guards().await),
                     false => match select(pin!(self.await_guards()), half_time.as_mut()).await {
@@ -146,25 +209,18 @@ impl<'a, S> Saver<'a, S> {
                     None
                 });
                 self.save_until_done(save).await;
-                self.on_saved(uses);
-                if uses.is_some() {
+                if let Some(uses) = uses {
+                    self.saved = uses;
                     break;
                 }
             }
             select(pin!(self.usage.exceeds(self.saved)), pin!(jobs.idle())).await;
-            if self.slot.close_if(token, || !self.has_changes()) {
+            if self.keeper.slot.close_if(token, || !self.has_changes()) {
                 return;
             }
             // A job that works through a batch would otherwise cause one save for each item.
             let (idle, near) = (pin!(jobs.idle()), pin!(self.expiry.near()));
             let _ = timeout(patience / 10, select(idle, near)).await;
-        }
-    }
-
-    fn on_saved(&mut self, uses: Option<u64>) {
-        match uses {
-            Some(uses) => self.saved = uses,
-            None => self.saved_early = self.usage.begun(),
         }
     }
 
@@ -179,7 +235,10 @@ impl<'a, S> Saver<'a, S> {
 
     /// Saves once, and returns whether that has succeeded. Failures are logged less and less often, because all shares fail together.
     async fn try_save(&mut self, save: &impl AsyncFn(Token, &S) -> Result<(), BoxError>) -> bool {
-        let (log, token, state) = (self.log, self.term.token(), self.state);
+        let (log, token, state) = (&self.keeper.log, self.term.token(), self.state);
+        let accesses = self.keeper.slot.accesses.load(Ordering::Acquire);
+        // The holder of a guard can still change the state after `save` has read it.
+        let is_complete = self.keeper.view.lease.guards.is_zero();
         let attempt = async { Outcome(save(token, state).await) };
         let attempt = warn_while(attempt, |waited| {
             log!(warn, log, %token, "the state is still saving after {waited:?}, and no other save can begin until this one returns: give `save` a timeout");
@@ -188,7 +247,10 @@ impl<'a, S> Saver<'a, S> {
         let error = self.term.catch(log.name(), None, attempt).await;
         self.is_saving = false;
         let Some(error) = error else {
-            self.failures = 0;
+            (self.failures, self.priority) = (0, None);
+            if is_complete {
+                self.saved_accesses = accesses;
+            }
             return true;
         };
         self.failures = self.failures.saturating_add(1);
@@ -202,18 +264,15 @@ impl<'a, S> Saver<'a, S> {
 
 impl<S> Drop for Saver<'_, S> {
     fn drop(&mut self) {
-        let token = self.term.token();
-        self.slot.close(token);
-        if self.has_changes() {
-            let loss = if self.saved_early == self.usage.begun() {
-                "the state was dropped, and the changes that its last requests or jobs made after the early save are lost"
-            } else {
-                "the state was dropped without being saved, so its changes since the last save are lost"
-            };
-            log!(warn, self.log, %token, "{loss}: {}", self.log.cause_of_end(token));
-        } else if self.is_saving {
-            // A periodic save also runs without changes. It may have stored only a part of the state, or may still arrive.
-            log!(warn, self.log, %token, "the state was dropped during a save, but it had not changed since the last complete one: {}", self.log.cause_of_end(token));
+        let (log, token) = (&self.keeper.log, self.term.token());
+        self.keeper.slot.close(token);
+        let cause = log.cause_of_end(token);
+        if self.has_changes() && self.is_used() {
+            log!(warn, log, %token, "the state was dropped without being saved, so its changes since the last save are lost: {cause}");
+        } else if self.has_changes() || self.is_saving {
+            // A periodic save also runs without changes, and one that was cut off may still arrive.
+            let cut_off = &self.keeper.siblings.cut_off;
+            cut_off.send_modify(|it| it.push((log.clone(), cause)));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! [`Slot`]: where the job of `with_state` offers the state to requests and to other jobs, and learns who uses it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -15,6 +16,10 @@ pub(super) struct Slot<S> {
     pub(super) offer: watch::Sender<Offer<S>>,
     /// The time between two periodic saves. `None`: there are none.
     pub(super) interval: watch::Sender<Option<Duration>>,
+    /// How many guards requests and jobs have received. Each one counts among the guards of the lease before it counts here.
+    pub(super) accesses: AtomicU64,
+    /// A job has asked for the state under the present token, and was told that the load has failed.
+    pub(super) has_refused: AtomicBool,
 }
 
 impl<S> Default for Slot<S> {
@@ -23,6 +28,8 @@ impl<S> Default for Slot<S> {
             entry: watch::Sender::default(),
             offer: watch::Sender::new(Offer::Unstarted),
             interval: watch::Sender::default(),
+            accesses: AtomicU64::new(0),
+            has_refused: AtomicBool::new(false),
         }
     }
 }
@@ -53,7 +60,7 @@ impl<S> Slot<S> {
 }
 
 /// ```text
-///   Unstarted ──▶ Loading ──▶ Loaded ──▶ Closed ──▶ Loading, under the next token
+///   Unstarted ──▶ Loading ──▶ Loaded ──▶ Closed ──▶ Loading, for a retry or under the next token
 ///                    └── fails, or is cancelled ──▲
 /// ```
 pub(super) enum Offer<S> {
@@ -64,10 +71,6 @@ pub(super) enum Offer<S> {
 }
 
 impl<S> Offer<S> {
-    pub(super) fn is_loading(&self, token: Token) -> bool {
-        matches!(self, Self::Loading(it) if *it == token)
-    }
-
     /// Whether the load under this token has ended, with or without success.
     pub(super) fn is_settled(&self, token: Token) -> bool {
         matches!(self, Self::Loaded(it, ..) | Self::Closed(it) if *it == token)

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::select;
@@ -24,8 +25,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Created by [`Leadership::with_state`]. For shares, see [`StatefulShares`](crate::StatefulShares). Clones refer to the same state.
 #[must_use = "the state is reachable only through this value"]
 pub struct Stateful<S> {
-    view: Leadership,
-    slot: Arc<Slot<S>>,
+    pub(super) view: Leadership,
+    pub(super) slot: Arc<Slot<S>>,
 }
 
 /// Where a request for state must be served. Returned by [`Stateful::route`] and
@@ -88,6 +89,7 @@ impl Leadership {
     ///
     /// `load` runs when this replica becomes the leader, and requests wait until it has succeeded. `save` runs in a planned handover,
     /// after the last request and before the next leader loads. It also runs when the lease is about to run out.
+    /// **`save` must be atomic**, because the end of the lease cancels it at any `.await`, and the next leader loads what it has left.
     /// [The guide](crate::guide::state) describes what happens if either fails, and how to use the token.
     ///
     /// ```
@@ -123,12 +125,7 @@ impl Leadership {
         L: AsyncFn(Token) -> Result<S, Box<dyn Error + Send + Sync>>,
         V: AsyncFn(Token, &S) -> Result<(), Box<dyn Error + Send + Sync>>,
     {
-        let stateful = Stateful {
-            view: self.clone(),
-            slot: Arc::default(),
-        };
-        let job = activate(self, Arc::clone(&stateful.slot), load, save);
-        (stateful, job)
+        activate(self, Arc::default(), load, save)
     }
 }
 
@@ -154,7 +151,7 @@ impl<S> Stateful<S> {
     ///
     /// # Errors
     /// - The `Term` belongs to another share, leadership or replica, or its lease has ended.
-    /// - `load` has failed. It is retried under a new token, with which the job restarts.
+    /// - `load` has failed, and its retry has not begun. The job restarts with a new token once no scheduled run is in progress.
     /// - `load` is still running after the call has waited through half of a handover's drain timeout.
     /// - The job of [`with_state`](Leadership::with_state) has not started within 10 s, or before the handover.
     pub async fn access(&self, term: &Term) -> Result<StateGuard<S>, RouteError> {
@@ -176,6 +173,7 @@ impl<S> Stateful<S> {
                 Err("`load` is too slow for the handover that has begun: give it a timeout")
             }
             Offer::Closed(of) if *of == token => {
+                self.slot.has_refused.store(true, Ordering::Relaxed);
                 Err("`load` has failed, or the job of `with_state` has ended: check its log")
             }
             _ => Err(
@@ -183,6 +181,7 @@ impl<S> Stateful<S> {
             ),
         };
         let entry = entry.map_err(refuse)?;
+        self.slot.accesses.fetch_add(1, Ordering::Release);
         Ok(StateGuard { entry, guard })
     }
 
@@ -192,7 +191,7 @@ impl<S> Stateful<S> {
         let settled = async { drop(offers.wait_for(|it| it.is_settled(token)).await) };
         let hopeless = async {
             let _ = timeout(SLOW_CALL, term.watch_ending()).await;
-            if self.slot.offer.borrow().is_loading(token) {
+            if matches!(*self.slot.offer.borrow(), Offer::Loading(of) if of == token) {
                 term.watch_ending().await;
                 sleep(patience(self.view.lease.drain_timeout())).await;
             }
@@ -254,6 +253,7 @@ impl<S> Stateful<S> {
             return None;
         }
         let guard = self.view.admit().filter(|it| it.token() == entry.token)?;
+        self.slot.accesses.fetch_add(1, Ordering::Release);
         Some(StateGuard { entry, guard })
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Shares;
 use super::shares::join_all;
-use crate::leadership::{RouteError, StateGuard, StateRoute, Stateful, Term, Token};
+use crate::leadership::{RouteError, StateGuard, StateRoute, Stateful, Term, Token, activate};
 
 /// State that is divided into shares. Each part lives in the memory of its share's owner, and moves with the share.
 ///
@@ -25,7 +25,7 @@ impl Shares {
     ///
     /// `load` runs when a share arrives, and requests wait until it has succeeded. `save` runs when the share is about to move, after
     /// its last request and before the next owner loads, and when the share's lease is about to run out. Both receive the number of the
-    /// share and its token.
+    /// share and its token. **`save` must be atomic**, because the end of the lease cancels it at any `.await`, and the next owner loads what it has left.
     /// [The guide](crate::guide::state) has an example, and describes what happens if either fails.
     pub fn with_state<S, L, V>(
         &self,
@@ -36,12 +36,14 @@ impl Shares {
         L: AsyncFn(u32, Token) -> Result<S, Box<dyn Error + Send + Sync>>,
         V: AsyncFn(u32, Token, &S) -> Result<(), Box<dyn Error + Send + Sync>>,
     {
-        let (load, save) = (Arc::new(load), Arc::new(save));
+        let (load, save, siblings) = (Arc::new(load), Arc::new(save), Arc::default());
         let (states, jobs): (Vec<_>, _) = self
             .views()
             .map(|(number, view)| {
                 let (load, save) = (Arc::clone(&load), Arc::clone(&save));
-                view.with_state(
+                activate(
+                    view,
+                    Arc::clone(&siblings),
                     async move |token| load(number, token).await,
                     async move |token, state: &S| save(number, token, state).await,
                 )

@@ -3,6 +3,7 @@
 mod cancelled;
 mod failing_work;
 mod job_state;
+mod load_retry;
 mod routing;
 mod state;
 mod view;

@@ -344,3 +344,64 @@ async fn each_share_has_its_own_state_and_all_of_it_can_be_spawned() {
     drop(manual);
     job.await;
 }
+
+/// One connection takes a second for each save, so the handover has time for three.
+#[tokio::test(start_paused = true)]
+async fn a_handover_saves_the_used_shares_first_and_counts_the_others_in_one_line() {
+    let (log, _listening) = listen(Level::INFO);
+    let (shares, manual) = ManualLeadership::shares(20);
+    let (connection, saves) = (tokio::sync::Mutex::new(()), RefCell::new(Vec::new()));
+    let (counters, job) = shares.with_state(
+        async |_, _| Ok(AtomicU32::new(0)),
+        async |_, _, counter| {
+            let _connection = connection.lock().await;
+            sleep(SECOND).await;
+            saves.borrow_mut().push(counter.load(Relaxed));
+            Ok(())
+        },
+    );
+    let script = async move {
+        for share in &manual {
+            share.grant();
+        }
+        for share in [7, 19] {
+            add_after(guard(counters.get(share).unwrap()).await, SECOND).await;
+        }
+        futures::future::join_all(manual.iter().map(|it| it.hand_over(SECOND * 7 / 2))).await;
+    };
+    tokio::join!(job, script);
+    assert_eq!(saves.into_inner(), [1, 1, 0]);
+    let counts = ["states=17", "WARN"].map(|it| log.count(it));
+    assert_eq!(counts, [1, 1], "{:#?}", log.lines());
+}
+
+/// The periodic save begins after 3 s, and the lease ends after 5 s.
+#[tokio::test(start_paused = true)]
+async fn a_state_counts_as_used_until_a_save_has_begun_after_its_last_guard_and_succeeded() {
+    for (guard_millis, failing_saves, losses) in [(1_000, 0, 0), (2_500, 0, 1), (1_000, 1, 1)] {
+        let database = Database::default();
+        database.failing_saves.set(failing_saves);
+        let log = run(&database, async |manual, counter| {
+            counter.save_every(2 * SECOND);
+            let request = add_after(guard(&counter).await, Duration::from_millis(guard_millis));
+            tokio::join!(request, sleep(4 * SECOND));
+            manual.revoke();
+        })
+        .await;
+        let counts = ["are lost", "states=1"].map(|it| log.count(it));
+        assert_eq!(counts, [losses, 1 - losses], "{:#?}", log.lines());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_unused_states_of_a_dropped_job_are_counted() {
+    let (log, _listening) = listen(Level::INFO);
+    let (shares, manual) = ManualLeadership::shares(3);
+    let (_states, job) = shares.with_state(async |_, _| Ok(()), async |_, _, ()| Ok(()));
+    for share in &manual {
+        share.grant();
+    }
+    tokio::time::timeout(SECOND, job).await.unwrap_err();
+    let counts = ["states=3", "WARN"].map(|it| log.count(it));
+    assert_eq!(counts, [1, 1], "{:#?}", log.lines());
+}

@@ -16,6 +16,7 @@ mod codec;
 mod election;
 mod follower;
 mod foreign_holder;
+mod handover;
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod id;
 mod job_fields;

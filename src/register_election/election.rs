@@ -6,6 +6,7 @@
 #[cfg(all(feature = "tcp", feature = "file"))]
 mod driver_hooks;
 mod follow;
+mod handover;
 mod lead;
 mod lost_register;
 mod operations;
@@ -20,6 +21,7 @@ use super::adaptive_lease::AdaptiveLease;
 use super::admission::Admission;
 use super::claims::Claims;
 use super::follower::Follower;
+use super::handover::Handover;
 use super::job_fields::JobFields;
 use super::leader::Leader;
 use super::lifetimes::Lifetimes;
@@ -56,6 +58,7 @@ pub struct Election<I> {
     follower: Follower<I>,
     claims: Claims<I>,
     leader: Leader,
+    handover: Handover,
     peers: Peers<I>,
     adaptive_lease: AdaptiveLease<I>,
     shutdown: Shutdown,
@@ -115,6 +118,7 @@ impl<I: Id> Election<I> {
             follower: Follower::new(),
             claims: Claims::new(start),
             leader: Leader::default(),
+            handover: Handover::default(),
             peers: Peers::new(start),
             shutdown: Shutdown::default(),
             secrets: Secrets::default(),
@@ -146,9 +150,9 @@ impl<I: Id> Election<I> {
             (Input::SetFit(is_fit), _) => self.fitness.is_fit = is_fit,
             (Input::SetJobFit(is_fit), _) => self.fitness.is_job_fit = is_fit,
             (Input::SetPriority(priority), _) => self.fitness.priority = priority,
-            (Input::Resign, _) => self.begin_handover(now),
+            (Input::Resign, _) => self.resign(now),
             (Input::Stop, _) => self.stop(now),
-            (Input::WorkDone, _) => self.on_work_done(now),
+            (Input::WorkDone, _) => self.handover.on_work_done(),
             (Input::LeaseSeenToEnd, _) => self.end_lease(now),
             (Input::RaiseMark(name, value), _) => {
                 let wanted = (Progress::at(value), true);
@@ -350,7 +354,7 @@ impl<I: Id> Election<I> {
     /// Whether the leader's work should finish now, because another replica is about to take over.
     #[must_use]
     pub fn is_draining(&self) -> bool {
-        self.leader.drain_deadline().is_some() && self.leader.has_lease()
+        self.handover.drain_deadline().is_some()
     }
 
     /// Whether a replica that was told to stop may exit.
@@ -458,33 +462,33 @@ impl<I: Id> Election<I> {
             self.leader.lease(),
             Some(self.peers.next_heartbeat()),
             Some(self.peers.answers_due_at(&self.settings)),
-            self.shutdown.handover_at(),
-            self.leader.handover_backoff().0,
-            self.leader.drain_deadline(),
+            self.handover.backoff().0,
+            self.handover.drain_deadline(),
             self.handover_fails_at(),
             self.next_renewal().0,
             self.register.next_write().0,
         ];
-        all.into_iter().flatten().filter(|at| *at > last).min()
+        let waits = self.handover_waits().map(|(_, end)| end);
+        all.into_iter()
+            .chain(waits)
+            .flatten()
+            .filter(|at| *at > last)
+            .min()
     }
 
     fn stop(&mut self, now: Timestamp) {
         if self.shutdown.is_requested() {
             // The second request does not wait for the work.
+            self.resign(now);
             self.end_lease(now);
             self.linger.cancel();
         }
-        self.shutdown.request(
-            now,
-            &self.settings,
-            self.leader.has_lease(),
-            self.has_work(),
-        );
+        self.shutdown.request(now, &self.settings, self.has_work());
     }
 
     /// A leader between two leases counts, too. Otherwise a new token during a stop would cost the work most of its drain timeout.
     fn has_work(&self) -> bool {
-        let may_lead = || self.leads() && self.leader.released_at().is_none();
+        let may_lead = || self.leads() && self.handover.released_at().is_none();
         self.leader.has_lease() || self.has_shares_to_settle() || may_lead()
     }
 

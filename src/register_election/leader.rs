@@ -1,8 +1,7 @@
-//! [`Leader`]: the lease of this replica under one record, from the takeover to the handover.
+//! [`Leader`]: the leases of this replica under one record.
 
-use super::not_before::NotBefore;
 use super::settings::TOKENS_PER_RECORD;
-use crate::election::timestamp::{Nanos, Timestamp};
+use crate::election::timestamp::Timestamp;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leader {
@@ -12,28 +11,14 @@ pub(super) struct Leader {
     lease: Option<Timestamp>,
     /// How many leases have ended under the token of this record. Each lease takes the next token (case 12).
     lapses: u64,
-    /// During a handover: until when the work may drain, and then when the lease ended.
-    handover: Option<Timestamp>,
-    /// When the handover began, or earlier if this leader has first waited for its shares.
-    handover_wanted_at: Option<Timestamp>,
-    /// After a handover that nobody completed, the next one waits, because each attempt interrupts the work.
-    handover_backoff: NotBefore,
     lease_ended_at: Option<Timestamp>,
-    /// When the handover last waited only for the register to accept the successor's write.
-    ready_at: Option<Timestamp>,
+    /// Since when the work has waited for another token, although the lease has the last one of this record.
+    token_wanted_at: Option<Timestamp>,
     /// A new replica waits for the next write (case 21).
     is_write_requested: bool,
 }
 
 impl Leader {
-    /// The register holds a newer record that does not continue this replica's leadership. Only the backoff outlasts that.
-    pub(super) fn reset(&mut self) {
-        *self = Self {
-            handover_backoff: self.handover_backoff,
-            ..Self::default()
-        };
-    }
-
     pub(super) fn on_write_confirmed(&mut self, first_sent_at: Timestamp) {
         self.renewed_at = Some(first_sent_at);
         self.is_write_requested = false;
@@ -54,54 +39,17 @@ impl Leader {
         if had_lease {
             self.lapses += 1;
             self.lease_ended_at = Some(now);
-            self.handover = self.handover.map(|_| now);
         }
         had_lease
     }
 
-    /// Gives the work `drain` to finish, if there is a lease. Returns whether this began a handover.
-    pub(super) fn begin_handover(&mut self, now: Timestamp, drain: Nanos) -> bool {
-        let is_new = self.handover.is_none();
-        self.handover_wanted_at.get_or_insert(now);
-        self.handover
-            .get_or_insert(now + self.lease.map_or(0, |_| drain));
-        is_new
+    /// Returns since when the work has wanted another token.
+    pub(super) fn want_token(&mut self, now: Timestamp) -> Timestamp {
+        *self.token_wanted_at.get_or_insert(now)
     }
 
-    /// Gives the work more time, if it is still draining. Returns how much.
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(super) fn extend_drain(&mut self, until: Timestamp) -> Nanos {
-        let Some(deadline) = self.handover.as_mut().filter(|_| self.lease.is_some()) else {
-            return 0;
-        };
-        let extra = until.since(*deadline);
-        *deadline = *deadline + extra;
-        extra
-    }
-
-    /// Records whether a better replica should lead. That can be withdrawn until the handover has begun.
-    pub(super) fn set_outranked(&mut self, now: Timestamp, is_outranked: bool) {
-        if is_outranked {
-            self.handover_wanted_at.get_or_insert(now);
-        } else if self.handover.is_none() {
-            self.handover_wanted_at = None;
-        }
-    }
-
-    pub(super) fn on_ready(&mut self, now: Timestamp) {
-        self.ready_at = Some(now);
-    }
-
-    pub(super) fn ready_at(&self) -> Option<Timestamp> {
-        self.ready_at
-    }
-
-    pub(super) fn handover_wanted_at(&self) -> Option<Timestamp> {
-        self.handover_wanted_at
-    }
-
-    pub(super) fn delay_next_handover(&mut self, until: NotBefore) {
-        self.handover_backoff = until;
+    pub(super) fn token_wanted_at(&self) -> Option<Timestamp> {
+        self.token_wanted_at
     }
 
     pub(super) fn lease(&self) -> Option<Timestamp> {
@@ -134,17 +82,8 @@ impl Leader {
         self.lapses < TOKENS_PER_RECORD
     }
 
-    /// When the work must have drained, which is when the lease ended if it has. `None`: there is no handover.
-    pub(super) fn drain_deadline(&self) -> Option<Timestamp> {
-        self.handover
-    }
-
-    /// When this leader released its lease for a handover. It never gets another lease under this record (case 6).
-    pub(super) fn released_at(&self) -> Option<Timestamp> {
-        self.handover.filter(|_| self.lease.is_none())
-    }
-
-    pub(super) fn handover_backoff(&self) -> NotBefore {
-        self.handover_backoff
+    /// Whether another lease can follow the current one without a write.
+    pub(super) fn has_spare_token(&self) -> bool {
+        self.lapses + 1 < TOKENS_PER_RECORD
     }
 }

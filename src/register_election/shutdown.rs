@@ -10,28 +10,20 @@ const HANDOVER_PROMISES: u64 = 8;
 pub(super) struct Shutdown {
     /// When the replica exits in any case, so that an unreachable register cannot block a deployment. `None`: it is not stopping.
     deadline: Option<Timestamp>,
-    /// A stopping leader keeps working until then; see [`Settings::notice`].
-    handover_at: Option<Timestamp>,
+    requested_at: Option<Timestamp>,
     has_timed_out: bool,
 }
 
 impl Shutdown {
     /// The replica was told to stop. A repeated request never moves the deadline back.
-    pub(super) fn request(
-        &mut self,
-        now: Timestamp,
-        settings: &Settings,
-        has_lease: bool,
-        has_work: bool,
-    ) {
-        let handover_at = now + if has_lease { settings.notice() } else { 0 };
+    pub(super) fn request(&mut self, now: Timestamp, settings: &Settings, has_work: bool) {
         let drain = if has_work {
             nanos(settings.drain_timeout)
         } else {
             0
         };
-        let deadline = handover_at + drain + settings.promise() * HANDOVER_PROMISES;
-        self.handover_at = Some(handover_at);
+        let deadline = now + drain + settings.promise() * HANDOVER_PROMISES;
+        self.requested_at.get_or_insert(now);
         self.deadline = Some(
             self.deadline
                 .map_or(deadline, |before| before.min(deadline)),
@@ -50,9 +42,11 @@ impl Shutdown {
         }
     }
 
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(super) fn postpone(&mut self, by: crate::election::timestamp::Nanos) {
-        self.deadline = self.deadline.map(|at| at + by);
+    /// The leader's work may drain until then, however long the handover has waited before.
+    pub(super) fn outlast(&mut self, drain_deadline: Timestamp, settings: &Settings) {
+        if let Some(deadline) = &mut self.deadline {
+            *deadline = (*deadline).max(drain_deadline + settings.promise() * HANDOVER_PROMISES);
+        }
     }
 
     pub(super) fn is_requested(&self) -> bool {
@@ -73,7 +67,7 @@ impl Shutdown {
         self.deadline
     }
 
-    pub(super) fn handover_at(&self) -> Option<Timestamp> {
-        self.handover_at
+    pub(super) fn requested_at(&self) -> Option<Timestamp> {
+        self.requested_at
     }
 }

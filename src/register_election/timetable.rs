@@ -23,8 +23,8 @@ pub(crate) struct Moment {
     pub(crate) is_own: bool,
     /// No new run may begin, because the token is about to end.
     pub(crate) is_ending: bool,
-    /// This leader cannot reach the register, and hands over to a standby that can.
-    pub(crate) successor_writes: bool,
+    /// The register is failing, and the handover need not wait for it.
+    pub(crate) skips_register: bool,
     /// The work could not start for this long, so no run is claimed or begun.
     pub(crate) delay: u64,
     /// The next run has been held back this long for the previous leader's program, which does not make it late.
@@ -173,7 +173,7 @@ impl Timetable {
     /// The step of a leader that leaves its unsaved progress to its successor. If it waited for the register instead, its other jobs,
     /// which have stopped for the handover, would stay stopped until the drain timeout.
     fn pass_on(&self, now: Moment) -> Option<Step> {
-        let since = self.ending_since.filter(|_| now.successor_writes)?;
+        let since = self.ending_since.filter(|_| now.skips_register)?;
         let until = since + PASS_ON_TIME;
         Some(match (since..until).contains(&now.date) {
             true => Step::Retry(until),

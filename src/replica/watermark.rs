@@ -20,8 +20,8 @@ pub(super) struct Seen {
     pub(super) is_unknown_to_leader: bool,
     /// See [`Election::failover_at`].
     pub(super) failover_at: Option<Instant>,
-    /// See [`Election::leaves_writes_to_successor`].
-    pub(super) successor_writes: bool,
+    /// See [`Election::drains_without_register`].
+    pub(super) skips_register: bool,
 }
 
 /// `None`: the register has not answered yet.
@@ -90,7 +90,7 @@ pub(super) struct Watermarks {
     all: Vec<(String, Published)>,
     sender: mpsc::Sender<Request>,
     requests: mpsc::Receiver<Request>,
-    /// The version of the record that the jobs have seen, the rank of the one that this replica follows, and [`Seen::successor_writes`].
+    /// The version of the record that the jobs have seen, the rank of the one that this replica follows, and [`Seen::skips_register`].
     version: Option<(Option<Arc<str>>, Rank, bool)>,
 }
 
@@ -146,8 +146,8 @@ impl Watermarks {
         else {
             return;
         };
-        let successor_writes = election.leaves_writes_to_successor();
-        let version = Some((known.version.clone(), followed.rank(), successor_writes));
+        let skips_register = election.drains_without_register();
+        let version = Some((known.version.clone(), followed.rank(), skips_register));
         if self.all.is_empty() || self.version == version {
             return;
         }
@@ -161,7 +161,7 @@ impl Watermarks {
                 is_own,
                 is_unknown_to_leader: is_follower && !of_leader.contains(&name.as_str()),
                 failover_at: election.failover_at(),
-                successor_writes,
+                skips_register,
             });
             published.send_if_modified(|before| std::mem::replace(before, seen) != seen);
         }

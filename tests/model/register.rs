@@ -354,6 +354,20 @@ fn a_share_has_one_owner_if_only_the_leader_loses_the_register() {
     });
 }
 
+/// The second fault can hit every step of the leader's write and of the handover. In an outage, the leader must keep its lease.
+#[test]
+fn a_leader_whose_job_fails_hands_over_safely_and_not_into_an_outage() {
+    check(Bounds {
+        name: "register-failing-job",
+        first: 100 * MS,
+        next: if is_large() { two().next } else { LONG / 2 },
+        rates: &[100],
+        begins: &[Fault::FailInOutage, Fault::FailJob],
+        shares: 2,
+        ..two()
+    });
+}
+
 /// The second fault can hit every step around the standby's abstention, or around the release to the newcomer.
 #[test]
 #[ignore = "takes long: `tests/evidence` runs it"]

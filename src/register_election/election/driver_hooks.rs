@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::Election;
 use crate::election::timestamp::Timestamp;
 use crate::id::Id;
+use crate::register_election::handover::Reason;
 use crate::register_election::record::Rank;
 use crate::register_election::shares::ShareState;
 use crate::register_election::{Record, VersionedRecord};
@@ -47,8 +48,20 @@ impl<I: Id> Election<I> {
     /// Lets the leader's work drain until then, because it was told to finish later than the drain began. The lease still needs the
     /// standbys' promises, so no case of the proof depends on this deadline.
     pub(crate) fn extend_drain(&mut self, until: Instant) {
-        let extra = self.leader.extend_drain(Timestamp::new(until, self.origin));
-        self.shutdown.postpone(extra);
+        let until = Timestamp::new(until, self.origin);
+        self.handover.extend_drain(until);
+        self.shutdown.outlast(until, &self.settings);
+    }
+
+    /// A failed job needs a new token. Returns whether its lease may end now. A handover ends the lease by its own rules.
+    pub(crate) fn request_retry(&mut self, now: Instant) -> bool {
+        !self.is_draining() && self.request_token(Timestamp::new(now, self.origin))
+    }
+
+    /// Whether the work drains because this leader cannot write to the register, and its successor can.
+    pub(crate) fn yields_to_writer(&self) -> bool {
+        let reason = self.handover.cause().map(|it| it.reason);
+        self.is_draining() && reason == Some(Reason::LostRegister)
     }
 
     /// When this leader replaced one that had not handed over, and whose last work is therefore unknown.
@@ -68,7 +81,7 @@ impl<I: Id> Election<I> {
 
     /// Whether this leader has ended its lease for a handover.
     pub(crate) fn has_released(&self) -> bool {
-        self.leader.released_at().is_some()
+        self.handover.released_at().is_some()
     }
 
     /// On the leader: a standby of the record or of the pending write, whose silence ends the lease.

@@ -1,4 +1,4 @@
-//! The leader's rules: heartbeats, the lease, the choice of standbys, and the handover.
+//! The leader's rules: heartbeats, the lease, the choice of standbys, and its writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,22 +19,14 @@ impl<I: Id> Election<I> {
         let record = &value.record;
         let live = self.peers.live(now, &self.settings, self.is_leaving());
         let successor = self.choose_successor(now, record, &live);
-        let best = successor.map(|(_, peer)| peer);
-        let is_outranked = best.is_some_and(|it| self.should_yield_to(now, it));
-        self.leader.set_outranked(now, is_outranked);
-        if self.should_hand_over(now, record, best) {
-            self.begin_handover(now);
-        }
-        if self.leader.drain_deadline().is_some_and(|at| at <= now) {
-            self.end_lease(now);
-        }
+        self.advance_handover(now, record, successor);
         if self.peers.next_heartbeat() <= now {
             self.send_heartbeats(now, &value, successor);
         }
         let standbys = self.choose_standbys(now, record, &live);
         self.extend_lease(now, record, &standbys);
         if !self.drive_pending_operation(now) {
-            self.update_record(now, record, standbys, best);
+            self.update_record(now, record, standbys, successor.is_some());
         }
     }
 
@@ -56,16 +48,15 @@ impl<I: Id> Election<I> {
     }
 
     /// The replica that would take over if this leader released its lease now.
-    pub(super) fn successor(&self, now: Timestamp) -> Option<I> {
+    pub(super) fn successor(&self, now: Timestamp) -> Option<(I, Peer)> {
         let live = self.peers.live(now, &self.settings, self.is_leaving());
-        let (id, _) = self.choose_successor(now, self.record()?, &live)?;
-        Some(id.clone())
+        self.choose_successor(now, self.record()?, &live).cloned()
     }
 
     /// Extends the lease as far as no other replica can take over.
     fn extend_lease(&mut self, now: Timestamp, record: &Record<I>, chosen: &[I]) {
         // A successor may take over at once from a leader that has released its lease, so that lease must never resume (case 6).
-        let may_lead = self.leader.released_at().is_none() && self.leader.has_tokens_left();
+        let may_lead = self.handover.released_at().is_none() && self.leader.has_tokens_left();
         let Some(by_register) = self.record_deadline().filter(|_| may_lead) else {
             return;
         };
@@ -94,11 +85,18 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Ends the lease, and with it its token. The next heartbeat is sent at once, because a successor may be waiting for it.
-    pub(super) fn end_lease(&mut self, now: Timestamp) {
-        if self.leader.end_lease(now) {
-            self.peers.heartbeat_now(now);
+    /// Whether the lease may end so that the work can restart under a new token. After the last token of a record, the next lease
+    /// needs a write, so in an outage the shares would stop, too. Until a write has succeeded, this asks for one.
+    pub(super) fn request_token(&mut self, now: Timestamp) -> bool {
+        self.leader.has_spare_token() || {
+            let since = self.leader.want_token(now);
+            self.has_written_since(since)
         }
+    }
+
+    /// Whether a write has succeeded that this leader sent at or after `time`, and no operation has failed since.
+    pub(super) fn has_written_since(&self, time: Timestamp) -> bool {
+        !self.register.is_failing() && self.leader.renewed_at() >= Some(time)
     }
 
     fn send_heartbeats(
@@ -227,7 +225,7 @@ impl<I: Id> Election<I> {
         now: Timestamp,
         record: &Record<I>,
         mut standbys: Vec<I>,
-        successor: Option<&Peer>,
+        has_successor: bool,
     ) {
         // A standby can leave at any moment of an outage, and the write that removes it then stays pending. If that write also named a
         // replacement, the lease would depend on one more replica until the register is back. So the removal is stored first (case 3).
@@ -244,34 +242,24 @@ impl<I: Id> Election<I> {
             record.members.contains(id) || self.leader.lease().is_none_or(covers)
         });
         let is_stopping = self.shutdown.is_requested();
-        let has_released = self.leader.released_at().is_some();
-        let has_successor = successor.is_some();
-        let needs_token = match self.handover_fails_at() {
-            Some(at) => !has_successor || at <= now,
-            None => !self.leader.has_tokens_left(),
-        };
-        // A successor that has lost the register says that it is unfit, and never takes over. It counts as absent once it has had its chance.
-        let is_stranded = needs_token && successor.is_some_and(|it| !it.standing().is_fit);
-        // The last replica leaves a free record, so that the next start need not wait for the lifetime.
-        let is_alone = !has_successor && standbys.is_empty();
-        let is_last = is_stopping && has_released && (is_alone || is_stranded);
+        let has_released = self.handover.released_at().is_some();
+        let has_failed = (self.handover_fails_at()).is_some_and(|at| !has_successor || at <= now);
         let has_news = standbys != record.members || self.next_renewal().has_passed(now);
         // If the register limits its writes, one more by this leader would make the successor wait for another interval.
-        let is_ready =
-            (self.leader.ready_at()).is_some_and(|at| now <= at + self.settings.heartbeat() * 2);
-        let is_successors_turn = (has_released || is_ready) && self.register.write_interval() > 0;
+        let is_successors_turn = has_released && self.register.write_interval() > 0;
         if !self.register.next_write().has_passed(now) {
             return;
         }
-        if needs_token && !is_stopping {
+        if has_failed && is_stopping {
+            // The last replica leaves a free record, so that the next start need not wait for the lifetime.
+            self.write(now, record.token, None, Vec::new());
+        } else if has_failed || !(has_released || is_stopping || self.leader.has_tokens_left()) {
             let backoff = has_successor.then(|| now + self.settings.lifetime());
-            self.leader.delay_next_handover(NotBefore(backoff));
+            self.handover.back_off(NotBefore(backoff));
             let token = self.next_token(now, record.token);
             self.write(now, token, Some(self.me.clone()), standbys);
-        } else if is_last || has_news && !is_successors_turn {
-            let leader = (!is_last).then(|| self.me.clone());
-            standbys.retain(|_| !is_last);
-            self.write(now, record.token, leader, standbys);
+        } else if has_news && !is_successors_turn {
+            self.write(now, record.token, Some(self.me.clone()), standbys);
         } else if has_released && self.register.next_poll().has_passed(now) {
             self.register
                 .delay_poll(NotBefore::at(now + self.settings.heartbeat()));
@@ -280,13 +268,15 @@ impl<I: Id> Election<I> {
     }
 
     /// When the record must be written again: three times per lifetime, however long the record counts, and sooner for a
-    /// watermark, a failed run or a new replica.
+    /// watermark, a failed run, a new replica, or as evidence that the register works.
     pub(super) fn next_renewal(&self) -> NotBefore {
         let Some((renewed_at, record)) = self.leader.renewed_at().zip(self.record()) else {
             return NotBefore::ANY_TIME;
         };
         let mut interval = self.renewal_period(record) / 3;
+        let evidence_since = (self.handover.needs_write_since()).max(self.leader.token_wanted_at());
         if self.leader.is_write_requested()
+            || evidence_since > Some(renewed_at)
             || self.leader.has_lease()
                 && (self.watermarks.has_urgent() || self.job_fields.is_urgent())
         {
@@ -299,95 +289,5 @@ impl<I: Id> Election<I> {
     /// The lifetime of this record, as far as it paces the leader.
     pub(super) fn renewal_period(&self, record: &Record<I>) -> Nanos {
         nanos(record.lifetime).min(self.settings.lifetime())
-    }
-
-    fn should_hand_over(
-        &self,
-        now: Timestamp,
-        record: &Record<I>,
-        successor: Option<&Peer>,
-    ) -> bool {
-        // Scaling down stops several replicas within moments. If the leader left at once, its successor could be the next to stop.
-        // The job also keeps running while the leader waits for its shares to move.
-        let is_stopping = self.shutdown.handover_at().is_some_and(|at| {
-            let is_due = match successor {
-                None => !(self.leader.has_lease() && self.awaits_followers(now, at)),
-                Some(_) => at <= now && !self.waits_for_shares(now, at),
-            };
-            is_due && !self.owes_throttled_write(now, at)
-        });
-        // The value was deleted, and another replica knows a greater token from before (case 12).
-        let has_stale_token = record.used() > record.token;
-        // If the work drained first, jobs and requests would pause while the leader waits for its shares (case 24). An unfit replica
-        // must stop its work at once.
-        let is_outranked = (self.leader.handover_wanted_at())
-            .is_some_and(|at| !self.fitness.is_fit || !self.waits_for_shares(now, at));
-        let has_lost_register = successor.is_some_and(|it| self.can_write_instead(now, it))
-            || self.blocks_others(now, record);
-        is_stopping || has_lost_register || has_stale_token || is_outranked
-    }
-
-    /// Whether this leader is so new that the replicas which are no standbys may not have found it yet. If it freed the record now, they
-    /// would notice only at their next read, seconds later.
-    fn awaits_followers(&self, now: Timestamp, due_at: Timestamp) -> bool {
-        let (last_leader, promise) = (self.follower.last_heartbeat(), self.settings.promise());
-        // A replaced leader that has lost the register keeps sending heartbeats, so their end alone would not limit the wait.
-        last_leader.is_some_and(|it| now < it.at + promise * 3 / 2) && now < due_at + promise
-    }
-
-    /// Whether this successor is fitter than this leader or has a higher priority, and no handover has failed recently.
-    fn should_yield_to(&self, now: Timestamp, successor: &Peer) -> bool {
-        successor.standing().merit() > self.standing(now).merit()
-            && successor.is_steady(now, &self.settings)
-            && self.leader.handover_backoff().has_passed(now)
-    }
-
-    /// Whether a new replica still waits for the write that admits it (case 21), because the register limits its writes. In a rolling
-    /// update, that replica is the best successor, so a handover that is due at `due_at` waits for up to one interval.
-    fn owes_throttled_write(&self, now: Timestamp, due_at: Timestamp) -> bool {
-        let interval = self.register.write_interval();
-        interval > 0 && self.leader.is_write_requested() && now < due_at + interval
-    }
-
-    /// Lets the work drain, if there is any, and then releases the lease.
-    pub(super) fn begin_handover(&mut self, now: Timestamp) {
-        if self.leads()
-            && self
-                .leader
-                .begin_handover(now, nanos(self.settings.drain_timeout))
-        {
-            self.peers.heartbeat_now(now);
-        }
-    }
-
-    /// The work has drained. The leader stays as long as a handover would harm the shares.
-    pub(super) fn on_work_done(&mut self, now: Timestamp) {
-        if !self.is_draining() || !self.shares_allow_handover(now) {
-            return;
-        }
-        // Only a leader with a lease renews the shares. If it released that lease before the register accepts the successor's write,
-        // the shares of a follower that must first find the successor could expire.
-        let is_early = self.shares.is_some() && !self.register.next_write().has_passed(now);
-        match is_early && self.successor(now).is_some() {
-            true => self.leader.on_ready(now),
-            false => self.end_lease(now),
-        }
-    }
-
-    /// When the successor learns that the lease was released: as soon as the register accepts its write. A successor answers no heartbeat
-    /// while its write is pending. If the register throttled that write, this leader would give up on the successor, and name another one.
-    fn release_announced_at(&self) -> Option<Timestamp> {
-        let released_at = self.leader.released_at()?;
-        self.register.next_write().0.max(Some(released_at))
-    }
-
-    /// When a leader that has released its lease takes a new token, because nobody has taken over.
-    pub(super) fn handover_fails_at(&self) -> Option<Timestamp> {
-        Some(self.release_announced_at()? + self.settings.promise() * 4)
-    }
-
-    /// Whether this replica is stopping or handing over.
-    pub(super) fn is_leaving(&self) -> bool {
-        self.shutdown.is_requested() || self.leader.drain_deadline().is_some()
     }
 }

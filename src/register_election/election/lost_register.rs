@@ -80,14 +80,16 @@ impl<I: Id> Election<I> {
         written_at.is_some_and(|at| self.is_leaving() || now < at + self.settings.promise() * 4)
     }
 
-    /// Whether this leader is handing over to a standby that can write in its place. It need not wait for the register then, because that
-    /// standby stores the results of its runs (case 25).
+    /// Whether the work drains for a handover that does not depend on this leader's writes, which fail. Either the successor can write
+    /// and stores the results of the runs (case 25), or the leader stays and keeps them.
     #[cfg(any(feature = "sim", all(feature = "tcp", feature = "file")))]
-    pub(crate) fn leaves_writes_to_successor(&self) -> bool {
-        self.called_at.is_some_and(|now| {
-            let successor = || self.peers.get(&self.successor(now)?);
-            self.is_draining() && successor().is_some_and(|it| self.can_write_instead(now, it))
-        })
+    pub(crate) fn drains_without_register(&self) -> bool {
+        let has_writer =
+            |now| (self.successor(now)).is_some_and(|(_, peer)| self.can_write_instead(now, &peer));
+        let may_stay = (self.handover.cause()).is_some_and(|it| it.reason.is_optional());
+        self.is_draining()
+            && self.register.is_failing()
+            && (may_stay || self.called_at.is_some_and(has_writer))
     }
 
     /// Whether this leader has no lease, cannot get one without the register, and keeps others from taking over by its heartbeats.

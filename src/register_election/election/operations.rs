@@ -8,6 +8,7 @@ use crate::election::timestamp::{Timestamp, nanos};
 use crate::id::Id;
 use crate::register_election::admission::Admission;
 use crate::register_election::foreign_holder::HOLDER;
+use crate::register_election::leader::Leader;
 use crate::register_election::not_before::NotBefore;
 use crate::register_election::record::{FAILOVER, PLACE, USED};
 use crate::register_election::register_state::Observed;
@@ -115,7 +116,8 @@ impl<I: Id> Election<I> {
         let own_write = self.register.adopt(now, Arc::clone(value));
         self.watermarks.observe(record, own_write.is_some());
         if !keeps_leading {
-            self.leader.reset();
+            self.leader = Leader::default();
+            self.handover.reset();
             self.peers
                 .reset(now, &record.members, nanos(record.promise), own_write);
         }

@@ -156,7 +156,7 @@ impl<I: Id> Election<I> {
             || self.claims.is_claimant(from);
         // A leader that has lost the register and its lease can learn of its successor only in this way (case 20).
         let may_follow = !self.leads()
-            || self.leader.released_at().is_some()
+            || self.handover.released_at().is_some()
             || !self.leader.has_lease() && self.register.is_failing();
         let is_claim = is_expected && may_follow && self.is_plausible(record);
         if is_claim {
@@ -243,7 +243,7 @@ impl<I: Id> Election<I> {
             self.settings.can_lead = false;
             self.send(from.clone(), Message::Abstain);
         }
-        self.answer(now, from, round);
+        self.answer(now, from, round, record);
     }
 
     /// Handles a heartbeat with a newer token, from a sender that this replica does not follow.
@@ -256,15 +256,17 @@ impl<I: Id> Election<I> {
         if self.is_plausible(record) && record.members.contains(&self.me) {
             self.follower
                 .promise_unconfirmed(now + nanos(record.promise));
-            self.answer(now, from, round);
+            self.answer(now, from, round, record);
         }
     }
 
-    fn answer(&mut self, now: Timestamp, to: I, round: u64) {
+    fn answer(&mut self, now: Timestamp, to: I, round: u64, record: &Record<I>) {
         let mut standing = self.standing(now);
         if self.register.is_failing() {
             // Otherwise the leader would hand over again and again to a replica that cannot write the register.
             (standing.is_fit, standing.priority) = (false, 0);
+            // This replica declines the lease that the leader has released. A leader of 0.1.4 frees its record only if no successor is left.
+            standing.is_leaving |= self.follower.is_released(record);
         }
         self.send(to, Message::Answer { round, standing });
     }

@@ -5,11 +5,9 @@ use std::time::{Duration, Instant};
 use super::Election;
 use crate::election::timestamp::Timestamp;
 use crate::id::Id;
+use crate::register_election::handover::Phase;
 use crate::register_election::settings::TOKENS_PER_RECORD;
 use crate::register_election::shares::{Assignment, Lead, ShareState};
-
-/// Before a leader stops its job for a handover, it waits this many promises for revoked shares. Work that takes longer finishes under its successor.
-const MOVE_PROMISES: u64 = 2;
 
 impl<I: Id> Election<I> {
     /// The shares of this replica: each with its fencing token, the end of its lease, and whether its work must finish now.
@@ -79,38 +77,6 @@ impl<I: Id> Election<I> {
         self.shares.as_ref().is_some_and(ShareState::is_needed)
     }
 
-    /// Whether a leader that has wanted to hand over since `since` should give its shares more time to move. A new leader would delay a
-    /// share that is between two owners by the whole `hold` (case 18).
-    pub(super) fn waits_for_shares(&self, now: Timestamp, since: Timestamp) -> bool {
-        let has_time = now < since + self.settings.promise() * MOVE_PROMISES;
-        let shares = self.shares.as_ref();
-        shares.is_some_and(|it| has_time && !it.is_settled() || it.awaits_owners())
-    }
-
-    /// Whether the leader can release its lease without delaying a share that is moving, or cutting off the work on one (cases 22, 24).
-    pub(super) fn shares_allow_handover(&self, now: Timestamp) -> bool {
-        let Some(shares) = &self.shares else {
-            return true;
-        };
-        let since = [
-            self.shutdown.handover_at(),
-            self.leader.handover_wanted_at(),
-        ];
-        let since = since.into_iter().flatten().min().unwrap_or(now);
-        // The job has already stopped, so only quick work is worth waiting for. Slow work needs the next leader to extend its lease, soon.
-        let can_take_over = |id: I| {
-            let can_write =
-                || (self.peers.get(&id)).is_some_and(|it| self.can_write_instead(now, it));
-            shares.can_leave_to(&id) && (!self.register.is_failing() || can_write())
-        };
-        let can_leave_slow_work = || {
-            since + self.settings.heartbeat() <= now
-                && self.successor(now).is_some_and(can_take_over)
-        };
-        !shares.relies_on_leadership(now, &self.settings)
-            && (shares.is_settled() || can_leave_slow_work())
-    }
-
     /// Sends assignments as the leader, or acknowledges them as a follower.
     pub(super) fn advance_shares(&mut self, now: Timestamp) {
         let Some(mut shares) = self.shares.take() else {
@@ -132,7 +98,7 @@ impl<I: Id> Election<I> {
             .map(|end| Lead {
                 token: self.token(),
                 record_token: self.register.newest_token(),
-                lease_end: (!self.is_leaving()).then_some(end),
+                lease_end: (self.handover.phase() == Phase::Serving).then_some(end),
                 is_overloaded: self.adaptive_lease.outlasts_shares(),
                 followers: self.peers.iter().map(|(id, _)| id.clone()).collect(),
             });

@@ -47,7 +47,7 @@ impl Leader {
             stored,
             is_own: false,
             is_ending: false,
-            successor_writes: false,
+            skips_register: false,
             delay: 0,
             waited: 0,
         };
@@ -566,4 +566,20 @@ fn a_failed_attempt_at_an_overdue_time_of_the_old_calendar_starts_no_backlog_of_
     leader.timetable.watch_calendar(451 * S, &new);
     leader.timetable.on_failed(451 * S, false);
     assert_eq!(leader.runs(451..540, &new), [200, 530]);
+}
+
+/// The node must have taken the result before the schedule lets the handover continue, or the successor would repeat the run.
+#[test]
+fn a_handover_without_the_register_waits_two_heartbeats_for_the_result_of_a_run() {
+    let (mut leader, calendar) = (
+        Leader::new(policy(false, false, 99), planned(10, 20)),
+        every(10, 0),
+    );
+    assert_eq!(leader.at(20, &calendar), Run(20 * S));
+    leader.timetable.on_done(20 * S);
+    leader.now.is_ending = true;
+    assert_eq!(leader.try_at(21, &calendar), Save);
+    leader.now.skips_register = true;
+    assert_eq!(leader.try_at(21, &calendar), Retry(21 * S + 200));
+    assert_eq!(leader.try_at(22, &calendar), Step::Finish);
 }

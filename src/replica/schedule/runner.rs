@@ -98,7 +98,7 @@ impl Runner {
                 stored: seen.progress,
                 is_own: seen.is_own,
                 is_ending: is_ending || is_blocked,
-                successor_writes: seen.successor_writes,
+                skips_register: seen.skips_register,
                 delay: millis(self.delay(term)),
                 waited,
             };

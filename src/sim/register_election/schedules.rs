@@ -140,7 +140,7 @@ impl Schedule {
                 stored,
                 is_own,
                 is_ending: election.is_draining(),
-                successor_writes: election.leaves_writes_to_successor(),
+                skips_register: election.drains_without_register(),
                 delay: 0,
                 waited: 0,
             };

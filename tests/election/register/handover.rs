@@ -96,7 +96,7 @@ fn a_failed_handover_is_undone_after_two_seconds_and_not_repeated_for_a_lifetime
             leader.swapped();
         }
     }
-    assert_eq!((drains, tokens), (vec![1_000, 33_000], vec![3_000, 35_000]));
+    assert_eq!((drains, tokens), (vec![1_050, 33_100], vec![3_050, 35_100]));
     assert_eq!(
         reads, 40,
         "one per heartbeat while it waits for the successor"
@@ -112,6 +112,7 @@ fn a_second_stop_ends_the_lease_without_waiting_for_the_work() {
     leader.handle(Input::Stop);
     assert!(leader.lease().is_none() && !leader.election.is_draining());
     assert!(!leader.election.is_done(), "it has yet to free the record");
+    assert!(leader.writes().expect("no successor is left").is_free);
 }
 
 #[test]
@@ -153,4 +154,70 @@ fn heartbeats_of_a_replaced_leader_do_not_hold_up_the_stop_of_the_next_one() {
     world.run(1_000);
     assert!(!world.replicas.contains_key(&new));
     assert!(world.value.unwrap().record.is_free);
+}
+
+/// A stopping leader of three replicas with six shares. The work on its shares finishes after `work` milliseconds. Returns when the
+/// job was told to finish, and when the lease ended.
+fn stop_with_shares(input: Input<u8>, work: u64, followers_have_shares: bool) -> (u64, u64) {
+    let mut world = World::new(1, 6);
+    for _ in 0..2 {
+        world.start(if followers_have_shares { 6 } else { 0 });
+    }
+    world.run(40_000);
+    let (leader, began) = (world.leader(), world.now);
+    (world.is_endless, world.is_job_endless) = (true, true);
+    world.tell(leader, input);
+    let mut told_at = None;
+    for time in 0..4_000 {
+        world.is_endless = time < work;
+        if world.replicas[&leader].lease().is_none() {
+            return (told_at.expect("the job has drained"), time);
+        }
+        if world.replicas[&leader].is_draining() {
+            told_at.get_or_insert(time);
+            world.is_job_endless = false;
+            world.tell(leader, Input::WorkDone);
+        }
+        world.run(1);
+    }
+    panic!("no handover since {began:?}");
+}
+
+/// Case 24.
+#[test]
+fn the_job_runs_while_the_shares_of_a_stopping_leader_move_but_only_for_a_second() {
+    let (told_at, released_at) = stop_with_shares(Input::Stop, 600, true);
+    assert!((600..750).contains(&told_at) && released_at < told_at + 10);
+    let (told_at, released_at) = stop_with_shares(Input::Stop, 2_500, true);
+    assert!((1_250..1_260).contains(&told_at) && released_at < told_at + 10);
+}
+
+/// Case 24.
+#[test]
+fn an_unfit_leader_stops_its_job_at_once_and_gives_its_shares_one_heartbeat() {
+    let (told_at, released_at) = stop_with_shares(Input::SetFit(false), 2_500, true);
+    assert!(told_at < 100 && (100..110).contains(&released_at));
+}
+
+/// Case 24. The successor would not extend the lease of the shares that are still draining.
+#[test]
+fn a_leader_stays_for_its_slow_shares_if_the_successor_does_not_divide_work() {
+    let (_, released_at) = stop_with_shares(Input::Stop, 2_500, false);
+    assert!((2_500..2_700).contains(&released_at), "{released_at}");
+}
+
+/// Case 18. The leader has drained, and hears that a follower has released its shares. The next leader would not know their last owner.
+#[test]
+fn a_leader_reassigns_a_share_that_was_just_released_before_it_hands_over() {
+    let mut world = World::new(3, 6);
+    let leader = world.leader();
+    world.is_endless = true;
+    world.stop(world.another());
+    world.run(10);
+    world.tell(leader, Input::Resign);
+    world.run(10);
+    world.is_endless = false;
+    world.run(3_000);
+    assert_ne!(world.leader(), leader);
+    assert!(world.longest_gap <= ms(10), "{:?}", world.longest_gap);
 }

@@ -9,6 +9,7 @@ mod handover;
 mod lifetime;
 mod losses;
 mod newcomers;
+mod optional_handover;
 mod outages;
 mod overload;
 mod placement;

@@ -152,17 +152,44 @@ fn a_standby_that_was_removed_during_its_stall_is_soon_a_standby_again() {
     assert_eq!(standbys(&world), [standby]);
 }
 
-/// Case 22.
+/// Case 22. Work that has seen a long lease relies on it. The job runs meanwhile, unless the leader has resigned.
 #[test]
-fn a_planned_handover_waits_until_the_shares_of_the_leader_survive_it() {
+fn a_planned_handover_does_not_shorten_the_lease_of_the_leaders_shares() {
+    for input in [Input::Resign, Input::SetJobFit(false)] {
+        let mut world = overloaded();
+        // By now, the lease has shrunk far enough to run out within the drain timeout.
+        world.run(40_000);
+        let (leader, resigns) = (world.leader(), matches!(input, Input::Resign));
+        let lease_end = |world: &World| world.replicas[&leader].shares().map(|it| it.2).min();
+        let promised = lease_end(&world);
+        assert!(promised > Some(world.start + world.now + ms(2_500)));
+        world.tell(leader, input);
+        while world.replicas[&leader].lease().is_some() {
+            world.run(1);
+            assert!(lease_end(&world) >= promised);
+            assert!(resigns || !world.replicas[&leader].is_draining());
+        }
+        world.run(100);
+        assert_ne!(world.leader(), leader);
+        assert_eq!((world.starts.len(), world.loads()[&leader]), (0, 6));
+    }
+}
+
+/// Case 22. The shares drain for 3 s, and only then is the job told to finish.
+#[test]
+fn a_stopping_leader_that_has_waited_for_its_shares_leaves_its_job_the_whole_drain_timeout() {
     let mut world = overloaded();
-    // By now, the lease has shrunk far enough to run out within the drain timeout.
-    world.run(40_000);
     let leader = world.leader();
-    world.tell(leader, Input::Resign);
-    world.run(2_500);
-    assert_ne!(world.leader(), leader);
-    assert_eq!((world.starts.len(), world.loads()[&leader]), (0, 6));
+    (world.is_endless, world.is_job_endless) = (true, true);
+    world.stop(leader);
+    world.run(2_900);
+    assert!(!world.replicas[&leader].is_draining());
+    world.run(3_000);
+    assert!(world.replicas[&leader].is_draining());
+    // The register is slow to accept the successor's write, and the leader stays until it has.
+    world.is_away = true;
+    world.run(2_000);
+    assert!(world.replicas.contains_key(&leader));
 }
 
 #[test]

@@ -77,3 +77,29 @@ fn a_failover_waits_only_for_the_rest_of_the_second() {
         assert_eq!((world.leader(), world.leases.len() <= 2), (leader, true));
     }
 }
+
+/// The leader has something to store at all times. It needs its lease to renew the shares.
+#[test]
+fn a_leader_that_has_drained_keeps_its_lease_and_leaves_the_next_write_to_its_successor() {
+    let mut world = throttled(3, 0);
+    let leader = world.leader();
+    world.tell(leader, Input::Resign);
+    world.tell(leader, Input::RaiseMark("hourly".into(), 1));
+    world.run(MAX_DELAY);
+    assert_ne!(world.leader(), leader);
+    assert!(!world.writers.contains(&leader), "{:?}", world.writers);
+    assert!(world.longest_without_leader <= ms(10));
+}
+
+/// A second stop ends the lease at once. A follower stops, too, so the leader has a standby to remove.
+#[test]
+fn a_lease_that_ends_early_is_still_passed_on_with_one_write() {
+    let mut world = throttled(4, 0);
+    let (leader, follower) = (world.leader(), world.another());
+    for id in [leader, leader, follower] {
+        world.stop(id);
+    }
+    world.run(MAX_DELAY);
+    assert_eq!(world.writers, [world.leader()].into());
+    assert_ne!(world.leader(), leader);
+}

@@ -44,6 +44,10 @@ pub(super) enum Fault {
     Delete,
     /// This operation takes effect, but neither its answer nor any later operation of the replica arrives.
     LoseRegister,
+    /// The register goes down for everybody. The leader's job fails for that reason, before a renewal has revealed the outage.
+    FailInOutage,
+    /// The leader's job keeps failing, so the leader hands over.
+    FailJob,
     /// The leader loses the register, a standby is told to stop, and time passes until that standby is about to abstain.
     StopUnremoved,
     /// The leader loses the register, its standby crashes, a newcomer starts, and time passes until the leader is about to release.
@@ -76,6 +80,7 @@ pub(super) struct World {
     paused_until: Vec<u64>,
     cut: Option<usize>,
     without_register: Option<usize>,
+    is_register_down: bool,
     /// The replica that has a copy of the register, and that copy. Its writes are lost.
     copy: Option<(usize, Option<Arc<VersionedRecord<u8>>>)>,
     settings: Settings,
@@ -150,6 +155,7 @@ impl World {
             paused_until: vec![0; count],
             cut: None,
             without_register: None,
+            is_register_down: false,
             copy: None,
             settings,
             value: Some(Arc::new(VersionedRecord { version, record })),
@@ -310,7 +316,8 @@ impl World {
                 Output::Send(_, Message::Heir(successor)) if self.has_copy(*successor) => {
                     self.broken = Some("a replica with a copy is the successor".into());
                 }
-                Output::Operate(..) if self.without_register == Some(id) => {}
+                Output::Operate(..)
+                    if self.is_register_down || self.without_register == Some(id) => {}
                 Output::Operate(number, action) if self.has_copy(from) => {
                     if let (Action::Read, Some((_, copy))) = (action, self.copy.clone()) {
                         self.post(
@@ -535,6 +542,11 @@ impl World {
                 let id = self.start();
                 self.copy = Some((id, self.value.clone()));
                 self.call(id, Some(Input::SetPriority(u64::MAX)));
+            }
+            Fault::FailInOutage | Fault::FailJob => {
+                self.is_register_down = fault == Fault::FailInOutage;
+                self.must_keep_lease = self.is_register_down;
+                self.call(leader, Some(Input::SetJobFit(false)));
             }
             Fault::StopUnremoved => {
                 self.without_register = Some(leader);

@@ -147,6 +147,9 @@ impl RegisterNode {
     /// Ends the lease if a view has seen it expire, or a failed job needs a new token. The next lease begins at once.
     fn end_unusable_lease(&mut self) {
         let reason = self.tracker.lease_end(&self.state);
+        if reason == Some(LeaseEnd::Spent) && !self.election.request_retry(now()) {
+            return;
+        }
         if reason == Some(LeaseEnd::Spent) && self.tracker.has_work() {
             let time = now();
             let until = time + self.settings.drain_timeout;
@@ -213,7 +216,9 @@ impl RegisterNode {
             self.log_share_count();
             self.warn_if_no_shares();
         }
-        if self.election.is_draining() && !self.tracker.has_work() {
+        // Until the views show the drain, they still admit requests.
+        let is_shown = || self.leadership.state().is_draining();
+        if self.election.is_draining() && !self.tracker.has_work() && is_shown() {
             self.election.handle(now(), Input::WorkDone);
         }
         let is_draining = self.advance_drain() || self.finish_until.is_some();

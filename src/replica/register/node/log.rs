@@ -187,7 +187,7 @@ impl RegisterNode {
 
     fn warn_of_lost_register(&mut self) {
         let token = self.election.token();
-        if self.election.leaves_writes_to_successor()
+        if self.election.yields_to_writer()
             && self.log.yielded_token.replace(token) != Some(token)
             && self.log.incidents.take(now()).is_ok()
         {

@@ -1,0 +1,176 @@
+//! The rules of a [handover](crate::register_election::handover): why a leader wants one, and when each phase ends.
+
+use super::Election;
+use crate::election::timestamp::{Timestamp, nanos};
+use crate::id::Id;
+use crate::register_election::Record;
+use crate::register_election::handover::{Cause, Phase, Reason, Wait};
+use crate::register_election::peers::Peer;
+use crate::register_election::shares::ShareState;
+
+/// A successor has this many promises to take over.
+const TAKEOVER_PROMISES: u64 = 4;
+
+impl<I: Id> Election<I> {
+    pub(super) fn advance_handover(
+        &mut self,
+        now: Timestamp,
+        record: &Record<I>,
+        successor: Option<&(I, Peer)>,
+    ) {
+        let best = successor.map(|(_, peer)| peer);
+        self.handover.want(self.find_cause(now, record, best));
+        if matches!(self.handover.phase(), Phase::Wanted(_)) && !self.must_wait(now, successor) {
+            let deadline = now + nanos(self.settings.drain_timeout);
+            self.handover.begin_drain(deadline);
+            if self.leader.has_lease() {
+                self.shutdown.outlast(deadline, &self.settings);
+            }
+            self.peers.heartbeat_now(now);
+        }
+        let Some(deadline) = self.handover.drain_deadline() else {
+            return;
+        };
+        let is_ready = matches!(self.handover.phase(), Phase::Ready { .. });
+        if is_ready {
+            // A share that its owner has just released looks settled until it has been reassigned.
+            self.advance_shares(now);
+        }
+        let is_over = deadline <= now || !self.leader.has_lease();
+        let should_end = match self.may_release(now, best) {
+            true => is_over || is_ready && !self.must_wait(now, successor),
+            // The leader stays. Its work restarts under a new token, and the shares need a lease until it has one.
+            false => (is_over || is_ready) && self.request_token(now),
+        };
+        if should_end {
+            self.end_lease(now);
+        }
+    }
+
+    /// The most urgent reason for a handover that holds now.
+    fn find_cause(
+        &self,
+        now: Timestamp,
+        record: &Record<I>,
+        successor: Option<&Peer>,
+    ) -> Option<Cause> {
+        // The value was deleted, and another replica knows a greater token from before (case 12).
+        let has_stale_token = record.used() > record.token;
+        let (reason, since) = if has_stale_token || self.blocks_others(now, record) {
+            (Reason::Resignation, now)
+        } else if let Some(since) = self.shutdown.requested_at() {
+            (Reason::Stop, since)
+        } else if self.can_write_instead(now, successor?) {
+            (Reason::LostRegister, now)
+        } else if self.register.is_failing() || !self.should_yield_to(now, successor?) {
+            return None;
+        } else if self.fitness.is_fit {
+            (Reason::Outranked, now)
+        } else {
+            (Reason::Unfit, now)
+        };
+        Some(Cause { reason, since })
+    }
+
+    /// Whether this successor is fitter than this leader or has a higher priority, and no handover has failed recently.
+    fn should_yield_to(&self, now: Timestamp, successor: &Peer) -> bool {
+        successor.standing().merit() > self.standing(now).merit()
+            && successor.is_steady(now, &self.settings)
+            && self.handover.backoff().has_passed(now)
+    }
+
+    /// The one gate of a handover: whether any wait of the current phase still holds.
+    fn must_wait(&self, now: Timestamp, successor: Option<&(I, Peer)>) -> bool {
+        self.handover_waits()
+            .any(|(wait, end)| end.is_none_or(|end| now < end) && self.holds(wait, now, successor))
+    }
+
+    pub(super) fn handover_waits(&self) -> impl Iterator<Item = (Wait, Option<Timestamp>)> {
+        self.handover
+            .waits(self.settings, self.register.write_interval())
+    }
+
+    /// Whether the condition of this wait holds. Those that concern the shares protect their leases and their owners (cases 22 and 24).
+    fn holds(&self, wait: Wait, now: Timestamp, successor: Option<&(I, Peer)>) -> bool {
+        let shares = self.shares.as_ref();
+        let is_moving = || shares.is_some_and(|it| !it.is_settled());
+        match (wait, successor) {
+            (Wait::OwnWrite, _) => {
+                (self.handover.needs_write_since()).is_some_and(|at| !self.has_written_since(at))
+            }
+            (Wait::WriteInterval, Some(_)) => !self.register.next_write().has_passed(now),
+            (Wait::Notice, Some(_)) => true,
+            (Wait::Followers, None) => (self.follower.last_heartbeat())
+                .is_some_and(|it| now < it.at + self.settings.promise() * 3 / 2),
+            (Wait::Newcomer, _) => {
+                self.register.write_interval() > 0 && self.leader.is_write_requested()
+            }
+            (Wait::LongLease, _) => {
+                shares.is_some_and(|it| it.relies_on_leadership(now, &self.settings))
+            }
+            (Wait::Owners, Some(_)) => shares.is_some_and(ShareState::awaits_owners),
+            (Wait::SlowShares, Some((id, peer))) => {
+                let can_leave = shares.is_some_and(|it| it.can_leave_to(id));
+                is_moving() && !(can_leave && self.can_take_over(now, peer))
+            }
+            (Wait::MovingShares, Some(_)) | (Wait::QuickShares | Wait::SlowShares, _) => {
+                is_moving()
+            }
+            (Wait::WriteInterval | Wait::Notice | Wait::Owners | Wait::MovingShares, None)
+            | (Wait::Followers, Some(_)) => false,
+        }
+    }
+
+    /// Whether this successor can write to the register, as far as the leader knows.
+    fn can_take_over(&self, now: Timestamp, successor: &Peer) -> bool {
+        !self.register.is_failing() || self.can_write_instead(now, successor)
+    }
+
+    /// A released lease never resumes, so a leader that could stay releases its lease only to a successor that can take over.
+    pub(super) fn may_release(&self, now: Timestamp, successor: Option<&Peer>) -> bool {
+        let must_leave = (self.handover.cause()).is_some_and(|it| !it.reason.is_optional());
+        must_leave || successor.is_some_and(|it| self.can_take_over(now, it))
+    }
+
+    /// Ends the lease, and with it its token. If the work was draining, the leader also releases the lease or calls the handover off.
+    /// The next heartbeat is sent at once, because a successor may be waiting for it.
+    pub(super) fn end_lease(&mut self, now: Timestamp) {
+        if self.handover.drain_deadline().is_some() {
+            if self.may_release(now, self.successor(now).as_ref().map(|(_, peer)| peer)) {
+                self.handover.release(now);
+            } else {
+                self.handover.reset();
+                tracing::warn!(node = ?self.me, "the handover was called off, because no other replica is known to be able to take over: the job restarts on this replica");
+            }
+        }
+        if self.leader.end_lease(now) {
+            self.peers.heartbeat_now(now);
+        }
+    }
+
+    /// Hands over without waiting for anything but the work.
+    pub(super) fn resign(&mut self, now: Timestamp) {
+        if self.leads() {
+            let (reason, since) = (Reason::Resignation, now);
+            self.handover.want(Some(Cause { reason, since }));
+        }
+    }
+
+    /// When the successor learns that the lease was released: as soon as the register accepts its write. A successor answers no heartbeat
+    /// while its write is pending. If the register throttled that write, this leader would give up on the successor, and name another one.
+    pub(super) fn release_announced_at(&self) -> Option<Timestamp> {
+        let released_at = self.handover.released_at()?;
+        self.register.next_write().0.max(Some(released_at))
+    }
+
+    /// When a leader that has released its lease gives up on its successors.
+    pub(super) fn handover_fails_at(&self) -> Option<Timestamp> {
+        Some(self.release_announced_at()? + self.settings.promise() * TAKEOVER_PROMISES)
+    }
+
+    /// Whether this replica is stopping, or has told its work to finish for a handover.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.shutdown.is_requested()
+            || !matches!(self.handover.phase(), Phase::Serving | Phase::Wanted(_))
+    }
+}

@@ -172,8 +172,10 @@ impl Judge<'_> {
         let hold = HOLD * u32::from(key.is_some());
         let failover =
             Span::at(began).extended(promise * u32::from(leads) + hold + self.handover());
-        // Until the victim has been silent for a promise, a share that moves can be assigned to it.
-        let unnoticed = Span::at(began).extended(PROMISE + self.plan.latency);
+        // Until the victim has been silent for a promise, a share that moves can be assigned to it (`shares.md`). A share that was
+        // released just before the fault is still on its way, to the leader and from there to its next owner.
+        let latency = self.plan.latency;
+        let unnoticed = Span(began.saturating_sub(latency * 2), began + PROMISE + latency);
         let moves = || {
             let mut leases = self.timeline.leases_of(key);
             key.is_some() && leases.any(|(_, it)| unnoticed.meets(Span::at(it.span.1)))

@@ -59,6 +59,31 @@ fn a_slow_share_does_not_pause_the_leader() {
     });
 }
 
+/// Cases 22 and 24. The stall lengthens the promise, and with it the lease of the leader's own share, on which requests hang.
+#[test]
+fn a_slow_share_does_not_pause_a_stopping_leader_whose_promise_a_stall_has_lengthened() {
+    let features = Features {
+        key_requests: Some(Work::Hanging),
+        ..Features::default()
+    };
+    let settings = Settings {
+        shares: 1,
+        ..SETTINGS
+    };
+    check(&Plan {
+        seed: 307_871,
+        replicas: 1,
+        latency: ms(2),
+        register_latency: ms(27),
+        settings,
+        events: vec![
+            (ms(88), Event::Stall(Target::Leader, ms(1_054))),
+            (ms(7_096), Event::Update(settings, true)),
+        ],
+        ..plan(features, &[])
+    });
+}
+
 /// Case 24. The third failure of the job moves the leadership while the stopping owner of the share still drains.
 #[test]
 fn a_slow_share_does_not_pause_a_leader_whose_job_keeps_failing() {

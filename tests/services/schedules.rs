@@ -187,3 +187,17 @@ fn a_finished_at_most_once_run_is_not_reported_as_lost_after_a_throttled_handove
     assert!(fits, "choose another seed: {plan:?}");
     check(&plan);
 }
+
+/// The first leader cannot store its claim of the run, so its successor claims and runs it. Then the first replica leads again.
+#[test]
+fn a_leader_that_returns_does_not_redeem_its_claim_of_an_at_most_once_run() {
+    let features = Features {
+        schedule: QUICK,
+        is_at_most_once: true,
+        ..Features::default()
+    };
+    let loss = Event::LoseRegister(Target::Leader, Outage::Refuses, 12 * SECOND);
+    let plan = plan(features, &[(24, loss), (15, Event::Restart(Target::Leader))]);
+    let history = check(&Plan { period: 30, ..plan }).history();
+    assert_eq!(history.matches("runs 1800000060").count(), 1, "{history}");
+}

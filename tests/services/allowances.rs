@@ -1,4 +1,6 @@
 //! The times in which the manual lets the leadership or a key be without an owner. `pauses.rs` requires work at all other times.
+//!
+//! Each allowance restates a promise of the page of the guide that it names. If the code needs more, fix the code or the guide.
 
 use std::time::Duration;
 
@@ -8,32 +10,29 @@ use crate::plan::{Event, Plan};
 use crate::register::Outage;
 use crate::timeline::{Done, Fault, Key, Lease, Outcome, Span, Timeline, ms};
 
-/// How long the standbys wait for a silent leader.
+/// How long the standbys wait for a silent leader (`failover.md`).
 pub(crate) const PROMISE: Duration = ms(500);
 
-/// The same, after stalls or late answers.
+/// The same, after stalls or late answers (`failover.md`).
 const LONGEST_PROMISE: Duration = ms(8_000);
 
-/// How long a silent owner keeps its shares, and a new leader waits for owners that it does not know.
+/// How long a silent owner keeps its shares, and a new leader waits for owners that it does not know (`shares.md`).
 pub(crate) const HOLD: Duration = ms(2_000);
 
-/// How long the job runs at least in an outage of the register.
+/// How long the job runs at least in an outage of the register (`registers.md`).
 pub(crate) const OUTAGE_TOLERANCE: Duration = ms(16_900);
 
-/// The longest failover, after the leader and all standbys were lost.
+/// The longest failover, after the leader and all standbys were lost (`registers.md`).
 const LIFETIME: Duration = ms(30_000);
 
-/// How often a replica that hears no leader reads the register.
+/// How often a replica that hears no leader reads the register (`registers.md`).
 pub(crate) const POLL: Duration = ms(5_000);
 
-/// How often a replica that is neither the leader nor a standby retries in an outage, at least.
+/// How often a replica that is neither the leader nor a standby retries in an outage, at least (`registers.md`).
 const RETRY: Duration = ms(10_000);
 
-/// How long after its first failed write a leader hands over to a standby that can write, including the timeout of that write.
-const YIELD: Duration = ms(8_000);
-
-/// How long a replica waits at most for an answer of the register.
-const OPERATION_TIMEOUT: Duration = ms(8_400);
+/// How long a replica waits at most for an answer of the register (`registers.md`).
+pub(crate) const OPERATION_TIMEOUT: Duration = ms(8_400);
 
 /// How long the service may take to be back at full strength after a disturbance, with standbys and an owner for each share.
 pub(crate) const SETTLING: Duration = ms(3_000);
@@ -44,7 +43,7 @@ pub(crate) struct Judge<'a> {
 }
 
 impl Judge<'_> {
-    /// A planned handover takes a few round trips, and a write to the register.
+    /// A planned handover takes a few round trips, and a write to the register (`failover.md`, `registers.md`).
     pub(crate) fn handover(&self) -> Duration {
         ms(250) + self.plan.latency * 20 + self.plan.register_latency * 6 + self.write_interval()
     }
@@ -80,7 +79,10 @@ impl Judge<'_> {
             allowed.extend(self.drains_without_register(fault, key));
         }
         let stranded = self.pauses_without_standby().into_iter();
-        allowed.extend(stranded.map(|it| self.with_retries(it).extended(SETTLING + hold)));
+        allowed.extend(stranded.map(|it| {
+            self.with_retries(it)
+                .extended(self.promise(it.0) + self.handover() + hold)
+        }));
         // A replica can take over once it has joined. If it finds no leader, its shares wait for unknown owners.
         let available = timeline.lives.keys().flat_map(|it| self.available(*it));
         for nobody in timeline.service.without(available) {
@@ -91,6 +93,7 @@ impl Judge<'_> {
         }
         if key.is_some() {
             allowed.extend(self.pauses_between_leaders(key));
+            allowed.extend(self.pauses_without_fit_replica());
         }
         if key.is_some() && self.plan.changes_share_count() {
             allowed.extend(self.pauses_for_another_count());
@@ -98,7 +101,18 @@ impl Judge<'_> {
         allowed
     }
 
-    /// If a follower releases a share before it has heard that the leader is gone, the next leader waits for an unknown owner.
+    /// Work on all shares stops if every replica reports itself unfit (`shares.md`).
+    fn pauses_without_fit_replica(&self) -> Vec<Span> {
+        let lives = &self.timeline.lives;
+        let fit = lives.iter().flat_map(|(pid, life)| {
+            let available = self.available(*pid).into_iter();
+            available.flat_map(|it| it.without(life.unfit.iter().copied()))
+        });
+        let pauses = self.timeline.service.without(fit).into_iter();
+        pauses.map(|it| it.extended(SETTLING)).collect()
+    }
+
+    /// If a follower releases a share before it has heard that the leader is gone, the next leader waits for an unknown owner (`shares.md`).
     fn pauses_between_leaders(&self, key: Key) -> Vec<Span> {
         let leaders = self.timeline.leases_of(None);
         let leaders: Vec<_> = leaders.map(|(id, it)| (id.0, it.span)).collect();
@@ -130,8 +144,8 @@ impl Judge<'_> {
         record.is_some_and(|it| it.standbys.contains(&process))
     }
 
-    /// The longest promise at this time. It grows after a delay, for 15 s after a single one, and for three minutes after several.
-    fn promise(&self, at: Duration) -> Duration {
+    /// The longest promise at this time. It grows after a delay, for 15 s after a single one, and for three minutes after several (`failover.md`).
+    pub(crate) fn promise(&self, at: Duration) -> Duration {
         let delays = self.timeline.faults.iter().filter(|it| it.is_delay());
         let ends: Vec<_> = (delays.filter(|it| it.span.0 < at))
             .map(|it| it.span.1)
@@ -161,7 +175,7 @@ impl Judge<'_> {
         fault.span.extended(timeout.min(OPERATION_TIMEOUT))
     }
 
-    /// The pause that a fault causes by itself.
+    /// The pause that a fault causes by itself (`failover.md`, `registers.md`, `shares.md`).
     fn pause_after(&self, fault: &Fault, key: Key) -> Option<Span> {
         let Span(began, ended) = self.effect(fault);
         let owns = |key, span| {
@@ -197,7 +211,7 @@ impl Judge<'_> {
     }
 
     /// A replica that has lost the register hands over as planned, but its lease can end before the drain timeout. For the leadership,
-    /// that happens as in an outage. Shares are renewed only for a while by a new leader that the replica cannot confirm.
+    /// that happens as in an outage. Shares are renewed only for a while by a new leader that the replica cannot confirm (`registers.md`).
     fn drains_without_register(&self, fault: &Fault, key: Key) -> Vec<Span> {
         let Span(began, ended) = self.effect(fault);
         let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span.0);
@@ -216,57 +230,7 @@ impl Judge<'_> {
             .collect()
     }
 
-    /// If a fault meets another one or a handover, each step of either can cost a failover, and a failover needs the register.
-    fn pauses_after_coincidence(&self, fault: &Fault, key: Key) -> Vec<Span> {
-        let (own, hold) = (self.effect(fault), HOLD * u32::from(key.is_some()));
-        let failover = |at| Span::at(at).extended(self.promise(at) + SETTLING + hold);
-        let mut allowed = Vec::new();
-        for other in self.other_disturbances(fault) {
-            let Some(both) = own.extended(SETTLING).within(other.extended(SETTLING)) else {
-                continue;
-            };
-            if fault.victim.is_none() {
-                allowed.push(Span(both.0, failover(own.1).1));
-            } else if fault.hits_only_register() {
-                let end = own.1.min(both.1.min(other.1).max(both.0) + YIELD);
-                allowed.push(Span(both.0, failover(end).1));
-            }
-            let steps = [own.0, fault.span.1, other.0, other.1].into_iter();
-            allowed.extend(steps.filter(|at| both.meets(Span::at(*at))).map(failover));
-        }
-        allowed
-    }
-
-    fn other_disturbances(&self, fault: &Fault) -> Vec<Span> {
-        let timeline = self.timeline;
-        let others = timeline.faults.iter();
-        let others = others.filter(|it| !std::ptr::eq(*it, fault));
-        let mut others: Vec<_> = others.map(|it| self.effect(it)).collect();
-        for (process, stop) in timeline.stops() {
-            let mut leases = timeline.leases_of(None);
-            let leads = leases.any(|(id, it)| id.0 == process && it.span.meets(stop));
-            // A follower that shuts down cleanly needs no register to hand its shares over, and does not stop the job.
-            if leads || !fault.hits_only_register() {
-                others.push(stop);
-            }
-        }
-        // Work that fails makes its leader hand over, or use up the tokens of its record.
-        let mut has_failed = Vec::new();
-        for (id, lease) in timeline.leases_of(None) {
-            let mut failed = lease.work.iter().filter(|it| it.outcome == Outcome::Failed);
-            if failed.any(|it| !matches!(it.subject, Subject::Request | Subject::State)) {
-                has_failed.push(id.0);
-            }
-            // With a write limit, each write of a leader that regains the register during its handover delays the successor again.
-            if has_failed.contains(&id.0) || self.plan.has_write_limit && fault.hits_only_register()
-            {
-                others.push(Span(lease.open().1, lease.span.1));
-            }
-        }
-        others
-    }
-
-    /// While the record names no replica that can act, the others wait for its lifetime. If it is free, they need only read it.
+    /// While the record names no replica that can act, the others wait for its lifetime. If it is free, they need only read it (`registers.md`).
     pub(crate) fn pauses_without_standby(&self) -> Vec<Span> {
         let timeline = self.timeline;
         let outages = timeline.faults.iter().filter(|it| it.victim.is_none());
@@ -301,15 +265,15 @@ impl Judge<'_> {
                 let waits = available.filter_map(|it| it.within(stranded));
                 let waits =
                     waits.flat_map(|it| it.without(outages.iter().map(|it| it.extended(RETRY))));
-                let waits = waits.filter(|it| it.length() > POLL + LIFETIME);
-                let end = waits.map(|it| it.0 + POLL + LIFETIME).min();
-                allowed.push(Span(stranded.0, end.unwrap_or(stranded.1)));
+                let waits = waits.filter(|it| it.length() > LIFETIME);
+                let end = waits.map(|it| it.0 + LIFETIME).min();
+                allowed.push(Span(stranded.0, end.unwrap_or(stranded.1 + SETTLING)));
             }
         }
         allowed
     }
 
-    /// A replica that is no standby retries slowly, so a fault of the register lengthens each wait for its read.
+    /// A replica that is no standby retries slowly, so a fault of the register lengthens each wait for its read (`registers.md`).
     pub(crate) fn with_retries(&self, wait: Span) -> Span {
         let faults = (self.timeline.faults.iter()).filter(|it| it.hits_only_register());
         let retries = faults.map(|it| self.effect(it).extended(RETRY));
@@ -353,7 +317,7 @@ impl Judge<'_> {
         life.without(faults.map(|it| self.effect(it)))
     }
 
-    /// While replicas differ in their number of shares, each stop can pause all shares until the slowest work has finished.
+    /// While replicas differ in their number of shares, each stop can pause all shares until the slowest work has finished (`shares.md`).
     fn pauses_for_another_count(&self) -> Vec<Span> {
         let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span.0);
         let longest = self.plan.longest_drain_timeout();

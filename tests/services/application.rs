@@ -3,18 +3,20 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::future::pending;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures::channel::oneshot;
-use futures::future::{FutureExt, LocalBoxFuture, OptionFuture, join_all, select};
+use futures::channel::{mpsc, oneshot};
+use futures::future::{Either, FutureExt, LocalBoxFuture, OptionFuture, join_all, select};
 use rand::RngExt;
 use streamraft::{RouteError, Shares, StateGuard, Token};
 use tokio::time::sleep;
 
+use crate::health;
 use crate::ledger::{Subject, Unit};
-use crate::node::Node;
+use crate::node::{Node, Report};
 use crate::plan::{KEYS, Settings, Work, millis};
 use crate::requests::Router;
 use crate::world::{Process, World};
@@ -62,6 +64,7 @@ impl App {
         mut node: Node,
         settings: Settings,
         stopped: oneshot::Receiver<()>,
+        reports: mpsc::UnboundedReceiver<Report>,
     ) {
         let (world, pid) = (&self.world, self.process.pid);
         let features = &world.plan.features;
@@ -69,6 +72,10 @@ impl App {
         let numbers = (0..settings.shares).filter(|_| shares.is_some());
         for share in numbers.map(Some).chain([None]) {
             world.executor.spawn(Some(pid), self.clone().watch(share));
+        }
+        if features.checks_health {
+            let checks = health::check_database(Rc::clone(world), Rc::clone(&self.process));
+            world.executor.spawn(Some(pid), checks);
         }
         let mut keepers = Vec::new();
         let router = self.router(shares, &mut keepers);
@@ -81,7 +88,7 @@ impl App {
                 world.executor.spawn(Some(pid), job);
             }
         }
-        node.run(join_all(jobs), stopped).await;
+        node.run(join_all(jobs), stopped, reports).await;
         world.ledger.timeline().life(pid).ended_at = Some(world.ledger.now());
         // The server refuses new requests, and finishes the others.
         self.process.router.take();
@@ -107,7 +114,7 @@ impl App {
                 let mut view = view.clone();
                 while !view.state().is_draining() && view.changed().await.is_some() {}
                 lease.on_drain();
-                std::future::pending::<()>().await;
+                pending::<()>().await;
             };
             select(pin!(view.lost(token)), pin!(drain)).await;
         }
@@ -192,8 +199,12 @@ impl App {
                     // Unlike the jobs, a run holds its guard while it works.
                     let access = OptionFuture::from(state.as_ref().map(|it| it.access(&term)));
                     let access = access.await;
-                    app.work(Unit::of_leader(Subject::Schedule), term.token(), work)
-                        .await?;
+                    let notice = match app.world.plan.features.runs_heed_notice {
+                        true => term.expiring(5 * TICK).left_future(),
+                        false => pending().right_future(),
+                    };
+                    let unit = Unit::of_leader(Subject::Schedule);
+                    app.work_until(notice, unit, term.token(), work).await?;
                     if let Some(access) = access {
                         app.count(None, term.token(), access);
                     }
@@ -308,6 +319,7 @@ impl App {
         Ok(RefCell::new(counters))
     }
 
+    /// A save is atomic: if it fails or is cut off, it stores nothing.
     async fn save(
         &self,
         unit: Unit,
@@ -326,6 +338,17 @@ impl App {
 
     /// Does one unit of work, and enters it in the ledger.
     pub(crate) async fn work(&self, unit: Unit, token: Token, work: Work) -> Result<(), Failure> {
+        self.work_until(pending(), unit, token, work).await
+    }
+
+    /// The work fails if `notice` resolves first.
+    async fn work_until(
+        &self,
+        notice: impl Future<Output = ()>,
+        unit: Unit,
+        token: Token,
+        work: Work,
+    ) -> Result<(), Failure> {
         let world = &self.world;
         let is_troubled = world.is_troubled.get();
         let may_be_slow = is_troubled && unit.keys.iter().any(|it| it.is_none_or(|key| key == 0));
@@ -346,14 +369,17 @@ impl App {
         };
         check_lease(&unit);
         let entry = world.ledger.begin(pid, unit.clone(), token);
-        sleep(world.random(|rng| millis(rng, least, most))).await;
-        while work == Work::Hanging && is_hit && world.is_troubled.get() {
-            sleep(TICK).await;
-        }
+        let time = pin!(async {
+            sleep(world.random(|rng| millis(rng, least, most))).await;
+            while work == Work::Hanging && is_hit && world.is_troubled.get() {
+                sleep(TICK).await;
+            }
+        });
+        let has_given_up = matches!(select(time, pin!(notice)).await, Either::Right(_));
         check_lease(&unit);
         let is_down = world.plan.features.shares_database && self.process.register.is_down();
         let is_faulty = work == Work::Broken || work == Work::Failing && is_hit;
-        let has_failed = is_down || is_faulty && is_troubled;
+        let has_failed = has_given_up || is_down || is_faulty && is_troubled;
         entry.finish(!has_failed);
         if has_failed {
             return Err("the database refuses".into());

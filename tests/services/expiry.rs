@@ -121,7 +121,7 @@ fn an_owner_admits_no_request_when_it_wakes_up_just_before_its_lease_ends() {
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn a_first_lease_that_is_nearly_over_admits_no_request() {
-    let plan = Plan::random(15938);
+    let plan = Plan::with_independent_faults(15938);
     assert!(plan.has_write_limit, "choose another seed: {plan:?}");
     check(&plan);
 }
@@ -130,7 +130,7 @@ fn a_first_lease_that_is_nearly_over_admits_no_request() {
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn the_pause_after_a_failed_save_does_not_delay_the_last_one() {
-    let plan = Plan::random(44923);
+    let plan = Plan::with_independent_faults(44923);
     let fits = plan.features.has_hanging_requests() && plan.features.saves_periodically;
     assert!(fits, "choose another seed: {plan:?}");
     check(&plan);
@@ -167,7 +167,7 @@ fn a_failover_holds_no_request_for_the_shares_of_other_replicas() {
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn a_handover_that_waits_for_a_write_limit_holds_no_request() {
-    for plan in [1002, 51885].map(Plan::random) {
+    for plan in [1002, 51885].map(Plan::with_independent_faults) {
         assert!(plan.has_write_limit, "choose another seed: {plan:?}");
         let history = check(&plan).history();
         assert!(!history.contains(HOLD), "{history}");

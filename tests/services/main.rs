@@ -4,8 +4,12 @@
 
 mod allowances;
 mod application;
+mod coincidences;
+mod common_causes;
 mod executor;
 mod expiry;
+mod handovers;
+mod health;
 mod ledger;
 mod losses;
 mod network;
@@ -43,7 +47,7 @@ fn check(plan: &Plan) -> Ledger {
 }
 
 /// The fewest quick seeds that contain each kind of fault and work. After a change to `Plan::random`, `choose_default_seeds` finds new ones.
-const DEFAULT_SEEDS: [u64; 5] = [7, 3405, 20863, 27556, 40429];
+const DEFAULT_SEEDS: [u64; 6] = [7, 9, 112, 394, 11691, 40701];
 
 #[test]
 fn random_services_are_safe_live_and_honest() {
@@ -68,7 +72,7 @@ fn kinds_of(seeds: impl IntoIterator<Item = u64>) -> BTreeSet<String> {
 #[test]
 fn the_default_seeds_contain_each_kind_of_fault_and_work() {
     let all = kinds_of(0..1_000);
-    assert!(all.len() >= 35, "the plans lack a kind: {all:?}");
+    assert!(all.len() >= 41, "the plans lack a kind: {all:?}");
     assert_eq!(kinds_of(DEFAULT_SEEDS), all);
 }
 

@@ -1,11 +1,20 @@
 //! The two ways in which a process drives its node, as the manual shows them.
 
-use futures::channel::oneshot;
+use futures::channel::{mpsc, oneshot};
+use futures::future::select;
 use futures::{FutureExt, StreamExt, try_join};
+use std::pin::pin;
 use std::time::SystemTime;
 use streamraft::register_election::ReplicaId;
 use streamraft::transport::{Adapter, Mesh};
-use streamraft::{Leadership, RegisterMessage, RegisterNode, Replica, Schedule, Shares};
+use streamraft::{Command, Leadership, RegisterMessage, RegisterNode, Replica, Schedule, Shares};
+
+/// What the application tells its node about itself.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Report {
+    Fit(bool),
+    Priority(u64),
+}
 
 pub(crate) enum Node {
     Replica(Replica),
@@ -39,20 +48,43 @@ impl Node {
         }
     }
 
-    pub(crate) async fn run(self, jobs: impl Future, stopped: oneshot::Receiver<()>) {
+    pub(crate) async fn run(
+        self,
+        jobs: impl Future,
+        stopped: oneshot::Receiver<()>,
+        reports: mpsc::UnboundedReceiver<Report>,
+    ) {
         match self {
             Self::Replica(replica) => {
                 let jobs = jobs.then(|_| std::future::pending::<()>());
-                replica.run(jobs, stopped).await.unwrap();
+                let handle = replica.handle();
+                let reports = reports.for_each(async |report| match report {
+                    Report::Fit(is_fit) => handle.set_fit(is_fit),
+                    Report::Priority(_) => unreachable!("a `Replica` has no priority"),
+                });
+                let run = async { replica.run(jobs, stopped).await.unwrap() };
+                select(pin!(reports), pin!(run)).await;
             }
             Self::Bare(parts) => {
                 let (node, mesh) = *parts;
                 let node = node.stop_on(stopped);
+                let handle = node.handle();
+                let reports = reports.for_each(async |report| {
+                    let command = match report {
+                        Report::Fit(is_fit) => Command::SetFit(is_fit),
+                        Report::Priority(priority) => Command::SetPriority(priority),
+                    };
+                    // The node may have stopped.
+                    let _ = handle.send(command).await;
+                });
                 let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
                 let (to_node, from_node) = node.split();
                 let (outgoing, incoming) =
                     (from_node.forward(to_peers), from_peers.forward(to_node));
-                let Ok(_) = try_join!(outgoing, incoming, jobs.map(Ok));
+                let run = async {
+                    let Ok(_) = try_join!(outgoing, incoming, jobs.map(Ok));
+                };
+                select(pin!(reports), pin!(run)).await;
             }
         }
     }

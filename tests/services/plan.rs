@@ -7,6 +7,7 @@ use rand::rngs::Xoshiro256PlusPlus as Rng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
+use crate::common_causes;
 use crate::register::Outage;
 
 /// The keys of the service. Slow work of the shares affects only the share of key 0.
@@ -50,12 +51,16 @@ pub(crate) struct Features {
     pub(crate) uses_stop_on: bool,
     /// The work uses the database that also holds the register.
     pub(crate) shares_database: bool,
+    /// A replica reports itself unfit while it cannot reach that database.
+    pub(crate) checks_health: bool,
     pub(crate) is_at_most_once: bool,
     pub(crate) runs_each_missed: bool,
     pub(crate) max_attempts: Option<u32>,
     pub(crate) saves_periodically: bool,
     /// The job returns when an outage is about to end its lease.
     pub(crate) heeds_notice: bool,
+    /// A scheduled run gives up, with an error, when an outage is about to end its lease.
+    pub(crate) runs_heed_notice: bool,
 }
 
 impl Features {
@@ -65,6 +70,13 @@ impl Features {
 
     pub(crate) fn has_hanging_requests(&self) -> bool {
         [self.leader_requests, self.key_requests].contains(&Some(Work::Hanging))
+    }
+
+    /// A bare node cannot forward requests, so jobs take their place.
+    pub(crate) fn use_bare_nodes(&mut self) {
+        self.share_job = self.share_job.or(self.key_requests);
+        (self.leader_requests, self.key_requests) = (None, None);
+        (self.uses_stop_on, self.jobs_use_state) = (true, true);
     }
 
     fn work(&self) -> impl Iterator<Item = Work> {
@@ -114,11 +126,27 @@ pub(crate) enum Event {
     /// The register fails for one replica, which still reaches the others.
     LoseRegister(Target, Outage, Duration),
     SlowRegister(Duration, Duration),
+    /// A replica reports itself unfit.
+    Unfit(Target, Duration),
+    /// A follower gets the highest priority. The number is an index, as in [`Target::Any`].
+    Prefer(usize),
 }
 
 impl Event {
     fn is_fault(&self) -> bool {
-        !matches!(self, Self::Restart(_) | Self::Stop(_) | Self::Update(..))
+        !matches!(
+            self,
+            Self::Restart(_) | Self::Stop(_) | Self::Update(..) | Self::Unfit(..) | Self::Prefer(_)
+        )
+    }
+
+    /// For how long the event takes the register away, from one replica or from all.
+    pub(crate) fn outage_length(&self) -> Option<Duration> {
+        match *self {
+            Self::Outage(Outage::Throttles, _) => None,
+            Self::Outage(_, time) | Self::LoseRegister(_, _, time) => Some(time),
+            _ => None,
+        }
     }
 }
 
@@ -141,6 +169,10 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn random(seed: u64) -> Self {
+        common_causes::add(Self::with_independent_faults(seed))
+    }
+
+    pub(crate) fn with_independent_faults(seed: u64) -> Self {
         let rng = &mut Rng::seed_from_u64(seed);
         let is_gentle = rng.random_bool(0.25);
         let features = features(rng, is_gentle);
@@ -180,7 +212,11 @@ impl Plan {
         let keeps_replicas = |(_, event): &(_, Event)| {
             matches!(
                 event,
-                Event::Outage(..) | Event::LoseRegister(..) | Event::SlowRegister(..)
+                Event::Outage(..)
+                    | Event::LoseRegister(..)
+                    | Event::SlowRegister(..)
+                    | Event::Unfit(..)
+                    | Event::Prefer(_)
             )
         };
         !(self.is_gentle() || self.events.iter().all(keeps_replicas))
@@ -196,6 +232,7 @@ impl Plan {
                 matches!(first.1, Event::Stop(_)) && *pause <= DURING_STOP && is_wanted(next)
             })
         };
+        let has_outage = events.iter().any(|it| it.1.outage_length().is_some());
         let flags = [
             ("planned handovers only", self.is_gentle()),
             ("one replica", self.replicas == 1),
@@ -237,6 +274,16 @@ impl Plan {
                 matches!(features.saves, Some(Work::Failing | Work::Broken)),
             ),
             ("hanging saves", features.saves == Some(Work::Hanging)),
+            ("slow saves", features.saves == Some(Work::Slow)),
+            (
+                "job that fails in an outage",
+                has_outage && features.shares_database && features.job.is_some(),
+            ),
+            ("health checks", features.checks_health),
+            (
+                "runs that heed the notice",
+                features.runs_heed_notice && features.schedule.is_some(),
+            ),
         ];
         let flags = flags
             .into_iter()
@@ -258,6 +305,7 @@ impl Plan {
         let length = |(pause, event): &(Duration, Event)| match *event {
             Event::Kill(_, time)
             | Event::Stall(_, time)
+            | Event::Unfit(_, time)
             | Event::Partition(_, time, _)
             | Event::Outage(_, time)
             | Event::LoseRegister(_, _, time)
@@ -306,7 +354,6 @@ fn features(rng: &mut Rng, is_gentle: bool) -> Features {
         leader_requests: feature(0.5),
         key_requests: feature(0.5),
         state: feature(0.7),
-        saves: None,
         uses_stop_on: rng.random_bool(0.15),
         nests: rng.random(),
         spawns: rng.random(),
@@ -315,16 +362,13 @@ fn features(rng: &mut Rng, is_gentle: bool) -> Features {
         heeds_notice: rng.random(),
         saves_periodically: rng.random(),
         jobs_use_state: rng.random(),
-        runs_each_missed: false,
-        max_attempts: None,
+        ..Features::default()
     };
     if features.state.is_some() && !is_gentle && rng.random_bool(0.3) {
         features.saves = [Failing, Hanging, Work::Broken].choose(rng).copied();
     }
     if features.uses_stop_on {
-        features.share_job = features.share_job.or(features.key_requests);
-        (features.leader_requests, features.key_requests) = (None, None);
-        features.jobs_use_state = true;
+        features.use_bare_nodes();
     }
     features
 }

@@ -363,7 +363,7 @@ fn a_rolling_update_on_a_register_with_one_write_per_second_moves_the_job_once()
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn a_failing_job_does_not_cost_a_leader_the_state_of_its_shares() {
-    let ledger = check(&Plan::random(2057));
+    let ledger = check(&Plan::with_independent_faults(2057));
     let timeline = ledger.timeline();
     // The first process leads for the second time then, and owns all shares.
     let tokens = timeline.leases_of(None).filter(|(id, _)| id.0 == 1);
@@ -377,6 +377,6 @@ fn a_failing_job_does_not_cost_a_leader_the_state_of_its_shares() {
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn a_takeover_repeats_a_failed_probe_at_once() {
-    let history = check(&Plan::random(55782)).history();
+    let history = check(&Plan::with_independent_faults(55782)).history();
     assert!(history.contains("too many requests"), "{history}");
 }

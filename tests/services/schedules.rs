@@ -181,7 +181,7 @@ fn an_edit_of_the_calendar_keeps_the_overdue_run_and_names_the_backlog_that_it_s
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn a_finished_at_most_once_run_is_not_reported_as_lost_after_a_throttled_handover() {
-    let plan = Plan::random(2012);
+    let plan = Plan::with_independent_faults(2012);
     // The ledger allows no warning in a gentle plan.
     let fits = plan.is_gentle() && plan.has_write_limit && plan.features.is_at_most_once;
     assert!(fits, "choose another seed: {plan:?}");
@@ -197,7 +197,10 @@ fn a_leader_that_returns_does_not_redeem_its_claim_of_an_at_most_once_run() {
         ..Features::default()
     };
     let loss = Event::LoseRegister(Target::Leader, Outage::Refuses, 12 * SECOND);
-    let plan = plan(features, &[(24, loss), (15, Event::Restart(Target::Leader))]);
+    let plan = plan(
+        features,
+        &[(24, loss), (15, Event::Restart(Target::Leader))],
+    );
     let history = check(&Plan { period: 30, ..plan }).history();
     assert_eq!(history.matches("runs 1800000060").count(), 1, "{history}");
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
+use crate::health;
 use crate::plan::{Event, Target, millis};
 use crate::register::Outage;
 use crate::requests;
@@ -196,6 +197,10 @@ async fn apply(world: &Rc<World>, event: Event) -> Option<()> {
             sleep(time).await;
             process.register.set(Outage::None);
         }
+        Event::Unfit(target, time) => {
+            health::be_unfit(world, &*pick(world, target)?, sleep(time)).await
+        }
+        Event::Prefer(index) => health::prefer_follower(world, index)?,
         Event::SlowRegister(latency, time) => {
             record(None, time + 2 * latency);
             world.register.set_latency(latency);

@@ -115,6 +115,8 @@ pub(crate) struct Life {
     /// When its node ended, or it was killed.
     pub(crate) ended_at: Option<Duration>,
     pub(crate) is_killed: bool,
+    /// When it reported itself unfit.
+    pub(crate) unfit: Vec<Span>,
 }
 
 impl Life {

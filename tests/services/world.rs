@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures::channel::oneshot;
+use futures::channel::{mpsc, oneshot};
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus as Rng;
 use streamraft::{Leadership, RegisterNode, Replica, ReplicaConfig, Shares};
@@ -17,7 +17,7 @@ use crate::application::{self, Database};
 use crate::executor::{Executor, Pid};
 use crate::ledger::Ledger;
 use crate::network::{self, Listener};
-use crate::node::Node;
+use crate::node::{Node, Report};
 use crate::plan::{Plan, Settings};
 use crate::register::Connection;
 use crate::requests::Router;
@@ -35,6 +35,8 @@ pub(crate) struct Process {
     pub(crate) shares: Option<Shares>,
     pub(crate) register: Connection,
     pub(crate) listener: Listener,
+    pub(crate) is_bare: bool,
+    pub(crate) reports: mpsc::UnboundedSender<Report>,
     /// `None` until the application has started.
     pub(crate) router: RefCell<Option<Router>>,
     /// `None` once the process has been asked to stop.
@@ -143,19 +145,23 @@ impl World {
         let dial = network::dialer(self, pid);
         let interval = WRITE_INTERVAL * u32::from(self.plan.has_write_limit);
         let (features, own) = (&self.plan.features, register.clone());
-        let mut node = if features.uses_stop_on && pid % 3 != 0 {
+        let is_bare = features.uses_stop_on && pid % 3 != 0;
+        let mut node = if is_bare {
             let parts = RegisterNode::simulated(&config, own, interval, incoming, dial);
             Node::Bare(Box::new(parts.unwrap()))
         } else {
             Node::Replica(Replica::simulated(&config, own, interval, incoming, dial).unwrap())
         };
         let (stop, stopped) = oneshot::channel();
+        let (reports, reported) = mpsc::unbounded();
         let process = Rc::new(Process {
             pid,
             leadership: node.leadership(),
             shares: features.has_shares().then(|| node.shares(settings.shares)),
             register,
             listener,
+            is_bare,
+            reports,
             router: RefCell::default(),
             stop: RefCell::new(Some(stop)),
             requests: Rc::default(),
@@ -168,7 +174,7 @@ impl World {
             world: Rc::clone(self),
             process: Rc::clone(&process),
         };
-        let main = app.main(node, settings, stopped);
+        let main = app.main(node, settings, stopped, reported);
         self.executor.spawn(Some(pid), main);
         process
     }

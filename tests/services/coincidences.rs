@@ -1,0 +1,172 @@
+//! The pauses that the manual allows when a fault meets another one, or a handover. `allowances.rs` has those of a fault that comes alone.
+
+use std::time::Duration;
+
+use crate::allowances::{HOLD, Judge, OPERATION_TIMEOUT, OUTAGE_TOLERANCE, SETTLING};
+use crate::executor::Pid;
+use crate::plan::Event;
+use crate::register::Outage;
+use crate::timeline::{Fault, Key, Lease, Span, ms};
+
+/// How long after its first failed write a leader hands over to a standby that can write, including the timeout of that write (`registers.md`).
+const YIELD: Duration = ms(8_000);
+
+/// How often the leader writes its record, at least (`registers.md`).
+const RENEWAL: Duration = ms(10_000);
+
+/// How many tokens a leader can issue without a write (`registers.md`).
+const TOKENS_PER_RECORD: usize = 16;
+
+impl Judge<'_> {
+    pub(crate) fn pauses_after_coincidence(&self, fault: &Fault, key: Key) -> Vec<Span> {
+        if !fault.hits_only_register() {
+            return self.repeated_failovers(fault, key);
+        }
+        let mut allowed = self.waits_for_write(fault, key);
+        allowed.extend(self.longer_outages(fault, key));
+        allowed
+    }
+
+    fn failover(&self, at: Duration, key: Key) -> Span {
+        Span::at(at).extended(self.promise(at) + SETTLING + HOLD * u32::from(key.is_some()))
+    }
+
+    /// If the fault of a replica meets another one or a handover, each step of either can hit the next leader or owner, and so costs a
+    /// failover of its own (`failover.md`, `shares.md`).
+    fn repeated_failovers(&self, fault: &Fault, key: Key) -> Vec<Span> {
+        let own = self.effect(fault);
+        let faults = self.other_faults(fault);
+        let faults = faults.filter(|it| !it.hits_only_register());
+        let others = (faults.map(|it| self.effect(it)))
+            .chain(self.timeline.stops().map(|(_, it)| it))
+            .chain(self.drains().map(|(_, it)| Span(it.open().1, it.span.1)));
+        let mut allowed = Vec::new();
+        for other in others {
+            let Some(both) = own.extended(SETTLING).within(other.extended(SETTLING)) else {
+                continue;
+            };
+            let steps = [own.0, fault.span.1, other.0, other.1].into_iter();
+            let steps = steps.filter(|at| both.meets(Span::at(*at)));
+            allowed.extend(steps.map(|at| self.failover(at, key)));
+        }
+        allowed
+    }
+
+    /// "When the register is down" in `registers.md` lists the events after which the work needs a write to go on. Nothing else may pause it.
+    /// The write succeeds when the fault ends or, if only one replica has lost the register, when another one has taken its place.
+    fn waits_for_write(&self, fault: &Fault, key: Key) -> Vec<Span> {
+        let own = self.effect(fault);
+        let events = (self.failures_of_named_replicas().into_iter())
+            .chain(self.stops_of_leaders())
+            .chain(self.ends_of_tokens())
+            .chain(self.handovers_into(fault));
+        let pause = |event: Span| {
+            let both = own.extended(SETTLING).within(event.extended(SETTLING))?;
+            let end = match fault.victim {
+                None => own.1,
+                Some(_) => own.1.min(event.1.max(own.0) + YIELD),
+            };
+            Some(Span(both.0, self.failover(end.max(both.0), key).1))
+        };
+        events.filter_map(pause).collect()
+    }
+
+    /// A takeover needs a write, and so does the removal of a standby. For its peers, a stalled or unreachable replica has crashed.
+    fn failures_of_named_replicas(&self) -> Vec<Span> {
+        let mut failures = Vec::new();
+        let faults = self.timeline.faults.iter();
+        for fault in faults.filter(|it| !it.hits_only_register()) {
+            // The leader already depends on a standby while the write that adds it is pending.
+            let recently = self.effect(fault).extended(SETTLING);
+            let records = self.timeline.held_records();
+            let mut records = records.filter(|(held, _)| held.meets(recently));
+            let is_named = records.any(|(_, it)| {
+                let mut named = it.leader.iter().chain(&it.standbys);
+                named.any(|it| Some(*it) == fault.victim)
+            });
+            failures.extend(is_named.then(|| self.effect(fault)));
+        }
+        failures
+    }
+
+    /// A leader that is asked to stop hands over even if nobody can write. A follower that stops cleanly pauses nothing.
+    fn stops_of_leaders(&self) -> impl Iterator<Item = Span> {
+        self.timeline.stops().filter_map(|(process, stop)| {
+            let mut records = self.timeline.held_records();
+            let leads = records.any(|(held, it)| it.leader == Some(process) && held.meets(stop));
+            leads.then_some(stop)
+        })
+    }
+
+    /// The times at which a leader has used up the tokens of its record.
+    fn ends_of_tokens(&self) -> Vec<Span> {
+        let leases: Vec<_> = self.timeline.leases_of(None).collect();
+        let runs = leases.windows(TOKENS_PER_RECORD);
+        let ends = runs.filter_map(|run| {
+            let ((first, _), (last, lease)) = (run[0], run[TOKENS_PER_RECORD - 1]);
+            (first.0 == last.0).then_some(Span::at(lease.span.1))
+        });
+        ends.collect()
+    }
+
+    /// The handovers for failing work, health or priority that this fault may delay. A leader that could stay drains only after a write has
+    /// succeeded, and stays if it learns of an outage before the drain ends. A register that is only slow delays any handover.
+    fn handovers_into(&self, fault: &Fault) -> Vec<Span> {
+        let is_down = fault.event.outage_length().is_some();
+        let drains = self.drains();
+        let drains = drains.filter(|(leader, it)| !is_down || self.was_cleared(*leader, it, fault));
+        drains.map(|(_, it)| Span::at(it.span.1)).collect()
+    }
+
+    /// Whether the last write that the leader knew of gave it reason to expect that its successor could write.
+    fn was_cleared(&self, leader: Pid, lease: &Lease, fault: &Fault) -> bool {
+        let (drained_at, released_at) = (lease.open().1, lease.span.1);
+        let mut records = self.timeline.records.iter();
+        let write = records.rfind(|it| it.is_answered && it.at <= released_at);
+        let Some(write) = write.filter(|it| it.leader == Some(leader)) else {
+            return false;
+        };
+        // The write is then a standby's, and the leader's own failures say nothing about the others.
+        let relies_on_standby = self.timeline.faults.iter().any(|it| {
+            it.victim == Some(leader)
+                && it.hits_only_register()
+                && it.span.meets(Span::at(write.at))
+        });
+        // Between the write and the drain, the leader may wait for its shares to move.
+        let may_wait = relies_on_standby || self.plan.features.has_shares();
+        let is_fresh = drained_at <= write.at + self.handover() + HOLD * u32::from(may_wait);
+        let timeout = match fault.event {
+            Event::Outage(Outage::Hangs, _) => OPERATION_TIMEOUT,
+            _ => self.handover(),
+        };
+        let is_unaware = released_at <= write.at + RENEWAL + timeout;
+        is_fresh && (is_unaware || relies_on_standby)
+    }
+
+    /// The leases of the leadership that were drained although their replica was not stopping.
+    fn drains(&self) -> impl Iterator<Item = (Pid, &Lease)> {
+        let leases = self.timeline.leases_of(None).map(|(id, it)| (id.0, it));
+        leases.filter(|(process, lease)| {
+            let running = self.timeline.lives[process].running();
+            lease.drained_at.is_some_and(|at| at < running.1)
+        })
+    }
+
+    /// Faults of the register that overlap, or follow each other closely, are one outage, which the job survives for 17 s (`registers.md`).
+    fn longer_outages(&self, fault: &Fault, key: Key) -> Vec<Span> {
+        let (own, hold) = (self.effect(fault), HOLD * u32::from(key.is_some()));
+        let others = self
+            .other_faults(fault)
+            .filter(|it| it.hits_only_register());
+        let others = others.map(|it| self.effect(it));
+        let later = others.filter(|it| own.0 <= it.0 && it.0 <= own.1 + SETTLING);
+        let pauses = later.map(|it| Span(own.0 + OUTAGE_TOLERANCE, own.1.max(it.1) + SETTLING));
+        let pauses = pauses.filter(|it| it.0 < it.1);
+        pauses.map(|it| it.extended(hold)).collect()
+    }
+
+    fn other_faults(&self, fault: &Fault) -> impl Iterator<Item = &Fault> {
+        let faults = self.timeline.faults.iter();
+        faults.filter(move |it| !std::ptr::eq(*it, fault))
+    }
+}

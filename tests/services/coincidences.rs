@@ -6,7 +6,7 @@ use crate::allowances::{HOLD, Judge, OPERATION_TIMEOUT, OUTAGE_TOLERANCE, SETTLI
 use crate::executor::Pid;
 use crate::plan::Event;
 use crate::register::Outage;
-use crate::timeline::{Fault, Key, Lease, Span, ms};
+use crate::timeline::{Fault, Key, Lease, Span, Stored, ms};
 
 /// How long after its first failed write a leader hands over to a standby that can write, including the timeout of that write (`registers.md`).
 const YIELD: Duration = ms(8_000);
@@ -61,7 +61,9 @@ impl Judge<'_> {
             .chain(self.ends_of_tokens())
             .chain(self.handovers_into(fault));
         let pause = |event: Span| {
-            let both = own.extended(SETTLING).within(event.extended(SETTLING))?;
+            let both = own
+                .extended(SETTLING)
+                .within(event.extended(self.handover()))?;
             let end = match fault.victim {
                 None => own.1,
                 Some(_) => own.1.min(event.1.max(own.0) + YIELD),
@@ -73,29 +75,27 @@ impl Judge<'_> {
 
     /// A takeover needs a write, and so does the removal of a standby. For its peers, a stalled or unreachable replica has crashed.
     fn failures_of_named_replicas(&self) -> Vec<Span> {
-        let mut failures = Vec::new();
         let faults = self.timeline.faults.iter();
-        for fault in faults.filter(|it| !it.hits_only_register()) {
-            // The leader already depends on a standby while the write that adds it is pending.
-            let recently = self.effect(fault).extended(SETTLING);
-            let records = self.timeline.held_records();
-            let mut records = records.filter(|(held, _)| held.meets(recently));
-            let is_named = records.any(|(_, it)| {
-                let mut named = it.leader.iter().chain(&it.standbys);
-                named.any(|it| Some(*it) == fault.victim)
-            });
-            failures.extend(is_named.then(|| self.effect(fault)));
-        }
-        failures
+        let faults = faults.filter(|it| !it.hits_only_register());
+        let failures = faults.filter_map(|fault| {
+            let victim = fault.victim?;
+            let is_named = |it: &Stored| it.leader == Some(victim) || it.standbys.contains(&victim);
+            self.until_replaced(self.effect(fault).extended(SETTLING), is_named)
+        });
+        failures.collect()
     }
 
     /// A leader that is asked to stop hands over even if nobody can write. A follower that stops cleanly pauses nothing.
     fn stops_of_leaders(&self) -> impl Iterator<Item = Span> {
-        self.timeline.stops().filter_map(|(process, stop)| {
-            let mut records = self.timeline.held_records();
-            let leads = records.any(|(held, it)| it.leader == Some(process) && held.meets(stop));
-            leads.then_some(stop)
-        })
+        let stops = self.timeline.stops();
+        stops.filter_map(|(pid, stop)| self.until_replaced(stop, |it| it.leader == Some(pid)))
+    }
+
+    /// The part of this span up to the write that removes a replica from the record. `None`: no record of that time names the replica.
+    fn until_replaced(&self, span: Span, is_named: impl Fn(&Stored) -> bool) -> Option<Span> {
+        let records = self.timeline.held_records().filter(|(_, it)| is_named(it));
+        let named = records.filter_map(|(held, _)| held.within(span));
+        Some(Span(span.0, named.last()?.1))
     }
 
     /// The times at which a leader has used up the tokens of its record.
@@ -113,7 +113,13 @@ impl Judge<'_> {
     /// succeeded, and stays if it learns of an outage before the drain ends. A register that is only slow delays any handover.
     fn handovers_into(&self, fault: &Fault) -> Vec<Span> {
         let is_down = fault.event.outage_length().is_some();
-        let drains = self.drains();
+        let drains = self.drains().filter(|(leader, drained)| {
+            // The retry of a job drains, too, but its leader continues at once under the next token.
+            let mut leases = self.timeline.leases_of(None);
+            !leases.any(|(id, it)| {
+                id.0 == *leader && (drained.span.1..drained.span.1 + ms(50)).contains(&it.span.0)
+            })
+        });
         let drains = drains.filter(|(leader, it)| !is_down || self.was_cleared(*leader, it, fault));
         drains.map(|(_, it)| Span::at(it.span.1)).collect()
     }

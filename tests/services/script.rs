@@ -198,7 +198,7 @@ async fn apply(world: &Rc<World>, event: Event) -> Option<()> {
             process.register.set(Outage::None);
         }
         Event::Unfit(target, time) => {
-            health::be_unfit(world, &*pick(world, target)?, sleep(time)).await
+            health::be_unfit(world, &*pick(world, target)?, sleep(time)).await;
         }
         Event::Prefer(index) => health::prefer_follower(world, index)?,
         Event::SlowRegister(latency, time) => {

@@ -47,7 +47,7 @@ fn check(plan: &Plan) -> Ledger {
 }
 
 /// The fewest quick seeds that contain each kind of fault and work. After a change to `Plan::random`, `choose_default_seeds` finds new ones.
-const DEFAULT_SEEDS: [u64; 6] = [7, 9, 112, 394, 11691, 40701];
+const DEFAULT_SEEDS: [u64; 6] = [7, 112, 394, 820, 11691, 40701];
 
 #[test]
 fn random_services_are_safe_live_and_honest() {

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::{env, fs, io};
 
 /// The guide, and the reference pages. Each of those is part of the documentation of the `.rs` file with the same name.
-const PAGES: [&str; 11] = [
+const PAGES: [&str; 13] = [
     "src/guide",
     "src/config.md",
     "src/groups.md",
@@ -22,6 +22,8 @@ const PAGES: [&str; 11] = [
     "src/replica.md",
     "src/replica/config.md",
     "src/replica/register/node.md",
+    "src/replicated.md",
+    "src/replicated/remote/client.md",
     "src/sim.md",
     "src/witness.md",
 ];

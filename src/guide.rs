@@ -14,6 +14,7 @@
 //! | send each request to the leader, or to the owner of its key | [`routing`] |
 //! | keep state in the owner's memory, and carry it through handovers | [`state`] |
 //! | run any program on one machine at a time, with the `streamraft` command | [`programs`] |
+//! | replicate state that every node can write and read | [`replicated_log`], [`stored_values`] |
 //!
 //! # Deploy and operate
 //!
@@ -22,6 +23,7 @@
 //! | elect a leader through Kubernetes, Postgres or S3 | [`registers`] |
 //! | deploy to Kubernetes, or write an operator with kube-rs | [`kubernetes`] |
 //! | elect a leader without an external store, and add or remove replicas | [`peer_list`] |
+//! | back up, restore or recover replicated state | [`replicated_cluster`] |
 //! | authenticate replicas and encrypt their connections | [`security`] |
 //! | set up health checks, rolling updates, alerts and metrics | [`operations`] |
 //! | find out why there is no leader | [`troubleshooting`] |
@@ -35,10 +37,6 @@
 //! |---|---|
 //! | drive a node as a `Stream` and a `Sink` | [`compose`] |
 //! | connect nodes over your own sockets, QUIC or a message broker | [`transports`] |
-//! | replicate state that every node can write and read | [`replicated_log`] |
-//! | find out why a replicated value cannot be stored | [`stored_values`] |
-//! | run thousands of elections in one process | the `groups` module |
-//! | test with simulated faults | the `sim` module |
 //! | change this crate, or find the test behind a guarantee | [`contributing`] |
 
 #![allow(
@@ -75,6 +73,7 @@ page!(peer_list, "tcp", "file");
 page!(performance);
 page!(programs, "tcp", "file", "process");
 page!(registers, "tcp", "file");
+page!(replicated_cluster, "replicated");
 page!(replicated_log, "replicated");
 page!(routing, "tcp", "file");
 page!(schedules, "tcp", "file");

@@ -1,42 +1,14 @@
-//! Leader election and replicated state for tokio. Run several replicas of your service, and this crate runs your job on one of them at a time,
-//! or keeps [a state of your own type](guide::replicated_log) that every replica can write and read.
+//! Leader election and replicated state for tokio. The nodes elect their leader with Raft, or through a *register*, which is a small record in
+//! a store such as Kubernetes, Postgres or S3. [How it works](guide::how_it_works) states the guarantee, and the [guide] covers deployment.
 //!
-//! The replicas elect their leader through a *register*, which is a small record in a store such as Kubernetes, Postgres or S3, or among themselves
-//! with Raft. The leader holds a *lease*, which tells it when to stop, and a *fencing token*, which lets a database reject a former leader.
-//! [How it works](guide::how_it_works) states the guarantee and its conditions, and the [guide] covers deployment and operation.
+//! Choose a **node** to drive the election in your own loop or over your own transport, a **[`Replica`]** to run a job on one replica at a
+//! time with everything set up, and **replicated state** if the replicas must also share data.
 //!
-//! # Quick start
+//! # A node is a stream and a sink
 //!
-//! Run this program on every replica. The leader runs the job, and another replica takes over if the leader stops or fails.
-//!
-//! ```no_run
-//! # #[cfg(all(feature = "tcp", feature = "file"))] mod example {
-//! use std::time::Duration;
-//! use streamraft::{Replica, ReplicaError};
-//!
-//! #[tokio::main]
-//! async fn main() -> Result<(), ReplicaError> {
-//!     tracing_subscriber::fmt().init();
-//!     let replica = Replica::from_env("ORDERS")?; // ORDERS_REGISTER=file:/tmp/orders
-//!     let job = replica.leadership().each(async |mut term| {
-//!         while term.tick(Duration::from_secs(1)).await {
-//!             println!("your job, with fencing token {}", term.token());
-//!         }
-//!     });
-//!     replica.run(job, Replica::stop_signal()).await
-//! }
-//! # }
-//! ```
-//!
-//! The settings come from environment variables with the prefix `ORDERS`. They name either a [register](guide::registers) or a
-//! [static peer list](guide::peer_list).
-//!
-//! # A node and two `forward`s
-//!
-//! To choose the parts yourself, create a node such as [`TinyRaft`]. A node is a `Stream` of outgoing messages and state changes ([`MsgRouter`]),
-//! and a `Sink` for incoming messages and commands ([`Inbound`]). A `TinyRaft` spawns no task, takes no lock, and owns no socket or disk. An
-//! [`Adapter`](transport::Adapter) gives a transport the matching `Sink` and `Stream`. [The guide](guide::compose) also shows how to drive a
-//! node from a `select!` loop, or inside your own `Stream`.
+//! A node, such as [`TinyRaft`] or [`RegisterNode`], is a `Stream` of outgoing messages and state changes ([`MsgRouter`]), and a `Sink` for incoming
+//! messages and commands ([`Inbound`]). A `TinyRaft` spawns no task, and owns no socket or disk. An [`Adapter`](transport::Adapter) gives a
+//! transport the matching `Sink` and `Stream`. You can also drive a node [from a `select!` loop, or inside your own `Stream`](guide::compose).
 //!
 //! ```
 //! # #[cfg(all(feature = "tcp", feature = "file"))] mod example {
@@ -58,10 +30,37 @@
 //! # }
 //! ```
 //!
+//! # A replica has everything set up
+//!
+//! A [`Replica`] bundles a node with its connections, storage and [settings](ReplicaConfig), which name a [register](guide::registers) or a
+//! [static peer list](guide::peer_list). Its [`Leadership`] runs your job on the leader, with a *fencing token* that lets a database reject a former leader:
+//!
+//! ```no_run
+//! # #[cfg(all(feature = "tcp", feature = "file"))] mod example {
+//! use std::time::Duration;
+//! use streamraft::{Replica, ReplicaError};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), ReplicaError> {
+//!     tracing_subscriber::fmt().init();
+//!     let replica = Replica::from_env("ORDERS")?; // ORDERS_REGISTER=file:/tmp/orders
+//!     let job = replica.leadership().each(async |mut term| {
+//!         while term.tick(Duration::from_secs(1)).await {
+//!             println!("your job, with fencing token {}", term.token());
+//!         }
+//!     });
+//!     replica.run(job, Replica::stop_signal()).await
+//! }
+//! # }
+//! ```
+//!
+//! # Replicated state
+//!
+//! The `replicated` module (feature `replicated`) keeps [a type of your own](guide::replicated_log) on every node, and any node can write and read it.
+//!
 //! # In a test
 //!
-//! Nodes need no network. Here one loop polls three nodes and carries their messages. The first leader is dropped, and another
-//! one is elected with a newer token:
+//! Nodes need no network. Here one loop carries the messages of three nodes, and drops the first leader. The next one has a newer token:
 //!
 //! ```
 //! use std::collections::BTreeMap;
@@ -109,17 +108,14 @@
 //!
 //! | you want to | look at |
 //! |---|---|
-//! | run a service | [`Replica`], with its settings in [`ReplicaConfig`] |
-//! | run a node | [`TinyRaft`] for Raft, with [`Config`] and [`NodeState`], or [`RegisterNode`] for a register |
+//! | configure a Raft node, or read its state | [`Config`] and [`NodeState`] |
 //! | connect nodes | [`transport`]: `Mesh` over TCP, TLS and Unix sockets, or your own connections |
 //! | poll a node with its transport | [`StopOn`] and [`Adapter`](transport::Adapter) for `forward`, or [`Over`] for a stream of states |
 //! | keep votes on disk | [`store`]: `FileStore`, or a custom [`VoteStore`](store::VoteStore) |
-//! | do work on the leader only | [`Leadership`] |
 //! | run work at given times, or a child process | `Schedule`, and `Program` (feature `process`) |
 //! | configure a register, or implement one | [`register`] |
 //! | send messages as bytes | `codec` (feature `codec`, on by default) |
 //! | run thousands of elections | `groups` (feature `groups`) |
-//! | replicate typed state | `replicated` (feature `replicated`) |
 //! | replicate a log of bytes | `raft` (feature `raft`) |
 //! | test with simulated faults | `sim` (feature `sim`) |
 //! | run the election without tokio | [`Election`] |

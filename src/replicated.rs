@@ -11,6 +11,8 @@
 //! | write, read, watch and back up the state on any node | [`ReplicatedHandle`] |
 //! | write and read from another process | [`RemoteClient`], and [`Queryable`] for reads |
 //! | test a state machine, or a request handler | [`Replicated::check`], [`ReplicatedHandle::in_memory`] |
+//!
+#![doc = include_str!(concat!(env!("OUT_DIR"), "/src/replicated.md"))]
 
 mod answer;
 mod backend;

@@ -206,7 +206,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         stream
     }
 
-    /// Returns the [replicas whose states have diverged](crate::guide::replicated_log#replicas-that-differ), each with
+    /// Returns the [replicas whose states have diverged](crate::guide::replicated_cluster#replicas-that-differ), each with
     /// the index at which the divergence was detected. Only the leader has this information.
     pub fn differing(&self) -> impl Iterator<Item = (&I, u64)> {
         self.surveyor.iter().flat_map(|it| it.survey.differing())

@@ -75,7 +75,7 @@ impl<I: Id> Client<I> {
         self.rules.digest.send_replace(Some((index, digest)));
     }
 
-    /// Sets whether this node's state is [compared](crate::guide::replicated_log#replicas-that-differ) with that of the
+    /// Sets whether this node's state is [compared](crate::guide::replicated_cluster#replicas-that-differ) with that of the
     /// other replicas. The default is `true`.
     pub fn compare_states(&self, compares: bool) {
         self.rules.skips_digests.store(!compares, SeqCst);

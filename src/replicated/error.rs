@@ -16,7 +16,7 @@ pub enum RequestError {
     /// No leader could be reached in time. The request had no effect.
     Unavailable(String),
     /// The node has stopped or is stopping, or has stopped serving because it was removed or has [founded a second
-    /// cluster](crate::guide::replicated_log#a-forgotten-peer-list). The request had no effect, so you can send it to another node.
+    /// cluster](crate::guide::replicated_cluster#a-forgotten-peer-list). The request had no effect, so you can send it to another node.
     Stopped,
     /// The request cannot succeed, for example because it is too large or cannot be encoded. It had no effect.
     Invalid(String),

@@ -55,7 +55,7 @@ use crate::transport::ClientSecret;
 ///
 /// It has the [settings](ReplicaConfig) of a replica with a [peer list](crate::guide::peer_list), and you add, remove and replace nodes
 /// in the same way. Without a list, a new node is a cluster of one with the id `local`, and a member of a cluster
-/// [keeps its membership](crate::guide::replicated_log#a-forgotten-peer-list). It also reads these variables:
+/// [keeps its membership](crate::guide::replicated_cluster#a-forgotten-peer-list). It also reads these variables:
 ///
 /// | variable | meaning |
 /// |---|---|
@@ -123,7 +123,7 @@ impl<T: StateMachine> Replicated<T> {
     ///
     /// The connections are encrypted. The secret lets a client write and read, but not vote, so it must differ from that of the peers. To
     /// rotate it, list the old and the new one, separated by a comma. If many clients connect, idle connections
-    /// [give way](crate::guide::replicated_log#clients-in-other-processes).
+    /// [give way](super::RemoteClient#connections).
     ///
     /// # Errors
     /// Fails if the secret is shorter than 32 characters or is also a secret of the peers, or if the listener cannot be bound.

@@ -48,6 +48,8 @@ use crate::transport::ClientSecret;
 /// Clones share up to 16 connections, each with one request at a time, and further callers wait their turn. So concurrent writes are
 /// applied in no particular order. A future that is no longer polled blocks nobody, because the waiting callers finish its request. The
 /// client spawns no tasks. Use it within one tokio runtime.
+///
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/replicated/remote/client.md"))]
 pub struct RemoteClient<T> {
     shared: Arc<Shared>,
     timeout: Duration,
@@ -125,8 +127,7 @@ impl<T: StateMachine> RemoteClient<T> {
     /// Removes this client's sessions from the replicated state, and closes its connections. Call it before the process exits.
     ///
     /// The cluster keeps the last answer of each of a client's up to 16 sessions, so that a repeated request does not run twice. Without
-    /// this call, those answers stay in every snapshot and backup until they are
-    /// [evicted](crate::guide::replicated_log#clients-in-other-processes).
+    /// this call, those answers stay in every snapshot and backup until they are [evicted](Self#sessions).
     ///
     /// It first waits for the calls that this client and its clones have begun, also for those that are not being polled. It fails no
     /// call: a clone that is used afterwards opens new sessions, and should be closed again. If the future fails or is dropped, the next

@@ -216,6 +216,11 @@ impl Handover {
         self.phase
     }
 
+    /// Whether the leader may still stay.
+    pub(super) fn is_optional(&self) -> bool {
+        self.released_at().is_none() && self.cause().is_none_or(|it| it.reason.is_optional())
+    }
+
     /// `None`: no handover is wanted, or the lease was released.
     pub(super) fn cause(&self) -> Option<Cause> {
         match self.phase {

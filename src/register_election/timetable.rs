@@ -23,7 +23,7 @@ pub(crate) struct Moment {
     pub(crate) is_own: bool,
     /// No new run may begin, because the token is about to end.
     pub(crate) is_ending: bool,
-    /// The register is failing, and the handover need not wait for it.
+    /// The register is failing, and the end of this token need not wait for it.
     pub(crate) skips_register: bool,
     /// The work could not start for this long, so no run is claimed or begun.
     pub(crate) delay: u64,

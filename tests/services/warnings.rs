@@ -55,12 +55,14 @@ impl Log {
     }
 
     pub(crate) fn on_cut(&mut self, process: Pid, unit: &Unit, since: Duration) {
+        // One line counts the saves of all unused shares. `on_loss` requires a line of its own for a share that has lost a change.
+        let share = unit.share.filter(|_| unit.subject != Subject::State);
         self.owed.push(Owed {
             rule: "silent cut",
             event: format!("p{process} cut off {unit:?} at {since:?}"),
             process: Some(process),
             since,
-            words: words_for_cut(unit.subject, unit.share),
+            words: words_for_cut(unit.subject, share),
         });
     }
 

@@ -127,9 +127,8 @@ impl<I: Id> Election<I> {
     }
 
     /// A released lease never resumes, so a leader that could stay releases its lease only to a successor that can take over.
-    pub(super) fn may_release(&self, now: Timestamp, successor: Option<&Peer>) -> bool {
-        let must_leave = (self.handover.cause()).is_some_and(|it| !it.reason.is_optional());
-        must_leave || successor.is_some_and(|it| self.can_take_over(now, it))
+    fn may_release(&self, now: Timestamp, successor: Option<&Peer>) -> bool {
+        !self.handover.is_optional() || successor.is_some_and(|it| self.can_take_over(now, it))
     }
 
     /// Ends the lease, and with it its token. If the work was draining, the leader also releases the lease or calls the handover off.

@@ -216,9 +216,9 @@ impl Handover {
         self.phase
     }
 
-    /// Whether the leader may still stay.
+    /// Whether a handover is under way that the leader may still call off.
     pub(super) fn is_optional(&self) -> bool {
-        self.released_at().is_none() && self.cause().is_none_or(|it| it.reason.is_optional())
+        self.cause().is_some_and(|it| it.reason.is_optional())
     }
 
     /// `None`: no handover is wanted, or the lease was released.

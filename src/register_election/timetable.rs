@@ -23,7 +23,7 @@ pub(crate) struct Moment {
     pub(crate) is_own: bool,
     /// No new run may begin, because the token is about to end.
     pub(crate) is_ending: bool,
-    /// The register is failing, and the end of this token need not wait for it.
+    /// The token may end before the register has stored a result, because this leader stays or its successor can write.
     pub(crate) skips_register: bool,
     /// The work could not start for this long, so no run is claimed or begun.
     pub(crate) delay: u64,
@@ -170,8 +170,8 @@ impl Timetable {
         }
     }
 
-    /// The step of a leader that leaves its unsaved progress to its successor. If it waited for the register instead, its other jobs,
-    /// which have stopped for the handover, would stay stopped until the drain timeout.
+    /// The step of a leader that keeps its unsaved progress, or leaves it to its successor. If it waited for the register instead, its
+    /// other jobs, which have already stopped, would stay stopped until the drain timeout.
     fn pass_on(&self, now: Moment) -> Option<Step> {
         let since = self.ending_since.filter(|_| now.skips_register)?;
         let until = since + PASS_ON_TIME;

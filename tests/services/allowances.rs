@@ -285,7 +285,16 @@ impl Judge<'_> {
     fn available(&self, process: Pid) -> Vec<Span> {
         let timeline = self.timeline;
         let running = timeline.lives[&process].running();
-        let joined = Span(running.0 + PROMISE + self.handover(), running.1);
+        let mut joined = Span(running.0 + PROMISE + self.handover(), running.1);
+        // A new replica cannot join during an outage (`registers.md`).
+        for fault in timeline.faults.iter().filter(|it| it.hits_only_register()) {
+            let outage = self.effect(fault);
+            if fault.victim.is_none_or(|it| it == process)
+                && outage.meets(Span(running.0, joined.0))
+            {
+                joined.0 = joined.0.max(outage.1 + outage.length().min(RETRY));
+            }
+        }
         let mut separated = Vec::new();
         for (id, lease) in timeline.leases_of(None) {
             let Some(since) = timeline.lives[&id.0].asked_to_stop_at else {

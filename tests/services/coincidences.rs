@@ -14,9 +14,6 @@ const YIELD: Duration = ms(8_000);
 /// How often the leader writes its record, at least (`registers.md`).
 const RENEWAL: Duration = ms(10_000);
 
-/// How many tokens a leader can issue without a write (`registers.md`).
-const TOKENS_PER_RECORD: usize = 16;
-
 impl Judge<'_> {
     pub(crate) fn pauses_after_coincidence(&self, fault: &Fault, key: Key) -> Vec<Span> {
         if !fault.hits_only_register() {
@@ -58,19 +55,29 @@ impl Judge<'_> {
         let own = self.effect(fault);
         let events = (self.failures_of_named_replicas().into_iter())
             .chain(self.stops_of_leaders())
-            .chain(self.ends_of_tokens())
             .chain(self.handovers_into(fault));
         let pause = |event: Span| {
             let both = own
                 .extended(SETTLING)
                 .within(event.extended(self.handover()))?;
             let end = match fault.victim {
-                None => own.1,
+                None => self.end_of_outages(own.1),
                 Some(_) => own.1.min(event.1.max(own.0) + YIELD),
             };
             Some(Span(both.0, self.failover(end.max(both.0), key).1))
         };
         events.filter_map(pause).collect()
+    }
+
+    /// When the register works again for everybody, if an outage ends at this time and others may overlap with it.
+    fn end_of_outages(&self, at: Duration) -> Duration {
+        let outages = self.timeline.faults.iter().filter(|it| it.victim.is_none());
+        outages.map(|it| self.effect(it)).fold(at, |end, outage| {
+            match outage.0 <= end + self.handover() {
+                true => end.max(outage.1),
+                false => end,
+            }
+        })
     }
 
     /// A takeover needs a write, and so does the removal of a standby. For its peers, a stalled or unreachable replica has crashed.
@@ -93,27 +100,25 @@ impl Judge<'_> {
 
     /// The part of this span up to the write that removes a replica from the record. `None`: no record of that time names the replica.
     fn until_replaced(&self, span: Span, is_named: impl Fn(&Stored) -> bool) -> Option<Span> {
-        let records = self.timeline.held_records().filter(|(_, it)| is_named(it));
+        // A leader that has got no answer to its write must assume that the record is unchanged.
+        let mut was_named = false;
+        let records = self.timeline.held_records().filter(|(_, it)| {
+            was_named = is_named(it) || was_named && !it.is_answered;
+            was_named
+        });
         let named = records.filter_map(|(held, _)| held.within(span));
         Some(Span(span.0, named.last()?.1))
-    }
-
-    /// The times at which a leader has used up the tokens of its record.
-    fn ends_of_tokens(&self) -> Vec<Span> {
-        let leases: Vec<_> = self.timeline.leases_of(None).collect();
-        let runs = leases.windows(TOKENS_PER_RECORD);
-        let ends = runs.filter_map(|run| {
-            let ((first, _), (last, lease)) = (run[0], run[TOKENS_PER_RECORD - 1]);
-            (first.0 == last.0).then_some(Span::at(lease.span.1))
-        });
-        ends.collect()
     }
 
     /// The handovers for failing work, health or priority that this fault may delay. A leader that could stay drains only after a write has
     /// succeeded, and stays if it learns of an outage before the drain ends. A register that is only slow delays any handover.
     fn handovers_into(&self, fault: &Fault) -> Vec<Span> {
         let is_down = fault.event.outage_length().is_some();
-        let drains = self.drains().filter(|(leader, drained)| {
+        // Without running work, a drain is too short to be seen.
+        let leases = self.timeline.leases_of(None).map(|(id, it)| (id.0, it));
+        let idle = leases
+            .filter(|(leader, it)| it.drained_at.is_none() && self.was_cleared(*leader, it, fault));
+        let drains = self.drains().chain(idle).filter(|(leader, drained)| {
             // The retry of a job drains, too, but its leader continues at once under the next token.
             let mut leases = self.timeline.leases_of(None);
             !leases.any(|(id, it)| {
@@ -121,7 +126,9 @@ impl Judge<'_> {
             })
         });
         let drains = drains.filter(|(leader, it)| !is_down || self.was_cleared(*leader, it, fault));
-        drains.map(|(_, it)| Span::at(it.span.1)).collect()
+        // A slow register also delays the write with which the leader stores the result of its last run.
+        let begin = |it: &Lease| if is_down { it.span.1 } else { it.open().1 };
+        drains.map(|(_, it)| Span(begin(it), it.span.1)).collect()
     }
 
     /// Whether the last write that the leader knew of gave it reason to expect that its successor could write.
@@ -138,9 +145,10 @@ impl Judge<'_> {
                 && it.hits_only_register()
                 && it.span.meets(Span::at(write.at))
         });
-        // Between the write and the drain, the leader may wait for its shares to move.
+        // Between the write and the drain, the leader may wait for its shares to move, or for their lengthened lease (`replica.md`).
         let may_wait = relies_on_standby || self.plan.features.has_shares();
-        let is_fresh = drained_at <= write.at + self.handover() + HOLD * u32::from(may_wait);
+        let wait = HOLD.max(self.promise(write.at)) * u32::from(may_wait);
+        let is_fresh = drained_at <= write.at + self.handover() + wait;
         let timeout = match fault.event {
             Event::Outage(Outage::Hangs, _) => OPERATION_TIMEOUT,
             _ => self.handover(),

@@ -1,9 +1,9 @@
 //! Fixed plans in which a leader has a reason to hand over while nobody can write. The ledger allows no pause in so short an outage.
 
 use crate::check;
-use crate::plan::{Event, Features, Plan, Target};
+use crate::plan::{Event, Features, Plan, Target, Work};
 use crate::register::Outage;
-use crate::scenarios::{QUICK, SECOND, plan};
+use crate::scenarios::{QUICK, SECOND, SLOW, plan};
 
 const OUTAGE: Event = Event::Outage(Outage::Refuses, SECOND.saturating_mul(12));
 
@@ -50,4 +50,51 @@ fn a_leader_does_not_hand_over_to_a_higher_priority_in_an_outage() {
         ..service()
     };
     check_without_loss(&plan(features, &[(3, OUTAGE), (1, Event::Prefer(0))]));
+}
+
+/// The handover waits for a scheduled run, whose result the leader then fails to store.
+#[test]
+fn a_leader_that_notices_an_outage_during_the_drain_restarts_its_job_at_once() {
+    let features = Features {
+        job: QUICK,
+        schedule: SLOW,
+        ..Features::default()
+    };
+    let unfit = Event::Unfit(Target::Leader, 30 * SECOND);
+    let outage = Event::Outage(Outage::Refuses, 16 * SECOND);
+    let plan = plan(features, &[(16, unfit), (1, outage)]);
+    let history = check(&Plan { period: 15, ..plan }).history();
+    assert!(history.contains("the handover was called off"), "{history}");
+}
+
+/// The job fails, and takes a new token, while the write of a run's result hangs.
+#[test]
+fn the_retry_of_a_job_does_not_wait_for_the_register() {
+    let features = Features {
+        job: QUICK,
+        schedule: QUICK,
+        shares_database: true,
+        ..Features::default()
+    };
+    for pause in 2..4 {
+        let outage = Event::Outage(Outage::Hangs, 12 * SECOND);
+        check(&plan(features.clone(), &[(pause, outage)]));
+    }
+}
+
+/// The only replica retries its job every 30 s. The sixteenth retry, after six minutes, falls into the outage.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_failing_job_does_not_use_up_the_last_token_in_an_outage() {
+    let features = Features {
+        job: Some(Work::Broken),
+        key_requests: QUICK,
+        state: QUICK,
+        ..Features::default()
+    };
+    let plan = plan(features, &[(355, OUTAGE)]);
+    check_without_loss(&Plan {
+        replicas: 1,
+        ..plan
+    });
 }

@@ -359,18 +359,32 @@ fn a_rolling_update_on_a_register_with_one_write_per_second_moves_the_job_once()
     assert_eq!(starts.len(), 1, "{starts:?}\n{}", ledger.history());
 }
 
-/// Case 22. In this seed, the leader's shares rely on its lengthened lease when the retry of its job takes a new token.
+/// Case 22. After the stalls, the leader's shares rely on its lengthened lease when the retry of its job takes a new token.
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn a_failing_job_does_not_cost_a_leader_the_state_of_its_shares() {
-    let ledger = check(&Plan::with_independent_faults(2057));
+    let features = Features {
+        job: Some(Work::Broken),
+        key_requests: QUICK,
+        state: QUICK,
+        ..Features::default()
+    };
+    let stall = Event::Stall(Target::Leader, ms(2_500));
+    let last = Event::Stall(Target::Leader, ms(10));
+    let plan = plan(features, &[(1, stall), (3, stall), (20, last)]);
+    let ledger = check(&Plan {
+        replicas: 1,
+        ..plan
+    });
     let timeline = ledger.timeline();
-    // The first process leads for the second time then, and owns all shares.
-    let tokens = timeline.leases_of(None).filter(|(id, _)| id.0 == 1);
-    let retried_at = Span::at(tokens.last().unwrap().1.span.0);
-    let mut shares = timeline.leases_of(Some(0)).filter(|(id, _)| id.0 == 1);
-    let has_lasted = shares.any(|(_, it)| it.span.0 < retried_at.0 && retried_at.1 < it.span.1);
-    assert!(has_lasted, "choose another seed:\n{}", ledger.history());
+    let after_stalls = |at: &Duration| *at > timeline.faults[1].span.1 + 3 * SECOND;
+    let began = |key| timeline.leases_of(key).map(|(_, it)| it.span.0);
+    assert!(began(None).any(|at| after_stalls(&at)), "no retry");
+    assert!(
+        !began(Some(0)).any(|at| after_stalls(&at)),
+        "{}",
+        ledger.history()
+    );
 }
 
 /// In this seed, the register accepts the takeover of a new replica, and then throttles the probe of its conditional writes.

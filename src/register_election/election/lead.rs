@@ -155,9 +155,9 @@ impl<I: Id> Election<I> {
             if is_over && is_successor {
                 self.claims.add_successor(id.clone());
             }
-            // No read will tell this replica who has taken over, so it asks for the next leader's heartbeats (case 20).
+            // The register may not tell this replica who has taken over, so it asks for the next leader's heartbeats (case 20).
             let may_lead = is_standby || is_over || self.claims.successors().contains(&id);
-            if may_lead && self.register.is_failing() && !self.leader.has_lease() {
+            if may_lead && !self.leader.has_lease() {
                 self.send(id.clone(), Message::Hello);
             }
             if checks_standbys && is_standby {

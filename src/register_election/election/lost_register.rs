@@ -80,15 +80,14 @@ impl<I: Id> Election<I> {
         written_at.is_some_and(|at| self.is_leaving() || now < at + self.settings.promise() * 4)
     }
 
-    /// Whether a lease may end without the write of a run's result, because this leader's writes fail. Either the leader stays and
-    /// keeps the result, as for the retry of a job, or its successor can write and stores it (case 25).
+    /// Whether the lease may end before the register has stored the result of a run. The result is safe if the leader stays, as it does
+    /// for the retry of a job. If the leader's writes fail, it may also leave the result to a successor that can write (case 25).
     #[cfg(any(feature = "sim", all(feature = "tcp", feature = "file")))]
     pub(crate) fn drains_without_register(&self) -> bool {
-        let has_writer = |now| {
-            (self.successor(now)).is_some_and(|(_, peer)| self.can_write_instead(now, &peer))
-        };
-        self.register.is_failing()
-            && (self.handover.is_optional() || self.called_at.is_some_and(has_writer))
+        let has_writer =
+            |now| (self.successor(now)).is_some_and(|(_, peer)| self.can_write_instead(now, &peer));
+        let may_stay = self.register.is_failing() && self.handover.is_optional();
+        !self.is_draining() || may_stay || self.called_at.is_some_and(has_writer)
     }
 
     /// Whether this leader has no lease, cannot get one without the register, and keeps others from taking over by its heartbeats.

@@ -155,9 +155,7 @@ impl<I: Id> Election<I> {
         let is_expected = token > self.token() && self.is_likely_next_leader(now, from)
             || self.claims.is_claimant(from);
         // A leader that has lost the register and its lease can learn of its successor only in this way (case 20).
-        let may_follow = !self.leads()
-            || self.handover.released_at().is_some()
-            || !self.leader.has_lease() && self.register.is_failing();
+        let may_follow = !(self.leads() && self.leader.has_lease());
         let is_claim = is_expected && may_follow && self.is_plausible(record);
         if is_claim {
             // A standby must be ready to take over, so it reads at once. The other replicas spread their reads.

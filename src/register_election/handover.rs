@@ -43,7 +43,7 @@ impl Reason {
         };
         match self {
             Self::Outranked => &[OwnWrite, WriteInterval, LongLease, MovingShares, Owners],
-            Self::Unfit => &[OwnWrite, WriteInterval, LongLease],
+            Self::Unfit => &[OwnWrite, WriteInterval, LongLease, Owners],
             Self::LostRegister => &[LongLease],
             Self::Stop => &[Notice, Followers, Newcomer, LongLease, MovingShares, Owners],
             Self::Resignation => &[],

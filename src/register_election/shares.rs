@@ -345,6 +345,22 @@ impl<I: Id> ShareState<I> {
         }
     }
 
+    /// Only extends the lease, as if the leader had repeated the last assignment that this replica has applied.
+    pub(super) fn renew(
+        &mut self,
+        now: Timestamp,
+        settings: &Settings,
+        from: &I,
+        new: &Assignment,
+    ) {
+        let repeated = Assignment {
+            token: self.assignment.min(new.token),
+            shares: None,
+            ..*new
+        };
+        self.apply(now, settings, from, &repeated);
+    }
+
     pub(super) fn drain(&mut self, now: Timestamp, settings: &Settings, numbers: Vec<u32>) {
         let numbers: ShareSet = numbers.into_iter().collect();
         self.drain_if(now, settings, |number| numbers.contains(number));

@@ -101,12 +101,14 @@ impl Judge<'_> {
         allowed
     }
 
-    /// Work on all shares stops if every replica reports itself unfit (`shares.md`).
+    /// Work on all shares stops if every replica that the leader can reach reports itself unfit (`shares.md`).
     fn pauses_without_fit_replica(&self) -> Vec<Span> {
         let lives = &self.timeline.lives;
         let fit = lives.iter().flat_map(|(pid, life)| {
+            let away = self.separations(*pid, |(_, lease)| Some(lease.span.0));
+            let unable = [&life.unfit[..], &away].concat();
             let available = self.available(*pid).into_iter();
-            available.flat_map(|it| it.without(life.unfit.iter().copied()))
+            available.flat_map(move |it| it.without(unable.iter().copied()))
         });
         let pauses = self.timeline.service.without(fit).into_iter();
         pauses.map(|it| it.extended(SETTLING)).collect()
@@ -285,34 +287,56 @@ impl Judge<'_> {
     fn available(&self, process: Pid) -> Vec<Span> {
         let timeline = self.timeline;
         let running = timeline.lives[&process].running();
-        let mut joined = Span(running.0 + PROMISE + self.handover(), running.1);
-        // A new replica cannot join during an outage (`registers.md`).
-        for fault in timeline.faults.iter().filter(|it| it.hits_only_register()) {
-            let outage = self.effect(fault);
-            if fault.victim.is_none_or(|it| it == process)
-                && outage.meets(Span(running.0, joined.0))
-            {
-                joined.0 = joined.0.max(outage.1 + outage.length().min(RETRY));
-            }
-        }
-        let mut separated = Vec::new();
-        for (id, lease) in timeline.leases_of(None) {
-            let Some(since) = timeline.lives[&id.0].asked_to_stop_at else {
-                continue;
-            };
-            let separates = |it: &&Fault| {
-                matches!(it.event, Event::Partition(..))
-                    && [Some(process), Some(id.0)].contains(&it.victim)
-            };
-            let faults = timeline.faults.iter().filter(separates);
-            separated.extend(faults.filter_map(|it| it.span.within(Span(since, lease.span.1))));
-        }
+        let joined = Span(
+            self.joining(process).1 + PROMISE + self.handover(),
+            running.1,
+        );
+        let separated = self.separations(process, |(leader, _)| {
+            timeline.lives[&leader].asked_to_stop_at
+        });
         let able = self
             .able(process)
             .into_iter()
             .filter_map(|it| it.within(joined));
         able.flat_map(|it| it.without(separated.iter().copied()))
             .collect()
+    }
+
+    /// The time in which the register keeps a new replica from joining (`registers.md`). It gives up on its first read after a second.
+    pub(crate) fn joining(&self, process: Pid) -> Span {
+        let mut joining = Span::at(self.timeline.lives[&process].started_at);
+        let faults = (self.timeline.faults.iter()).filter(|it| it.hits_only_register());
+        for fault in faults.filter(|it| it.victim.is_none_or(|it| it == process)) {
+            let outage = self.effect(fault);
+            let end = match fault.event {
+                _ if !outage.meets(joining.extended(self.handover())) => continue,
+                Event::SlowRegister(latency, _) => joining.1 + ms(1_000) + latency,
+                _ => outage.1 + outage.length().min(RETRY),
+            };
+            joining.1 = joining.1.max(end);
+        }
+        joining
+    }
+
+    /// The times in which a partition separates this process from the leader. `since` says from when on a leader and its lease count.
+    fn separations(
+        &self,
+        process: Pid,
+        since: impl Fn((Pid, &Lease)) -> Option<Duration>,
+    ) -> Vec<Span> {
+        let mut separated = Vec::new();
+        for (id, lease) in self.timeline.leases_of(None) {
+            let Some(since) = since((id.0, lease)).filter(|_| id.0 != process) else {
+                continue;
+            };
+            let separates = |it: &&Fault| {
+                matches!(it.event, Event::Partition(..))
+                    && [Some(process), Some(id.0)].contains(&it.victim)
+            };
+            let faults = self.timeline.faults.iter().filter(separates);
+            separated.extend(faults.filter_map(|it| it.span.within(Span(since, lease.span.1))));
+        }
+        separated
     }
 
     /// The times in which this process is alive and awake, and no partition cuts it off from the register.

@@ -11,8 +11,14 @@ use crate::timeline::{Fault, Key, Lease, Span, Stored, ms};
 /// How long after its first failed write a leader hands over to a standby that can write, including the timeout of that write (`registers.md`).
 const YIELD: Duration = ms(8_000);
 
-/// How often the leader writes its record, at least (`registers.md`).
-const RENEWAL: Duration = ms(10_000);
+/// How often the leader writes its record during a handover that it could call off (`registers.md`).
+const RENEWAL: Duration = ms(2_000);
+
+/// How long after a change of the leader each replica has read the register (`replica.md`).
+const FIRST_READ: Duration = ms(17_000);
+
+/// How long a replica waits for that read if it has been assigned a share (`registers.md`).
+const READ_TIMEOUT: Duration = ms(1_000);
 
 impl Judge<'_> {
     pub(crate) fn pauses_after_coincidence(&self, fault: &Fault, key: Key) -> Vec<Span> {
@@ -21,6 +27,7 @@ impl Judge<'_> {
         }
         let mut allowed = self.waits_for_write(fault, key);
         allowed.extend(self.longer_outages(fault, key));
+        allowed.extend(self.waits_for_read(fault, key));
         allowed
     }
 
@@ -69,6 +76,27 @@ impl Judge<'_> {
         events.filter_map(pause).collect()
     }
 
+    /// After a change of the leader, a share that moves waits until its new owner has read the register, or has given up (`registers.md`).
+    fn waits_for_read(&self, fault: &Fault, key: Key) -> Vec<Span> {
+        let records = &self.timeline.records;
+        let changes = records.iter().zip(records.iter().skip(1));
+        let changes = changes.filter(|(old, new)| key.is_some() && old.leader != new.leader);
+        let unread = changes.filter_map(|(_, new)| {
+            Span::at(new.at)
+                .extended(FIRST_READ)
+                .within(self.effect(fault))
+        });
+        let moves = |unread: Span| {
+            let leases = self.timeline.leases_of(key);
+            let released = leases.filter(|(_, it)| it.drained_at.is_some());
+            released.filter_map(move |(_, it)| Span::at(it.span.1).within(unread))
+        };
+        let waits = unread.flat_map(moves);
+        waits
+            .map(|it| it.extended(READ_TIMEOUT + self.handover()))
+            .collect()
+    }
+
     /// When the register works again for everybody, if an outage ends at this time and others may overlap with it.
     fn end_of_outages(&self, at: Duration) -> Duration {
         let outages = self.timeline.faults.iter().filter(|it| it.victim.is_none());
@@ -114,18 +142,16 @@ impl Judge<'_> {
     /// succeeded, and stays if it learns of an outage before the drain ends. A register that is only slow delays any handover.
     fn handovers_into(&self, fault: &Fault) -> Vec<Span> {
         let is_down = fault.event.outage_length().is_some();
-        // Without running work, a drain is too short to be seen.
-        let leases = self.timeline.leases_of(None).map(|(id, it)| (id.0, it));
-        let idle = leases
-            .filter(|(leader, it)| it.drained_at.is_none() && self.was_cleared(*leader, it, fault));
-        let drains = self.drains().chain(idle).filter(|(leader, drained)| {
+        let drains = self.drains().filter(|(leader, drained)| {
             // The retry of a job drains, too, but its leader continues at once under the next token.
             let mut leases = self.timeline.leases_of(None);
             !leases.any(|(id, it)| {
                 id.0 == *leader && (drained.span.1..drained.span.1 + ms(50)).contains(&it.span.0)
             })
         });
-        let drains = drains.filter(|(leader, it)| !is_down || self.was_cleared(*leader, it, fault));
+        let drains = drains.filter(|(leader, it)| {
+            !is_down && it.drained_at.is_some() || self.was_cleared(*leader, it, fault)
+        });
         // A slow register also delays the write with which the leader stores the result of its last run.
         let begin = |it: &Lease| if is_down { it.span.1 } else { it.open().1 };
         drains.map(|(_, it)| Span(begin(it), it.span.1)).collect()
@@ -133,7 +159,7 @@ impl Judge<'_> {
 
     /// Whether the last write that the leader knew of gave it reason to expect that its successor could write.
     fn was_cleared(&self, leader: Pid, lease: &Lease, fault: &Fault) -> bool {
-        let (drained_at, released_at) = (lease.open().1, lease.span.1);
+        let released_at = lease.span.1;
         let mut records = self.timeline.records.iter();
         let write = records.rfind(|it| it.is_answered && it.at <= released_at);
         let Some(write) = write.filter(|it| it.leader == Some(leader)) else {
@@ -145,24 +171,23 @@ impl Judge<'_> {
                 && it.hits_only_register()
                 && it.span.meets(Span::at(write.at))
         });
-        // Between the write and the drain, the leader may wait for its shares to move, or for their lengthened lease (`replica.md`).
-        let may_wait = relies_on_standby || self.plan.features.has_shares();
-        let wait = HOLD.max(self.promise(write.at)) * u32::from(may_wait);
-        let is_fresh = drained_at <= write.at + self.handover() + wait;
         let timeout = match fault.event {
-            Event::Outage(Outage::Hangs, _) => OPERATION_TIMEOUT,
+            Event::Outage(Outage::Hangs, _) | Event::SlowRegister(..) => OPERATION_TIMEOUT,
             _ => self.handover(),
         };
-        let is_unaware = released_at <= write.at + RENEWAL + timeout;
-        is_fresh && (is_unaware || relies_on_standby)
+        released_at <= write.at + RENEWAL + timeout || relies_on_standby
     }
 
-    /// The leases of the leadership that were drained although their replica was not stopping.
+    /// The leases of the leadership that were drained although their replica was not stopping. Without running work, a drain is too short
+    /// to be seen, and shows only in that a replica without a fault of its own is followed by another leader.
     fn drains(&self) -> impl Iterator<Item = (Pid, &Lease)> {
-        let leases = self.timeline.leases_of(None).map(|(id, it)| (id.0, it));
-        leases.filter(|(process, lease)| {
-            let running = self.timeline.lives[process].running();
-            lease.drained_at.is_some_and(|at| at < running.1)
+        let leases = || self.timeline.leases_of(None).map(|(id, it)| (id.0, it));
+        leases().filter(move |(process, lease)| {
+            let (running, end) = (self.timeline.lives[process].running(), lease.span.1);
+            let next = leases().find(|(_, it)| it.span.0 >= end && it.span.0 > lease.span.0);
+            let has_yielded = next.is_some_and(|(next, _)| next != *process)
+                && !self.is_victim(*process, Span::at(end));
+            lease.open().1 < running.1 && (lease.drained_at.is_some() || has_yielded)
         })
     }
 

@@ -98,3 +98,11 @@ fn a_failing_job_does_not_use_up_the_last_token_in_an_outage() {
         ..plan
     });
 }
+
+/// In this seed, a share is moving just when a throttled register would accept the successor's write, and the leader has a standby to add.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_moving_share_does_not_cost_the_successor_its_turn_to_write() {
+    assert!(Plan::random(7270).has_write_limit);
+    check(&Plan::random(7270));
+}

@@ -186,7 +186,7 @@ impl Judge<'_> {
     }
 
     /// Whether the process was itself killed, stalled or cut off in this time, or is still recovering from that.
-    fn is_victim(&self, process: Pid, span: Span) -> bool {
+    pub(crate) fn is_victim(&self, process: Pid, span: Span) -> bool {
         let mut faults = (self.timeline.faults.iter()).filter(|it| !it.hits_only_register());
         faults.any(|it| it.victim == Some(process) && self.effect(it).extended(HOLD).meets(span))
     }
@@ -230,12 +230,8 @@ impl Judge<'_> {
             return self.is_disturbed(span, &closed) && !self.plan.is_gentle();
         }
         // The request must not have missed an owner that was ready for longer than a handover takes.
-        closed.extend(
-            request
-                .processes
-                .first()
-                .and_then(|it| self.slow_start(*it)),
-        );
+        // A new replica knows no owner before it has found the leader in the register.
+        closed.extend(request.processes.first().map(|it| self.joining(*it)));
         let open = span.without(closed);
         open.iter().all(|it| it.length() <= 2 * self.handover())
     }
@@ -280,17 +276,6 @@ impl Judge<'_> {
         });
         let waits = self.pauses_without_standby().into_iter().chain(in_outages);
         waits.map(|it| self.with_retries(it.extended(POLL + PROMISE)))
-    }
-
-    /// A new replica knows no owner before it has found the leader in the register. It gives up on its first read after a second.
-    fn slow_start(&self, process: Pid) -> Option<Span> {
-        let start = Span::at(self.timeline.lives[&process].started_at);
-        self.timeline.faults.iter().find_map(|it| match it.event {
-            Event::SlowRegister(latency, _) if it.span.meets(start) => {
-                Some(start.extended(ms(1_000) + latency))
-            }
-            _ => None,
-        })
     }
 
     /// Requests wait for the load, and for the work that a handover drains.

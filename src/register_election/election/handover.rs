@@ -155,6 +155,17 @@ impl<I: Id> Election<I> {
         }
     }
 
+    /// Whether the register limits its writes, so that one more by this leader would make the successor wait for another interval.
+    pub(super) fn is_successors_turn(&self, now: Timestamp) -> bool {
+        let next_write = self.register.next_write().0;
+        next_write.is_some_and(|at| match self.handover.phase() {
+            // A share that happens to be moving may delay the release for a moment.
+            Phase::Ready { .. } => now < at + self.settings.heartbeat() * 2,
+            Phase::Released { .. } => true,
+            Phase::Serving | Phase::Wanted(_) | Phase::Draining { .. } => false,
+        })
+    }
+
     /// When the successor learns that the lease was released: as soon as the register accepts its write. A successor answers no heartbeat
     /// while its write is pending. If the register throttled that write, this leader would give up on the successor, and name another one.
     pub(super) fn release_announced_at(&self) -> Option<Timestamp> {

@@ -11,6 +11,9 @@ use crate::register_election::peers::{self, Peer, RTT_SAMPLES};
 use crate::register_election::settings::MAX_MISSED_HEARTBEATS;
 use crate::register_election::{Action, Message, Record, VersionedRecord, standbys};
 
+/// During a handover that it could call off, the leader renews its record after this many promises.
+const HANDOVER_RENEWAL_PROMISES: u64 = 4;
+
 impl<I: Id> Election<I> {
     pub(super) fn lead(&mut self, now: Timestamp) {
         let Some(value) = self.register.known().cloned() else {
@@ -245,8 +248,6 @@ impl<I: Id> Election<I> {
         let has_released = self.handover.released_at().is_some();
         let has_failed = (self.handover_fails_at()).is_some_and(|at| !has_successor || at <= now);
         let has_news = standbys != record.members || self.next_renewal().has_passed(now);
-        // If the register limits its writes, one more by this leader would make the successor wait for another interval.
-        let is_successors_turn = has_released && self.register.write_interval() > 0;
         if !self.register.next_write().has_passed(now) {
             return;
         }
@@ -258,7 +259,7 @@ impl<I: Id> Election<I> {
             self.handover.back_off(NotBefore(backoff));
             let token = self.next_token(now, record.token);
             self.write(now, token, Some(self.me.clone()), standbys);
-        } else if has_news && !is_successors_turn {
+        } else if has_news && !self.is_successors_turn(now) {
             self.write(now, record.token, Some(self.me.clone()), standbys);
         } else if has_released && self.register.next_poll().has_passed(now) {
             self.register
@@ -274,6 +275,10 @@ impl<I: Id> Election<I> {
             return NotBefore::ANY_TIME;
         };
         let mut interval = self.renewal_period(record) / 3;
+        if self.handover.is_optional() {
+            // A drain can take long, and the leader must notice an outage before it releases its lease.
+            interval = interval.min(self.settings.promise() * HANDOVER_RENEWAL_PROMISES);
+        }
         let evidence_since = (self.handover.needs_write_since()).max(self.leader.token_wanted_at());
         if self.leader.is_write_requested()
             || evidence_since > Some(renewed_at)

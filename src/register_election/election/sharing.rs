@@ -59,10 +59,12 @@ impl<I: Id> Election<I> {
         // An unconfirmed leader may extend the lease of shares that this replica owns, so that they survive a failover. If it could also
         // add shares, or extend them forever, a forged claim would make two owners (case 11).
         let is_too_old = self.claims.is_older_than(now, self.settings.lifetime());
-        if self.claims.claimed().is_some() && (shares.would_gain(assignment) || is_too_old) {
-            self.claims.defer_assignment(now);
-        } else {
-            shares.apply(now, &self.settings, from, assignment);
+        if self.claims.claimed().is_none() || !is_too_old && !shares.would_gain(assignment) {
+            return shares.apply(now, &self.settings, from, assignment);
+        }
+        self.claims.defer_assignment(now);
+        if !is_too_old {
+            shares.renew(now, &self.settings, from, assignment);
         }
     }
 

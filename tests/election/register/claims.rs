@@ -378,3 +378,15 @@ fn a_claim_extends_the_lease_of_shares_for_at_most_a_lifetime() {
     world.run(5_000);
     assert_eq!(owned(&world), 0);
 }
+
+/// Case 11. The shares of the dead leader are assigned to replicas that cannot read the register, and whose own work takes 3 s to drain.
+#[test]
+fn a_replica_that_cannot_accept_another_share_keeps_the_lease_of_its_own_while_they_drain() {
+    let mut world = World::new(8, 64);
+    world.kill(world.leader());
+    world.run(1_000);
+    (world.is_away, world.is_endless) = (true, true);
+    let before = world.loads();
+    world.run(3_500);
+    assert!(before.iter().all(|(id, count)| world.loads()[id] >= *count));
+}

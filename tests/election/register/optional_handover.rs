@@ -225,3 +225,12 @@ fn a_stopping_leader_frees_the_record_if_nobody_has_taken_over_after_two_seconds
     leader.run(3_300, 3_400, &[2]);
     assert!(leader.writes().expect("a write").is_free);
 }
+
+#[test]
+fn a_leader_notices_an_outage_that_begins_during_a_long_drain() {
+    let mut world = draining(0);
+    let leader = world.leader();
+    world.is_away = true;
+    world.run(10_000);
+    assert_eq!((world.leader(), world.leases.len()), (leader, 2));
+}

@@ -89,7 +89,7 @@ impl Judge<'_> {
             // The replicas that are still stopping keep the lease until their work has finished.
             let stops = timeline.stops().filter(|(_, it)| it.meets(nobody));
             let end = stops.map(|(_, it)| it.1).fold(nobody.1, Duration::max);
-            allowed.push(Span(nobody.0, end + SETTLING));
+            allowed.push(self.until_writable(Span(nobody.0, end + SETTLING), key));
         }
         if key.is_some() {
             allowed.extend(self.pauses_between_leaders(key));
@@ -273,6 +273,16 @@ impl Judge<'_> {
             }
         }
         allowed
+    }
+
+    /// A pause of the leadership ends with a write. If an outage begins before that, the pause continues (`registers.md`).
+    fn until_writable(&self, pause: Span, key: Key) -> Span {
+        let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span);
+        let gaps = self.timeline.service.without(leaders);
+        let gap = gaps.into_iter().find(|it| it.meets(Span::at(pause.1)));
+        let resumed_at =
+            gap.map(|it| it.1.min(self.with_retries(pause).1) + HOLD * u32::from(key.is_some()));
+        Span(pause.0, resumed_at.map_or(pause.1, |at| at.max(pause.1)))
     }
 
     /// A replica that is no standby retries slowly, so a fault of the register lengthens each wait for its read (`registers.md`).

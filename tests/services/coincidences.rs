@@ -17,7 +17,7 @@ const RENEWAL: Duration = ms(2_000);
 /// How long after a change of the leader each replica has read the register (`replica.md`).
 const FIRST_READ: Duration = ms(17_000);
 
-/// How long a replica waits for that read if it has been assigned a share (`registers.md`).
+/// How long a replica waits for that read if it has been assigned a share, unless a stall has lengthened the promise (`replica.md`).
 const READ_TIMEOUT: Duration = ms(1_000);
 
 impl Judge<'_> {
@@ -76,7 +76,7 @@ impl Judge<'_> {
         events.filter_map(pause).collect()
     }
 
-    /// After a change of the leader, a share that moves waits until its new owner has read the register, or has given up (`registers.md`).
+    /// After a change of the leader, a share that moves waits until its new owner has read the register, or has given up (`replica.md`).
     fn waits_for_read(&self, fault: &Fault, key: Key) -> Vec<Span> {
         let records = &self.timeline.records;
         let changes = records.iter().zip(records.iter().skip(1));
@@ -88,12 +88,11 @@ impl Judge<'_> {
         });
         let moves = |unread: Span| {
             let leases = self.timeline.leases_of(key);
-            let released = leases.filter(|(_, it)| it.drained_at.is_some());
-            released.filter_map(move |(_, it)| Span::at(it.span.1).within(unread))
+            leases.filter_map(move |(_, it)| Span::at(it.span.1).within(unread))
         };
         let waits = unread.flat_map(moves);
         waits
-            .map(|it| it.extended(READ_TIMEOUT + self.handover()))
+            .map(|it| it.extended(READ_TIMEOUT.max(self.promise(it.0)) + self.handover()))
             .collect()
     }
 
@@ -115,7 +114,8 @@ impl Judge<'_> {
         let failures = faults.filter_map(|fault| {
             let victim = fault.victim?;
             let is_named = |it: &Stored| it.leader == Some(victim) || it.standbys.contains(&victim);
-            self.until_replaced(self.effect(fault).extended(SETTLING), is_named)
+            let unnoticed = SETTLING.max(self.promise(fault.span.0));
+            self.until_replaced(self.effect(fault).extended(unnoticed), is_named)
         });
         failures.collect()
     }

@@ -23,6 +23,8 @@ use crate::state::{NodeState, Stats};
 use crate::stop_on::StopOn;
 use crate::store::{Durable, VoteStore};
 
+const LOG_TARGET: &str = "streamraft::node";
+
 /// One node of a cluster that elects a leader: a [`Stream`] of its outputs and a [`Sink`] for its inputs.
 ///
 /// A node spawns no tasks, takes no locks and owns no sockets. Its owner polls the stream, sends every
@@ -313,7 +315,7 @@ impl<I: Id> TinyRaft<I> {
         let (outage, now) = (self.outage.as_mut()?, now());
         if let Some(leader) = self.election.state().leader() {
             let seconds = (now - outage.end()?).as_secs_f32();
-            tracing::info!("there is a leader again after {seconds:.0}s: {leader:?}");
+            tracing::info!(target: LOG_TARGET, "there is a leader again after {seconds:.0}s: {leader:?}");
             return None;
         }
         let explain = || self.election.explain_failure();

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use crate::id::Id;
 
+const LOG_TARGET: &str = "streamraft::notices";
+
 /// A problem has ended if it was not seen for this long.
 const QUIET: Duration = Duration::from_secs(60);
 
@@ -134,13 +136,13 @@ impl<I: Id> Notices<I> {
                 let known = self.open.iter_mut().filter(|(key, _)| is_own(key));
                 known.for_each(|(_, notice)| notice.repeat(now));
                 if self.budget.take_above(LineBudget::RESERVE, now) {
-                    tracing::warn!(?peer, "{problem}");
+                    tracing::warn!(target: LOG_TARGET, ?peer, "{problem}");
                 }
                 return;
             }
-            tracing::warn!(?peer, "{problem}");
+            tracing::warn!(target: LOG_TARGET, ?peer, "{problem}");
         } else if self.has_room() && self.budget.take(now).is_ok() {
-            tracing::warn!("{problem}");
+            tracing::warn!(target: LOG_TARGET, "{problem}");
         } else {
             return;
         }
@@ -185,7 +187,7 @@ impl<I: Id> Notices<I> {
             return;
         }
         let count = Some(notice.count).filter(|count| *count > 1);
-        tracing::warn!(count, "{topic}: {text}");
+        tracing::warn!(target: LOG_TARGET, count, "{topic}: {text}");
         notice.remind_at = now + ((now - notice.since) * 4).clamp(MIN_PAUSE, MAX_PAUSE);
         if is_new {
             notice.texts.push(text);
@@ -212,7 +214,7 @@ impl<I: Id> Notices<I> {
             let ends = has_ended(peer.as_ref(), notice, &mut self.budget);
             if ends {
                 let peer = peer.as_ref().map(tracing::field::debug);
-                tracing::warn!(peer, count = notice.count, "ended: {problem}");
+                tracing::warn!(target: LOG_TARGET, peer, count = notice.count, "ended: {problem}");
             }
             !ends
         });

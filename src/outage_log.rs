@@ -10,6 +10,8 @@ use crate::id::Id;
 use crate::no_leader::NoLeader;
 use crate::notices::LineBudget;
 
+const LOG_TARGET: &str = "streamraft::outage_log";
+
 /// How long a node may be without a leader before the first warning. A healthy election is over by then.
 pub(crate) const DEFAULT_GRACE: Duration = Duration::from_millis(1_500);
 
@@ -98,7 +100,7 @@ impl OutageLog {
                 Some(reason) => reason,
                 None => &NoLeader::WaitingForOthers,
             };
-            tracing::warn!("no leader for {:.0}s: {reason}", time.as_secs_f32());
+            tracing::warn!(target: LOG_TARGET, "no leader for {:.0}s: {reason}", time.as_secs_f32());
             outage.is_logged = true;
             now + MAX_PAUSE.min(time * 4)
         });

@@ -19,6 +19,8 @@ use crate::transport::closing::{CLOSE, CloseTimeout, LAST_MESSAGES};
 use crate::transport::monitor::{ENDED, Monitor, RECEIVE_FAILED, SEND_FAILED};
 use crate::transport::outgoing::{Outgoing, ROUNDS};
 
+const LOG_TARGET: &str = "streamraft::over";
+
 /// A node together with its transport. Poll this value to run the election.
 ///
 /// Created by the node's `over` method, such as [`TinyRaft::over`](crate::TinyRaft::over).
@@ -288,7 +290,7 @@ where
         // Tells the peers that this node has gone.
         let closed = poll_fn(|cx| this.as_mut().poll_close_transport(cx));
         if let Err(error) = closed.await {
-            tracing::debug!("failed to close the transport: {error}");
+            tracing::debug!(target: LOG_TARGET, "failed to close the transport: {error}");
         }
         failure.map_or(Ok(()), Err)
     }
@@ -380,7 +382,7 @@ where
             sent
         };
         if matches!(sent, Poll::Ready(Err(_))) {
-            tracing::debug!("the transport failed to send");
+            tracing::debug!(target: LOG_TARGET, "the transport failed to send");
         }
         sent
     }

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use crate::clock::now;
 use crate::error::Error;
 
+const LOG_TARGET: &str = "streamraft::sink_state";
+
 /// ```text
 ///   Open ── stop ──▶ Stopping ── close ──▶ Closed
 ///     └──────────────── close ───────────────▲
@@ -57,6 +59,7 @@ impl SinkState {
             self.is_deaf = true;
         } else if is_working {
             tracing::warn!(
+                target: LOG_TARGET,
                 "the job is cancelled before it has drained, because the node's input was closed twice or its driver was dropped"
             );
         }
@@ -69,6 +72,7 @@ impl SinkState {
         let before = std::mem::replace(&mut self.working_until, working_until);
         if self.is_deaf && working_until.is_none() && before.is_some_and(|end| end <= now()) {
             tracing::warn!(
+                target: LOG_TARGET,
                 "the job is cancelled before it has drained, because the node's input was closed and the lease cannot be renewed \
                  without messages from the peers: stop the node with `stop_on` instead of ending its input"
             );
@@ -81,6 +85,7 @@ impl Drop for SinkState {
     fn drop(&mut self) {
         if self.working_until.is_some() {
             tracing::warn!(
+                target: LOG_TARGET,
                 "the job is cancelled before it has drained, because the node was dropped after its input was closed: stop the node \
                  with `stop_on`, and poll its stream until it ends"
             );
@@ -92,6 +97,7 @@ impl Drop for SinkState {
 pub(crate) fn warn_if_no_drain(is_working: bool, drain_timeout: Duration) {
     if is_working && drain_timeout.is_zero() {
         tracing::warn!(
+            target: LOG_TARGET,
             "the job is cancelled without time to finish, because `drain_timeout` is zero: set `Config::drain_timeout`"
         );
     }
@@ -102,6 +108,6 @@ pub(crate) fn warn_if_no_drain(is_working: bool, drain_timeout: Duration) {
 #[cold]
 pub(crate) fn log_rejected(node: &dyn Debug, error: &Error) {
     if *error != Error::Stopped {
-        tracing::warn!(?node, "the node rejected a command: {error}");
+        tracing::warn!(target: LOG_TARGET, ?node, "the node rejected a command: {error}");
     }
 }

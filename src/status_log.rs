@@ -11,6 +11,8 @@ use crate::no_leader::NoLeader;
 use crate::outage_log::{DEFAULT_GRACE, OutageLog};
 use crate::state::{NodeState, NodeType};
 
+const LOG_TARGET: &str = "streamraft::status_log";
+
 #[derive(Debug)]
 pub(crate) struct StatusLog<I = NodeId> {
     /// The leader and its term, as logged last.
@@ -78,7 +80,7 @@ impl<I: Id> StatusLog<I> {
             return None;
         }
         if self.leader.take_if(|(logged, _)| logged == me).is_some() {
-            tracing::info!("this replica no longer leads");
+            tracing::info!(target: LOG_TARGET, "this replica no longer leads");
         }
         let (now, is_candidate) = (now(), state.node_type() == NodeType::Candidate);
         Some(self.outage.update(now, now, is_candidate, explain))
@@ -97,16 +99,18 @@ impl<I: Id> StatusLog<I> {
         for id in before.voters.iter().filter(|id| !membership.is_voter(id)) {
             if membership.target.contains(id) {
                 tracing::info!(
+                    target: LOG_TARGET,
                     "{id:?} is not a voter until it has caught up, because its disk is new to the cluster"
                 );
             } else {
                 tracing::info!(
+                    target: LOG_TARGET,
                     "{id:?} is no longer a voter: it was removed from the list, or left out by a recovery"
                 );
             }
         }
         for id in membership.voters.iter().filter(|id| !before.is_voter(id)) {
-            tracing::info!("{id:?} is now a voter: it is in the list and has caught up");
+            tracing::info!(target: LOG_TARGET, "{id:?} is now a voter: it is in the list and has caught up");
         }
     }
 
@@ -117,11 +121,11 @@ impl<I: Id> StatusLog<I> {
         }
         let before = self.leader.replace((leader.clone(), term));
         if leader == me {
-            tracing::info!(token = term, "this replica leads");
+            tracing::info!(target: LOG_TARGET, token = term, "this replica leads");
         } else if before.is_some_and(|(before, _)| before == *me) {
-            tracing::info!(token = term, "{leader:?} leads, in place of this replica");
+            tracing::info!(target: LOG_TARGET, token = term, "{leader:?} leads, in place of this replica");
         } else {
-            tracing::info!(token = term, "{leader:?} leads");
+            tracing::info!(target: LOG_TARGET, token = term, "{leader:?} leads");
         }
     }
 }

@@ -12,6 +12,8 @@ use crate::clock::{OptionalAlarm, now};
 use crate::error::Error;
 use crate::notices::Notices;
 
+const LOG_TARGET: &str = "streamraft::transport::monitor";
+
 /// A stream counts as broken after this many errors with neither a message nor a `Pending` between them. A backlog of garbage must
 /// not get there: more garbage arrives during a pause, so the pauses would grow, and a socket would drop the peers' messages too.
 const MAX_GARBAGE: u32 = 16_384;
@@ -101,7 +103,7 @@ impl Monitor {
     /// The transport's stream has ended while the node was running or draining.
     #[cold]
     pub(crate) fn on_ended(&mut self, is_stop_requested: bool) {
-        tracing::warn!("{ENDED}");
+        tracing::warn!(target: LOG_TARGET, "{ENDED}");
         // When a whole deployment stops, the peers or the broker may be gone first. That is no reason for a restart.
         if !is_stop_requested {
             self.decide(Err(Error::TransportEnded));

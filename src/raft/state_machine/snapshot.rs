@@ -29,6 +29,8 @@ use crate::raft::digest::digest;
 use crate::raft::document::{self, Draft};
 use crate::raft::session::{SessionLimits, Sessions};
 
+const LOG_TARGET: &str = "streamraft::raft::state_machine::snapshot";
+
 const FORMAT: u8 = 1;
 const SELF_DESCRIBING: u8 = 2;
 
@@ -130,6 +132,7 @@ where
             Err(reason) if expected == 0 => return Err(contradicts(reason)),
             // With a description that contradicts the type, this very release would refuse its own snapshot.
             Err(reason) => tracing::warn!(
+                target: LOG_TARGET,
                 "edits of the state's type are not checked, because {}",
                 contradicts(reason)
             ),

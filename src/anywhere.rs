@@ -10,7 +10,7 @@ pub use crate::register_election::{
 pub use crate::replica::{Schedule, Shares};
 
 #[doc(hidden)]
-impl<I: crate::id::Id> Election<I> {
+impl<I: crate::types::id::Id> Election<I> {
     pub fn set_next_word(&mut self, random: u128) {
         self.set_next_secret(random);
     }

@@ -91,7 +91,7 @@ pub(crate) use keep_alive::CLOSING;
 pub use keep_alive::{Frame, FrameCodec};
 pub use wire::Wire;
 
-use crate::message::Message;
+use crate::types::message::Message;
 
 /// The highest wire version that this crate supports, which is 1.0. The major version is in the high four bits, and the
 /// minor version in the low four.

@@ -6,8 +6,8 @@ mod settings;
 
 use std::time::Duration;
 
-use crate::id::{Id, NodeId};
-use crate::state::HardState;
+use crate::types::id::{Id, NodeId};
+use crate::types::state::HardState;
 
 pub use error::ConfigError;
 pub(crate) use settings::{MAX_TERM, MAX_TERM_JUMP, Settings, with_witness};

@@ -6,10 +6,10 @@ use std::task::{Context, Poll};
 
 use futures_sink::Sink;
 
-use crate::error::Error;
-use crate::flag::Flag;
-use crate::id::Id;
-use crate::message::{Inbound, Message, MessageKind, MsgRouter, Payload};
+use crate::runtime::flag::Flag;
+use crate::types::error::Error;
+use crate::types::id::Id;
+use crate::types::message::{Inbound, Message, MessageKind, MsgRouter, Payload};
 
 /// A node that [`Over`](crate::Over) or an [`Adapter`](crate::transport::Adapter) can connect to a transport: a
 /// [`TinyRaft`](crate::TinyRaft), a [`Durable`](crate::store::Durable) node, a `RegisterNode`, `Groups`, a `Raft`, or a

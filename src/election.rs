@@ -46,11 +46,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::config::{Config, ConfigError, Settings, with_witness};
-use crate::error::Error;
-use crate::id::{Id, NodeId};
-use crate::membership::{MembershipVersion, SharedMembership};
-use crate::message::{Command, Inbound, LogPosition, Slot};
-use crate::state::{NodeState, NodeType, Request, Stats};
+use crate::types::error::Error;
+use crate::types::id::{Id, NodeId};
+use crate::types::membership::{MembershipVersion, SharedMembership};
+use crate::types::message::{Command, Inbound, LogPosition, Slot};
+use crate::types::state::{NodeState, NodeType, Request, Stats};
 
 use campaign::Campaign;
 use delay_history::DelayHistory;

@@ -37,16 +37,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::config::{Config, ConfigError, Settings};
-use crate::drop_log::DropLog;
+use crate::diagnostics::drop_log::DropLog;
 use crate::election::{Cause, CommonSettings, Election, Start};
-use crate::error::Error;
-use crate::id::Id;
 use crate::leadership::lease_extension::AnsweredRound;
-use crate::message::{Command, Inbound, Message, MsgRouter};
-use crate::state::{HardState, NodeState, Stats};
+use crate::types::error::Error;
+use crate::types::id::Id;
+use crate::types::message::{Command, Inbound, Message, MsgRouter};
+use crate::types::state::{HardState, NodeState, Stats};
 
 #[doc(hidden)]
-pub use crate::message::{Attachment, LinkHeartbeat, LinkMessage};
+pub use crate::types::message::{Attachment, LinkHeartbeat, LinkMessage};
 pub use node::Groups;
 
 use group::Group;

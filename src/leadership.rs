@@ -45,9 +45,9 @@ use futures_core::{FusedStream, Stream};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
-use crate::clock::now;
-use crate::id::{Id, NodeId};
-use crate::state::NodeState;
+use crate::runtime::clock::now;
+use crate::types::id::{Id, NodeId};
+use crate::types::state::NodeState;
 
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use jobs::Jobs;

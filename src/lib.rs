@@ -144,31 +144,17 @@
 
 #[doc(hidden)]
 pub mod anywhere;
-mod blocking;
-mod clock;
 #[cfg(feature = "codec")]
 pub mod codec;
 mod config;
 mod contract;
-#[cfg(feature = "__rustls")]
-mod crypto;
-mod drop_log;
+mod diagnostics;
 mod election;
-mod error;
-mod flag;
 #[cfg(feature = "groups")]
 pub mod groups;
 pub mod guide;
-mod id;
-#[cfg(any(feature = "codec", feature = "file", feature = "raft-redb"))]
-mod id_check;
 mod leadership;
-mod membership;
-mod message;
-mod no_leader;
 mod node;
-mod notices;
-mod outage_log;
 mod over;
 #[cfg(all(feature = "process", target_os = "linux"))]
 mod program;
@@ -181,29 +167,23 @@ pub mod register_election;
 mod replica;
 #[cfg(feature = "replicated")]
 pub mod replicated;
-mod request_queue;
+mod runtime;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod sink_state;
-mod state;
-#[cfg(any(all(feature = "tcp", feature = "file"), feature = "raft"))]
-mod status_log;
 mod stop_on;
 pub mod store;
 pub mod transport;
+mod types;
 #[cfg(all(feature = "codec", feature = "file"))]
 mod witness;
 
 pub use config::{Config, ConfigError};
 pub use contract::Node;
 pub use election::Election;
-pub use error::Error;
-pub use id::{Id, NodeId};
 pub use leadership::{Leadership, ManualLeadership, Term, Token, WhileLeader};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub use leadership::{Route, RouteError, RouteGuard, StateGuard, StateRoute, Stateful};
-pub use membership::{Membership, MembershipVersion};
-pub use message::{ClusterTag, Command, Inbound, LogPosition, Message, MessageKind, MsgRouter};
 pub use node::TinyRaft;
 pub use over::{Over, OverError};
 #[cfg(all(feature = "process", target_os = "linux"))]
@@ -214,6 +194,12 @@ pub use register::{Register, Versioned};
 pub use replica::{
     RegisterMessage, RegisterNode, Replica, ReplicaConfig, ReplicaError, ReplicaHandle, Schedule,
     Shares, StatefulShares,
+};
+pub use types::error::Error;
+pub use types::id::{Id, NodeId};
+pub use types::membership::{Membership, MembershipVersion};
+pub use types::message::{
+    ClusterTag, Command, Inbound, LogPosition, Message, MessageKind, MsgRouter,
 };
 // The names of earlier releases. A type alias would break `use MemberError::Setting`.
 #[cfg(all(feature = "tcp", feature = "file"))]
@@ -226,7 +212,7 @@ pub use replica::{
 #[cfg(all(feature = "tcp", feature = "file"))]
 #[doc(hidden)]
 pub use replica::for_cli as __cli;
-pub use state::{HardState, NodeState, NodeType, Stats};
 pub use stop_on::{NodeHandle, StopOn};
+pub use types::state::{HardState, NodeState, NodeType, Stats};
 #[cfg(all(feature = "codec", feature = "file"))]
 pub use witness::Witnessed;

@@ -9,19 +9,19 @@ use std::time::Instant;
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 
-use crate::clock::{Alarm, now, seeded};
 use crate::config::{Config, ConfigError};
+use crate::diagnostics::outage_log::OutageLog;
 use crate::election::Election;
-use crate::error::Error;
-use crate::id::{Id, NodeId};
 use crate::leadership::{Leadership, LeadershipTracker};
-use crate::message::{Command, Inbound, Message, MsgRouter};
-use crate::outage_log::OutageLog;
 use crate::over::{Node, Over};
+use crate::runtime::clock::{Alarm, now, seeded};
 use crate::sink_state::{SinkState, log_rejected, warn_if_no_drain};
-use crate::state::{NodeState, Stats};
 use crate::stop_on::StopOn;
 use crate::store::{Durable, VoteStore};
+use crate::types::error::Error;
+use crate::types::id::{Id, NodeId};
+use crate::types::message::{Command, Inbound, Message, MsgRouter};
+use crate::types::state::{NodeState, Stats};
 
 const LOG_TARGET: &str = "streamraft::node";
 
@@ -161,7 +161,7 @@ impl<I: Id> TinyRaft<I> {
 
     /// Why this node does not win its campaign; see [`Election::explain_failure`].
     #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn explain_failure(&self) -> Option<crate::no_leader::NoLeader> {
+    pub(crate) fn explain_failure(&self) -> Option<crate::diagnostics::no_leader::NoLeader> {
         self.election.explain_failure()
     }
 
@@ -512,7 +512,7 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::message::MessageKind;
+    use crate::types::message::MessageKind;
 
     const HEARTBEAT: Duration = Duration::from_millis(100);
 

@@ -13,11 +13,11 @@ use futures_sink::Sink;
 use pin_project::{pin_project, pinned_drop};
 
 pub(crate) use crate::contract::{Node, NodeMessage};
-use crate::error::Error;
-use crate::message::{Inbound, MsgRouter};
 use crate::transport::closing::{CLOSE, CloseTimeout, LAST_MESSAGES};
 use crate::transport::monitor::{ENDED, Monitor, RECEIVE_FAILED, SEND_FAILED};
 use crate::transport::outgoing::{Outgoing, ROUNDS};
+use crate::types::error::Error;
+use crate::types::message::{Inbound, MsgRouter};
 
 const LOG_TARGET: &str = "streamraft::over";
 

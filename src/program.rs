@@ -21,8 +21,8 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::{sleep_until, timeout_at};
 
-use crate::id::Id;
 use crate::leadership::Term;
+use crate::types::id::Id;
 pub(crate) use control::Control;
 use guard::STEP;
 use protocol::Report;

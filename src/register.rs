@@ -237,8 +237,8 @@ pub(crate) use address::swap_or_restore;
 pub use address::{Opened, open};
 pub use check::check;
 
-use crate::clock::seed;
-use crate::error::debug_as_display;
+use crate::runtime::clock::seed;
+use crate::types::error::debug_as_display;
 
 /// An operation fails after this time, which includes opening a connection. By default, a leader has 17 s for a renewal.
 #[cfg(any(

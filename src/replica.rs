@@ -36,11 +36,11 @@ use futures_core::Stream;
 use futures_sink::Sink;
 
 use crate::config::Config;
-use crate::error::Error;
 use crate::leadership::Leadership;
-use crate::message::Command;
 use crate::register::Register;
-use crate::state::NodeState;
+use crate::types::error::Error;
+use crate::types::message::Command;
+use crate::types::state::NodeState;
 use config::invalid_setting;
 use peers::PeersBackend;
 use register::RegisterBackend;

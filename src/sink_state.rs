@@ -3,8 +3,8 @@
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-use crate::clock::now;
-use crate::error::Error;
+use crate::runtime::clock::now;
+use crate::types::error::Error;
 
 const LOG_TARGET: &str = "streamraft::sink_state";
 

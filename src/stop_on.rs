@@ -14,9 +14,9 @@ use pin_project::{pin_project, pinned_drop};
 use tokio::task::coop::unconstrained;
 
 use crate::contract::{AsNode, Node};
-use crate::flag::Flag;
-use crate::message::{Inbound, MsgRouter};
-use crate::request_queue::Receiver;
+use crate::runtime::flag::Flag;
+use crate::runtime::request_queue::Receiver;
+use crate::types::message::{Inbound, MsgRouter};
 pub use handle::NodeHandle;
 use handle::Request;
 

@@ -25,8 +25,8 @@ pub use error::FileStoreError;
 pub use file::FileStore;
 pub use memory::MemoryStore;
 
-use crate::id::NodeId;
-use crate::state::HardState;
+use crate::types::id::NodeId;
+use crate::types::state::HardState;
 
 /// Persists the latest [`HardState`] of one node across restarts, for example in a file or a database.
 ///

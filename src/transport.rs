@@ -32,7 +32,7 @@ mod router;
 mod sink_fn;
 mod turns;
 
-pub use crate::message::{Contacts, Payload, Queueing};
+pub use crate::types::message::{Contacts, Payload, Queueing};
 pub use adapter::Adapter;
 pub use both::Both;
 pub use lossy::Lossy;

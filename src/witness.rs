@@ -17,13 +17,13 @@ use pin_project::pin_project;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::clock::{Alarm, now, seed};
 use crate::config::Config;
-use crate::id::{Id, NodeId};
-use crate::id_check::{check_id, check_state};
-use crate::message::Message;
 use crate::register::Register;
 use crate::register::probe::{self, BoxError, Probe};
+use crate::runtime::clock::{Alarm, now, seed};
+use crate::types::id::{Id, NodeId};
+use crate::types::id_check::{check_id, check_state};
+use crate::types::message::Message;
 use voter::{Action, Content, Outcome, Voter};
 
 /// The first byte of a register: its format version. The cluster's name follows in every version.

@@ -14,7 +14,7 @@ part() { names+=("$1") && kinds[$1]=$2 && summaries[$1]=$3 && paths[$1]=${*:4}; 
 target=${CARGO_TARGET_DIR:-target}
 # The released commits, oldest first.
 mapfile -t releases < <(sed -nE 's/^## .*\(commit ([0-9a-f]+)\)$/\1/p' CHANGELOG.md | tac)
-core=('src/register_election*' 'src/config*' 'src/election*' 'src/groups*' 'src/membership*' 'src/message*' 'src/sim*' 'src/state*' 'src/witness*')
+core=('src/register_election*' 'src/config*' 'src/election*' 'src/groups*' 'src/types/membership*' 'src/types/message*' 'src/sim*' 'src/types/state*' 'src/witness*')
 
 is() { [ "${level:?}" = "$1" ]; }
 
@@ -75,7 +75,7 @@ model() { # FILTER OR --skip=FILTER ..
 }
 # What the models share, and what all but the register's model contain.
 search=(tests/model/{Cargo.toml,main.rs,run.rs})
-election=("${search[@]}" tests/model/{clocks,post,tables,view}.rs 'src/config*' 'src/election*' 'src/membership*' 'src/message*' 'src/state*')
+election=("${search[@]}" tests/model/{clocks,post,tables,view}.rs 'src/config*' 'src/election*' 'src/types/membership*' 'src/types/message*' 'src/types/state*')
 
 part model-election shared 'the model check of one election; full: all four models take two CPU-hours' "${election[@]}" \
   tests/model ':!tests/model/groups*' ':!tests/model/log*' ':!tests/model/register*'

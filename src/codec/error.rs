@@ -3,7 +3,7 @@
 use std::{fmt, io};
 
 use super::WIRE_VERSION;
-use crate::error::debug_as_display;
+use crate::types::error::debug_as_display;
 
 /// A message could not be read from or written to a connection.
 ///

@@ -17,9 +17,9 @@ use super::error::CodecError;
 use super::frame::{self, LEN_BYTES, RawFrame, Reader};
 use super::wire::Wire;
 use super::{MessageCodec, WIRE_VERSION};
-use crate::id::{Id, NodeId};
-use crate::id_check::check_id;
-use crate::message::Message;
+use crate::types::id::{Id, NodeId};
+use crate::types::id_check::check_id;
+use crate::types::message::Message;
 
 /// The first bytes of a hello. A message begins with its version instead, which is never `f5`: no major version will be 15. Text
 /// never contains this byte, because it is not valid UTF-8.

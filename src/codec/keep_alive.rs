@@ -6,7 +6,7 @@ use tokio_util::codec::{Decoder, Encoder};
 
 use super::hello::Agreement;
 use super::{CodecError, KEEP_ALIVE, MessageCodec, Wire, frame};
-use crate::message::{Message, Payload, Queueing};
+use crate::types::message::{Message, Payload, Queueing};
 
 /// An item on a connection between two nodes: a message, or a keep-alive.
 ///

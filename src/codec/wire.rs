@@ -9,10 +9,10 @@ use serde::de::DeserializeOwned;
 
 use super::CodecError;
 use super::frame::{Reader, Writer};
-use crate::id::Id;
-use crate::id_check::{check_id, check_membership};
-use crate::membership::{Membership, MembershipVersion, SharedMembership};
-use crate::message::{ClusterTag, Contacts, Message, MessageKind, Payload};
+use crate::types::id::Id;
+use crate::types::id_check::{check_id, check_membership};
+use crate::types::membership::{Membership, MembershipVersion, SharedMembership};
+use crate::types::message::{ClusterTag, Contacts, Message, MessageKind, Payload};
 
 /// A message that can be encoded as bytes. A `Mesh` and a [`MessageCodec`](super::MessageCodec) can carry any type that
 /// implements this trait.
@@ -274,7 +274,7 @@ mod tests {
 
     use super::*;
     use crate::codec::{MessageCodec, WIRE_VERSION};
-    use crate::message::Queueing;
+    use crate::types::message::Queueing;
 
     /// A message that has got its second field in the next version.
     #[derive(Debug, PartialEq)]

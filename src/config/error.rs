@@ -4,9 +4,9 @@ use std::fmt;
 use std::time::Duration;
 
 use super::Config;
-use crate::error::debug_as_display;
-use crate::id::NodeId;
-use crate::membership::{Membership, MembershipVersion};
+use crate::types::error::debug_as_display;
+use crate::types::id::NodeId;
+use crate::types::membership::{Membership, MembershipVersion};
 
 /// An invalid setting. No node was created.
 ///

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use super::ConfigError;
-use crate::id::NodeId;
+use crate::types::id::NodeId;
 
 impl NodeId {
     /// Validates a name and copies it.

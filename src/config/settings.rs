@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Config, ConfigError};
-use crate::id::Id;
-use crate::membership::Membership;
-use crate::message::ClusterTag;
-use crate::state::{HardState, Request};
+use crate::types::id::Id;
+use crate::types::membership::Membership;
+use crate::types::message::ClusterTag;
+use crate::types::state::{HardState, Request};
 
 /// The longest timeout. A few of them can be added to an instant without overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);

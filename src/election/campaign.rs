@@ -6,11 +6,11 @@ use super::receive::Rejection;
 use super::timer::Timer;
 use super::timestamp::Timestamp;
 use super::{Election, Role};
-use crate::id::Id;
-use crate::membership::{Tally, tally};
-use crate::message::Slot;
-use crate::no_leader::NoLeader;
-use crate::state::NodeType;
+use crate::diagnostics::no_leader::NoLeader;
+use crate::types::id::Id;
+use crate::types::membership::{Tally, tally};
+use crate::types::message::Slot;
+use crate::types::state::NodeType;
 
 /// How often a candidate repeats its request within the first heartbeat interval.
 const QUICK_ATTEMPTS: u32 = 5;
@@ -371,9 +371,9 @@ mod tests {
 
     use crate::config::Config;
     use crate::election::Election;
-    use crate::membership::Membership;
-    use crate::message::{Inbound, MsgRouter};
-    use crate::state::HardState;
+    use crate::types::membership::Membership;
+    use crate::types::message::{Inbound, MsgRouter};
+    use crate::types::state::HardState;
 
     #[test]
     fn a_vote_that_is_withheld_after_a_restart_is_named_and_is_no_silence() {

@@ -6,7 +6,7 @@ use super::peer::Peer;
 use super::timer::Timer;
 use super::timestamp::Timestamp;
 use super::{Election, Role};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The step that a draining leader takes once its owner is done. A step further down replaces one further up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -6,7 +6,7 @@ use super::timer::Timer;
 use super::timestamp::{Nanos, Timestamp};
 use super::transfer::transfer_wait;
 use super::{Election, Role};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// Replaces the heartbeat's timestamp in a response that acknowledges nothing, and only tells an old leader that its
 /// term is over.

@@ -28,11 +28,11 @@ use super::timer::Timer;
 use super::timestamp::{Nanos, Timestamp};
 use super::{Election, Role};
 use crate::config::MAX_TERM;
-use crate::id::Id;
-use crate::membership::{Membership, Tally};
-use crate::message::{LogPosition, Message, MessageKind, Slot};
-use crate::no_leader::NoLeader;
-use crate::state::NodeType;
+use crate::diagnostics::no_leader::NoLeader;
+use crate::types::id::Id;
+use crate::types::membership::{Membership, Tally};
+use crate::types::message::{LogPosition, Message, MessageKind, Slot};
+use crate::types::state::NodeType;
 
 /// For how many election timeouts a blank node remembers which disk another node's last message came from. It polls the
 /// other nodes once per timeout.

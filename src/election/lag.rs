@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use super::peer::Peer;
 use super::{Election, Role};
-use crate::id::Id;
-use crate::membership::Step;
+use crate::types::id::Id;
+use crate::types::membership::Step;
 
 /// How far a follower is behind its leader, as the replicated log judges it.
 #[cfg_attr(

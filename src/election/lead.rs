@@ -7,9 +7,9 @@ use super::receive::Rejection;
 use super::timer::Timer;
 use super::timestamp::{MICROSECOND, Nanos, Timestamp};
 use super::{Election, Role};
-use crate::id::Id;
-use crate::message::LogPosition;
-use crate::state::NodeType;
+use crate::types::id::Id;
+use crate::types::message::LogPosition;
+use crate::types::state::NodeType;
 
 /// The state of a leader, besides the `Progress` of each peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

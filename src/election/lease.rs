@@ -16,7 +16,7 @@ use super::lead::Lead;
 use super::timer::Timer;
 use super::timestamp::{MICROSECOND, MILLISECOND, Nanos, Timestamp, nanos};
 use super::{Election, Role};
-use crate::id::Id;
+use crate::types::id::Id;
 
 impl<I: Id> Election<I> {
     /// Whether this node withholds its vote: a leader while its lease runs, any other node after it has heard a leader.

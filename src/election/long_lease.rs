@@ -11,7 +11,7 @@
 use super::timer::Timer;
 use super::timestamp::{Nanos, Timestamp};
 use super::{Election, Role};
-use crate::id::Id;
+use crate::types::id::Id;
 
 impl<I: Id> Election<I> {
     /// Sets the most extra time that this node relies on from now on. A leader requests at least this much.

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use super::campaign::Ballot;
 use super::peer::{Delivery, Peer, Reply, Request};
 use super::{Election, Role};
-use crate::id::Id;
-use crate::membership::{Membership, SharedMembership};
-use crate::message::{Message, MessageKind, MsgRouter, Slot};
+use crate::types::id::Id;
+use crate::types::membership::{Membership, SharedMembership};
+use crate::types::message::{Message, MessageKind, MsgRouter, Slot};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Outbox {

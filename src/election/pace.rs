@@ -6,7 +6,7 @@
 use super::timer::Timer;
 use super::timestamp::{MILLISECOND, Nanos, Timestamp};
 use super::{Election, Role};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// Stalls vary widely, so the lease grows to this multiple of the observed stall, and at least to this multiple of the
 /// configured lease.

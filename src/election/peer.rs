@@ -2,9 +2,9 @@
 
 use super::lag::Lag;
 use super::timestamp::{Nanos, Timestamp};
-use crate::id::Id;
-use crate::membership::{Membership, MembershipVersion};
-use crate::message::LogPosition;
+use crate::types::id::Id;
+use crate::types::membership::{Membership, MembershipVersion};
+use crate::types::message::LogPosition;
 
 /// Another member, or a node that was removed and has yet to be told.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

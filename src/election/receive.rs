@@ -8,10 +8,10 @@ use super::timer::Timer;
 use super::timestamp::Timestamp;
 use super::{Election, Role};
 use crate::config::{MAX_TERM, MAX_TERM_JUMP};
-use crate::drop_log::Dropped;
-use crate::id::Id;
-use crate::membership::SharedMembership;
-use crate::message::{Message, MessageKind};
+use crate::diagnostics::drop_log::Dropped;
+use crate::types::id::Id;
+use crate::types::membership::SharedMembership;
+use crate::types::message::{Message, MessageKind};
 
 /// How many removed nodes can wait to be told that they are no longer members.
 pub(super) const MAX_REMOVED: usize = 8;

@@ -9,11 +9,11 @@ use super::peer::{Delivery, Peer, Reply, update_peers};
 use super::timestamp::Timestamp;
 use super::{Election, Role};
 use crate::config::MAX_TERM;
-use crate::error::Error;
-use crate::id::Id;
-use crate::membership::{Membership, MembershipVersion, SharedMembership, Step};
-use crate::message::Slot;
-use crate::state::Request;
+use crate::types::error::Error;
+use crate::types::id::Id;
+use crate::types::membership::{Membership, MembershipVersion, SharedMembership, Step};
+use crate::types::message::Slot;
+use crate::types::state::Request;
 
 /// How far `force_nodes` advances the term. The other survivors may have held elections that this node has missed, but not so
 /// many, so its membership is newer than theirs.

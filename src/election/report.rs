@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use super::timestamp::Timestamp;
 use super::{Election, Role};
-use crate::id::Id;
-use crate::message::LogPosition;
+use crate::types::id::Id;
+use crate::types::message::LogPosition;
 
 /// Why a lease must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use super::timestamp::{MILLISECOND, Nanos, nanos};
 use crate::config::Settings;
-use crate::id::Id;
-use crate::message::ClusterTag;
-use crate::state::HardState;
+use crate::types::id::Id;
+use crate::types::message::ClusterTag;
+use crate::types::state::HardState;
 
 /// Settings that all elections of a node share.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

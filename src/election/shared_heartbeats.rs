@@ -6,9 +6,9 @@ use super::peer::{Delivery, Request};
 use super::timer::Timer;
 use super::timestamp::nanos;
 use super::{Cause, Election, Role};
-use crate::id::Id;
-use crate::membership::{MembershipVersion, SharedMembership};
-use crate::message::ClusterTag;
+use crate::types::id::Id;
+use crate::types::membership::{MembershipVersion, SharedMembership};
+use crate::types::message::ClusterTag;
 
 /// A layer may replace an election's heartbeats while these facts hold. If one of them changes, heartbeats must resume.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Election;
 use super::timestamp::Timestamp;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The leadership that a node had before it took a message.
 pub(super) struct Led<I> {

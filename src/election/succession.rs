@@ -14,7 +14,7 @@ use super::timer::Timer;
 use super::timestamp::{Nanos, Timestamp};
 use super::{Election, Role};
 use crate::config::MAX_TERM;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The jitter between two nodes of the same rank, as a fraction of a turn, so that they do not collide forever.
 const JITTER_PARTS: Nanos = 64;

@@ -13,8 +13,8 @@ use super::receive::Rejection;
 use super::timer::Timer;
 use super::timestamp::{Nanos, Timestamp};
 use super::{Election, Role};
-use crate::error::Error;
-use crate::id::Id;
+use crate::types::error::Error;
+use crate::types::id::Id;
 
 /// The wait before another transfer to a preferred node doubles up to this often.
 const MAX_DOUBLINGS: u32 = 10;

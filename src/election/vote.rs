@@ -6,9 +6,9 @@ use super::peer::{PreVoteRequest, Reply};
 use super::timer::Timer;
 use super::timestamp::Timestamp;
 use super::{Election, Role};
-use crate::id::Id;
-use crate::membership::MembershipVersion;
-use crate::message::LogPosition;
+use crate::types::id::Id;
+use crate::types::membership::MembershipVersion;
+use crate::types::message::LogPosition;
 
 impl<I: Id> Election<I> {
     /// Decides whether the candidate gets this node's vote.

@@ -5,9 +5,9 @@ use std::hash::{Hash, Hasher};
 
 use super::Election;
 use super::timestamp::Timestamp;
-use crate::drop_log::{DropLog, Dropped};
-use crate::id::Id;
-use crate::notices::LineBudget;
+use crate::diagnostics::drop_log::{DropLog, Dropped};
+use crate::diagnostics::notices::LineBudget;
+use crate::types::id::Id;
 
 /// `None` until there is trouble. All values are equal, so that the log does not tell two elections apart.
 #[derive(Clone, Default)]

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::message::LinkHeartbeat;
+use crate::types::message::LinkHeartbeat;
 
 /// If the other end has missed more reports than this, a new session is cheaper than a longer list.
 const MAX_NEWS: usize = 8_192;

@@ -6,8 +6,8 @@ use std::time::Instant;
 use super::link::{End, Link};
 use super::slots::Slots;
 use crate::election::Election;
-use crate::id::Id;
-use crate::message::{LinkMessage, Message, MessageKind, MsgRouter};
+use crate::types::id::Id;
+use crate::types::message::{LinkMessage, Message, MessageKind, MsgRouter};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Group<K, I> {

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::Elections;
-use crate::id::Id;
-use crate::no_leader::NoLeader;
-use crate::outage_log::OutageLog;
+use crate::diagnostics::no_leader::NoLeader;
+use crate::diagnostics::outage_log::OutageLog;
+use crate::types::id::Id;
 
 /// The shortest time between two looks at all groups without a leader.
 const MIN_PAUSE: Duration = Duration::from_millis(500);

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use super::Elections;
 use super::group::AttachmentState;
 use crate::election::LeaseEnd;
-use crate::id::Id;
 use crate::leadership::lease_extension::{AnsweredRound, LeaseExtension};
-use crate::state::NodeState;
+use crate::types::id::Id;
+use crate::types::state::NodeState;
 
 impl<K: Id, I: Id> Elections<K, I> {
     /// From now on, [`take_changed`](Self::take_changed) reports this group. Returns its current state.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::attachments::Attachments;
 use crate::config::Settings;
-use crate::message::{Attachment, LinkHeartbeat};
+use crate::types::message::{Attachment, LinkHeartbeat};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Link<K, I> {

@@ -8,9 +8,9 @@ use super::group::GroupAttachment;
 use super::link::{Contact, End, Link};
 use super::timers::Timer;
 use crate::election::LeaseEnd;
-use crate::id::Id;
-use crate::membership::MembershipVersion;
-use crate::message::{LinkMessage, Message, MessageKind};
+use crate::types::id::Id;
+use crate::types::membership::MembershipVersion;
+use crate::types::message::{LinkMessage, Message, MessageKind};
 
 /// Below this number of links, unused ones are kept.
 pub(super) const MIN_LINKS: usize = 64;

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Weak};
 
-use crate::id::Id;
-use crate::membership::{Membership, SharedMembership};
+use crate::types::id::Id;
+use crate::types::membership::{Membership, SharedMembership};
 
 /// The memberships in use, by hash. Keeps none alive.
 #[derive(Clone, Debug)]

@@ -3,8 +3,10 @@
 use std::fmt::Debug;
 use std::hash::Hash;
 
-use crate::message::{Command, Inbound, LinkMessage, Message, MessageKind, Payload, Queueing};
 use crate::over::NodeMessage;
+use crate::types::message::{
+    Command, Inbound, LinkMessage, Message, MessageKind, Payload, Queueing,
+};
 
 impl<K, I> Payload for (K, Message<I>)
 where
@@ -52,8 +54,8 @@ mod bytes {
     use serde::de::DeserializeOwned;
 
     use crate::codec::{CodecError, Reader, Wire, Writer};
-    use crate::id::Id;
-    use crate::message::Message;
+    use crate::types::id::Id;
+    use crate::types::message::Message;
 
     impl<K, I> Wire for (K, Message<I>)
     where

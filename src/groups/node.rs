@@ -13,17 +13,17 @@ use futures_sink::Sink;
 
 use super::leaderless::Leaderless;
 use super::{Elections, Output};
-use crate::clock::{self, Alarm, now, seeded};
 use crate::config::{Config, ConfigError};
-use crate::error::Error;
-use crate::id::{Id, NodeId};
+use crate::diagnostics::outage_log::OutageLog;
 use crate::leadership::{Leadership, LeadershipTracker};
-use crate::message::{Command, Inbound, Message, MsgRouter};
-use crate::outage_log::OutageLog;
 use crate::over::{Node, Over};
+use crate::runtime::clock::{self, Alarm, now, seeded};
 use crate::sink_state::log_rejected;
-use crate::state::{HardState, NodeState, Stats};
 use crate::stop_on::StopOn;
+use crate::types::error::Error;
+use crate::types::id::{Id, NodeId};
+use crate::types::message::{Command, Inbound, Message, MsgRouter};
+use crate::types::state::{HardState, NodeState, Stats};
 
 /// A node that takes part in many elections, called groups.
 ///

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::Elections;
 use super::link::End;
 use crate::election::CALM_LEASES;
-use crate::id::Id;
+use crate::types::id::Id;
 
 impl<K: Id, I: Id> Elections<K, I> {
     /// A timer of a link is due. If it is very late, all groups want a longer lease.

@@ -9,7 +9,7 @@ use super::group::{AttachmentState, GroupAttachment};
 use super::link::{Contact, End};
 use super::timers::Timer;
 use crate::election::Election;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The maximum number of timers that one call handles, so that the owner can send messages in between.
 const MAX_TIMERS: usize = 256;

@@ -5,9 +5,11 @@ use std::time::Instant;
 use super::Elections;
 use super::group::AttachmentState;
 use super::link::{Contact, End, Link, Responder};
-use crate::drop_log::Dropped;
-use crate::id::Id;
-use crate::message::{Attachment, Inbound, LinkHeartbeat, LinkMessage, Message, MessageKind};
+use crate::diagnostics::drop_log::Dropped;
+use crate::types::id::Id;
+use crate::types::message::{
+    Attachment, Inbound, LinkHeartbeat, LinkMessage, Message, MessageKind,
+};
 
 /// Why a message is discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,9 +18,9 @@ use super::runs::{Outcome, Runs};
 use super::saver::{Saver, Siblings};
 use super::slot::{Entry, Offer, Slot, Usage};
 use super::{Leadership, Stateful, Term, Token};
-use crate::clock::now;
-use crate::id::NodeId;
-use crate::notices::LineBudget;
+use crate::diagnostics::notices::LineBudget;
+use crate::runtime::clock::now;
+use crate::types::id::NodeId;
 
 pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 

@@ -6,7 +6,7 @@ use std::pin::Pin;
 
 use super::runs::{Outcome, Runs};
 use super::{Leadership, Term};
-use crate::id::Id;
+use crate::types::id::Id;
 
 impl<I: Id> Leadership<I> {
     /// Runs your work each time this node becomes the leader. Returns when the node is dropped.

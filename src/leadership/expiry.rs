@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::publisher::LeaseCell;
 use super::{Jobs, Leadership, Token};
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 /// How long before the end of a leader's lease its state is saved.
 #[derive(Clone, Copy, Debug)]

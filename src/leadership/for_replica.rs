@@ -8,7 +8,7 @@ use super::busy::Busy;
 use super::jobs::{Jobs, Owner};
 use super::runs::RECOVERY;
 use super::scheduled_runs::ScheduledRuns;
-use crate::id::Id;
+use crate::types::id::Id;
 
 impl<I: Id> Leadership<I> {
     /// Returns a view for one share's part of a job. All parts get the same flag.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::jobs::Owner;
 use super::publisher::LeaseCell;
 use super::{Leadership, Token};
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 /// Logs a line that names the service, and the share or the job. A job may run in any task, so no span does that.
 macro_rules! log {

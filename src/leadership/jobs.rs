@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::busy::Busy;
 use super::manual::Control;
 use super::scheduled_runs::ScheduledRuns;
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 /// All views of a replica share one value, also those of its shares.
 #[derive(Debug, Default)]

@@ -9,10 +9,10 @@ use tokio::time::{sleep, timeout};
 use super::jobs::Owner;
 use super::publisher::Publisher;
 use super::{Leadership, Token};
-use crate::clock::now;
-use crate::id::NodeId;
-use crate::membership::Membership;
-use crate::state::{HardState, NodeState, NodeType};
+use crate::runtime::clock::now;
+use crate::types::id::NodeId;
+use crate::types::membership::Membership;
+use crate::types::state::{HardState, NodeState, NodeType};
 
 /// The lease that the state shows.
 const LEASE: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);

@@ -15,10 +15,10 @@ use super::jobs::Owner;
 #[cfg(feature = "groups")]
 use super::lease_extension::LeaseExtension;
 use super::{Leadership, Token};
-use crate::clock::now;
 use crate::election::LeaseEnd;
-use crate::id::Id;
-use crate::state::NodeState;
+use crate::runtime::clock::now;
+use crate::types::id::Id;
+use crate::types::state::NodeState;
 
 /// The term that a node leads and the end of its lease. Readers take no lock.
 #[derive(Debug)]
@@ -474,7 +474,7 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::message::{Inbound, MsgRouter};
+    use crate::types::message::{Inbound, MsgRouter};
     use crate::{Config, TinyRaft};
 
     /// Drives the nodes 1 and 2 for a second, and brings them each other's messages.

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::directory::{Directory, NoAddress};
 use super::guard_count::Generation;
 use super::{Leadership, ManualLeadership, Term, Token};
-use crate::state::NodeState;
+use crate::types::state::NodeState;
 
 /// Where a request must be served. Returned by [`Leadership::route`] and [`Shares::route`](crate::Shares::route).
 #[derive(Debug)]

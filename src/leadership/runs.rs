@@ -20,8 +20,8 @@ use super::jobs::Failure;
 use super::publisher::LeaseCell;
 use super::scheduled_runs::Blocked;
 use super::{Leadership, Term, Token};
-use crate::id::Id;
-use crate::state::NodeState;
+use crate::types::id::Id;
+use crate::types::state::NodeState;
 
 /// The pause after the first failure of a job. It doubles with each one that follows.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);

@@ -16,10 +16,10 @@ use super::jobs::Jobs;
 use super::publisher::LeaseCell;
 use super::runs::Run;
 use super::{Leadership, Token};
-use crate::blocking::Worker;
-use crate::clock::now;
-use crate::id::{Id, NodeId};
-use crate::state::NodeState;
+use crate::runtime::blocking::Worker;
+use crate::runtime::clock::now;
+use crate::types::id::{Id, NodeId};
+use crate::types::state::NodeState;
 
 /// A century, for periods that no clock can measure.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);

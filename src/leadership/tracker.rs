@@ -12,8 +12,8 @@ use super::Leadership;
 use super::lease_extension::LeaseExtension;
 use super::publisher::{Publisher, led_term};
 use crate::election::LeaseEnd;
-use crate::id::Id;
-use crate::state::NodeState;
+use crate::types::id::Id;
+use crate::types::state::NodeState;
 
 #[derive(Debug)]
 pub(crate) struct LeadershipTracker<I> {

@@ -9,7 +9,7 @@ use futures_core::{FusedStream, Stream};
 use pin_project::pin_project;
 
 use super::{Leadership, Token};
-use crate::id::Id;
+use crate::types::id::Id;
 
 impl<I: Id> Leadership<I> {
     /// Forwards the items of `stream` while this node is the leader.

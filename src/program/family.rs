@@ -10,7 +10,7 @@ use rustix::process::{
 };
 
 use super::protocol::Process;
-use crate::blocking::pause;
+use crate::runtime::blocking::pause;
 
 /// A process that survives SIGKILL for this long is reported.
 const KILL_PATIENCE: Duration = Duration::from_secs(2);

@@ -26,7 +26,7 @@ use vmm_sys_util::signal::{get_blocked_signals, unblock_signal};
 use super::family::Family;
 use super::protocol::{Order, Report};
 use super::stopping::{Moment, Step, Stopping};
-use crate::blocking::pause;
+use crate::runtime::blocking::pause;
 
 /// How often the guard checks the lease and the program.
 pub(super) const STEP: Duration = Duration::from_millis(20);

@@ -11,8 +11,8 @@ use super::control::Control;
 use super::guard;
 use super::protocol::{Order, Report};
 use super::stopping::Timing;
-use crate::id::Id;
 use crate::leadership::Term;
+use crate::types::id::Id;
 
 #[derive(Default)]
 pub(super) struct Outcome {

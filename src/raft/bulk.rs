@@ -9,7 +9,7 @@ use std::time::Instant;
 use super::client::Admitted;
 use super::pace::Pace;
 use super::replication::Replication;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The backlog should take this share of the `leadership_timeout`. That is about two flushes, so no disk is idle.
 const SHARE: u32 = 5;

@@ -16,8 +16,8 @@ use super::rules::SharedRules;
 #[cfg(feature = "codec")]
 use super::session::Sessions;
 use super::session::{Session, SessionProposal};
-use crate::id::{Id, NodeId};
-use crate::request_queue::{self, Permit, Receiver, Sender};
+use crate::runtime::request_queue::{self, Permit, Receiver, Sender};
+use crate::types::id::{Id, NodeId};
 
 /// How many reads and snapshots are kept for the node even if their callers give up.
 const MAX_REQUESTS: usize = 1_024;

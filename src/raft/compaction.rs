@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::error::CompactError;
 use super::replication::{PER_NEW_BYTE, Replication};
 use super::store::{Snapshot, SnapshotPart};
-use crate::blocking;
-use crate::id::Id;
+use crate::runtime::blocking;
+use crate::types::id::Id;
 
 /// How many bytes of a snapshot one flush makes durable, if the log does not grow faster and the disk is fast enough.
 const PART: u64 = 1 << 20;

@@ -4,8 +4,8 @@ use std::fmt;
 
 use super::session::SessionError;
 use crate::config::ConfigError;
-use crate::error::debug_as_display;
-use crate::id::NodeId;
+use crate::types::error::debug_as_display;
+use crate::types::id::NodeId;
 
 /// An error creating a [`Raft`](super::Raft) node.
 #[derive(Clone, PartialEq)]

@@ -9,7 +9,7 @@ use super::applied::{AppliedStream, FeedItem, MAX_BATCHES};
 use super::applied_index::AppliedReporter;
 use super::replication::Replication;
 use super::store::{LogStore, LogStoreError, Snapshot, checked_part};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The node's end of an [`AppliedStream`].
 #[derive(Debug)]

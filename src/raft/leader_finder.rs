@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::error::ClientError;
-use crate::id::{Id, NodeId};
+use crate::types::id::{Id, NodeId};
 
 /// Chooses which node to send a request to, until the leader responds.
 ///

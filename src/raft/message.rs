@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::entry::Batch;
 use super::store::{Snapshot, SnapshotPart};
-use crate::id::NodeId;
-use crate::message::{ClusterTag, LogPosition, Message};
+use crate::types::id::NodeId;
+use crate::types::message::{ClusterTag, LogPosition, Message};
 
 /// A message between two nodes of a replicated log.
 ///

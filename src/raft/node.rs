@@ -28,20 +28,20 @@ use super::replication::Replication;
 use super::rules::Surveyor;
 use super::store::{LogStore, LogStoreError};
 use super::watchdog::Watchdog;
-use crate::clock::{Alarm, now, seeded};
 use crate::config::Config;
-use crate::id::{Id, NodeId};
+use crate::diagnostics::status_log::StatusLog;
 use crate::leadership::Leadership;
 use crate::leadership::Publisher;
-use crate::message::{Command, MsgRouter};
 use crate::over::{Node, Over};
-use crate::request_queue::Receiver;
+use crate::runtime::clock::{Alarm, now, seeded};
+use crate::runtime::request_queue::Receiver;
 use crate::sink_state::{SinkState, warn_if_no_drain};
-use crate::state::NodeState;
-use crate::status_log::StatusLog;
 use crate::stop_on::StopOn;
 #[cfg(feature = "tcp")]
 use crate::transport::{Mesh, MeshBuildError, MeshBuilder};
+use crate::types::id::{Id, NodeId};
+use crate::types::message::{Command, MsgRouter};
+use crate::types::state::NodeState;
 use flusher::Flusher;
 #[cfg(feature = "replicated")]
 pub(crate) use oversight::Origin;

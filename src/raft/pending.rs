@@ -12,9 +12,9 @@ use super::compaction::Compaction;
 use super::error::{ClientError, CompactError};
 use super::replication::{ReadIndex, Replication};
 use super::store::Snapshot;
-use crate::id::Id;
-use crate::message::LogPosition;
-use crate::request_queue::Permit;
+use crate::runtime::request_queue::Permit;
+use crate::types::id::Id;
+use crate::types::message::LogPosition;
 
 /// How many reads can be pending.
 const MAX_READS: usize = 1_024;

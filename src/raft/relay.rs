@@ -28,8 +28,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::message::RaftMessage;
 use super::replication::Replication;
-use crate::id::Id;
-use crate::request_queue::{self, Sender};
+use crate::runtime::request_queue::{self, Sender};
+use crate::types::id::Id;
 
 pub(crate) use activity::Activity;
 pub(crate) use entries::{Outcome, apply_entry, new_sessions};

@@ -16,7 +16,7 @@ use super::client::Client;
 use super::error::ClientError;
 use super::leader_finder::LeaderFinder;
 use super::session::{Attempt, Session, SessionError, SessionProposal, SessionRequest};
-use crate::id::Id;
+use crate::types::id::Id;
 
 type Answer<I> = Result<Bytes, ClientError<I>>;
 

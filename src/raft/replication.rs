@@ -26,10 +26,10 @@ use super::tail::Tail;
 use super::terms::Terms;
 use crate::config::{Config, ConfigError};
 use crate::election::{Election, LeaseEnd, trace_unsupported};
-use crate::error::Error;
-use crate::id::{Id, NodeId};
-use crate::message::{ClusterTag, Command, Inbound, LogPosition, MessageKind, MsgRouter};
-use crate::state::{HardState, NodeState, NodeType};
+use crate::types::error::Error;
+use crate::types::id::{Id, NodeId};
+use crate::types::message::{ClusterTag, Command, Inbound, LogPosition, MessageKind, MsgRouter};
+use crate::types::state::{HardState, NodeState, NodeType};
 
 use follow::FollowerState;
 use lead::LeaderState;

@@ -11,7 +11,7 @@ use super::client::Client;
 use super::feed::Feeder;
 use super::replication::{MachineView, Replication, Survey};
 use super::session::Sessions;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// Shared by a node and its clients. A change wakes nobody: the node looks at each heartbeat, and before it takes requests.
 #[derive(Debug, Default)]

@@ -29,7 +29,7 @@ pub use table::Sessions;
 pub(super) use window::Attempt;
 use window::Window;
 
-use crate::error::debug_as_display;
+use crate::types::error::debug_as_display;
 
 /// The client side of a session.
 ///

@@ -27,7 +27,7 @@ use super::error::CompactError;
 use super::node::Raft;
 use super::session::{SessionLimits, SessionProposal, Sessions};
 use super::store::LogStore;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// A snapshot is made when the entries after the last one take this many bytes, or as many as that snapshot.
 const MIN_BYTES: usize = 1 << 20;

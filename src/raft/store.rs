@@ -11,10 +11,10 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 
 use super::entry::Batch;
-use crate::error::debug_as_display;
-use crate::id::NodeId;
-use crate::message::LogPosition;
-use crate::state::HardState;
+use crate::types::error::debug_as_display;
+use crate::types::id::NodeId;
+use crate::types::message::LogPosition;
+use crate::types::state::HardState;
 
 #[cfg(feature = "raft-redb")]
 pub use disk::{DiskLog, DiskLogError};

@@ -2,7 +2,7 @@
 
 use super::entry::MAX_INDEX;
 use super::store::Recovered;
-use crate::message::LogPosition;
+use crate::types::message::LogPosition;
 
 /// The terms of all entries, without the entries.
 ///

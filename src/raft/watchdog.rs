@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::applied_index::AppliedIndex;
 use super::replication::Replication;
-use crate::id::Id;
-use crate::message::Command;
+use crate::types::id::Id;
+use crate::types::message::Command;
 
 /// A state machine hangs if it applies nothing for this long. Encoding a large snapshot can take seconds.
 const PATIENCE: Duration = Duration::from_secs(10);

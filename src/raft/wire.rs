@@ -1,8 +1,8 @@
 //! How [`RaftMessage`]s wait for a slow peer, and how they are encoded.
 
 use super::message::RaftMessage;
-use crate::message::{Payload, Queueing};
 use crate::over::NodeMessage;
+use crate::types::message::{Payload, Queueing};
 
 impl<I> Payload for RaftMessage<I> {
     type Key = u8;
@@ -29,10 +29,10 @@ mod bytes {
     use serde::de::DeserializeOwned;
 
     use crate::codec::{CodecError, DEFAULT_MAX_FRAME_LEN, Reader, Wire, Writer};
-    use crate::id::Id;
-    use crate::message::Message;
     use crate::raft::entry::RECORD_HEADER;
     use crate::raft::{LogLimits, RaftMessage};
+    use crate::types::id::Id;
+    use crate::types::message::Message;
 
     /// The tag of an election message, and the number of known tags. Serde writes each variant's number as its tag.
     const ELECTION: u32 = 0;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::{Register, RegisterError, Versioned};
-use crate::blocking::{Worker, pause};
+use crate::runtime::blocking::{Worker, pause};
 use attempt::{Attempt, End};
 
 /// How the first line begins, before the version. The digit is the format version.

@@ -15,7 +15,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::{Others, Register, RegisterError, Versioned, hex, http};
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 /// Where Kubernetes tells a pod who it is.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -402,7 +402,7 @@ mod tests {
         let certificate = certificate.self_signed(&key).unwrap();
         fs::write(account.join("ca.crt"), certificate.pem()).unwrap();
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        let tls = ServerConfig::builder_with_provider(crate::crypto::provider())
+        let tls = ServerConfig::builder_with_provider(crate::runtime::crypto::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

@@ -24,7 +24,7 @@ use self::failure::{Failure, explain};
 use self::settings::Settings;
 use super::source::Source;
 use super::{LIMIT, Register, RegisterError, Versioned, hex};
-use crate::clock::seed;
+use crate::runtime::clock::seed;
 
 static OPERATION: LazyLock<String> = LazyLock::new(|| {
     let lines = include_str!("postgres/operation.sql").lines();

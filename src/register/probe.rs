@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::{Register, swap_or_restore};
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 const CREATES_AGAIN: &str = "the store ignores the condition of a write: a create-only write (If-None-Match) replaced an existing value. This \
      could result in two leaders, so this replica will not lead through it: use a store with conditional writes, and \

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::blocking;
+use crate::runtime::blocking;
 
 /// The head start of each candidate over the next one, as RFC 8305 recommends.
 const STAGGER: Duration = Duration::from_millis(250);

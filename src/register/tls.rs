@@ -37,7 +37,7 @@ pub(super) fn roots(path: Option<&Path>) -> Result<RootCertStore, RegisterError>
 
 /// Trusts servers that have a certificate of these CAs for their name.
 pub(super) fn client(roots: RootCertStore) -> Result<ClientConfig, RegisterError> {
-    let config = ClientConfig::builder_with_provider(crate::crypto::provider())
+    let config = ClientConfig::builder_with_provider(crate::runtime::crypto::provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| RegisterError::new(format!("TLS: {error}")))?;
     Ok(config.with_root_certificates(roots).with_no_client_auth())

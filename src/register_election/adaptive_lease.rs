@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::settings::Settings;
 use crate::election::delay_history::DelayHistory;
 use crate::election::timestamp::{MILLISECOND, Nanos, Timestamp, nanos};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// A promise grows to at most this multiple of its setting. Stalls vary widely, so it also grows to this multiple of an observed stall.
 const GROWTH: Nanos = 16;

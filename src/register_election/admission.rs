@@ -5,7 +5,7 @@
 //! leader only after it has read a write that was made after its first read (case 21).
 
 use super::record::{Rank, Record};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The field of [`Record::more`] with the token of a leader that writes when a new replica asks. Leaders of 0.1.2 keep the field, but
 /// have another token.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::record::{Record, VersionedRecord};
 use crate::election::timestamp::{MILLISECOND, Nanos, Timestamp};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// Unexpected leaders cause this many reads at first, and then one per [`READ_INTERVAL`].
 const READ_BURST: u64 = 3;

@@ -12,9 +12,9 @@ use super::record::{Record, VersionedRecord};
 use super::{Kind, Message, Standing};
 use crate::codec::{CodecError, Reader, Wire, Writer};
 use crate::contract::NodeMessage;
-use crate::id::Id;
-use crate::message::{Payload, Queueing};
 use crate::register::RegisterError;
+use crate::types::id::Id;
+use crate::types::message::{Payload, Queueing};
 
 /// The version of the format below. A release that only adds fields keeps it.
 const FORM: u32 = 1;

@@ -39,7 +39,7 @@ use super::watermarks::Watermarks;
 use super::write_check::WriteCheck;
 use super::{Input, Kind, Message, Output, Standing};
 use crate::election::timestamp::{MILLISECOND, Nanos, Timestamp, nanos};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// An election among replicas that share a [`Register`](crate::Register), without a clock, I/O or randomness.
 ///

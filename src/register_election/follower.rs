@@ -6,7 +6,7 @@ use super::not_before::NotBefore;
 use super::record::Record;
 use super::settings::{MAX_MISSED_HEARTBEATS, Settings, heartbeat};
 use crate::election::timestamp::{Nanos, Timestamp};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// How many exited processes a replica remembers. Forgetting one only delays a takeover.
 const MAX_EXITED: usize = 32;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::record::Record;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The field of [`Record::more`] that names the holder of a held record. No replica writes such a record.
 pub(super) const HOLDER: &str = "holder";

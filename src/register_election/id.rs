@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::id::NodeId;
+use crate::types::id::NodeId;
 
 /// One process: its id, which no other process ever has, and the address at which the other replicas reach it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]

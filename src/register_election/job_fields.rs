@@ -8,7 +8,7 @@
 //! token, so the fields count only while `job_token` is the record's token.
 
 use super::record::Record;
-use crate::id::Id;
+use crate::types::id::Id;
 
 const JOB: &str = "job";
 const RESULT: &str = "result";

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::record::Record;
-use crate::id::Id;
+use crate::types::id::Id;
 
 #[derive(Clone, Debug)]
 pub(super) struct Lifetimes {

@@ -8,7 +8,7 @@ use super::Standing;
 use super::settings::{MAX_MISSED_HEARTBEATS, Settings};
 use super::write_check::WriteEvidence;
 use crate::election::timestamp::{Nanos, Timestamp};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The round-trip time of a peer is the minimum of at least this many answers, so that one late answer is not mistaken for distance.
 pub(super) const RTT_SAMPLES: u64 = 16;

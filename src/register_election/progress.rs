@@ -12,7 +12,7 @@
 use std::fmt::Write;
 
 use super::record::Record;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// Both fields of [`Record::more`] are texts. In a JSON object, a watermark named `check` would look like the record's checksum.
 const MARKS: &str = "marks";

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The greatest token, number or duration in milliseconds that a replica accepts. So sums of them never overflow.
 pub(super) const MAX_NUMBER: u64 = 1 << 62;

@@ -9,7 +9,7 @@ use super::record::{Rank, Record, VersionedRecord};
 use super::settings::Settings;
 use super::{Action, Outcome};
 use crate::election::timestamp::{Nanos, Timestamp};
-use crate::id::Id;
+use crate::types::id::Id;
 
 #[derive(Clone, Debug)]
 struct PendingWrite<I> {

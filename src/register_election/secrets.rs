@@ -5,7 +5,7 @@ use std::fmt;
 use super::record::Record;
 use super::settings::tokens_in;
 use crate::election::timestamp::Nanos;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The field of [`Record::more`] with these numbers in hexadecimal digits: the token, the token that brought the first secret, and the secrets.
 pub(super) const FIELD: &str = "words";

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::record::{MAX_DURATION, MAX_NUMBER};
 use super::shares::MAX_SHARES;
 use crate::election::timestamp::{Nanos, nanos};
-use crate::state::TOKENS_PER_SECOND;
+use crate::types::state::TOKENS_PER_SECOND;
 
 /// How many heartbeats in a row a standby may miss.
 pub(super) const MAX_MISSED_HEARTBEATS: u64 = 3;

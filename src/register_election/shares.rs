@@ -23,7 +23,7 @@ use super::Message;
 use super::record::MAX_DURATION;
 use super::settings::Settings;
 use crate::election::timestamp::{MICROSECOND, Timestamp, nanos};
-use crate::id::Id;
+use crate::types::id::Id;
 use acks::Acks;
 use assignor::Assignor;
 use assignor_slot::AssignorSlot;

@@ -8,7 +8,7 @@ use super::progress::{
     Attempts, COMPLETED, Entry, MAX_WATERMARKS, Plan, Progress, decode_list, encode_list, is_name,
 };
 use super::record::Record;
-use crate::id::Id;
+use crate::types::id::Id;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Watermark {

@@ -3,9 +3,9 @@
 use std::{error, fmt};
 
 use crate::config::ConfigError;
-use crate::error::debug_as_display;
 use crate::store::FileStoreError;
 use crate::transport::MeshBuildError;
+use crate::types::error::debug_as_display;
 
 /// An error that prevents a replica from starting or continuing.
 #[non_exhaustive]

@@ -10,15 +10,15 @@ use super::peers::PeersBackend;
 use super::service::{Backend, Service};
 use super::{Replica, ReplicaConfig, ReplicaError, ReplicaHandle};
 use crate::config::Config;
-use crate::error::Error;
 use crate::leadership::Leadership;
-use crate::message::Command;
 use crate::node::TinyRaft;
 use crate::over::Over;
 use crate::register::Register;
-use crate::state::NodeState;
 use crate::store::{Durable, FileStore};
 use crate::transport::Mesh;
+use crate::types::error::Error;
+use crate::types::message::Command;
+use crate::types::state::NodeState;
 use crate::witness::Witnessed;
 
 #[derive(Debug)]

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use metrics::{Label, counter, gauge, histogram};
 
-use crate::clock::now;
-use crate::id::{Id, NodeId};
 use crate::leadership::Jobs;
-use crate::message::Payload;
 use crate::register_election::{Election, ReplicaId};
-use crate::state::{NodeState, Stats};
+use crate::runtime::clock::now;
 use crate::transport::Mesh;
+use crate::types::id::{Id, NodeId};
+use crate::types::message::Payload;
+use crate::types::state::{NodeState, Stats};
 
 /// How often the gauges are set while nothing changes.
 const INTERVAL: Duration = Duration::from_secs(1);

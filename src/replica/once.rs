@@ -8,10 +8,10 @@ use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use super::{Replica, ReplicaError};
-use crate::clock::date_token;
 use crate::leadership::Term;
 use crate::register_election::progress::COMPLETED;
-use crate::state::TOKENS_PER_SECOND;
+use crate::runtime::clock::date_token;
+use crate::types::state::TOKENS_PER_SECOND;
 
 /// How far the clocks of two hosts may differ.
 const MAX_CLOCK_SKEW: u64 = 60 * TOKENS_PER_SECOND;

@@ -21,15 +21,15 @@ use futures_sink::Sink;
 use super::metrics::Reporter;
 use super::service::{self, Backend, Service};
 use super::{ReplicaConfig, ReplicaError, Shares};
-use crate::error::Error;
-use crate::id::NodeId;
-use crate::message::Command;
 use crate::over::Over;
 use crate::register::Register;
 use crate::register_election::ReplicaId;
 use crate::sink_state::log_rejected;
-use crate::state::NodeState;
 use crate::transport::Mesh;
+use crate::types::error::Error;
+use crate::types::id::NodeId;
+use crate::types::message::Command;
+use crate::types::state::NodeState;
 use open::{Parts, Plan};
 use startup::Startup;
 
@@ -179,7 +179,7 @@ impl Backend for RegisterBackend {
     #[cfg(feature = "metrics")]
     fn report(&self, reporter: &mut Reporter) {
         use crate::register_election::Settings;
-        use crate::state::Stats;
+        use crate::types::state::Stats;
 
         let promise = self.lease_span();
         let lease = promise / 100 * u32::from(100 - Settings::default().clock_drift);

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::signals::{Listener, another_signal, are_caught};
 use super::{Replica, ReplicaError};
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 impl Replica {
     /// Runs the replica and its job until `shutdown` resolves.

@@ -18,12 +18,12 @@ use super::metrics::Reporter;
 use super::register::RegisterBackend;
 use super::{ReplicaError, ReplicaHandle};
 use crate::contract::Node;
-use crate::error::Error;
-use crate::id::NodeId;
 use crate::leadership::{Jobs, Leadership};
-use crate::message::Command;
 use crate::over::Over;
-use crate::state::NodeState;
+use crate::types::error::Error;
+use crate::types::id::NodeId;
+use crate::types::message::Command;
+use crate::types::state::NodeState;
 
 /// A node together with its connections.
 pub(crate) trait Backend: Send {

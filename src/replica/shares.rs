@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use crate::clock::now;
 use crate::election::LeaseEnd;
-use crate::id::NodeId;
 use crate::leadership::{Jobs, Leadership, ManualLeadership, Publisher, Term};
-use crate::membership::Membership;
 use crate::register_election::{Election, Input, ReplicaId};
-use crate::state::{HardState, NodeState, NodeType};
+use crate::runtime::clock::now;
+use crate::types::id::NodeId;
+use crate::types::membership::Membership;
+use crate::types::state::{HardState, NodeState, NodeType};
 
 /// The work of a service, divided into numbered shares. Each share has one owner at a time, and moves when replicas come and go.
 ///

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::blocking;
+use crate::runtime::blocking;
 
 /// Signals within this time count as one. `timeout` and some process managers send them to a process, and again to its group.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(100);

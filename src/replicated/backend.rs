@@ -8,20 +8,20 @@ use std::{io, mem};
 use futures_sink::Sink;
 
 use super::supervisor::Supervisor;
-use crate::blocking::{self, Answer};
 use crate::contract::Node;
-use crate::error::Error;
-use crate::id::NodeId;
 use crate::leadership::Leadership;
-use crate::message::Command;
 use crate::over::Over;
 use crate::raft::{DiskLog, Raft, RaftMessage};
 use crate::replica::ReplicaError;
 #[cfg(feature = "metrics")]
 use crate::replica::metrics::Reporter;
 use crate::replica::service::{self, Backend};
-use crate::state::NodeState;
+use crate::runtime::blocking::{self, Answer};
 use crate::transport::Mesh;
+use crate::types::error::Error;
+use crate::types::id::NodeId;
+use crate::types::message::Command;
+use crate::types::state::NodeState;
 
 pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 

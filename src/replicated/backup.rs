@@ -20,12 +20,12 @@ use bytes::{Buf, Bytes};
 use super::settings::{NodeParts, config_from_env};
 use super::stored::{Stored, unstorable};
 use super::{Replicated, ReplicatedHandle, StateMachine};
-use crate::blocking;
-use crate::clock::{now, seed, seeded};
 use crate::election::Election;
-use crate::message::LogPosition;
 use crate::raft::{DiskLog, LogStore, Snapshot, SnapshotPart};
 use crate::replica::{ReplicaConfig, ReplicaError};
+use crate::runtime::blocking;
+use crate::runtime::clock::{now, seed, seeded};
+use crate::types::message::LogPosition;
 
 const MAGIC: [u8; 8] = *b"SRBACKP1";
 

@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::StateMachine;
-use crate::blocking;
+use crate::runtime::blocking;
 
 /// From this size on, an encoded state is checked on another thread, while commands continue.
 const LARGE: usize = 256 << 10;

@@ -13,9 +13,9 @@ use serde::de::DeserializeOwned;
 
 use super::stored::Stored;
 use super::{Replicated, StateMachine, answer, document};
-use crate::blocking;
-use crate::error::debug_as_display;
 use crate::raft::digest::digest;
+use crate::runtime::blocking;
+use crate::types::error::debug_as_display;
 use tree::{Path, Tree};
 
 /// Two hash maps with two entries have the same order half of the time, so one comparison proves little.

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use tokio::task::yield_now;
 
-use crate::clock::now;
-use crate::request_queue::{self, Deposit, Receiver, Sender};
+use crate::runtime::clock::now;
+use crate::runtime::request_queue::{self, Deposit, Receiver, Sender};
 
 /// Callers stop encoding when this many writes wait for the node.
 const MAX_BACKLOG: usize = 128;

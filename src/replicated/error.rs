@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::debug_as_display;
+use crate::types::error::debug_as_display;
 
 /// An error from a write or a read.
 ///

@@ -15,9 +15,9 @@ use super::encoder::Encoder;
 use super::state_lock::StateLock;
 use super::stored::Stored;
 use super::{RequestError, StateMachine, document};
-use crate::clock::now;
 use crate::raft::relay::{Activity, Proposal, ReadRequest, Ticket, WriteRequest, WriteResult};
-use crate::request_queue::Sender;
+use crate::runtime::clock::now;
+use crate::runtime::request_queue::Sender;
 
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -21,12 +21,12 @@ use super::handle::{ReplicatedHandle, Shared};
 use super::state_lock::StateWriter;
 use super::stored::Stored;
 use super::{StateMachine, answer, document};
-use crate::clock::now;
-use crate::id::Id;
 use crate::raft::relay::{Report, apply_entry};
 use crate::raft::{
     Applied, AppliedStream, Client, Entry, LogStore, Raft, SessionRequest, SnapshotPart,
 };
+use crate::runtime::clock::now;
+use crate::types::id::Id;
 use digests::Digests;
 use snapshots::Snapshots;
 

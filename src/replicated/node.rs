@@ -14,15 +14,15 @@ use super::remote::{Limits, QueryFn, Server, answer_query};
 use super::settings::{Environment, NodeParts};
 use super::supervisor::Supervisor;
 use super::{Queryable, ReplicatedHandle, StateMachine};
-use crate::error::Error;
 use crate::leadership::Leadership;
-use crate::message::Command;
 use crate::raft::{DiskLog, LogLimits, Raft};
 use crate::replica::config::{invalid_setting, parse};
 use crate::replica::service::{self, Backend, Service};
 use crate::replica::{Replica, ReplicaConfig, ReplicaError, ReplicaHandle};
-use crate::state::NodeState;
 use crate::transport::ClientSecret;
+use crate::types::error::Error;
+use crate::types::message::Command;
+use crate::types::state::NodeState;
 
 /// One node of a cluster that replicates a [`StateMachine`]. It is a [`Replica`] with a log on disk.
 ///

@@ -1,7 +1,7 @@
 //! The answers of a [`ReplicatedHandle`] to a readiness probe.
 
 use super::{ReplicatedHandle, RequestError, StateMachine};
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 impl<T: StateMachine> ReplicatedHandle<T> {
     /// Returns `true` if requests to this node can succeed. Use it for a readiness probe.

@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::id::NodeId;
-use crate::message::LogPosition;
 use crate::raft::Origin;
 use crate::replica::config::parse::entries;
-use crate::state::HardState;
+use crate::types::id::NodeId;
+use crate::types::message::LogPosition;
+use crate::types::state::HardState;
 
 /// The end of one node's log, as an operator copies it: `TERM.INDEX-CHECK`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::RequestError;
-use crate::id::NodeId;
 use crate::transport::ClientSocket;
+use crate::types::id::NodeId;
 
 pub use client::RemoteClient;
 pub(super) use connections::Limits;

@@ -12,9 +12,9 @@ use bytes::{Buf, Bytes};
 use super::StateMachine;
 use super::capture::Capture;
 use super::document::{self, Draft};
-use crate::message::LogPosition;
 use crate::raft::Sessions;
 use crate::raft::relay::new_sessions;
+use crate::types::message::LogPosition;
 
 const MAGIC: [u8; 8] = *b"SRSTATE1";
 

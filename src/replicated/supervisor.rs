@@ -11,13 +11,13 @@ use futures_sink::Sink;
 
 use super::backend::LogNode;
 use super::recovery::{Position, Recovery, Situation, Verdict};
-use crate::clock::{Alarm, now};
 use crate::contract::Node;
-use crate::id::NodeId;
-use crate::membership::MembershipVersion;
-use crate::message::{ClusterTag, LogPosition, Message, MessageKind};
-use crate::notices::Notices;
+use crate::diagnostics::notices::Notices;
 use crate::raft::{DiskLog, Origin, Raft, RaftMessage};
+use crate::runtime::clock::{Alarm, now};
+use crate::types::id::NodeId;
+use crate::types::membership::MembershipVersion;
+use crate::types::message::{ClusterTag, LogPosition, Message, MessageKind};
 
 const TICK: Duration = Duration::from_millis(250);
 

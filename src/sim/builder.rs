@@ -18,7 +18,7 @@ use super::summary::Summary;
 use super::timing::{self, Timing};
 use crate::config::Config;
 use crate::election::Election;
-use crate::id::Id;
+use crate::types::id::Id;
 
 type Start<P> = dyn Fn(&Boot<'_, P>) -> Result<P, BoxError>;
 type Tune<I> = dyn Fn(Config<I>) -> Config<I>;

@@ -7,7 +7,7 @@ use std::fmt::{Arguments, Write};
 use super::node::Node;
 use super::protocol::Protocol;
 use super::world::World;
-use crate::state::{NodeState, NodeType};
+use crate::types::state::{NodeState, NodeType};
 
 pub(super) use replay::broken;
 

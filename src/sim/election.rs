@@ -7,9 +7,9 @@ use super::invariant::{Invariant, OutputsBounded};
 use super::protocol::{Output, Protocol, first_word};
 use super::rng::Rng;
 use crate::election::Election;
-use crate::id::Id;
-use crate::message::{Command, Inbound, Message, MessageKind, MsgRouter};
-use crate::state::HardState;
+use crate::types::id::Id;
+use crate::types::message::{Command, Inbound, Message, MessageKind, MsgRouter};
+use crate::types::state::HardState;
 
 impl<I: Id> Protocol for Election<I> {
     type Id = I;

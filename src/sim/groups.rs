@@ -13,9 +13,9 @@ use super::rng::Rng;
 use crate::config::{Config, ConfigError};
 use crate::election::Election;
 use crate::groups::{Elections, LinkMessage};
-use crate::id::Id;
-use crate::message::{Command, Inbound, Message, MessageKind, MsgRouter};
-use crate::state::HardState;
+use crate::types::id::Id;
+use crate::types::message::{Command, Inbound, Message, MessageKind, MsgRouter};
+use crate::types::state::HardState;
 
 /// A group, or `None` for all groups, and a command for the node's election there. Without a command, the election restarts.
 type Input<I> = (Option<u64>, Option<Command<I>>);

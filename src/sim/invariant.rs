@@ -191,7 +191,7 @@ pub(super) fn of_elections<P: Protocol>() -> Vec<Box<dyn Invariant<P>>> {
 
 /// The invariants of replicated logs.
 #[cfg(feature = "raft")]
-pub(super) fn of_logs<I: crate::id::Id>() -> Vec<Box<dyn Invariant<super::LogNode<I>>>> {
+pub(super) fn of_logs<I: crate::types::id::Id>() -> Vec<Box<dyn Invariant<super::LogNode<I>>>> {
     vec![
         Box::new(leader_append_only::LeaderAppendOnly::default()),
         Box::new(logs_match::LogsMatch::of_entries()),

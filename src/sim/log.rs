@@ -15,9 +15,9 @@ use bytes::Bytes;
 
 use super::protocol::Boot;
 use super::rng::{Digest, Purpose, Rng};
-use crate::id::Id;
-use crate::message::LogPosition;
 use crate::raft::{Entry, LogLimits, LogStore, MemoryLog, ReadIndex, Replication, Snapshot, Write};
+use crate::types::id::Id;
+use crate::types::message::LogPosition;
 
 pub use clients::LogInput;
 pub use state_machine::StateMachine;

@@ -3,8 +3,8 @@
 use super::clock::Clock;
 use super::protocol::Protocol;
 use super::timing::Timing;
-use crate::id::Id;
-use crate::state::{NodeState, NodeType};
+use crate::types::id::Id;
+use crate::types::state::{NodeState, NodeType};
 
 #[derive(Debug)]
 pub(super) struct Node<P: Protocol> {

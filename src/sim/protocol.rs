@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use super::invariant::Invariant;
 use crate::config::Config;
 use crate::election::Election;
-use crate::id::Id;
-use crate::message::{Message, MessageKind};
-use crate::state::{HardState, NodeState};
+use crate::types::id::Id;
+use crate::types::message::{Message, MessageKind};
+use crate::types::state::{HardState, NodeState};
 
 /// Why a node could not start, or failed.
 pub(super) type BoxError = Box<dyn Error + Send + Sync>;

@@ -12,7 +12,7 @@ use super::invariant::{Event, is_settled};
 use super::protocol::Protocol;
 use super::rng::{Purpose, Rng};
 use super::summary::Summary;
-use crate::state::NodeState;
+use crate::types::state::NodeState;
 
 use steps::Steps;
 

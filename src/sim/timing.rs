@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// Short durations, so that much happens in little virtual time.
 pub(super) fn defaults<I: Id>(config: Config<I>) -> Config<I> {

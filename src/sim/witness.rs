@@ -12,9 +12,9 @@ use super::protocol::{Boot, Output, Protocol};
 use super::register::{self, Operation};
 use crate::config::ConfigError;
 use crate::election::Election;
-use crate::id::Id;
-use crate::message::{Command, Inbound, Message, MsgRouter};
-use crate::state::HardState;
+use crate::types::id::Id;
+use crate::types::message::{Command, Inbound, Message, MsgRouter};
+use crate::types::state::HardState;
 use crate::witness::voter::{Action, Content, Outcome, Voter};
 
 /// A node, or the register.

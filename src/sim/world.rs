@@ -9,8 +9,8 @@ use super::rng::nanos;
 use super::summary::Summary;
 use super::timing::Timing;
 use crate::election::Election;
-use crate::membership::Membership;
-use crate::state::{HardState, NodeState};
+use crate::types::membership::Membership;
+use crate::types::state::{HardState, NodeState};
 
 /// One direction of the connection between two nodes.
 #[derive(Clone, Debug, Default)]

@@ -4,9 +4,9 @@ use std::fmt;
 
 use tokio::sync::oneshot;
 
-use crate::error::Error;
-use crate::message::Command;
-use crate::request_queue::{self, Receiver, Sender};
+use crate::runtime::request_queue::{self, Receiver, Sender};
+use crate::types::error::Error;
+use crate::types::message::Command;
 
 /// How many commands are kept for the node even if their callers give up.
 const CAPACITY: usize = 16;

@@ -12,12 +12,12 @@ use pin_project::pin_project;
 
 use super::VoteStore;
 use super::last_write::LastWrite;
-use crate::error::Error;
-use crate::id::Id;
-use crate::message::{Inbound, MsgRouter};
 use crate::over::{Node, Over};
-use crate::state::{HardState, NodeState};
 use crate::stop_on::StopOn;
+use crate::types::error::Error;
+use crate::types::id::Id;
+use crate::types::message::{Inbound, MsgRouter};
+use crate::types::state::{HardState, NodeState};
 
 /// A node whose votes survive a restart.
 ///

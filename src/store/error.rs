@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::{error, fmt};
 
-use crate::error::debug_as_display;
+use crate::types::error::debug_as_display;
 
 /// An error opening or writing a vote file.
 ///

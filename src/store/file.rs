@@ -16,10 +16,10 @@ use tokio::runtime::Handle;
 
 use super::lock::FileLock;
 use super::{FileStoreError, VoteStore, record};
-use crate::blocking::{Answer, Worker};
-use crate::id::{Id, NodeId};
-use crate::id_check::{StateCheck, check_id, check_state};
-use crate::state::HardState;
+use crate::runtime::blocking::{Answer, Worker};
+use crate::types::id::{Id, NodeId};
+use crate::types::id_check::{StateCheck, check_id, check_state};
+use crate::types::state::HardState;
 
 /// A [`VoteStore`] backed by a file.
 ///

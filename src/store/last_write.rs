@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 
-use crate::clock::{Alarm, now};
+use crate::runtime::clock::{Alarm, now};
 
 /// Long enough for a slow disk to finish, so that the store can be reopened immediately.
 const PATIENCE: Duration = Duration::from_secs(3);

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use super::VoteStore;
-use crate::id::{Id, NodeId};
-use crate::state::HardState;
+use crate::types::id::{Id, NodeId};
+use crate::types::state::HardState;
 
 /// An in-memory [`VoteStore`] for tests. In production, use `FileStore` (feature `file`).
 ///

@@ -16,9 +16,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::error::FileStoreError;
-use crate::id::Id;
-use crate::state::HardState;
-use crate::state::stored::{self, StoredState};
+use crate::types::id::Id;
+use crate::types::state::HardState;
+use crate::types::state::stored::{self, StoredState};
 
 const MAGIC: [u8; 10] = *b"streamraft";
 const VERSION: u8 = 1;

@@ -13,9 +13,9 @@ use super::closing::{CLOSE, CloseTimeout, LAST_MESSAGES};
 use super::monitor::{Monitor, RECEIVE_FAILED, SEND_FAILED};
 use super::outgoing::{Outgoing, ROUNDS};
 use crate::contract::AsNode;
-use crate::error::Error;
-use crate::flag::Flag;
-use crate::message::{Inbound, MsgRouter};
+use crate::runtime::flag::Flag;
+use crate::types::error::Error;
+use crate::types::message::{Inbound, MsgRouter};
 
 /// Wraps a transport as the mirror image of a node: a `Stream` of [`Inbound`] and a `Sink` of [`MsgRouter`].
 ///

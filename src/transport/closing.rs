@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use crate::clock::{OptionalAlarm, now};
+use crate::runtime::clock::{OptionalAlarm, now};
 
 const LOG_TARGET: &str = "streamraft::transport::closing";
 

@@ -13,8 +13,8 @@ use pin_project::pin_project;
 use super::backlog::Backlog;
 use super::closing::{CloseTimeout, LAST_MESSAGES};
 use super::queue::Queue;
-use crate::id::Id;
-use crate::message::{Message, MsgRouter, Payload};
+use crate::types::id::Id;
+use crate::types::message::{Message, MsgRouter, Payload};
 
 /// A sink that never applies backpressure: while the inner sink is full, newer messages replace older ones.
 ///

@@ -73,12 +73,12 @@ pub(crate) use system::listen_everywhere;
 #[cfg(feature = "tls")]
 pub use tls::MeshTls;
 
-use crate::clock::{Alarm, now};
 use crate::codec::{Hello, Wire};
-use crate::id::{Id, NodeId};
-use crate::id_check::check_id;
-use crate::message::{Message, Payload};
-use crate::notices::Notices;
+use crate::diagnostics::notices::Notices;
+use crate::runtime::clock::{Alarm, now};
+use crate::types::id::{Id, NodeId};
+use crate::types::id_check::check_id;
+use crate::types::message::{Message, Payload};
 use accept::MeshAcceptor;
 use builder::MeshSettings;
 use context::MeshContext;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use crate::clock::{OptionalAlarm, now};
-use crate::error::Error;
-use crate::notices::Notices;
+use crate::diagnostics::notices::Notices;
+use crate::runtime::clock::{OptionalAlarm, now};
+use crate::types::error::Error;
 
 const LOG_TARGET: &str = "streamraft::transport::monitor";
 

@@ -10,8 +10,8 @@ use super::backlog::{Backlog, SendQueue};
 use super::keyed_queue::KeyedQueue;
 use super::monitor::Monitor;
 use super::queue::Queue;
-use crate::id::Id;
-use crate::message::Payload;
+use crate::types::id::Id;
+use crate::types::message::Payload;
 
 /// How many messages one poll moves in each direction before it lets other tasks run.
 pub(crate) const ROUNDS: usize = 64;

@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::backlog::SendQueue;
 use super::keyed_queue::KeyedQueue;
-use crate::message::{Payload, Queueing};
+use crate::types::message::{Payload, Queueing};
 
 /// How many messages can wait in order for one peer.
 const MAX_COUNT: usize = 1_024;

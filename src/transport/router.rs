@@ -30,8 +30,8 @@ pub use error::ConnectionError;
 use super::closing::{CloseTimeout, LAST_MESSAGES};
 use super::lossy::Lossy;
 use super::turns::poll_in_turn;
-use crate::id::Id;
-use crate::message::{Message, MsgRouter, Payload};
+use crate::types::id::Id;
+use crate::types::message::{Message, MsgRouter, Payload};
 
 /// Sends a node's messages to one sink per peer without ever applying backpressure to the node. Each peer has its own
 /// [`Lossy`] sink.

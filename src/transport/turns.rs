@@ -5,7 +5,7 @@ use std::iter;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::task::Poll;
 
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// Polls the peers in turn until one is ready.
 ///

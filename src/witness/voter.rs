@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
 use crate::election::Election;
-use crate::id::Id;
-use crate::membership::Membership;
-use crate::message::{Inbound, Message, MessageKind, MsgRouter};
-use crate::state::HardState;
+use crate::types::id::Id;
+use crate::types::membership::Membership;
+use crate::types::message::{Inbound, Message, MessageKind, MsgRouter};
+use crate::types::state::HardState;
 
 /// How often an otherwise idle register is read, so that the loss of its content is detected.
 const LOOK: Duration = Duration::from_secs(60);

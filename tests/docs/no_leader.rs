@@ -8,7 +8,7 @@ const TRANSPORT: &str = "# Dropped messages and transport errors";
 #[test]
 fn each_reason_for_dropping_messages_has_a_row() {
     let (source, page) = (
-        read("src/drop_log.rs"),
+        read("src/diagnostics/drop_log.rs"),
         read("src/guide/troubleshooting.md"),
     );
     let reasons = source.split('"').filter(|it| it.starts_with("dropping "));
@@ -22,7 +22,7 @@ fn each_reason_for_dropping_messages_has_a_row() {
 #[test]
 fn each_reason_has_one_row_and_each_row_one_reason() {
     // The compiler makes sure that each variant has an arm with its text.
-    let source = read("src/no_leader.rs");
+    let source = read("src/diagnostics/no_leader.rs");
     assert!(!source.contains("_ =>"));
     let arms: Vec<&str> = source.split("Self::").skip(1).collect();
     let page = read("src/guide/troubleshooting.md");

@@ -80,7 +80,7 @@ fn has_word_matches_only_whole_words() {
 #[test]
 fn the_cores_use_no_clock_os_randomness_io_or_async() {
     let mut sources = module("src/election");
-    sources.extend(module("src/membership"));
+    sources.extend(module("src/types/membership"));
     sources.extend(["message", "state", "error"].map(|name| root().join(format!("src/{name}.rs"))));
     sources.extend(module("src/register_election"));
     sources.extend(module("src/raft/replication"));
@@ -162,7 +162,7 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     let mut sources = files("src", ".rs");
     sources.retain(|source| !source.ends_with("src/store/memory.rs"));
     // Disks, host name lookups and a leader's work can block. Only this file gives them threads.
-    sources.retain(|source| !source.ends_with("src/blocking.rs"));
+    sources.retain(|source| !source.ends_with("src/runtime/blocking.rs"));
     // Users' tests get a node in one line. It is a task, because a thread would not follow their paused time.
     sources.retain(|source| !source.ends_with("src/replicated/in_memory.rs"));
     // The command is no part of the library.
@@ -182,7 +182,7 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     // All threads share the defaults that the process has learned.
     sources.retain(|source| !source.ends_with("src/raft/document/learned.rs"));
     // A node and its handles share the requests that wait for it.
-    sources.retain(|source| !source.ends_with("src/request_queue.rs"));
+    sources.retain(|source| !source.ends_with("src/runtime/request_queue.rs"));
     // Readers share a replicated state with its state machine, and the clones of a client share its idle connections.
     let sharing = ["state_lock", "remote/call", "remote/scheduler"]
         .map(|name| format!("src/replicated/{name}.rs"));

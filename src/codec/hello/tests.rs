@@ -5,8 +5,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::timeout;
 
 use super::*;
-use crate::membership::MembershipVersion;
-use crate::message::MessageKind;
+use crate::types::membership::MembershipVersion;
+use crate::types::message::MessageKind;
 
 type Connected = Result<(u64, Framed<DuplexStream, MessageCodec<Message<u64>>>), CodecError>;
 

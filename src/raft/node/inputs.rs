@@ -7,13 +7,13 @@ use std::time::Instant;
 use futures_sink::Sink;
 
 use super::Raft;
-use crate::clock::now;
-use crate::error::Error;
-use crate::id::Id;
-use crate::message::{Command, Inbound};
 use crate::raft::message::RaftMessage;
 use crate::raft::store::LogStore;
+use crate::runtime::clock::now;
 use crate::sink_state::log_rejected;
+use crate::types::error::Error;
+use crate::types::id::Id;
+use crate::types::message::{Command, Inbound};
 
 type RaftInbound<I> = Inbound<I, RaftMessage<I>>;
 

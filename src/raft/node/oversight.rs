@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use super::Raft;
-use crate::clock::now;
+use crate::diagnostics::no_leader::NoLeader;
 use crate::election::Election;
-use crate::id::Id;
-use crate::message::{LogPosition, MessageKind};
-use crate::no_leader::NoLeader;
 use crate::raft::message::RaftMessage;
 use crate::raft::store::LogStore;
+use crate::runtime::clock::now;
+use crate::types::id::Id;
+use crate::types::message::{LogPosition, MessageKind};
 
 const FORKED: &str = "this node has applied entries that its cluster lacks, because the cluster was recovered without this node, or this \
     node was restored from a backup that the others lack: move its data directory away, and start it with an empty one";

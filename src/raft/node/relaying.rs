@@ -10,14 +10,14 @@ use std::time::Instant;
 
 use super::Raft;
 use super::oversight::Oversight;
-use crate::clock::seed;
-use crate::id::Id;
-use crate::message::Command;
 use crate::raft::client::ClientRequest;
 use crate::raft::message::RaftMessage;
 use crate::raft::relay::{Relay, RelayPorts};
 use crate::raft::session::SessionError;
 use crate::raft::store::LogStore;
+use crate::runtime::clock::seed;
+use crate::types::id::Id;
+use crate::types::message::Command;
 
 const RESTORED_ALONE: &str = "this node was restored from a backup, but its peers belong to a running cluster: stop all nodes and \
     restore each of them into an empty data directory, or empty this node's data directory so that it joins that cluster";

@@ -9,10 +9,10 @@ use std::time::Instant;
 use tokio::sync::oneshot;
 
 use super::{Raft, relaying};
-use crate::id::Id;
 use crate::raft::error::ClientError;
 use crate::raft::feed::FeedError;
 use crate::raft::store::{LogStore, LogStoreError};
+use crate::types::id::Id;
 
 impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Refuses a state machine that has applied entries of another log. It would get no entry up to the index that it names, and then

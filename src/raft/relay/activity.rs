@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::id::Id;
-use crate::state::{NodeState, NodeType};
+use crate::types::id::Id;
+use crate::types::state::{NodeState, NodeType};
 
 /// A node or a state machine that is late by this much, or by half of the request's timeout, is the cause of that timeout.
 const MAX_LATENESS: Duration = Duration::from_secs(1);

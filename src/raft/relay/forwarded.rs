@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::entries::{Key, WINDOW};
-use crate::id::Id;
 use crate::raft::replication::Replication;
+use crate::types::id::Id;
 
 /// How many writes of one node are remembered. A node that lags can abandon any number of them.
 const MAX_REMEMBERED: usize = 2 * WINDOW as usize;

@@ -6,10 +6,10 @@ use std::time::Instant;
 use tokio::sync::watch;
 
 use super::{Attempt, MAX_QUEUED, Outbox, ReadRequest, remote_leader};
-use crate::id::Id;
 use crate::raft::message::{Forward, RaftMessage, ReadIndexResponse};
 use crate::raft::replication::{ReadIndex, Replication};
-use crate::request_queue::Receiver;
+use crate::runtime::request_queue::Receiver;
+use crate::types::id::Id;
 
 /// How many rounds can wait for the leader or for the state machine. Further reads queue up, and then share a round.
 const MAX_ROUNDS: usize = 8;

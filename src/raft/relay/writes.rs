@@ -12,12 +12,12 @@ use tokio::sync::oneshot;
 use super::entries::{Key, Outcome, WINDOW, open_proposal};
 use super::loss::{LossDetector, Sent};
 use super::{FIRST_RETRY, Outbox, Report, remote_leader};
-use crate::id::Id;
 use crate::raft::entry::RECORD_HEADER;
 use crate::raft::message::{Forward, RaftMessage};
 use crate::raft::replication::Replication;
 use crate::raft::session::{Session, SessionRequest};
-use crate::request_queue::Receiver;
+use crate::runtime::request_queue::Receiver;
+use crate::types::id::Id;
 
 /// No further write is accepted while this many bytes are in flight. It is half of what a transport queues for a peer.
 const MAX_BYTES: usize = 4 << 20;

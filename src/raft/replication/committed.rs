@@ -1,10 +1,10 @@
 //! The committed entries, for the state machine.
 
 use super::{LogRole, Replication};
-use crate::id::Id;
-use crate::message::LogPosition;
 use crate::raft::entry::Batch;
 use crate::raft::store::LogStoreError;
+use crate::types::id::Id;
+use crate::types::message::LogPosition;
 
 impl<I: Id> Replication<I> {
     /// Returns committed entries from memory: the entry at `first`, and as many following entries of its batch as fit

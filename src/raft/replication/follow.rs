@@ -2,14 +2,14 @@
 
 use super::snapshot::SnapshotReceiver;
 use super::{Discarded, LogRole, Replication};
-use crate::id::Id;
-use crate::message::{LogPosition, MsgRouter};
 use crate::raft::entry::Batch;
 use crate::raft::message::{
     AppendEntries, AppendEntriesResponse, Conflict, InstallSnapshot, InstallSnapshotResponse,
     LogHeader, RaftMessage,
 };
 use crate::raft::store::Snapshot;
+use crate::types::id::Id;
+use crate::types::message::{LogPosition, MsgRouter};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct FollowerState {

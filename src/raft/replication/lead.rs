@@ -5,14 +5,14 @@ use std::sync::Arc;
 use super::progress::{FollowerProgress, LogView};
 use super::read::ReadRounds;
 use super::{Discarded, LogRole, Replication};
-use crate::id::Id;
-use crate::membership::Membership;
-use crate::message::{Message, MessageKind, MsgRouter};
 use crate::raft::entry::{EntryKind, MAX_PROPOSAL_INDEX, RECORD_HEADER};
 use crate::raft::error::ClientError;
 use crate::raft::message::{
     AppendEntriesResponse, InstallSnapshotResponse, LogHeader, RaftMessage,
 };
+use crate::types::id::Id;
+use crate::types::membership::Membership;
+use crate::types::message::{Message, MessageKind, MsgRouter};
 
 /// The lag of a follower is measured in periods. A `leadership_timeout` has this many.
 const LAG_PERIODS: u32 = 4;

@@ -15,8 +15,6 @@ use bytes::Bytes;
 
 use crate::election::Election;
 use crate::election::lag::Lag;
-use crate::id::Id;
-use crate::message::LogPosition;
 use crate::raft::entry::Batch;
 use crate::raft::limits::LogLimits;
 use crate::raft::message::{
@@ -25,6 +23,8 @@ use crate::raft::message::{
 use crate::raft::store::{Snapshot, SnapshotPart};
 use crate::raft::tail::Tail;
 use crate::raft::terms::Terms;
+use crate::types::id::Id;
+use crate::types::message::LogPosition;
 
 #[derive(Clone, Debug)]
 pub(super) struct FollowerProgress<I> {

@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use super::{LogRole, Replication};
-use crate::id::Id;
-use crate::message::LogPosition;
 use crate::raft::error::ClientError;
+use crate::types::id::Id;
+use crate::types::message::LogPosition;
 
 /// The leader asks a quorum whether it still leads, in numbered rounds. All reads that arrive before a round is sent
 /// share it.

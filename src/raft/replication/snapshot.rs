@@ -3,12 +3,12 @@
 use super::follow::ReceivedParts;
 use super::progress::FollowerProgress;
 use super::{Discarded, LogRole, Replication};
-use crate::id::Id;
 use crate::raft::entry::MAX_PROPOSAL_INDEX;
 use crate::raft::error::CompactError;
 use crate::raft::message::InstallSnapshot;
 use crate::raft::sizes::Sizes;
 use crate::raft::store::{Snapshot, SnapshotPart};
+use crate::types::id::Id;
 
 /// Checks the parts of a snapshot: their order, and the checksum of the whole.
 #[derive(Clone, Debug)]

@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use super::progress::Read;
 use super::{LogRole, Replication};
-use crate::id::Id;
 use crate::raft::entry::Batch;
 use crate::raft::pace::Pace;
 use crate::raft::store::{LogStore, LogStoreError, Write, checked_part};
+use crate::types::id::Id;
 
 /// Writing the bytes of one flush should take `leadership_timeout / SHARE`. A flush cannot be interrupted, so votes and
 /// small commands wait for it. Without a limit, 300 busy clients make a flush take seconds, and the leader mistakes its

@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::{LogRole, Replication};
-use crate::id::Id;
-use crate::message::{LogPosition, MsgRouter};
 use crate::raft::message::{AppendEntries, LogHeader, RaftMessage, Report};
 use crate::raft::session::rules_proposal;
+use crate::types::id::Id;
+use crate::types::message::{LogPosition, MsgRouter};
 
 use comparison::Comparison;
 

@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::id::Id;
-use crate::message::LogPosition;
 use crate::raft::entry::Batch;
 use crate::raft::pace::Pace;
 use crate::raft::store::{Snapshot, SnapshotPart, Write};
-use crate::state::HardState;
+use crate::types::id::Id;
+use crate::types::message::LogPosition;
+use crate::types::state::HardState;
 
 #[derive(Clone, Debug)]
 pub(super) struct WriteBehind<I> {

@@ -19,8 +19,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::{SessionError, SessionLimits, SessionRequest};
-use crate::flag::Flag;
 use crate::raft::error::ClientError;
+use crate::runtime::flag::Flag;
 
 /// Requests stop waiting once their session has made no progress for this long.
 const PATIENCE: Duration = Duration::from_secs(2);

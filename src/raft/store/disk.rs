@@ -35,11 +35,11 @@ use full_disk::BlockedWrite;
 use snapshots::InstalledSnapshot;
 
 use super::{LogStore, LogStoreError, Recovered, Snapshot, SnapshotPart, Write};
-use crate::blocking::{self, Answer, Worker};
-use crate::id::{Id, NodeId};
-use crate::message::LogPosition;
 use crate::raft::entry::Batch;
-use crate::state::HardState;
+use crate::runtime::blocking::{self, Answer, Worker};
+use crate::types::id::{Id, NodeId};
+use crate::types::message::LogPosition;
+use crate::types::state::HardState;
 
 /// A [`LogStore`] backed by a directory on disk.
 ///

@@ -5,10 +5,10 @@ use std::task::{Context, Poll};
 use bytes::{Bytes, BytesMut};
 
 use super::{LogStore, LogStoreError, Recovered, Snapshot, SnapshotPart};
-use crate::id::NodeId;
-use crate::message::LogPosition;
 use crate::raft::entry::Batch;
-use crate::state::HardState;
+use crate::types::id::NodeId;
+use crate::types::message::LogPosition;
+use crate::types::state::HardState;
 
 /// An in-memory [`LogStore`], for tests and for state that may be lost when the process exits. All writes count as
 /// durable immediately.

@@ -6,7 +6,7 @@ use std::fs;
 use std::time::Duration;
 
 use super::{File, Kind, Opened, Register, RegisterError};
-use crate::clock::{now, seed};
+use crate::runtime::clock::{now, seed};
 
 const IGNORES_CONDITION: &str = "two replicas could lead at once, so replicas refuse to lead: use a store with conditional writes";
 

@@ -16,7 +16,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::rustls::ClientConfig;
 
 use super::failure::Failure;
-use crate::blocking;
+use crate::runtime::blocking;
 
 /// After this time without a query, a connection is tested before its use. A leader writes more often.
 const STALE: Duration = Duration::from_secs(15);

@@ -12,8 +12,8 @@ use super::connection::Connection;
 use super::failure::Failure;
 use super::hosts::Host;
 use super::settings::Settings;
-use crate::clock::seed;
 use crate::register::race::{look_up, prefer, race};
+use crate::runtime::clock::seed;
 
 /// The default `connect_timeout` if there is a choice of servers. It ends before a replica gives up on an operation, so that the log
 /// shows why the other servers have refused.

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use super::Election;
 use crate::election::timestamp::Timestamp;
-use crate::id::Id;
 use crate::register_election::handover::Reason;
 use crate::register_election::record::Rank;
 use crate::register_election::shares::ShareState;
 use crate::register_election::{Record, VersionedRecord};
+use crate::types::id::Id;
 
 impl<I: Id> Election<I> {
     pub(crate) fn set_exit_proof(&mut self, field: String) {

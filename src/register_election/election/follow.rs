@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::Election;
 use crate::election::timestamp::{Timestamp, nanos};
-use crate::id::Id;
 use crate::register_election::not_before::NotBefore;
 use crate::register_election::{Action, Message, Record};
+use crate::types::id::Id;
 
 /// When and by what right this replica may replace the known record.
 pub(super) struct Takeover {

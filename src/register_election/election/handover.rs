@@ -2,11 +2,11 @@
 
 use super::Election;
 use crate::election::timestamp::{Timestamp, nanos};
-use crate::id::Id;
 use crate::register_election::Record;
 use crate::register_election::handover::{Cause, Phase, Reason, Wait};
 use crate::register_election::peers::Peer;
 use crate::register_election::shares::ShareState;
+use crate::types::id::Id;
 
 /// A successor has this many promises to take over.
 const TAKEOVER_PROMISES: u64 = 4;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use super::Election;
 use crate::election::timestamp::{Nanos, Timestamp, nanos};
-use crate::id::Id;
 use crate::register_election::not_before::NotBefore;
 use crate::register_election::peers::{self, Peer, RTT_SAMPLES};
 use crate::register_election::settings::MAX_MISSED_HEARTBEATS;
 use crate::register_election::{Action, Message, Record, VersionedRecord, standbys};
+use crate::types::id::Id;
 
 /// During a handover that it could call off, the leader renews its record after this many promises.
 const HANDOVER_RENEWAL_PROMISES: u64 = 4;

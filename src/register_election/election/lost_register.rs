@@ -5,9 +5,9 @@
 
 use super::Election;
 use crate::election::timestamp::{Nanos, Timestamp, nanos};
-use crate::id::Id;
 use crate::register_election::peers::Peer;
 use crate::register_election::{Action, Message, Record};
+use crate::types::id::Id;
 
 impl<I: Id> Election<I> {
     /// How long the leader fails before it asks its standbys, and then how long one of them must keep writing. 3 s by default.

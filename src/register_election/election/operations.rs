@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::Election;
 use crate::election::timestamp::{Timestamp, nanos};
-use crate::id::Id;
 use crate::register_election::admission::Admission;
 use crate::register_election::foreign_holder::HOLDER;
 use crate::register_election::leader::Leader;
@@ -14,6 +13,7 @@ use crate::register_election::record::{FAILOVER, PLACE, USED};
 use crate::register_election::register_state::Observed;
 use crate::register_election::settings::TOKENS_PER_RECORD;
 use crate::register_election::{Action, Outcome, Record, VersionedRecord};
+use crate::types::id::Id;
 
 impl<I: Id> Election<I> {
     /// Times out the operation in flight, and begins a retry or a read that must come before any new decision. Returns whether the

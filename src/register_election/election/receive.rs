@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use super::Election;
 use crate::election::timestamp::{Nanos, Timestamp, nanos};
-use crate::id::Id;
 use crate::register_election::follower::LastHeartbeat;
 use crate::register_election::not_before::NotBefore;
 use crate::register_election::record::hash;
 use crate::register_election::{Input, Message, Record, Standing, VersionedRecord};
+use crate::types::id::Id;
 
 impl<I: Id> Election<I> {
     /// Records an answer or an ack that needs no decision before the next heartbeat, and returns `true`.

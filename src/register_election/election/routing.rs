@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use super::Election;
 use crate::election::timestamp::Timestamp;
-use crate::id::Id;
 use crate::register_election::OwnersAck;
+use crate::types::id::Id;
 
 impl<I: Id> Election<I> {
     /// The service address of a share's owner, as far as this replica knows. It is a hint, and needs

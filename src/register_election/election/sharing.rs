@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use super::Election;
 use crate::election::timestamp::Timestamp;
-use crate::id::Id;
 use crate::register_election::handover::Phase;
 use crate::register_election::settings::TOKENS_PER_RECORD;
 use crate::register_election::shares::{Assignment, Lead, ShareState};
+use crate::types::id::Id;
 
 impl<I: Id> Election<I> {
     /// The shares of this replica: each with its fencing token, the end of its lease, and whether its work must finish now.

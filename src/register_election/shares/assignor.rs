@@ -9,8 +9,8 @@ use super::set::ShareSet;
 use super::share::{Gaps, Owner, Share};
 use super::{Assignment, AssignmentAck, SEQUENCE_BITS};
 use crate::election::timestamp::{MICROSECOND, Nanos, Timestamp, nanos};
-use crate::id::Id;
 use crate::register_election::settings::Settings;
+use crate::types::id::Id;
 
 /// A replica that has sent acks.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use super::AssignmentAck;
 use super::assignor::Assignor;
 use super::share::Gaps;
 use crate::election::timestamp::Timestamp;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The leader's table of owners. It is either active or paused, and only an active table receives acks and answers queries.
 #[derive(Clone, Debug)]

@@ -3,9 +3,9 @@
 use super::ShareState;
 use super::assignor::Assignor;
 use crate::election::timestamp::{Timestamp, nanos};
-use crate::id::Id;
 use crate::register_election::Message;
 use crate::register_election::settings::Settings;
+use crate::types::id::Id;
 
 /// The facts of the election that a leader needs to divide the work.
 #[derive(Debug)]

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use super::{MAX_SHARES, ShareState};
 use crate::election::timestamp::Timestamp;
-use crate::id::Id;
 use crate::register_election::Message;
 use crate::register_election::settings::Settings;
+use crate::types::id::Id;
 use feed::Feed;
 
 /// After this many promises without an answer, a subscriber concludes that its leader publishes no owners, and drops its hints.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::MAX_SHARES;
 use crate::election::timestamp::{Nanos, Timestamp};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The possible owner of a share.
 #[derive(Clone, Debug, PartialEq, Eq)]

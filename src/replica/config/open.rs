@@ -7,13 +7,13 @@ use std::path::{Component, Path, PathBuf};
 use super::default_drain_timeout;
 use super::{ReplicaConfig, ReplicaError, invalid_setting, parse};
 use crate::config::{Config, ConfigError};
-use crate::id::NodeId;
-use crate::membership::Membership;
 use crate::node::TinyRaft;
 use crate::store::{Durable, FileStore, FileStoreError};
 #[cfg(feature = "tls")]
 use crate::transport::MeshTls;
 use crate::transport::{Mesh, MeshBuildError, MeshBuilder};
+use crate::types::id::NodeId;
+use crate::types::membership::Membership;
 
 impl ReplicaConfig {
     /// Opens the file with the vote and the listener.

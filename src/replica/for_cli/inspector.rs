@@ -10,8 +10,6 @@ use futures_sink::Sink;
 use tokio::time::timeout;
 
 use super::JobState;
-use crate::clock::seed;
-use crate::message::Contacts;
 use crate::register::probe::BoxError;
 use crate::register::{Finding, Opened, Others, Register, Tested, read_shared};
 use crate::register_election::progress::COMPLETED;
@@ -20,7 +18,9 @@ use crate::replica::config::invalid_setting;
 use crate::replica::config::promise::promise_for_latency;
 use crate::replica::register::TRIAL_LIFETIME;
 use crate::replica::{RegisterMessage, RegisterNode, ReplicaConfig, ReplicaError};
-use crate::state::TOKENS_PER_SECOND;
+use crate::runtime::clock::seed;
+use crate::types::message::Contacts;
+use crate::types::state::TOKENS_PER_SECOND;
 
 /// How often the questions are repeated, because a mesh drops messages while it connects.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);

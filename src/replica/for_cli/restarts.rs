@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::clock::now;
-use crate::notices::Notices;
+use crate::diagnostics::notices::Notices;
+use crate::runtime::clock::now;
 
 /// A program that exits within this time has exited at once.
 const BRIEF: Duration = Duration::from_secs(1);

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use super::idle::IdlePolicy;
 use super::open::as_opened;
-use crate::clock::{Alarm, now, seed};
 use crate::register::probe::{BoxError, Operation, Probe};
 use crate::register::{
     LIMIT, Others, Register, RegisterError, WriteLimit, read_shared, swap_or_restore,
@@ -20,6 +19,7 @@ use crate::register_election::record::Rank;
 use crate::register_election::{
     Action, Election, Outcome, Record, ReplicaId, Settings, VersionedRecord,
 };
+use crate::runtime::clock::{Alarm, now, seed};
 
 /// If a register usually answers within this time, an operation that hangs for as long gets a second attempt beside it.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);

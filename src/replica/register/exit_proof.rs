@@ -7,9 +7,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::clock::now;
 use crate::register_election::record::{PLACE, digest};
 use crate::register_election::{Election, Record, ReplicaId};
+use crate::runtime::clock::now;
 
 /// The kernel may close the connections of an exiting process before it frees the socket's name. So a check that follows the loss of a
 /// connection is repeated after this time.
@@ -75,7 +75,7 @@ impl ExitWatch {
 fn here() -> Option<&'static ExitProof> {
     // Simulated replicas share this process, but stand for processes on different hosts.
     #[cfg(feature = "sim")]
-    if crate::clock::script::date().is_some() {
+    if crate::runtime::clock::script::date().is_some() {
         return None;
     }
     system::here()
@@ -124,8 +124,8 @@ mod system {
     use std::{fs, io};
 
     use super::{ExitProof, digest};
-    use crate::clock::seed;
     use crate::register_election::record::hash;
+    use crate::runtime::clock::seed;
 
     /// The proof of this process. The socket stays open until the process exits, because the work of a dropped replica may still run.
     pub(super) fn here() -> Option<&'static ExitProof> {

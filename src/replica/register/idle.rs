@@ -9,8 +9,8 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 
 use super::open::as_opened;
-use crate::clock::{Alarm, now};
 use crate::register::{Opened, Register};
+use crate::runtime::clock::{Alarm, now};
 
 /// A connection stays open for so long after its last use, because operations come in bursts. It is longer than a heartbeat interval.
 const LINGER: Duration = Duration::from_secs(1);

@@ -4,8 +4,8 @@ use std::any::Any;
 
 use crate::codec::{CodecError, Reader, Wire, Writer};
 use crate::contract::NodeMessage;
-use crate::message::{Contacts, Payload, Queueing};
 use crate::register_election::{Kind, Message, ReplicaId};
+use crate::types::message::{Contacts, Payload, Queueing};
 
 /// An item that passes between a [`RegisterNode`](crate::RegisterNode) and its transport. It implements [`Wire`], so a
 /// `Mesh` and the [codecs](crate::codec) can carry it.

@@ -5,14 +5,14 @@ use std::io;
 use std::net::TcpListener;
 
 use super::{RegisterMessage, RegisterNode};
-use crate::clock::seed;
-use crate::id::NodeId;
 use crate::register::{Opened, Register};
 use crate::register_election::ReplicaId;
 use crate::replica::address::Advertised;
 use crate::replica::config::invalid_setting;
 use crate::replica::{ReplicaConfig, ReplicaError, address, service};
+use crate::runtime::clock::seed;
 use crate::transport::{Guard, Mesh, MeshBuilder};
+use crate::types::id::NodeId;
 
 /// How many replicas can follow a leader, in addition to its standbys.
 pub(super) const MAX_FOLLOWERS: usize = 1_000;

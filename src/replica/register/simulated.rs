@@ -9,9 +9,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::open::{Parts, mesh_builder};
 use super::{RegisterBackend, RegisterNode};
-use crate::clock::script;
 use crate::register::Register;
 use crate::replica::{Replica, ReplicaConfig, ReplicaError};
+use crate::runtime::clock::script;
 use crate::transport::PeerAddr;
 
 impl Replica {

@@ -14,10 +14,10 @@ use tokio::time::{sleep, timeout};
 
 use super::client::describe;
 use super::open::{Parts, Plan, as_opened, describe_servers};
-use crate::blocking;
 use crate::register::{Opened, Register, Versioned, read_shared};
 use crate::replica::address::Advertised;
 use crate::replica::{ReplicaConfig, ReplicaError};
+use crate::runtime::blocking;
 
 /// The pause between two attempts.
 const RETRY: Duration = Duration::from_secs(1);

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use humantime_serde::re::humantime::{format_duration, format_rfc3339_millis};
 
 use super::{millis, to_date};
-use crate::clock;
 use crate::register_election::timetable::{Moment, Notice, Sequel};
+use crate::runtime::clock;
 
 /// The log warns if a watermark is this far ahead of the clock, in milliseconds.
 const MAX_CLOCK_SKEW: u64 = 60_000;

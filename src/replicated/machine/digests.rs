@@ -3,13 +3,13 @@
 use std::task::{Context, Poll};
 
 use super::Task;
-use crate::clock::now;
-use crate::id::Id;
-use crate::notices::LineBudget;
+use crate::diagnostics::notices::LineBudget;
 use crate::raft::Client;
 use crate::raft::document::Specimen;
 use crate::replicated::StateMachine;
 use crate::replicated::capture::{Capture, Finished};
+use crate::runtime::clock::now;
+use crate::types::id::Id;
 
 /// A new leader can ask for a digest while the one for its predecessor is still being computed. Each needs memory for the whole state,
 /// so a series of failovers must not add more of them.

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Task;
-use crate::clock::now;
-use crate::id::Id;
+use crate::diagnostics::notices::LineBudget;
 use crate::leadership::Leadership;
-use crate::notices::LineBudget;
 use crate::raft::{Client, Entry};
 use crate::replicated::StateMachine;
 use crate::replicated::capture::Finished;
 use crate::replicated::stored::{Stored, unstorable};
+use crate::runtime::clock::now;
+use crate::types::id::Id;
 
 /// A snapshot is taken when the entries after the last one take this many bytes, or as many as that snapshot.
 const MIN_BYTES: usize = 1 << 20;

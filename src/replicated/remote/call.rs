@@ -11,11 +11,11 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::scheduler::Scheduler;
 use super::{IDLE_TIMEOUT, MAX_LANES, MAX_RESPONSE, Request, Response, receive, send};
-use crate::id::NodeId;
 use crate::raft::LeaderFinder;
 use crate::replicated::RequestError;
 use crate::replicated::handle::{PARKED, was_parked};
 use crate::transport::{ClientSecret, ClientSocket, DialError};
+use crate::types::id::NodeId;
 
 /// The shortest time that the first node gets to respond, before the request goes to the next one. The time doubles with each node that
 /// is silent.

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use super::connections::{Idle, Limits, Rank};
 use super::server::Server;
 use super::{IDLE_TIMEOUT, frame, send_frame};
-use crate::notices::Notices;
+use crate::diagnostics::notices::Notices;
 use crate::replicated::{RequestError, StateMachine};
 use crate::transport::{Acceptor, ClientSocket};
 

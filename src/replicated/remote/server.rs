@@ -14,7 +14,6 @@ use tokio::time::timeout;
 use super::{
     IDLE_TIMEOUT, MAX_LANES, MAX_REQUEST, MAX_RESPONSE, Request, Response, check_len, receive, send,
 };
-use crate::id::NodeId;
 use crate::leadership::Leadership;
 use crate::raft::SessionRequest;
 use crate::raft::relay::{Proposal, WriteResult};
@@ -22,6 +21,7 @@ use crate::replicated::{
     Queryable, ReplicatedHandle, RequestError, StateMachine, answer, document,
 };
 use crate::transport::ClientSocket;
+use crate::types::id::NodeId;
 
 /// How long a client may take to receive a response.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);

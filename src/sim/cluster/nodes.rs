@@ -4,12 +4,12 @@ use std::hash::Hash;
 use std::time::{Duration, Instant};
 
 use super::Cluster;
-use crate::membership::Membership;
 use crate::sim::failure::Failure;
 use crate::sim::invariant::Event;
 use crate::sim::protocol::{Boot, Protocol};
 use crate::sim::rng::{Purpose, Rng, nanos};
-use crate::state::{HardState, Request};
+use crate::types::membership::Membership;
+use crate::types::state::{HardState, Request};
 
 /// Requests to nodes, and node faults.
 impl<P: Protocol> Cluster<P> {

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::{Event, Invariant};
-use crate::id::Id;
-use crate::membership::Membership;
-use crate::message::LogPosition;
 use crate::raft::MemoryLog;
 use crate::sim::log::LogNode;
 use crate::sim::world::World;
+use crate::types::id::Id;
+use crate::types::membership::Membership;
+use crate::types::message::LogPosition;
 
 /// When a leader raises its commit index, the entry at that index is of the leader's term and on the disks of a quorum.
 #[derive(Debug)]

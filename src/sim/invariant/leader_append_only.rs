@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use super::{Event, Invariant};
-use crate::id::Id;
 use crate::sim::log::{Held, LogNode};
 use crate::sim::world::World;
+use crate::types::id::Id;
 
 /// While a node leads a term, its log only grows.
 #[derive(Debug)]

@@ -1,9 +1,9 @@
 //! A leader has all entries that were committed in earlier terms (paper figure 3, leader completeness).
 
 use super::{Event, Invariant};
-use crate::id::Id;
 use crate::sim::log::{Held, LogNode};
 use crate::sim::world::World;
+use crate::types::id::Id;
 
 /// The log of a leader contains all entries that were committed in earlier terms.
 #[derive(Debug, Default)]

@@ -1,9 +1,9 @@
 //! The register names the leader that has a lease.
 
 use super::{Event, Invariant};
-use crate::id::Id;
 use crate::sim::register_election::{Node, staging};
 use crate::sim::world::World;
+use crate::types::id::Id;
 
 /// Among replicas that share a register, it names the holder of the lease, and no later token than that of the lease.
 ///

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{Event, Invariant};
-use crate::id::Id;
 use crate::sim::register_election::{Node, connected, cut_off, is_held};
 use crate::sim::world::World;
+use crate::types::id::Id;
 
 /// A while after the last fault, a replica has the lease and keeps it, and as many others as possible may take over from it.
 #[derive(Debug)]

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::{Event, Invariant};
-use crate::id::Id;
-use crate::membership::MembershipVersion;
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
-use crate::state::NodeType;
+use crate::types::id::Id;
+use crate::types::membership::MembershipVersion;
+use crate::types::state::NodeType;
 
 /// A leader keeps leading if it and a quorum have been healthy and connected in stable conditions for two campaigns.
 ///

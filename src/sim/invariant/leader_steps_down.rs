@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Event, Invariant};
-use crate::membership::Membership;
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
+use crate::types::membership::Membership;
 
 /// How late a node may be, because the simulator handles events one after the other.
 const SLACK: Duration = Duration::from_millis(1);

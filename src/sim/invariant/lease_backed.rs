@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::{Event, Invariant};
-use crate::id::Id;
-use crate::message::MessageKind;
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
+use crate::types::id::Id;
+use crate::types::message::MessageKind;
 
 /// No quorum can elect another leader while a lease lasts, because enough voters withhold their votes.
 ///

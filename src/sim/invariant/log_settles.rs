@@ -1,9 +1,9 @@
 //! After the last fault, new entries are committed soon, and all voters apply them.
 
 use super::{Event, Invariant};
-use crate::id::Id;
 use crate::sim::log::LogNode;
 use crate::sim::world::World;
+use crate::types::id::Id;
 
 /// At the end of a run, all running voters whose disks work have saved and applied the entries that the leader had at the last request.
 ///

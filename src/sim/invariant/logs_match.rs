@@ -4,10 +4,10 @@
 use std::collections::HashMap;
 
 use super::{Event, Invariant};
-use crate::id::Id;
-use crate::message::LogPosition;
 use crate::sim::log::{Held, LogNode};
 use crate::sim::world::World;
+use crate::types::id::Id;
+use crate::types::message::LogPosition;
 
 /// Entries with the same key are the same on all nodes, and so are all entries before them.
 #[derive(Debug)]

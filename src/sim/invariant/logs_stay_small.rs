@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use super::{Event, Invariant};
-use crate::id::Id;
 use crate::raft::MemoryLog;
 use crate::sim::log::LogNode;
 use crate::sim::world::World;
+use crate::types::id::Id;
 
 /// A follower takes a whole message if it has any room, and the longest one has this many bytes.
 const SLACK: u64 = 1_000;

@@ -1,9 +1,9 @@
 //! No node votes for a candidate with an older membership than its own (logless section 4).
 
 use super::{Event, Invariant};
-use crate::message::MessageKind;
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
+use crate::types::message::MessageKind;
 
 /// No node votes for a candidate whose membership is older than its own.
 #[derive(Debug)]

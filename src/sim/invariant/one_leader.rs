@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 
 use super::{Event, Invariant};
-use crate::id::Id;
-use crate::message::MessageKind;
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
-use crate::state::NodeType;
+use crate::types::id::Id;
+use crate::types::message::MessageKind;
+use crate::types::state::NodeType;
 
 /// At most one node leads a term, and no node names another leader of that term.
 #[derive(Debug)]

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use super::{Event, Invariant};
-use crate::id::Id;
 use crate::sim::register_election::Node;
 use crate::sim::world::World;
+use crate::types::id::Id;
 
 /// No share has two owners at the same true time, each by its own clock, and each owner has a greater token than all before it.
 ///

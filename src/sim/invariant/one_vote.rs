@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use super::{Event, Invariant};
-use crate::id::Id;
-use crate::message::MessageKind;
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
+use crate::types::id::Id;
+use crate::types::message::MessageKind;
 
 /// A node never votes for two candidates in one term. Both saved votes and sent votes count.
 ///

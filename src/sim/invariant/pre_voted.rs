@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use super::{Event, Invariant};
-use crate::message::MessageKind;
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
+use crate::types::message::MessageKind;
 
 /// A node that asks for votes has the pre-votes of a quorum from the same campaign, unless the leader told it to campaign.
 #[derive(Debug)]

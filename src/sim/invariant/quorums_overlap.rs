@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Event, Invariant};
-use crate::id::Id;
-use crate::membership::{Membership, MembershipVersion};
-use crate::message::{Message, MessageKind};
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
-use crate::state::HardState;
+use crate::types::id::Id;
+use crate::types::membership::{Membership, MembershipVersion};
+use crate::types::message::{Message, MessageKind};
+use crate::types::state::HardState;
 
 /// Every quorum of a leader's next membership shares a node with every quorum of the current one.
 ///

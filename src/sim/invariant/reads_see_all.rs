@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use super::{Event, Invariant};
-use crate::id::Id;
 use crate::sim::log::LogNode;
 use crate::sim::world::World;
+use crate::types::id::Id;
 
 /// The state that answers a read contains everything that any leader had committed when the read began.
 #[derive(Debug)]

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Event, Invariant};
-use crate::id::Id;
 use crate::register_election::Record;
 use crate::register_election::progress::Progress;
 use crate::sim::register_election::Node;
 use crate::sim::register_election::schedules::{Run, Schedule};
 use crate::sim::world::World;
+use crate::types::id::Id;
 
 /// - No time runs again while the register has it, or twice in a schedule that is "at most once".
 /// - No time runs that lies before its calendar came into force.

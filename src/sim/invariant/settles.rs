@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Event, Invariant};
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
-use crate::state::NodeState;
+use crate::types::state::NodeState;
 
 /// After the last fault, every election has a leader with a lease within ten campaigns.
 ///

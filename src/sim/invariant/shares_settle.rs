@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::one_owner::owned;
 use super::{Event, Invariant};
-use crate::id::Id;
 use crate::sim::register_election::{Node, connected, cut_off, is_held};
 use crate::sim::world::World;
+use crate::types::id::Id;
 
 /// A while after the last fault, each replica that can work owns as many shares as the others, or one more or less, and keeps them.
 ///

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use super::{Event, Invariant};
-use crate::membership::MembershipVersion;
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
+use crate::types::membership::MembershipVersion;
 
 /// A group, a node, the number of its disk, the id that the node gave it, and the id of its cluster.
 type Place<I> = (u64, I, u64, u32, u32);

@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use super::{Event, Invariant};
 use crate::election::Election;
-use crate::id::Id;
-use crate::message::{Message, MessageKind};
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
+use crate::types::id::Id;
+use crate::types::message::{Message, MessageKind};
 
 /// After a heartbeat, a node votes and pre-votes for no other candidate until the leader's `lease_duration` has passed on the
 /// node's clock.

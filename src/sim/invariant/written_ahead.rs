@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use super::{Event, Invariant};
-use crate::membership::MembershipVersion;
-use crate::message::MessageKind;
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
+use crate::types::membership::MembershipVersion;
+use crate::types::message::MessageKind;
 
 /// No message reveals a term, vote or membership that is neither on the sender's disk nor in its settings.
 #[derive(Debug)]

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::LogNode;
-use crate::id::Id;
-use crate::message::Command;
+use crate::types::id::Id;
+use crate::types::message::Command;
 
 /// A request to a [`LogNode`].
 #[derive(Clone, Debug, PartialEq, Eq)]

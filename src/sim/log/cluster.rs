@@ -1,13 +1,13 @@
 //! Clusters that test the replicated log itself.
 
 use super::{LogInput, LogNode};
-use crate::id::Id;
 use crate::raft::LogLimits;
 use crate::sim::builder::Builder;
 use crate::sim::cluster::Cluster;
 use crate::sim::election::{last_voters, random_command};
 use crate::sim::protocol::Boot;
 use crate::sim::rng::{Purpose, Rng};
+use crate::types::id::Id;
 
 /// Limits so small that runs reach all of them. They differ at every start.
 fn small_limits(seed: u64) -> LogLimits {

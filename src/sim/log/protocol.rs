@@ -5,12 +5,12 @@ use std::time::Instant;
 
 use super::{LogInput, LogNode};
 use crate::election::Election;
-use crate::id::Id;
-use crate::message::{Message, MsgRouter};
 use crate::raft::{MemoryLog, RaftMessage, Write};
 use crate::sim::invariant::{self, Invariant};
 use crate::sim::protocol::{BoxError, Output, Protocol, first_word};
-use crate::state::HardState;
+use crate::types::id::Id;
+use crate::types::message::{Message, MsgRouter};
+use crate::types::state::HardState;
 
 type NextOutput<I> = Option<Output<I, RaftMessage<I>, Write<I>>>;
 

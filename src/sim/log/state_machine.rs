@@ -7,9 +7,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::LogNode;
 use super::storage::last_entry_of;
-use crate::id::Id;
 use crate::raft::{Entry, EntryKind, Snapshot, SnapshotPart};
 use crate::sim::protocol::BoxError;
+use crate::types::id::Id;
 
 /// The bytes in a snapshot before the data of the state machine. They repeat a digest, so that every snapshot has several parts.
 const DIGESTS: usize = 16 * size_of::<u64>();

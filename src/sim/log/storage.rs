@@ -7,9 +7,9 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::{Held, LogNode};
-use crate::id::Id;
 use crate::raft::{Batch, Entry, LogStore, MemoryLog, Snapshot, Write};
 use crate::sim::protocol::BoxError;
+use crate::types::id::Id;
 
 impl<I: Id> LogNode<I> {
     /// Loads what is on the disk at the start.

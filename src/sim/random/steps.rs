@@ -41,7 +41,7 @@ enum Target<I> {
     Running,
 }
 
-impl<I: crate::id::Id> Target<I> {
+impl<I: crate::types::id::Id> Target<I> {
     fn of<P: Protocol<Id = I>>(&self, cluster: &Cluster<P>) -> Vec<I> {
         let world = cluster.world();
         match self {

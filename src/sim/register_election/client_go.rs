@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::{Process, Register};
-use crate::id::Id;
 use crate::register_election::Record;
+use crate::types::id::Id;
 
 #[derive(Debug)]
 pub(super) struct ClientGo<I> {

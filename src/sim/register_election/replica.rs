@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use super::schedules::{self, Schedule};
 use super::staging::Staging;
 use super::{Letter, Mail, Process, Stored, date};
-use crate::id::Id;
-use crate::membership::Membership;
 use crate::register_election::{self, Action, Input, Record, Settings, VersionedRecord};
 use crate::sim::protocol::Output;
 use crate::sim::register::{Done, Operation, Outcome};
-use crate::state::{HardState, NodeState, NodeType};
+use crate::types::id::Id;
+use crate::types::membership::Membership;
+use crate::types::state::{HardState, NodeState, NodeType};
 
 #[derive(Debug)]
 pub(in crate::sim) struct Replica<I> {

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::{Letter, Node, Process, connected, cut_off, is_held};
-use crate::id::Id;
 use crate::register_election::{Election, Input, Message};
 use crate::sim::invariant::{Event, Invariant};
 use crate::sim::world::World;
+use crate::types::id::Id;
 
 /// Two of three processes route requests.
 const fn routes(process: u32) -> bool {

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::id::Id;
+use crate::types::id::Id;
 
 use crate::register_election::Election;
 use crate::register_election::timetable::{Moment, Notice, Policy, Sequel, Step, Timetable};
-use crate::state::TOKENS_PER_SECOND;
+use crate::types::state::TOKENS_PER_SECOND;
 
 /// A run of the work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

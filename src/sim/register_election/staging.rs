@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::Process;
-use crate::id::Id;
 use crate::register_election::{
     Action, Election, Input, Message, Outcome, Output, Settings, VersionedRecord,
 };
+use crate::types::id::Id;
 
 /// The numbers of these processes begin here. Those of the real replicas are lower.
 pub(in crate::sim) const FIRST_NUMBER: u32 = 3 << 30;

@@ -17,7 +17,7 @@ use super::context::MeshContext;
 use super::handshake::{FramedSocket, Handshake, Side, handshake};
 use super::pending::PendingHandshake;
 use crate::codec::Wire;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// How many connections one poll accepts before it lets other tasks run.
 pub(super) const MAX_ACCEPTS: usize = 8;

@@ -24,11 +24,11 @@ use super::sockets::Sockets;
 use super::system;
 #[cfg(feature = "tls")]
 use super::tls::{Authenticator, MeshTls};
-use crate::clock;
 use crate::codec::{DEFAULT_MAX_FRAME_LEN, Hello, HelloCodec, Wire};
-use crate::id::{Id, NodeId};
-use crate::id_check::check_id;
-use crate::message::Message;
+use crate::runtime::clock;
+use crate::types::id::{Id, NodeId};
+use crate::types::id_check::check_id;
+use crate::types::message::Message;
 
 /// The resolution of tokio's timer.
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(1);

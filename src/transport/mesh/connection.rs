@@ -23,8 +23,8 @@ use super::error::MeshError;
 use super::handshake::FramedSocket;
 use super::sockets::Io;
 use super::tie_break::{Claim, DOUBT, Dialler, Standing};
-use crate::clock::now;
 use crate::codec::{CLOSING, CodecError, Frame, Wire};
+use crate::runtime::clock::now;
 
 /// How many keep-alives one poll reads before it lets other tasks run.
 const MOST_KEEP_ALIVES: usize = 16;

@@ -6,8 +6,8 @@ use serde::de::DeserializeOwned;
 use super::peer::MeshPeer;
 use super::{Mesh, PeerAddr};
 use crate::codec::Wire;
-use crate::id::Id;
-use crate::message::Contacts;
+use crate::types::id::Id;
+use crate::types::message::Contacts;
 
 impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
     /// Replaces the secrets and the peers.

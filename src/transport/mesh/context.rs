@@ -8,7 +8,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use super::builder::MeshSettings;
 use super::sockets::Sockets;
 use super::stats::MeshStats;
-use crate::notices::Notices;
+use crate::diagnostics::notices::Notices;
 
 pub(super) struct MeshContext<'a, I> {
     pub(super) now: Instant,

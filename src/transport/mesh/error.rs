@@ -12,8 +12,8 @@ use super::addr::PeerAddr;
 #[cfg(feature = "tls")]
 use super::tls;
 use crate::codec::CodecError;
-use crate::error::debug_as_display;
-use crate::id::NodeId;
+use crate::types::error::debug_as_display;
+use crate::types::id::NodeId;
 
 /// A problem that a [`Mesh`](crate::transport::Mesh) reports. The mesh continues after each of them.
 ///

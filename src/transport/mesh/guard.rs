@@ -28,9 +28,9 @@ use super::handshake::{FramedSocket, HandshakeError, Side, framed};
 use super::sockets::Io;
 #[cfg(feature = "__rustls")]
 use super::{key::Key, peek::begins_tls};
-use crate::clock::seed;
 use crate::codec::{CodecError, Wire};
-use crate::id::Id;
+use crate::runtime::clock::seed;
+use crate::types::id::Id;
 
 /// The length of a suffix that is a fingerprint. It holds 95 bits, and leaves 46 bytes of an id for the name of a pod.
 const KEYED_SUFFIX_LEN: usize = 16;

@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 
 use super::{Mesh, PeerAddr};
 use crate::codec::Wire;
-use crate::flag::Flag;
-use crate::id::{Id, NodeId};
+use crate::runtime::flag::Flag;
+use crate::types::id::{Id, NodeId};
 
 /// Changes the peers of a [`Mesh`] from any task or thread, for example after `split`.
 ///

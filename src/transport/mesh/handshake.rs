@@ -20,7 +20,7 @@ use super::sockets::{Io, Opening};
 #[cfg(feature = "tls")]
 use super::{key::is_plain_text, tls::ForeignCertificate};
 use crate::codec::{Agreement, CodecError, FrameCodec, MessageCodec, Wire};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The limits for a second each way. Connecting has its own, because TCP repeats a lost first packet ever more slowly.
 const FAR_CONNECT: Duration = Duration::from_secs(3);

@@ -29,7 +29,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client, server};
 
 use super::pending::Progress;
 use super::sockets::Io;
-use crate::crypto::provider;
+use crate::runtime::crypto::provider;
 
 /// The bytes before the secret of an Ed25519 key in PKCS #8 (RFC 8410).
 const ED25519: [u8; 16] = *b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";

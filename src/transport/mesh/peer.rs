@@ -20,9 +20,9 @@ use super::handshake::{FramedSocket, Handshake, Side, handshake};
 use super::route::Route;
 use super::tie_break::{Choice, Claim, DOUBT, Dialler, Fate, choose, fate};
 use crate::codec::Wire;
-use crate::id::Id;
-use crate::message::Payload;
 use crate::transport::lossy::Lossy;
+use crate::types::id::Id;
+use crate::types::message::Payload;
 
 /// ```text
 ///              the pause is over, and no connection works

@@ -18,8 +18,8 @@ use super::peer::MeshPeer;
 use super::ready::{ReadyQueue, Ticket};
 use super::tie_break::Dialler;
 use crate::codec::Wire;
-use crate::id::Id;
-use crate::message::Payload;
+use crate::types::id::Id;
+use crate::types::message::Payload;
 
 /// An output of a mesh: a message and its sender, or an error.
 pub(super) type MeshItem<I, M> = Result<(I, M), MeshError<I>>;

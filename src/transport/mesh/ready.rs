@@ -10,7 +10,7 @@ use std::task::{Wake, Waker};
 use atomic_waker::AtomicWaker;
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::id::Id;
+use crate::types::id::Id;
 
 struct Shared<I> {
     /// It holds each ticket at most once, so the number of peers bounds it.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::blocking;
+use crate::runtime::blocking;
 
 /// The pause between two attempts, unless the first one fails earlier. RFC 8305 recommends it.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);

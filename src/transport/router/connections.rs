@@ -15,12 +15,12 @@ use super::Router;
 use super::error::ConnectionError;
 use super::incoming::Incoming;
 use super::peer::{End, Peer, TICKS};
-use crate::clock::{Alarm, now};
 use crate::codec::{Frame, Wire};
-use crate::id::Id;
-use crate::message::{Message, MsgRouter};
+use crate::runtime::clock::{Alarm, now};
 use crate::transport::outgoing::ROUNDS;
 use crate::transport::turns::poll_in_turn;
+use crate::types::id::Id;
+use crate::types::message::{Message, MsgRouter};
 
 /// How long a close waits for peers that do not read.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

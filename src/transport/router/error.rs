@@ -4,7 +4,7 @@ use std::time::Duration;
 use std::{error, fmt};
 
 use crate::codec::CodecError;
-use crate::id::NodeId;
+use crate::types::id::NodeId;
 
 /// The reason why [`Connections`](super::Connections) no longer has a connection to a peer. Redial that
 /// [`peer`](Self::peer), or wait for it to dial.

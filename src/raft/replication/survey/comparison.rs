@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::{MachineView, Replication};
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The shortest pause between two comparisons.
 const PAUSE: Duration = Duration::from_secs(5);

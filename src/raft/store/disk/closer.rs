@@ -3,7 +3,7 @@
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
-use crate::blocking;
+use crate::runtime::blocking;
 
 /// Generous, because the directory stays locked until the database is closed, and the owner may open it again at once.
 const PATIENCE: Duration = Duration::from_secs(10);

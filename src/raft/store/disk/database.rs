@@ -17,12 +17,12 @@ use super::full_disk::{BlockedWrite, DatabaseFile, FullDiskWaiter};
 use super::journal::Journal;
 use super::snapshots::{self, InstalledSnapshot, PartialSnapshot};
 use super::tables::{self, LogRange, TableContent, TableFault, TableWriter};
-use crate::id::Id;
-use crate::id_check::{StateCheck, check_id, check_state};
-use crate::message::LogPosition;
 use crate::raft::store::Write;
 use crate::raft::{Batch, Recovered};
-use crate::state::HardState;
+use crate::types::id::Id;
+use crate::types::id_check::{StateCheck, check_id, check_state};
+use crate::types::message::LogPosition;
+use crate::types::state::HardState;
 
 /// The cache of the database in bytes. The node itself keeps new entries in memory.
 const CACHE: usize = 8 << 20;

@@ -4,8 +4,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::{error, fmt};
 
-use crate::error::debug_as_display;
 use crate::raft::LogStoreError;
+use crate::types::error::debug_as_display;
 
 /// An error opening, reading or writing the directory of a [`DiskLog`](super::DiskLog).
 ///

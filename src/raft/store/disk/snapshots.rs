@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::error::DiskLogError;
 use super::folder::LogFolder;
 use super::full_disk::FullDiskWaiter;
-use crate::blocking;
 use crate::raft::{Snapshot, SnapshotPart};
+use crate::runtime::blocking;
 
 /// The size of a block.
 const BLOCK: usize = 64 << 10;

@@ -20,10 +20,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::snapshots::InstalledSnapshot;
-use crate::id::Id;
-use crate::message::LogPosition;
 use crate::raft::{Batch, Recovered};
-use crate::state::{HardState, stored};
+use crate::types::id::Id;
+use crate::types::message::LogPosition;
+use crate::types::state::{HardState, stored};
 
 /// A little less than 32 KiB. The database rounds the size of a piece up to a power of two, so a full piece wastes nothing.
 /// An entry is never split, so a piece with one long entry can waste half of its page.

@@ -21,11 +21,11 @@ use super::full_disk::{DatabaseFile, FullDiskWaiter};
 use super::journal::Journal;
 use super::tables::{self, LogRange};
 use super::{DiskLog, Write};
-use crate::id::NodeId;
-use crate::membership::Membership;
-use crate::message::LogPosition;
 use crate::raft::{Batch, LogStore, LogStoreError, MemoryLog, Recovered, Snapshot, SnapshotPart};
-use crate::state::HardState;
+use crate::types::id::NodeId;
+use crate::types::membership::Membership;
+use crate::types::message::LogPosition;
+use crate::types::state::HardState;
 
 const CLUSTER: &str = "orders";
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use super::{Hint, OwnersUpdate, Table, Version};
 use crate::election::timestamp::Timestamp;
-use crate::id::Id;
 use crate::register_election::Message;
 use crate::register_election::record::hash;
 use crate::register_election::settings::Settings;
+use crate::types::id::Id;
 
 /// An update is cut off after about this many bytes, well below the limit of a frame.
 const MAX_UPDATE_BYTES: usize = 16 * 1024;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::RegisterNode;
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 /// The progress of the handover under one token.
 #[derive(Clone, Copy, Debug)]

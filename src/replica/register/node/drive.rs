@@ -6,12 +6,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use super::{RegisterMessage, RegisterNode};
-use crate::clock::{date_token, now, seed};
 use crate::election::LeaseEnd;
-use crate::membership::Membership;
-use crate::message::MsgRouter;
 use crate::register_election::{Election, Input, Message, Outcome, Output, ReplicaId};
-use crate::state::{HardState, NodeState, NodeType};
+use crate::runtime::clock::{date_token, now, seed};
+use crate::types::membership::Membership;
+use crate::types::message::MsgRouter;
+use crate::types::state::{HardState, NodeState, NodeType};
 
 impl RegisterNode {
     pub(super) fn drive(&mut self, cx: &mut Context<'_>) -> Poll<Option<super::Output>> {

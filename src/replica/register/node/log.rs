@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use tracing::Span;
 
 use super::{Client, Election, RegisterNode, ReplicaId};
-use crate::clock::now;
-use crate::drop_log::{DropLog, Dropped};
-use crate::no_leader::NoLeader;
-use crate::notices::LineBudget;
+use crate::diagnostics::drop_log::{DropLog, Dropped};
+use crate::diagnostics::no_leader::NoLeader;
+use crate::diagnostics::notices::LineBudget;
+use crate::diagnostics::status_log::StatusLog;
 use crate::register_election::record::Rank;
 use crate::register_election::{Message, Outcome};
 use crate::replica::config::promise::{promise_for_latency, removal_budget};
 use crate::replica::register::open::MAX_FOLLOWERS;
-use crate::status_log::StatusLog;
+use crate::runtime::clock::now;
 
 /// How long a replica may be without shares before a warning. A rolling update that changes their number takes some time.
 const NO_SHARES_GRACE: Duration = Duration::from_secs(10);

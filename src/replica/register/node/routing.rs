@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::RegisterNode;
-use crate::clock::now;
 use crate::register_election::{Input, ReplicaId};
+use crate::runtime::clock::now;
 
 impl RegisterNode {
     /// Call it before each poll.

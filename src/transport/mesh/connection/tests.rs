@@ -5,7 +5,7 @@ use tokio_util::codec::Framed;
 
 use super::*;
 use crate::codec::{FrameCodec, MessageCodec};
-use crate::message::Message;
+use crate::types::message::Message;
 
 const IDLE: Duration = Duration::from_secs(3);
 

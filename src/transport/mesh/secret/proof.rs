@@ -19,12 +19,12 @@ use tokio_util::codec::FramedRead;
 
 use super::{BadSecret, MOST_SECRETS};
 use crate::codec::HelloCodec;
-use crate::id::Id;
 use crate::transport::mesh::handshake::{HandshakeError, Side};
 use crate::transport::mesh::key::{Encrypted, Key, is_plain_text, tls_error};
 use crate::transport::mesh::peek::begins_tls;
 use crate::transport::mesh::pending::Progress;
 use crate::transport::mesh::sockets::Io;
+use crate::types::id::Id;
 
 const DIALLING: &[u8] = b"streamraft secret: dialling";
 const ACCEPTING: &[u8] = b"streamraft secret: accepting";

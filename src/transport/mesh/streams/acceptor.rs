@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use tokio::time::{Timeout, timeout};
 
 use super::{Handshake, PeerSocket, erase};
-use crate::clock::{Alarm, now, seed};
+use crate::runtime::clock::{Alarm, now, seed};
 use crate::transport::mesh::accept::MAX_ACCEPTS;
 use crate::transport::mesh::backoff::{Backoff, ListenerBackoff};
 use crate::transport::mesh::builder::{

@@ -16,16 +16,16 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
 use super::{PeerSocket, erase};
-use crate::clock::{now, seed};
-use crate::flag::Flag;
-use crate::id::Id;
-use crate::notices::Notices;
+use crate::diagnostics::notices::Notices;
+use crate::runtime::clock::{now, seed};
+use crate::runtime::flag::Flag;
 use crate::transport::mesh::addr::PeerAddr;
 use crate::transport::mesh::builder::{
     DEFAULT_HANDSHAKE_TIMEOUT, DEFAULT_MAX_BACKOFF, DEFAULT_MIN_BACKOFF, MAX_TIMEOUT, MIN_TIMEOUT,
 };
 use crate::transport::mesh::sockets::Sockets;
 use crate::transport::turns::poll_in_turn;
+use crate::types::id::Id;
 use peer::{DialContext, DialedPeer};
 
 /// A `Stream` of connections to a list of peers, which dials a peer again whenever its connection is dropped.

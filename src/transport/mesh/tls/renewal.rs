@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::MeshTls;
-use crate::clock::now;
+use crate::runtime::clock::now;
 
 /// The files with the CA, the certificate and the key.
 pub(super) struct Renewal {

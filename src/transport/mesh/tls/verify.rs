@@ -32,7 +32,7 @@ pub(super) struct TrustedCa {
 
 impl TrustedCa {
     pub(super) fn new(ca: &Pem) -> Result<Self, MeshBuildError> {
-        let provider = crate::crypto::provider();
+        let provider = crate::runtime::crypto::provider();
         let broken = |source| MeshBuildError::Ca {
             part: ca.to_string(),
             source,

@@ -10,14 +10,14 @@ use rand::rngs::Xoshiro256PlusPlus;
 use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
 
-use crate::clock::now;
-use crate::id::Id;
-use crate::notices::Notices;
+use crate::diagnostics::notices::Notices;
+use crate::runtime::clock::now;
 use crate::transport::mesh::addr::PeerAddr;
 use crate::transport::mesh::backoff::Backoff;
 use crate::transport::mesh::route::Route;
 use crate::transport::mesh::sockets::{Opening, Sockets};
 use crate::transport::mesh::streams::{Handshake, PeerSocket};
+use crate::types::id::Id;
 
 type BeginHandshake<'a, I, C> = Box<dyn FnMut(I, PeerSocket) -> Handshake<'a, (I, C)> + Send + 'a>;
 

@@ -4,9 +4,9 @@ mod contacts;
 mod link;
 mod payload;
 
-use crate::id::NodeId;
-use crate::membership::{MembershipVersion, SharedMembership};
-use crate::state::NodeState;
+use crate::types::id::NodeId;
+use crate::types::membership::{MembershipVersion, SharedMembership};
+use crate::types::state::NodeState;
 
 pub use contacts::Contacts;
 #[cfg(not(feature = "groups"))]

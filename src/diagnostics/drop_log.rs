@@ -5,7 +5,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use crate::notices::{Notices, escaped};
+use crate::diagnostics::notices::{Notices, escaped};
 
 /// A healthy cluster drops a few messages while nodes join, leave or restart. So a reason is logged only after this many messages
 /// over this time, without a longer gap.

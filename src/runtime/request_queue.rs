@@ -28,7 +28,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::task::coop::poll_proceed;
 
-use crate::flag::Flag;
+use crate::runtime::flag::Flag;
 
 /// How many requests of one budget can be admitted before the node receives them, however light they are. Only these outlive their callers.
 const MAX_ADMITTED: usize = 1_024;

@@ -6,9 +6,9 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use crate::config::Config;
-use crate::id::Id;
-use crate::no_leader::NoLeader;
-use crate::notices::LineBudget;
+use crate::diagnostics::no_leader::NoLeader;
+use crate::diagnostics::notices::LineBudget;
+use crate::types::id::Id;
 
 const LOG_TARGET: &str = "streamraft::outage_log";
 

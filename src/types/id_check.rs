@@ -8,8 +8,8 @@ use std::any::type_name;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::id::Id;
-use crate::membership::Membership;
+use crate::types::id::Id;
+use crate::types::membership::Membership;
 
 /// Returns the reason if the id does not read back equal.
 pub(crate) fn check_id<I: Id + Serialize + DeserializeOwned>(id: &I) -> Result<(), String> {
@@ -39,11 +39,11 @@ pub(crate) fn check_membership<I: Id + Serialize + DeserializeOwned>(
 
 /// A [`check_state`] for code that does not know that the id can be deserialized.
 #[cfg(any(feature = "file", feature = "raft-redb"))]
-pub(crate) type StateCheck<I> = fn(&crate::state::HardState<I>) -> Result<(), String>;
+pub(crate) type StateCheck<I> = fn(&crate::types::state::HardState<I>) -> Result<(), String>;
 
 #[cfg(any(feature = "file", feature = "raft-redb"))]
 pub(crate) fn check_state<I: Id + Serialize + DeserializeOwned>(
-    state: &crate::state::HardState<I>,
+    state: &crate::types::state::HardState<I>,
 ) -> Result<(), String> {
     check_membership(&state.membership)?;
     let own = state.own.as_deref();

@@ -6,8 +6,8 @@ pub(crate) mod stored;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::id::{Id, NodeId};
-use crate::membership::{Membership, SharedMembership};
+use crate::types::id::{Id, NodeId};
+use crate::types::membership::{Membership, SharedMembership};
 
 /// How many initial terms and tokens one second of wall-clock time is worth. Two clusters rarely start at the same
 /// value, and a cluster that is founded later starts at a higher one.

@@ -5,7 +5,7 @@ mod steps;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::id::Id;
+use crate::types::id::Id;
 
 pub(crate) use steps::Step;
 

@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::HardState;
-use crate::id::Id;
-use crate::membership::{Membership, MembershipVersion};
+use crate::types::id::Id;
+use crate::types::membership::{Membership, MembershipVersion};
 
 /// A state that a store has read.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ mod tests {
     use serde::Serialize;
 
     use super::*;
-    use crate::state::Request;
+    use crate::types::state::Request;
 
     fn bytes(value: &impl Serialize) -> Vec<u8> {
         postcard::to_extend(value, Vec::new()).unwrap()

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::time::{Duration, Instant};
 
-use crate::id::Id;
+use crate::types::id::Id;
 
 const LOG_TARGET: &str = "streamraft::notices";
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
-use crate::clock::{Alarm, now};
-use crate::id::{Id, NodeId};
-use crate::membership::SharedMembership;
-use crate::no_leader::NoLeader;
-use crate::outage_log::{DEFAULT_GRACE, OutageLog};
-use crate::state::{NodeState, NodeType};
+use crate::diagnostics::no_leader::NoLeader;
+use crate::diagnostics::outage_log::{DEFAULT_GRACE, OutageLog};
+use crate::runtime::clock::{Alarm, now};
+use crate::types::id::{Id, NodeId};
+use crate::types::membership::SharedMembership;
+use crate::types::state::{NodeState, NodeType};
 
 const LOG_TARGET: &str = "streamraft::status_log";
 
@@ -135,8 +135,8 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
-    use crate::membership::Membership;
-    use crate::state::HardState;
+    use crate::types::membership::Membership;
+    use crate::types::state::HardState;
 
     #[tokio::test(start_paused = true)]
     async fn only_an_outage_with_a_warning_needs_a_line_about_its_end() {

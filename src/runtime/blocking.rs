@@ -11,7 +11,7 @@ use std::thread;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::clock::is_paused;
+use crate::runtime::clock::is_paused;
 
 /// The result of blocking work. An error: the work has panicked. Nothing of it is visible then, so its owner stays unwind safe.
 pub(crate) type Answer<T> = AssertUnwindSafe<oneshot::Receiver<T>>;

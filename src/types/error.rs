@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use crate::membership::Membership;
+use crate::types::membership::Membership;
 
 /// Implements `Debug` for an error by its `Display`, so that a program whose `main` returns the error prints a sentence.
 macro_rules! debug_as_display {

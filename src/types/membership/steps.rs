@@ -2,7 +2,7 @@
 //! with every quorum after it (logless 4, thesis 4.1). Otherwise two leaders could be elected at the same time.
 
 use super::Membership;
-use crate::id::Id;
+use crate::types::id::Id;
 
 /// The next step to the target.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,8 +13,8 @@ use tokio::runtime::Handle;
 use tokio::time::Sleep;
 
 use crate::config::Config;
-use crate::id::Id;
-use crate::state::TOKENS_PER_SECOND;
+use crate::types::id::Id;
+use crate::types::state::TOKENS_PER_SECOND;
 
 /// The time on tokio's clock, which tests can pause. Outside a runtime it is the system's clock.
 pub(crate) fn now() -> Instant {

@@ -1,0 +1,8 @@
+//! What the operator is told, and how often. The pure cores use these modules, too, so only `status_log` reads a clock.
+
+pub(crate) mod drop_log;
+pub(crate) mod no_leader;
+pub(crate) mod notices;
+pub(crate) mod outage_log;
+#[cfg(any(all(feature = "tcp", feature = "file"), feature = "raft"))]
+pub(crate) mod status_log;

@@ -1,0 +1,8 @@
+//! What a driver takes from tokio and the operating system: time, randomness, threads, wakeups and cryptography.
+
+pub(crate) mod blocking;
+pub(crate) mod clock;
+#[cfg(feature = "__rustls")]
+pub(crate) mod crypto;
+pub(crate) mod flag;
+pub(crate) mod request_queue;

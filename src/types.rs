@@ -1,0 +1,9 @@
+//! The vocabulary of all other modules: ids, memberships, states, messages and errors.
+
+pub(crate) mod error;
+pub(crate) mod id;
+#[cfg(any(feature = "codec", feature = "file", feature = "raft-redb"))]
+pub(crate) mod id_check;
+pub(crate) mod membership;
+pub(crate) mod message;
+pub(crate) mod state;

@@ -16,7 +16,7 @@ const PAGES: [&str; 13] = [
     "src/guide",
     "src/config.md",
     "src/groups.md",
-    "src/node.md",
+    "src/tiny_raft.md",
     "src/raft.md",
     "src/raft/store/disk.md",
     "src/replica.md",

@@ -147,7 +147,6 @@ pub mod anywhere;
 #[cfg(feature = "codec")]
 pub mod codec;
 mod config;
-mod contract;
 mod diagnostics;
 mod election;
 #[cfg(feature = "groups")]
@@ -155,7 +154,6 @@ pub mod groups;
 pub mod guide;
 mod leadership;
 mod node;
-mod over;
 #[cfg(all(feature = "process", target_os = "linux"))]
 mod program;
 #[cfg(feature = "raft")]
@@ -170,22 +168,19 @@ pub mod replicated;
 mod runtime;
 #[cfg(feature = "sim")]
 pub mod sim;
-mod sink_state;
-mod stop_on;
 pub mod store;
+mod tiny_raft;
 pub mod transport;
 mod types;
 #[cfg(all(feature = "codec", feature = "file"))]
 mod witness;
 
 pub use config::{Config, ConfigError};
-pub use contract::Node;
 pub use election::Election;
 pub use leadership::{Leadership, ManualLeadership, Term, Token, WhileLeader};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub use leadership::{Route, RouteError, RouteGuard, StateGuard, StateRoute, Stateful};
-pub use node::TinyRaft;
-pub use over::{Over, OverError};
+pub use node::contract::Node;
 #[cfg(all(feature = "process", target_os = "linux"))]
 pub use program::Program;
 #[cfg(feature = "file")]
@@ -195,6 +190,8 @@ pub use replica::{
     RegisterMessage, RegisterNode, Replica, ReplicaConfig, ReplicaError, ReplicaHandle, Schedule,
     Shares, StatefulShares,
 };
+pub use tiny_raft::TinyRaft;
+pub use transport::driver::over::{Over, OverError};
 pub use types::error::Error;
 pub use types::id::{Id, NodeId};
 pub use types::membership::{Membership, MembershipVersion};
@@ -209,10 +206,10 @@ pub use replica::{
     ReplicaHandle as MemberHandle,
 };
 // Not part of the public interface: what `src/bin/streamraft` needs of the crate's internals.
+pub use node::stop_on::{NodeHandle, StopOn};
 #[cfg(all(feature = "tcp", feature = "file"))]
 #[doc(hidden)]
 pub use replica::for_cli as __cli;
-pub use stop_on::{NodeHandle, StopOn};
 pub use types::state::{HardState, NodeState, NodeType, Stats};
 #[cfg(all(feature = "codec", feature = "file"))]
 pub use witness::Witnessed;

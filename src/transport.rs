@@ -17,24 +17,21 @@
 //! Every transport can carry a node's messages and any other type that implements [`Payload`]. A `Mesh` also requires
 //! `Wire`.
 
-mod adapter;
 mod backlog;
 mod both;
-pub(crate) mod closing;
+pub(crate) mod driver;
 mod keyed_queue;
 pub(crate) mod lossy;
 #[cfg(feature = "tcp")]
 mod mesh;
-pub(crate) mod monitor;
-pub(crate) mod outgoing;
 pub(crate) mod queue;
 mod router;
 mod sink_fn;
 mod turns;
 
 pub use crate::types::message::{Contacts, Payload, Queueing};
-pub use adapter::Adapter;
 pub use both::Both;
+pub use driver::adapter::Adapter;
 pub use lossy::Lossy;
 #[cfg(feature = "tls")]
 pub use mesh::MeshTls;

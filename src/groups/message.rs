@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::hash::Hash;
 
-use crate::over::NodeMessage;
+use crate::transport::driver::over::NodeMessage;
 use crate::types::message::{
     Command, Inbound, LinkMessage, Message, MessageKind, Payload, Queueing,
 };

@@ -32,11 +32,11 @@ use crate::config::Config;
 use crate::diagnostics::status_log::StatusLog;
 use crate::leadership::Leadership;
 use crate::leadership::Publisher;
-use crate::over::{Node, Over};
+use crate::node::sink_state::{SinkState, warn_if_no_drain};
+use crate::node::stop_on::StopOn;
 use crate::runtime::clock::{Alarm, now, seeded};
 use crate::runtime::request_queue::Receiver;
-use crate::sink_state::{SinkState, warn_if_no_drain};
-use crate::stop_on::StopOn;
+use crate::transport::driver::over::{Node, Over};
 #[cfg(feature = "tcp")]
 use crate::transport::{Mesh, MeshBuildError, MeshBuilder};
 use crate::types::id::{Id, NodeId};

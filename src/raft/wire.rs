@@ -1,7 +1,7 @@
 //! How [`RaftMessage`]s wait for a slow peer, and how they are encoded.
 
 use super::message::RaftMessage;
-use crate::over::NodeMessage;
+use crate::transport::driver::over::NodeMessage;
 use crate::types::message::{Payload, Queueing};
 
 impl<I> Payload for RaftMessage<I> {

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::record::{Record, VersionedRecord};
 use super::{Kind, Message, Standing};
 use crate::codec::{CodecError, Reader, Wire, Writer};
-use crate::contract::NodeMessage;
+use crate::node::contract::NodeMessage;
 use crate::register::RegisterError;
 use crate::types::id::Id;
 use crate::types::message::{Payload, Queueing};

@@ -8,9 +8,8 @@ use std::{io, mem};
 use futures_sink::Sink;
 
 use super::supervisor::Supervisor;
-use crate::contract::Node;
 use crate::leadership::Leadership;
-use crate::over::Over;
+use crate::node::contract::Node;
 use crate::raft::{DiskLog, Raft, RaftMessage};
 use crate::replica::ReplicaError;
 #[cfg(feature = "metrics")]
@@ -18,6 +17,7 @@ use crate::replica::metrics::Reporter;
 use crate::replica::service::{self, Backend};
 use crate::runtime::blocking::{self, Answer};
 use crate::transport::Mesh;
+use crate::transport::driver::over::Over;
 use crate::types::error::Error;
 use crate::types::id::NodeId;
 use crate::types::message::Command;

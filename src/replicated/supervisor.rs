@@ -11,8 +11,8 @@ use futures_sink::Sink;
 
 use super::backend::LogNode;
 use super::recovery::{Position, Recovery, Situation, Verdict};
-use crate::contract::Node;
 use crate::diagnostics::notices::Notices;
+use crate::node::contract::Node;
 use crate::raft::{DiskLog, Origin, Raft, RaftMessage};
 use crate::runtime::clock::{Alarm, now};
 use crate::types::id::NodeId;

@@ -12,8 +12,8 @@ use pin_project::pin_project;
 
 use super::VoteStore;
 use super::last_write::LastWrite;
-use crate::over::{Node, Over};
-use crate::stop_on::StopOn;
+use crate::node::stop_on::StopOn;
+use crate::transport::driver::over::{Node, Over};
 use crate::types::error::Error;
 use crate::types::id::Id;
 use crate::types::message::{Inbound, MsgRouter};

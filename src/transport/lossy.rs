@@ -11,7 +11,7 @@ use futures_sink::Sink;
 use pin_project::pin_project;
 
 use super::backlog::Backlog;
-use super::closing::{CloseTimeout, LAST_MESSAGES};
+use super::driver::closing::{CloseTimeout, LAST_MESSAGES};
 use super::queue::Queue;
 use crate::types::id::Id;
 use crate::types::message::{Message, MsgRouter, Payload};

@@ -542,7 +542,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
         while this.peers.poll_close(cx).is_pending() && now() < until {
             if this.alarm.poll(until, cx).is_pending() {
                 // Only while pending: after this close, the transport around the mesh may still hang.
-                super::closing::claim_own_deadline();
+                super::driver::closing::claim_own_deadline();
                 return Poll::Pending;
             }
         }

@@ -27,7 +27,7 @@ pub use connections::Connections;
 #[cfg(feature = "codec")]
 pub use error::ConnectionError;
 
-use super::closing::{CloseTimeout, LAST_MESSAGES};
+use super::driver::closing::{CloseTimeout, LAST_MESSAGES};
 use super::lossy::Lossy;
 use super::turns::poll_in_turn;
 use crate::types::id::Id;

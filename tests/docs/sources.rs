@@ -73,7 +73,7 @@ fn has_word_matches_only_whole_words() {
     assert!(has_word("let x = term;", "term") && has_word("a.term()", "term"));
     assert!(!has_word("determine(term_limit)", "term"));
     assert!(has_word("std::time::Instant::now()", "Instant::now"));
-    let node = code(&root().join("src/node.rs"));
+    let node = code(&root().join("src/tiny_raft.rs"));
     assert!(has_word(&node, "fn poll_next") && !has_word(&node, "assert_eq"));
 }
 
@@ -135,9 +135,9 @@ fn the_node_contains_no_protocol_rules() {
         "election_timeout",
         "heartbeat_interval",
     ];
-    assert_absent(&module("src/node"), &words);
+    assert_absent(&module("src/tiny_raft"), &words);
     // The views name the leader's term, but never compare it with another node's.
-    assert_absent(&[root().join("src/node.rs")], &["term", "lease"]);
+    assert_absent(&[root().join("src/tiny_raft.rs")], &["term", "lease"]);
 }
 
 #[test]

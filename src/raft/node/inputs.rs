@@ -7,10 +7,10 @@ use std::time::Instant;
 use futures_sink::Sink;
 
 use super::Raft;
+use crate::node::sink_state::log_rejected;
 use crate::raft::message::RaftMessage;
 use crate::raft::store::LogStore;
 use crate::runtime::clock::now;
-use crate::sink_state::log_rejected;
 use crate::types::error::Error;
 use crate::types::id::Id;
 use crate::types::message::{Command, Inbound};

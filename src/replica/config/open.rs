@@ -7,8 +7,8 @@ use std::path::{Component, Path, PathBuf};
 use super::default_drain_timeout;
 use super::{ReplicaConfig, ReplicaError, invalid_setting, parse};
 use crate::config::{Config, ConfigError};
-use crate::node::TinyRaft;
 use crate::store::{Durable, FileStore, FileStoreError};
+use crate::tiny_raft::TinyRaft;
 #[cfg(feature = "tls")]
 use crate::transport::MeshTls;
 use crate::transport::{Mesh, MeshBuildError, MeshBuilder};

@@ -3,7 +3,7 @@
 use std::any::Any;
 
 use crate::codec::{CodecError, Reader, Wire, Writer};
-use crate::contract::NodeMessage;
+use crate::node::contract::NodeMessage;
 use crate::register_election::{Kind, Message, ReplicaId};
 use crate::types::message::{Contacts, Payload, Queueing};
 

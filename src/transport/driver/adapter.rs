@@ -12,7 +12,7 @@ use pin_project::pin_project;
 use super::closing::{CLOSE, CloseTimeout, LAST_MESSAGES};
 use super::monitor::{Monitor, RECEIVE_FAILED, SEND_FAILED};
 use super::outgoing::{Outgoing, ROUNDS};
-use crate::contract::AsNode;
+use crate::node::contract::AsNode;
 use crate::runtime::flag::Flag;
 use crate::types::error::Error;
 use crate::types::message::{Inbound, MsgRouter};

@@ -13,7 +13,7 @@ use futures_sink::Sink;
 use pin_project::{pin_project, pinned_drop};
 use tokio::task::coop::unconstrained;
 
-use crate::contract::{AsNode, Node};
+use crate::node::contract::{AsNode, Node};
 use crate::runtime::flag::Flag;
 use crate::runtime::request_queue::Receiver;
 use crate::types::message::{Inbound, MsgRouter};

@@ -20,7 +20,7 @@ thread_local! {
 
 /// Tells the caller of `poll_close` that this close ends by itself, and must not be cut short.
 #[cfg(feature = "tcp")]
-pub(super) fn claim_own_deadline() {
+pub(crate) fn claim_own_deadline() {
     HAS_OWN_DEADLINE.set(true);
 }
 

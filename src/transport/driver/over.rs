@@ -12,10 +12,10 @@ use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 use pin_project::{pin_project, pinned_drop};
 
-pub(crate) use crate::contract::{Node, NodeMessage};
-use crate::transport::closing::{CLOSE, CloseTimeout, LAST_MESSAGES};
-use crate::transport::monitor::{ENDED, Monitor, RECEIVE_FAILED, SEND_FAILED};
-use crate::transport::outgoing::{Outgoing, ROUNDS};
+pub(crate) use crate::node::contract::{Node, NodeMessage};
+use crate::transport::driver::closing::{CLOSE, CloseTimeout, LAST_MESSAGES};
+use crate::transport::driver::monitor::{ENDED, Monitor, RECEIVE_FAILED, SEND_FAILED};
+use crate::transport::driver::outgoing::{Outgoing, ROUNDS};
 use crate::types::error::Error;
 use crate::types::message::{Inbound, MsgRouter};
 

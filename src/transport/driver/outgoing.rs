@@ -6,10 +6,10 @@ use std::time::Instant;
 
 use futures_sink::Sink;
 
-use super::backlog::{Backlog, SendQueue};
-use super::keyed_queue::KeyedQueue;
 use super::monitor::Monitor;
-use super::queue::Queue;
+use crate::transport::backlog::{Backlog, SendQueue};
+use crate::transport::keyed_queue::KeyedQueue;
+use crate::transport::queue::Queue;
 use crate::types::id::Id;
 use crate::types::message::Payload;
 
@@ -57,7 +57,7 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
     }
 
     /// Sends a message past the queues. Nothing may wait, and the transport must be ready.
-    pub(super) fn start_send<T: Sink<(I, M)>>(
+    pub(crate) fn start_send<T: Sink<(I, M)>>(
         &mut self,
         transport: Pin<&mut T>,
         item: (I, M),

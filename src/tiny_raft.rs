@@ -1,0 +1,560 @@
+//! The node: an [`Election`] driven by tokio's clock, as a `Stream` and a `Sink`. The protocol is in `election`.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use futures_core::{FusedStream, Stream};
+use futures_sink::Sink;
+
+use crate::config::{Config, ConfigError};
+use crate::diagnostics::outage_log::OutageLog;
+use crate::election::Election;
+use crate::leadership::{Leadership, LeadershipTracker};
+use crate::node::sink_state::{SinkState, log_rejected, warn_if_no_drain};
+use crate::node::stop_on::StopOn;
+use crate::runtime::clock::{Alarm, now, seeded};
+use crate::store::{Durable, VoteStore};
+use crate::transport::driver::over::{Node, Over};
+use crate::types::error::Error;
+use crate::types::id::{Id, NodeId};
+use crate::types::message::{Command, Inbound, Message, MsgRouter};
+use crate::types::state::{NodeState, Stats};
+
+const LOG_TARGET: &str = "streamraft::node";
+
+/// One node of a cluster that elects a leader: a [`Stream`] of its outputs and a [`Sink`] for its inputs.
+///
+/// A node spawns no tasks, takes no locks and owns no sockets. Its owner polls the stream, sends every
+/// [`ToNode`](MsgRouter::ToNode) over a transport, and feeds what the transport receives into the sink.
+/// [`stop_on`](Self::stop_on) and two calls to `forward` do all three, and so does [`over`](Self::over).
+///
+/// ```
+/// use futures::StreamExt;
+/// use streamraft::{Config, MsgRouter, NodeType, TinyRaft};
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let mut node = TinyRaft::new(Config::new("a", ["a"])?)?;
+/// let Some(MsgRouter::ToSelf(state)) = node.next().await else { panic!("a cluster of one leads at once") };
+/// assert_eq!((state.node_type(), state.term()), (NodeType::Leader, 1));
+/// assert!(node.is_leader());
+/// # Ok(()) }
+/// ```
+///
+/// - **Order.** The stream yields a [`ToSelf`](MsgRouter::ToSelf) before every `ToNode` that depends on it. For
+///   write-ahead persistence, save its [`hard_state`](NodeState::hard_state) before you take the next item.
+///   [`durable`](Self::durable) does that for you.
+/// - **Bounded memory.** There is no queue. The node holds only its latest state, and one request and one reply per
+///   peer. A newer message replaces an older one, so the sink is always ready and memory use depends only on the number
+///   of nodes.
+/// - **Time.** A leader that has not been polled for a while checks the clock on its next poll, and steps down if no
+///   quorum has responded for `leadership_timeout`. [`is_leader`](Self::is_leader) returns `false` once the lease has
+///   expired, even if the node is not polled, unless the node is the only voter.
+/// - **Invalid messages** from other nodes never stop a node. They are discarded and counted in [`stats`](Self::stats).
+/// - **Logging.** A node warns if it has no leader or keeps dropping a peer's messages, and names the
+///   [cause](crate::guide::troubleshooting). Install a `tracing` subscriber to see that.
+/// - **Wakeups.** Every input, through the sink or a method, wakes the task that last polled the stream.
+/// - **Closing.** [`stop`](Self::stop), [`Command::Stop`] and closing the sink all stop the node. A leader lets its job
+///   [drain](Config::drain_timeout), yields a follower state, hands over to its best successor, and then the stream ends. A
+///   second stop or a second close skips the drain, but the first close after a stop does not. Dropping a node is safe: the
+///   other nodes elect a leader after their timeouts.
+/// - **Cancel safety.** The futures of `next()` and `send()` can be dropped at any await point without losing an item.
+///
+/// A node can be created outside a runtime. Polling it requires a tokio runtime with the time driver enabled, and
+/// panics without one.
+///
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/src/tiny_raft.md"))]
+#[must_use = "a node does nothing unless it is polled"]
+pub struct TinyRaft<I = NodeId> {
+    election: Election<I>,
+    alarm: Alarm,
+    tracker: LeadershipTracker<I>,
+    sink: SinkState,
+    /// `None`: the owner of this node explains why there is no leader.
+    outage: Option<OutageLog>,
+    /// The stream has returned `None`.
+    has_ended: bool,
+}
+
+impl<I: Id> TinyRaft<I> {
+    /// Creates a node. Its election timeout starts now.
+    ///
+    /// # Errors
+    /// Returns an error for the first invalid setting. See [`Config`].
+    pub fn new(config: Config<I>) -> Result<Self, ConfigError> {
+        let outage = Some(OutageLog::new(&config));
+        let election = Election::new(seeded(config), now())?;
+        Ok(Self {
+            alarm: Alarm::default(),
+            tracker: LeadershipTracker::new(election.lease_span(), election.drain_timeout(), None),
+            election,
+            sink: SinkState::default(),
+            outage,
+            has_ended: false,
+        })
+    }
+
+    /// Returns the node's current state. It may be newer than the last `ToSelf`, in which case no message that depends
+    /// on it has left the node yet.
+    ///
+    /// The state does not account for the passage of time, so call [`is_leader`](Self::is_leader) before you act as the
+    /// leader.
+    #[must_use]
+    pub fn state(&self) -> &NodeState<I> {
+        self.election.state()
+    }
+
+    /// Returns `true` if this node is currently the leader: it was elected, and either its lease is valid or it is the
+    /// only voter.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.election.state().leads_at(now())
+    }
+
+    /// Returns a view of this node's leadership for the rest of the program. The view stays valid if the node is moved,
+    /// and does not keep the node alive.
+    pub fn leadership(&self) -> Leadership<I> {
+        self.tracker.view(self.state())
+    }
+
+    /// Wraps the node so that every changed [`HardState`](crate::HardState) is saved before any output that depends on
+    /// it leaves the node. See [`Durable`].
+    ///
+    /// Call this method before the node is first polled, because earlier outputs have not been saved.
+    pub fn durable<S: VoteStore<I>>(mut self, store: S) -> Durable<Self, S> {
+        self.election.attach_store(now());
+        Durable::new(self, store)
+    }
+
+    /// Stops the node gracefully when `signal` resolves, and prepares it for two plain `forward`s. See [`StopOn`].
+    pub fn stop_on<F: Future>(self, signal: F) -> StopOn<Self, F> {
+        StopOn::new(self, signal)
+    }
+
+    /// Connects the node to a transport, and returns a driver that polls both. See [`Over`].
+    pub fn over<T, R>(self, transport: T) -> Over<Self, T>
+    where
+        T: Stream<Item = Result<(I, Message<I>), R>> + Sink<(I, Message<I>)>,
+    {
+        Over::new(self, transport)
+    }
+
+    /// Returns the number of discarded messages, by reason.
+    #[must_use]
+    pub fn stats(&self) -> &Stats {
+        self.election.stats()
+    }
+
+    /// How long a lease lasts after its heartbeat was sent.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn lease_span(&self) -> std::time::Duration {
+        self.election.lease_span()
+    }
+
+    /// How long the next leader would wait if the present one fell silent, and how long a lease of this node lasts now.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn promise(&self) -> (std::time::Duration, std::time::Duration) {
+        self.election.promise()
+    }
+
+    /// Why this node does not win its campaign; see [`Election::explain_failure`].
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn explain_failure(&self) -> Option<crate::diagnostics::no_leader::NoLeader> {
+        self.election.explain_failure()
+    }
+
+    /// For an owner that knows more about why there is no leader, and logs that itself.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn leave_outages_to_owner(&mut self) {
+        self.outage = None;
+    }
+
+    /// How long this node waits for its owner's work before it hands over.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(crate) fn drain_timeout(&self) -> std::time::Duration {
+        self.election.drain_timeout()
+    }
+
+    /// Returns this node's id.
+    #[must_use]
+    pub fn node_id(&self) -> &I {
+        self.election.node_id()
+    }
+
+    /// Handles a message from another node, as the sink does for [`Inbound::FromNode`]. An invalid message is discarded
+    /// and counted in [`stats`](Self::stats). Has no effect once the node has stopped.
+    pub fn on_receive(&mut self, from: I, message: Message<I>) {
+        self.put_or_ignore(Inbound::FromNode(from, message));
+    }
+
+    /// Requests a new list of voters, in any order. The leader changes one voter at a time, and any other voter
+    /// forwards the request to the leader. The latest request to reach the leader wins.
+    ///
+    /// `Ok` means that the request was accepted, not that it is complete. [`NodeState::voters`], [`target`](NodeState::target)
+    /// and [`waiting_for`](NodeState::waiting_for) show the progress.
+    ///
+    /// # Errors
+    /// Fails if the list is empty, has a duplicate id or too many nodes, or if the node has stopped. Returns
+    /// [`Error::NoSay`] if this node is not a voter or is about to leave the cluster.
+    pub fn set_nodes(&mut self, nodes: impl IntoIterator<Item = I>) -> Result<(), Error> {
+        self.put(Inbound::FromSelf(Command::SetNodes(
+            nodes.into_iter().collect(),
+        )))
+    }
+
+    /// Recovers a cluster that has permanently lost its majority. The given nodes become the voters immediately,
+    /// without consensus.
+    ///
+    /// Call this method on **one** survivor, with the list of all survivors. The others learn the list from that node.
+    /// The term jumps by about a million, so that no survivor can have a higher one.
+    ///
+    /// **This can cause a split brain:** if the lost nodes are still running, they can have their own leader at the
+    /// same time. Make sure that they are down. For the same reason, never leave this call in a program's startup code:
+    /// it takes effect every time, even after the cluster has grown again.
+    ///
+    /// At its next start, a node with a store asks the cluster to grow back to the nodes in its settings, unless other
+    /// voters have been requested in the meantime, or its settings lack one of these voters.
+    ///
+    /// # Errors
+    /// Fails if the list is empty, has a duplicate id or too many nodes, if the node has stopped, or if the term
+    /// counter is exhausted.
+    pub fn force_nodes(&mut self, nodes: impl IntoIterator<Item = I>) -> Result<(), Error> {
+        self.put(Inbound::FromSelf(Command::ForceNodes(
+            nodes.into_iter().collect(),
+        )))
+    }
+
+    /// Sets this node's priority. Nodes with a higher priority are preferred as leader. Has no effect once the node has
+    /// stopped.
+    pub fn set_priority(&mut self, priority: u64) {
+        self.put_or_ignore(Inbound::FromSelf(Command::SetPriority(priority)));
+    }
+
+    /// Sets whether this node is healthy enough to do a leader's work. Defaults to `true`. Has no effect once the node
+    /// has stopped.
+    ///
+    /// Call this method with `false` when a health check fails, or before you replace the node. An unfit leader hands over to a
+    /// fit voter that has been alive and up to date for an `election_timeout`.
+    ///
+    /// An unfit node campaigns only after all other nodes. A leader hands over to an unfit node only if the leader must
+    /// leave the cluster and no fit node takes over. If a node's fitness flaps, transfers to it are delayed for longer
+    /// each time.
+    pub fn set_fit(&mut self, is_fit: bool) {
+        self.put_or_ignore(Inbound::FromSelf(Command::SetFit(is_fit)));
+    }
+
+    /// Tells the node that another layer has heard from the leader. This resets the election timer, as a heartbeat
+    /// would. Has no effect unless the node is following a leader.
+    pub fn mark_alive(&mut self) {
+        self.put_or_ignore(Inbound::FromSelf(Command::MarkAlive));
+    }
+
+    /// Transfers leadership to the given voter. [`NodeState::transferring_to`] returns that voter until the transfer is
+    /// over.
+    ///
+    /// The leader lets its work finish (see [`drain_timeout`](Config::drain_timeout)) and gives up its lease. If no
+    /// node has taken over one election timeout later, this node campaigns again in a higher term. Has no effect if the
+    /// leader is already draining because of [`resign`](Self::resign) or [`stop`](Self::stop).
+    ///
+    /// # Errors
+    /// Fails if this node is not the leader or has stopped, if the target is this node, a non-voter or unfit, or if
+    /// another transfer is in progress.
+    pub fn transfer(&mut self, to: I) -> Result<(), Error> {
+        self.put(Inbound::FromSelf(Command::Transfer(to)))
+    }
+
+    /// Hands leadership over to the best successor once the leader's work has finished. Has no effect on a node that is
+    /// not the leader. See [`drain_timeout`](Config::drain_timeout).
+    pub fn resign(&mut self) {
+        self.put_or_ignore(Inbound::FromSelf(Command::Resign));
+    }
+
+    /// Resigns, sends the final messages, and ends the stream. A leader first waits up to
+    /// [`drain_timeout`](Config::drain_timeout) for its work to finish. A second call skips that wait.
+    pub fn stop(&mut self) {
+        self.put_or_ignore(Inbound::FromSelf(Command::Stop));
+    }
+
+    fn put(&mut self, input: Inbound<I>) -> Result<(), Error> {
+        match input {
+            Inbound::FromNode(..) => self.sink.on_message(),
+            Inbound::FromSelf(Command::Stop) => self.sink.on_stop(),
+            Inbound::FromSelf(_) => {}
+        }
+        let now = now();
+        let result = self.election.handle(now, input);
+        self.end_drain_if_idle(now);
+        self.tracker.update(self.election.state());
+        self.alarm.wake();
+        result
+    }
+
+    /// A leader that waits for its owner's work stops waiting if there is none.
+    fn end_drain_if_idle(&mut self, now: Instant) {
+        if self.election.is_draining() && !self.tracker.has_work() {
+            self.election.end_drain(now);
+        }
+    }
+
+    fn is_working(&self) -> bool {
+        self.tracker.working_until(self.state()).is_some()
+    }
+
+    fn watch_drain(&mut self) {
+        if self.sink.is_closed() {
+            let state = self.election.state();
+            self.sink.watch_drain(self.tracker.working_until(state));
+        }
+    }
+
+    /// Logs why there is no leader, or that there is one again. Returns when the next line is due.
+    #[cold]
+    fn log_outage(&mut self) -> Option<Instant> {
+        let (outage, now) = (self.outage.as_mut()?, now());
+        if let Some(leader) = self.election.state().leader() {
+            let seconds = (now - outage.end()?).as_secs_f32();
+            tracing::info!(target: LOG_TARGET, "there is a leader again after {seconds:.0}s: {leader:?}");
+            return None;
+        }
+        let explain = || self.election.explain_failure();
+        Some(outage.update(now, now, self.election.is_candidate(), explain))
+    }
+
+    /// For inputs that only a stopped node refuses. The caller of a method knows that it stopped the node.
+    fn put_or_ignore(&mut self, input: Inbound<I>) {
+        let _ = self.put(input);
+    }
+}
+
+impl<I: Id> Stream for TinyRaft<I> {
+    type Item = MsgRouter<I>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<MsgRouter<I>>> {
+        let this = &mut *self;
+        if this.has_ended {
+            return Poll::Ready(None);
+        }
+        this.alarm.register(cx);
+        this.tracker.confirm(this.election.state());
+        if let Some(why) = this.tracker.lease_end(this.election.state()) {
+            this.election.end_lease(now(), why);
+        }
+        if this.election.is_draining() {
+            this.end_drain_if_idle(now());
+            this.tracker.update(this.election.state());
+        }
+        let mut deadline = this.election.poll_timeout();
+        loop {
+            // The clock is read before the timer is polled. A task that has used up tokio's budget finds its timer pending even
+            // after the deadline.
+            if let Some(at) = deadline {
+                let now = now();
+                if at <= now {
+                    this.election.handle_timeout(now);
+                    this.tracker.update(this.election.state());
+                    deadline = this.election.poll_timeout();
+                }
+            }
+            this.watch_drain();
+            if let Some(output) = this.election.poll_output() {
+                if let MsgRouter::ToSelf(state) = &output {
+                    this.tracker.emit(state);
+                }
+                return Poll::Ready(Some(output));
+            }
+            if this.election.is_stopped() {
+                this.has_ended = true;
+                // Nobody needs to be woken any more.
+                this.alarm = Alarm::default();
+                return Poll::Ready(None);
+            }
+            let mut wake_at = deadline;
+            let was_leaderless = this.outage.as_ref().is_some_and(OutageLog::is_open);
+            if was_leaderless || this.election.state().leader().is_none() {
+                // A node that waits to be added has no deadline of its own, and so runs without tokio's timer.
+                let next_line = this
+                    .log_outage()
+                    .filter(|_| deadline.is_some() || this.alarm.is_available());
+                wake_at = wake_at.into_iter().chain(next_line).min();
+            }
+            match wake_at {
+                None => return Poll::Pending,
+                Some(at) => ready!(this.alarm.poll(at, cx)),
+            }
+        }
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (0, self.has_ended.then_some(0))
+    }
+}
+
+impl<I: Id> FusedStream for TinyRaft<I> {
+    /// Returns `true` once the stream has returned `None`.
+    fn is_terminated(&self) -> bool {
+        self.has_ended
+    }
+}
+
+impl<I: Id> Sink<Inbound<I>> for TinyRaft<I> {
+    type Error = Error;
+
+    /// Always ready, because there is no queue that could be full.
+    ///
+    /// # Errors
+    /// Returns [`Error::Stopped`] if the node has stopped.
+    fn poll_ready(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        Poll::Ready(if self.election.is_stopped() {
+            Err(Error::Stopped)
+        } else {
+            Ok(())
+        })
+    }
+
+    /// Handles the input immediately, and wakes the task that polls the stream.
+    ///
+    /// # Errors
+    /// Fails without changing the node's state if a command cannot be carried out or the node has stopped. A rejected
+    /// command is also logged.
+    fn start_send(mut self: Pin<&mut Self>, input: Inbound<I>) -> Result<(), Error> {
+        let result = self.put(input);
+        result.inspect_err(|error| log_rejected(self.node_id(), error))
+    }
+
+    /// Always ready, because inputs are not buffered.
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    /// [Stops](Self::stop) the node, unless this is the first close after a stop. Completes immediately; the stream then yields the
+    /// final messages.
+    fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        let is_working = self.is_working();
+        if self.sink.on_close(is_working) {
+            self.stop();
+        }
+        self.watch_drain();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<I: Id> Node for TinyRaft<I> {
+    type Id = I;
+    type Message = Message<I>;
+    type State = NodeState<I>;
+    type Command = Command<I>;
+    type Failure = Infallible;
+
+    fn poll_output(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<MsgRouter<I>, Infallible>>> {
+        self.poll_next(cx).map(|item| item.map(Ok))
+    }
+
+    fn state(&self) -> Option<&NodeState<I>> {
+        Some(self.state())
+    }
+
+    fn is_stopping(&self) -> bool {
+        !self.sink.is_open()
+    }
+
+    fn begin_stop(mut self: Pin<&mut Self>, _: &mut Context<'_>) {
+        if self.sink.is_open() {
+            warn_if_no_drain(self.is_working(), self.election.drain_timeout());
+            self.stop();
+        }
+    }
+}
+
+impl<I: Id, S> Durable<TinyRaft<I>, S> {
+    /// Returns `true` if this node [is the leader](TinyRaft::is_leader), its election has been saved, and its store has not failed.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.get_ref().is_leader() && self.has_saved_term()
+    }
+
+    /// Returns a view of this node's leadership. See [`TinyRaft::leadership`].
+    pub fn leadership(&self) -> Leadership<I> {
+        self.get_ref().leadership()
+    }
+
+    /// Lets the job drain, hands over, and ends the stream. See [`TinyRaft::stop`].
+    pub fn stop(&mut self) {
+        self.get_mut().stop();
+    }
+}
+
+impl<I: Id> AsRef<NodeState<I>> for TinyRaft<I> {
+    fn as_ref(&self) -> &NodeState<I> {
+        self.state()
+    }
+}
+
+impl<I: Id> fmt::Debug for TinyRaft<I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TinyRaft")
+            .field("node_id", self.node_id())
+            .field("state", self.state())
+            .field("has_ended", &self.has_ended)
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_test::task::new_count_waker;
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::types::message::MessageKind;
+
+    const HEARTBEAT: Duration = Duration::from_millis(100);
+
+    /// Resetting a timer takes a lock of tokio's, so it must not happen at every heartbeat.
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_resets_its_timer_no_more_often_than_it_fires() {
+        let config = Config::with_id(1_u64, 1..=3).unwrap();
+        let config = config.heartbeat_interval(HEARTBEAT).seed(1);
+        let mut node = TinyRaft::new(config).unwrap();
+        let (waker, woken) = new_count_waker();
+        let (mut resets, mut fired) = (0, 0);
+        let mut poll = |node: &mut TinyRaft<u64>| {
+            let before = node.alarm.deadline();
+            while Pin::new(&mut *node)
+                .poll_next(&mut Context::from_waker(&waker))
+                .is_ready()
+            {}
+            resets += usize::from(node.alarm.deadline() != before);
+        };
+        poll(&mut node);
+        let membership_version = node.state().hard_state().membership().version;
+        for round in 1..=100 {
+            let kind = MessageKind::Heartbeat {
+                round,
+                succession: None,
+                lease_ms: 0,
+            };
+            node.on_receive(2, Message::new(1, membership_version, kind));
+            poll(&mut node);
+            for _ in 0..10 {
+                let before = woken.get();
+                advance(HEARTBEAT / 10).await;
+                fired += woken.get() - before;
+                poll(&mut node);
+            }
+        }
+        assert_eq!(node.state().leader(), Some(&2));
+        // One reset creates the timer, and one more follows if a later wait is shorter than the first.
+        assert!(resets <= fired + 2, "{resets} resets, fired {fired} times");
+        assert!(
+            (1..=10).contains(&fired),
+            "fired {fired} times in ten seconds"
+        );
+    }
+}

@@ -149,6 +149,8 @@ pub mod codec;
 mod config;
 mod diagnostics;
 mod election;
+#[cfg(feature = "raft")]
+mod encoding;
 #[cfg(feature = "groups")]
 pub mod groups;
 pub mod guide;

@@ -20,10 +20,6 @@ mod applied_index;
 mod bulk;
 mod client;
 mod compaction;
-#[cfg(feature = "serde")]
-pub(crate) mod digest;
-#[cfg(feature = "codec")]
-pub(crate) mod document;
 mod entry;
 mod error;
 mod feed;

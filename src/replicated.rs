@@ -36,7 +36,7 @@ mod supervisor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::raft::document;
+use crate::encoding::document;
 
 pub use error::RequestError;
 pub use handle::ReplicatedHandle;

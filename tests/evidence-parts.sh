@@ -60,7 +60,7 @@ part_services() { with_seeds 40 10000 run --test services -- random_services --n
 part optimized own 'whole services, compiled as for production' 'src/register_election*' src/election/timestamp.rs
 part_optimized() { STREAMRAFT_SEEDS=6 tests/run --config profile.dev.package.streamraft-tests.opt-level=3 --test services; }
 
-part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/raft*' 'src/replicated*'
+part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/encoding*' 'src/raft*' 'src/replicated*'
 part_logs() {
   with_seeds 500 100000 run --test log -- random:: --nocapture
   with_seeds 100 10000 run --test log -- linear::simulated --nocapture
@@ -208,7 +208,7 @@ check_package() { # FOLDER [OPTION ..]
 part check-operator own 'the operator example compiles' examples/operator
 part_check_operator() { check_package examples/operator/package --all-targets --features cluster-tests; }
 
-part check-fuzz own 'the fuzz targets compile' tests/fuzz tests/log/properties src/raft/document src/raft/document.rs src/raft/digest.rs
+part check-fuzz own 'the fuzz targets compile' tests/fuzz tests/log/properties src/encoding/document src/encoding/document.rs src/encoding/digest.rs
 part_check_fuzz() { check_package tests/fuzz; }
 
 part check-peers own 'the comparison with other Raft libraries compiles' benches/peers ':!benches/peers/counts*'

@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::store::LogStoreError;
+use crate::encoding::mix;
 
 /// The kind of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -32,15 +33,6 @@ impl EntryKind {
             _ => None,
         }
     }
-}
-
-/// The mixer of `SplitMix64`. Ids and digests depend on it, so it must never change.
-#[inline]
-pub(super) fn mix(number: u64) -> u64 {
-    let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
 }
 
 /// An id from 2^52 to 2^53 for the entry at this position. The term distinguishes the incarnations of a cluster: a new

@@ -60,10 +60,10 @@ impl<I: Id> Client<I> {
     #[cfg(feature = "serde")]
     pub fn report_state(&self, index: u64, state: &impl serde::Serialize) {
         static TOO_DEEP: std::sync::Once = std::sync::Once::new();
-        match super::digest::digest(state) {
+        match crate::encoding::digest::digest(state) {
             // Any digest would differ from that of a replica whose release has no limit.
-            0 if super::digest::is_too_deep(state) => TOO_DEEP.call_once(|| {
-                let limit = super::digest::MAX_LEVELS;
+            0 if crate::encoding::digest::is_too_deep(state) => TOO_DEEP.call_once(|| {
+                let limit = crate::encoding::digest::MAX_LEVELS;
                 tracing::warn!("the state is not compared with other replicas while it has more than {limit} levels of nesting");
             }),
             digest => self.report_digest(index, digest),

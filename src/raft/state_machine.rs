@@ -1,10 +1,5 @@
 //! A state that the log keeps equal on all nodes, with its sessions and snapshots.
 
-mod compare;
-mod shape;
-mod snapshot;
-mod trace;
-
 use std::any::Any;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -27,6 +22,7 @@ use super::error::CompactError;
 use super::node::Raft;
 use super::session::{SessionLimits, SessionProposal, Sessions};
 use super::store::LogStore;
+use crate::encoding::snapshot;
 use crate::types::id::Id;
 
 /// A snapshot is made when the entries after the last one take this many bytes, or as many as that snapshot.
@@ -308,11 +304,13 @@ where
     }
 
     fn snapshot(&self) -> Result<Vec<u8>, String> {
-        snapshot::encode(&*self.state.borrow(), &self.sessions)
+        snapshot::encode(&*self.state.borrow(), &self.sessions.encode())
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        let (state, sessions) = snapshot::decode(snapshot, self.sessions.limits())?;
+        let limits = self.sessions.limits();
+        let sessions = |bytes: &[u8]| Sessions::decode(limits, bytes).map_err(|it| it.to_string());
+        let (state, sessions) = snapshot::decode(snapshot, sessions)?;
         self.answers.send_replace(sessions.clone());
         self.sessions = sessions;
         self.state.send_replace(state);

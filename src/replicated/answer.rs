@@ -9,7 +9,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::raft::document::{self, Draft, caught, strict_digest};
+use crate::encoding::document::{self, Draft, caught, strict_digest};
 
 /// No `MessagePack` value begins with this byte.
 const POSTCARD: u8 = 0xc1;

@@ -1,7 +1,5 @@
 //! [`Replicated::check`]: tests a user's state machine by applying the same commands to several copies.
 
-mod tree;
-
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt;
@@ -13,10 +11,10 @@ use serde::de::DeserializeOwned;
 
 use super::stored::Stored;
 use super::{Replicated, StateMachine, answer, document};
-use crate::raft::digest::digest;
+use crate::encoding::digest::digest;
+use crate::encoding::tree::{Path, Tree};
 use crate::runtime::blocking;
 use crate::types::error::debug_as_display;
-use tree::{Path, Tree};
 
 /// Two hash maps with two entries have the same order half of the time, so one comparison proves little.
 const MAX_ROUNDS: usize = 40;

@@ -180,7 +180,7 @@ fn nothing_spawns_locks_or_queues_without_bound() {
     // They also share the certificate that was loaded last.
     sources.retain(|source| !source.ends_with("src/transport/mesh/tls/renewal.rs"));
     // All threads share the defaults that the process has learned.
-    sources.retain(|source| !source.ends_with("src/raft/document/learned.rs"));
+    sources.retain(|source| !source.ends_with("src/encoding/document/learned.rs"));
     // A node and its handles share the requests that wait for it.
     sources.retain(|source| !source.ends_with("src/runtime/request_queue.rs"));
     // Readers share a replicated state with its state machine, and the clones of a client share its idle connections.

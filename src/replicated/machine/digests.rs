@@ -4,8 +4,8 @@ use std::task::{Context, Poll};
 
 use super::Task;
 use crate::diagnostics::notices::LineBudget;
+use crate::encoding::document::Specimen;
 use crate::raft::Client;
-use crate::raft::document::Specimen;
 use crate::replicated::StateMachine;
 use crate::replicated::capture::{Capture, Finished};
 use crate::runtime::clock::now;

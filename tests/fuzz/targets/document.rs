@@ -1,24 +1,22 @@
 #![no_main]
 
 // No public function reads a document without a running node, so this target includes the sources.
-#[path = "../../../src/raft"]
+#[path = "../../../src/encoding"]
 #[allow(dead_code, unfulfilled_lint_expectations)]
-mod raft {
+mod encoding {
     pub(crate) mod digest;
     pub(crate) mod document;
 
-    /// Stands in for the module that holds the mixer, which needs the rest of the crate. Any good mixer works here.
-    mod entry {
-        pub(super) fn mix(number: u64) -> u64 {
-            let product = u128::from(number ^ 0x243f_6a88_85a3_08d3) * 0x9e37_79b9_7f4a_7c15;
-            (product >> 64) as u64 ^ product as u64
-        }
+    /// Stands in for the mixer of the library's module. Any good mixer works here.
+    fn mix(number: u64) -> u64 {
+        let product = u128::from(number ^ 0x243f_6a88_85a3_08d3) * 0x9e37_79b9_7f4a_7c15;
+        (product >> 64) as u64 ^ product as u64
     }
 }
 
 use std::collections::{BTreeMap, HashSet};
 
-use raft::document::{Draft, Specimen, decode, from_bytes, strict_digest, to_bytes};
+use encoding::document::{Draft, Specimen, decode, from_bytes, strict_digest, to_bytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -78,7 +76,7 @@ fn check<T: Serialize + DeserializeOwned>(data: &[u8]) {
         }
     };
     assert_eq!(to_bytes(&value).ok(), rmp_serde::to_vec_named(&value).ok());
-    let draft = Draft::new(&value).unwrap();
+    let draft = Dencoding::new(&value).unwrap();
     Specimen::new(&value).unwrap().fingerprint::<T>().unwrap();
     match draft.finish::<T>() {
         Ok(document) => {

@@ -31,7 +31,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::raft::digest::{FAST, Observed, STRICT};
+use crate::encoding::digest::{FAST, Observed, STRICT};
 use candidates::{Candidates, Order};
 use notes::Notes;
 use records::{MAX_DEPTH, splice};

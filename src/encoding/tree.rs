@@ -5,13 +5,13 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use crate::raft::document;
+use super::document;
 
 /// A key in a path is shortened to this many characters.
 const MAX_KEY_LEN: usize = 40;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Tree {
+pub(crate) enum Tree {
     Text(String),
     /// Any other value without parts, as it is printed.
     Scalar(String),
@@ -21,15 +21,15 @@ pub(super) enum Tree {
 
 /// The keys and indexes that lead to a part of a tree.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Path(Vec<Tree>);
+pub(crate) struct Path(Vec<Tree>);
 
 impl Tree {
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
         document::from_bytes(bytes)
     }
 
     /// Returns the name of the variant, if the value looks like an enum. A string looks like one too.
-    pub(super) fn into_variant(self) -> Option<String> {
+    pub(crate) fn into_variant(self) -> Option<String> {
         let name = match self {
             Self::Map(mut entries) if entries.len() == 1 => entries.pop_first()?.0,
             other => other,
@@ -38,7 +38,7 @@ impl Tree {
     }
 
     /// Returns the number of values in the tree.
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         1 + match self {
             Self::Sequence(items) => items.iter().map(Self::count).sum(),
             Self::Map(entries) => entries.values().map(Self::count).sum(),
@@ -47,7 +47,7 @@ impl Tree {
     }
 
     /// Extends `path` to the innermost entry of a map that differs by more than the order of its sequences.
-    pub(super) fn locate_difference(&self, other: &Self, path: Path) -> Path {
+    pub(crate) fn locate_difference(&self, other: &Self, path: Path) -> Path {
         let (Self::Map(left), Self::Map(right)) = (self, other) else {
             return path;
         };
@@ -63,7 +63,7 @@ impl Tree {
     }
 
     /// Returns the sequences whose order differs, in two trees that are otherwise equal.
-    pub(super) fn reordered(&self, other: &Self, path: &Path) -> Vec<Path> {
+    pub(crate) fn reordered(&self, other: &Self, path: &Path) -> Vec<Path> {
         match (self, other) {
             _ if self == other => Vec::new(),
             (Self::Map(left), Self::Map(right)) => {
@@ -123,12 +123,12 @@ impl Tree {
 }
 
 impl Path {
-    pub(super) fn new(root: &str) -> Self {
+    pub(crate) fn new(root: &str) -> Self {
         Self(vec![Tree::Text(root.to_owned())])
     }
 
     /// Returns `true` if this path or one of its ancestors is among `paths`.
-    pub(super) fn is_within(&self, paths: &BTreeSet<Self>) -> bool {
+    pub(crate) fn is_within(&self, paths: &BTreeSet<Self>) -> bool {
         let mut ancestor = Self(Vec::new());
         self.0.iter().any(|key| {
             ancestor.0.push(key.clone());

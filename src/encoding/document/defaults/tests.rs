@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::raft::digest::{digest, pair};
-use crate::raft::document::tests::{fingerprint, read, types};
-use crate::raft::document::{Specimen, encode};
+use crate::encoding::digest::{digest, pair};
+use crate::encoding::document::tests::{fingerprint, read, types};
+use crate::encoding::document::{Specimen, encode};
 use values::Any;
 use values::source::Source;
 

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use super::notes::TYPES;
 use super::records::{Cursor, MAX_DEPTH, Token, hash};
 use super::{Draft, caught, printable, writer};
-use crate::raft::digest::pair;
+use crate::encoding::digest::pair;
 
 pub(super) const TOO_DEEP: &str =
     "it is nested too deeply: the limit is 255 levels of structs, enums and collections";

@@ -5,7 +5,7 @@ use std::ops::Range;
 use rmp::Marker;
 
 use super::notes::{Names, Role};
-use crate::raft::digest::pair;
+use crate::encoding::digest::pair;
 
 /// How deeply values can be nested.
 pub(super) const MAX_DEPTH: usize = 256;

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::LazyLock;
 
 use super::records::{Field, hash};
-use crate::raft::digest::pair;
+use crate::encoding::digest::pair;
 
 /// A map whose keys are hashes already. The default hasher would double the cost of a walk through a document.
 pub(super) type ByHash<V> = HashMap<u64, V, Salted>;

@@ -8,7 +8,7 @@ use std::fmt::Error;
 
 use serde::ser::{self, Serialize, Serializer};
 
-use super::entry::mix;
+use super::mix;
 
 /// How many values can be nested, counting each `Some` and each newtype. Serde recurses, so a deeper value could overflow the stack.
 pub(crate) const MAX_LEVELS: usize = 1_024;

@@ -1,4 +1,4 @@
-//! The state and the sessions as bytes.
+//! A snapshot of the byte-level API: the state, and the sessions of its clients, which are opaque here.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -11,7 +11,7 @@
 //! Releases before 0.1.4 write no description, and ignore everything after the sessions.
 //!
 //! A state that postcard does not restore with the same digest, such as one with a `serde_json::Value` or a skipped field, is stored as
-//! [`SELF_DESCRIBING`], the sessions, and a [document](crate::raft::document). Releases before 0.1.4 cannot read this form. The document
+//! [`SELF_DESCRIBING`], the sessions, and a [document](crate::encoding::document). Releases before 0.1.4 cannot read this form. The document
 //! lists no default fields, because finding them shows the type data that was never stored. Those that 0.1.4 has listed still count.
 //! If the restored state encodes to other bytes, as a hash map does, its digest follows the document. 0.1.4 takes those eight bytes for
 //! the id of a default field that does not occur.
@@ -23,11 +23,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::compare::{Edits, compare};
+use super::digest::digest;
+use super::document::{self, Draft};
 use super::shape::Shape;
 use super::trace::Trace;
-use crate::raft::digest::digest;
-use crate::raft::document::{self, Draft};
-use crate::raft::session::{SessionLimits, Sessions};
 
 const LOG_TARGET: &str = "streamraft::raft::state_machine::snapshot";
 
@@ -67,18 +66,17 @@ impl<'a> Description<'a> {
 
 /// A snapshot replaces the log, so this checks that it restores the same state. Postcard can write some types that it cannot read, or
 /// reads as another value, such as those with `skip_serializing_if`.
-pub(super) fn encode<T>(state: &T, sessions: &Sessions) -> Result<Vec<u8>, String>
+pub(crate) fn encode<T>(state: &T, sessions: &[u8]) -> Result<Vec<u8>, String>
 where
     T: Serialize + DeserializeOwned,
 {
-    let sessions = sessions.encode();
     let (shape, skipped) = Shape::of(state);
-    let by_position = match attempt(|| encode_by_position(state, &sessions, shape, &skipped)) {
+    let by_position = match attempt(|| encode_by_position(state, sessions, shape, &skipped)) {
         Ok(Positional::Same(snapshot)) => return Ok(snapshot),
         Ok(Positional::Changed(snapshot)) => Ok(snapshot),
         Err(reason) => Err(reason),
     };
-    let named = match attempt(|| encode_with_names(state, &sessions)) {
+    let named = match attempt(|| encode_with_names(state, sessions)) {
         Ok(snapshot) => return Ok(snapshot),
         Err(reason) => reason,
     };
@@ -205,13 +203,13 @@ fn decode_with_names<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T,
     state.map_or_else(|| document::decode(bytes), Ok)
 }
 
-pub(super) fn decode<T: Serialize + DeserializeOwned>(
+pub(crate) fn decode<T: Serialize + DeserializeOwned, S>(
     snapshot: &[u8],
-    limits: SessionLimits,
-) -> Result<(T, Sessions), String> {
+    decode_sessions: impl Fn(&[u8]) -> Result<S, String>,
+) -> Result<(T, S), String> {
     if let Some((&SELF_DESCRIBING, content)) = snapshot.split_first()
         && let Ok((sessions, state)) = postcard::take_from_bytes::<&[u8]>(content)
-        && let Ok(sessions) = Sessions::decode(limits, sessions)
+        && let Ok(sessions) = decode_sessions(sessions)
     {
         let state = decode_with_names(state);
         let state = state.map_err(|error| format!("the state cannot be decoded: {error}"))?;
@@ -237,9 +235,9 @@ pub(super) fn decode<T: Serialize + DeserializeOwned>(
         }
     }
     let (state, _, sessions, _) = parts.map_err(|error| misread(&error.to_string()))?;
-    match Sessions::decode(limits, sessions) {
+    match decode_sessions(sessions) {
         Ok(sessions) => Ok((state, sessions)),
-        Err(error) if is_aligned => Err(error.to_string()),
+        Err(error) if is_aligned => Err(error),
         Err(_) => Err(misread("the state has another length")),
     }
 }

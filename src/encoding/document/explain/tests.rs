@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use serde::{Deserialize, Serialize};
 
 use super::without_values;
-use crate::raft::digest::is_too_deep;
-use crate::raft::document::tests::types;
-use crate::raft::document::{decode, encode};
+use crate::encoding::digest::is_too_deep;
+use crate::encoding::document::tests::types;
+use crate::encoding::document::{decode, encode};
 
 types! {
     struct Profile { version: u64, #[serde(flatten)] custom: BTreeMap<String, String> }

@@ -13,7 +13,7 @@ use serde::ser::{self, Serialize, Serializer};
 use super::explain::{self, Path};
 use super::notes::{IS_FIELD, IS_UNORDERED, Notes, Recorder, Role, TYPES};
 use super::records::{MAX_DEPTH, hash};
-use crate::raft::digest::MAX_LEVELS;
+use crate::encoding::digest::MAX_LEVELS;
 
 /// Encodes a value without checking that it can be decoded.
 pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {

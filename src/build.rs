@@ -1,4 +1,4 @@
-//! The build script. It only copies the Markdown pages to `OUT_DIR`, with links that rustdoc can follow.
+//! The build script. It copies the Markdown pages to `OUT_DIR`, with links that rustdoc can follow, and tells clippy where its rules are.
 //!
 //! The pages link to files, so that they work in a repository and in the package:
 //!
@@ -30,6 +30,10 @@ const PAGES: [&str; 13] = [
 
 fn main() -> io::Result<()> {
     let out = env::var_os("OUT_DIR").ok_or(io::ErrorKind::NotFound)?;
+    println!(
+        "cargo::rustc-env=CLIPPY_CONF_DIR={}/src",
+        env!("CARGO_MANIFEST_DIR")
+    );
     for place in PAGES {
         println!("cargo::rerun-if-changed={place}");
         copy(place, Path::new(&out))?;

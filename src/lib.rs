@@ -124,6 +124,8 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 #![warn(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
     clippy::expect_used,
     clippy::indexing_slicing,
     clippy::panic,
@@ -135,10 +137,12 @@
 #![cfg_attr(
     test,
     allow(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
         clippy::indexing_slicing,
         clippy::panic,
         clippy::unwrap_used,
-        reason = "a test that fails panics"
+        reason = "a test may block, and panics if it fails"
     )
 )]
 

@@ -27,7 +27,8 @@ const LOG_TARGET: &str = "streamraft::node";
 
 /// One node of a cluster that elects a leader: a [`Stream`] of its outputs and a [`Sink`] for its inputs.
 ///
-/// A node spawns no tasks, takes no locks and owns no sockets. Its owner polls the stream, sends every
+/// A node spawns no tasks and owns no sockets. It takes a lock only to publish a new state to its [`leadership`](Self::leadership)
+/// views, if it has any. Its owner polls the stream, sends every
 /// [`ToNode`](MsgRouter::ToNode) over a transport, and feeds what the transport receives into the sink.
 /// [`stop_on`](Self::stop_on) and two calls to `forward` do all three, and so does [`over`](Self::over).
 ///

@@ -76,6 +76,7 @@ impl Family {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "/proc is not on a disk")]
     pub(super) fn first_survivor() -> Option<Process> {
         let id = *descendants().first()?;
         let mut name = fs::read(format!("/proc/{id}/comm")).unwrap_or_default();
@@ -134,6 +135,7 @@ fn descendants() -> Vec<i32> {
 
 /// With `hidepid`, a scan of /proc misses setuid programs and others that may not be traced, such as `ssh-agent`. The list of their
 /// parent still names them. Their own children appear in the guard's list once they are orphans. Not every kernel has these lists.
+#[expect(clippy::disallowed_methods, reason = "/proc is not on a disk")]
 fn listed_children(parent: i32) -> Vec<i32> {
     let threads = fs::read_dir(format!("/proc/{parent}/task"));
     let threads = threads.into_iter().flatten().flatten();
@@ -160,6 +162,7 @@ pub(super) fn kill_session(program: i32) {
 }
 
 /// The ids of all processes, by the value of this field.
+#[expect(clippy::disallowed_methods, reason = "/proc is not on a disk")]
 fn processes_by(field: usize) -> BTreeMap<i32, Vec<i32>> {
     let mut processes = BTreeMap::<i32, Vec<i32>>::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {

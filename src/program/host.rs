@@ -7,6 +7,7 @@ use std::path::Path;
 const AT_BASE: usize = 7;
 
 /// Why this process cannot guard a program, and the fix.
+#[expect(clippy::disallowed_methods, reason = "/proc is not on a disk")]
 pub(super) fn obstacle() -> Option<&'static str> {
     let Ok(status) = fs::read("/proc/self/status") else {
         return Some("/proc is not mounted for this PID namespace: run `mount -t proc proc /proc`");
@@ -34,6 +35,7 @@ pub(super) fn obstacle() -> Option<&'static str> {
 }
 
 /// `/proc/self/exe` is then the loader, which would run the guard's first argument: the program, without any guard.
+#[expect(clippy::disallowed_methods, reason = "/proc is not on a disk")]
 fn is_started_through_loader() -> bool {
     let vector = fs::read("/proc/self/auxv").unwrap_or_default();
     let words = vector.as_chunks().0.iter();
@@ -42,6 +44,7 @@ fn is_started_through_loader() -> bool {
     !cfg!(target_feature = "crt-static") && words.as_chunks().0.contains(&[AT_BASE, 0])
 }
 
+#[expect(clippy::disallowed_methods, reason = "/proc is not on a disk")]
 fn hides_processes() -> bool {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let newest = mounts.lines().rfind(|it| it.contains(" /proc proc "));

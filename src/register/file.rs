@@ -158,6 +158,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on the register's thread")]
 fn read(path: &Path) -> io::Result<Option<Versioned>> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {

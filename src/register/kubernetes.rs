@@ -50,6 +50,7 @@ pub(super) struct Kubernetes {
 
 impl Kubernetes {
     /// A register in the Lease at this address, or with this name if the address is empty.
+    #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
     pub(super) fn new(address: &str, name: &str) -> Result<Self, RegisterError> {
         if let Some(address) = address.strip_prefix("//") {
             if http::is_torn(address) {
@@ -142,6 +143,7 @@ impl Kubernetes {
     }
 
     /// The client for the CAs that the account has now. Kubernetes adds a new CA to the file before the API server uses it.
+    #[expect(clippy::disallowed_methods, reason = "a small credentials file")]
     fn client(&self) -> reqwest::Client {
         // If the file is missing or empty for a moment, the last CAs stay.
         if let Some(path) = self.account.as_ref().map(|it| it.join(CA))
@@ -155,6 +157,7 @@ impl Kubernetes {
     }
 
     /// Sends a request, and returns the status and the answer.
+    #[expect(clippy::disallowed_methods, reason = "a small credentials file")]
     async fn send(
         &self,
         method: Method,

@@ -1,4 +1,5 @@
 //! A register in a row of Postgres. `postgres/operation.sql` finds the row, and reads or writes it.
+#![expect(clippy::disallowed_types, reason = "guards the idle connection")]
 
 mod certificate;
 mod connection;

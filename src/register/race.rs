@@ -90,6 +90,7 @@ impl<F, E> Candidate<F, E> {
 }
 
 /// The addresses of a host, each one once. The system's resolver blocks, so it runs on a thread of its own.
+#[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
 pub(super) async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse() {
         return Ok(vec![SocketAddr::new(ip, port)]);

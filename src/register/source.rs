@@ -84,6 +84,7 @@ fn tidy(address: &str) -> &str {
     address.trim_matches(|c: char| c.is_whitespace() || "\"'\u{feff}".contains(c))
 }
 
+#[expect(clippy::disallowed_methods, reason = "a small credentials file")]
 fn read(path: &Path) -> Result<String, String> {
     // The address itself may have been given in place of the path.
     let shown = path.to_str().filter(|it| !it.contains(['@', '=', ':']));

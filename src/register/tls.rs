@@ -11,6 +11,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use super::RegisterError;
 
 /// The CAs in this PEM file, or else those of the system.
+#[expect(clippy::disallowed_methods, reason = "a small credentials file")]
 pub(super) fn roots(path: Option<&Path>) -> Result<RootCertStore, RegisterError> {
     let (found, place) = match path {
         Some(path) => {

@@ -68,6 +68,7 @@ impl Advertised {
     /// The host that the other replicas dial. `servers` are those of the register, or `None` for a custom one, which may be anywhere.
     ///
     /// An error: no server's name resolves, or there is no route to it. Both happen while a machine boots.
+    #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
     pub(super) fn host(
         &self,
         config: &ReplicaConfig,
@@ -160,6 +161,7 @@ fn towards_any(servers: &[String]) -> io::Result<IpAddr> {
 }
 
 /// The address of this host on the way to `server`. Nothing is sent.
+#[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
 fn towards(server: &str) -> io::Result<IpAddr> {
     let mut last = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for server in server.to_socket_addrs()? {
@@ -180,6 +182,7 @@ fn towards(server: &str) -> io::Result<IpAddr> {
 }
 
 /// The address of this host on its default route, or else in the first network that Linux lists. Nothing is sent.
+#[expect(clippy::disallowed_methods, reason = "/proc is not on a disk")]
 fn outwards() -> Option<IpAddr> {
     // These addresses are reserved for documentation, so only the default route leads there.
     let far = ["192.0.2.1:9", "[2001:db8::1]:9"].map(String::from);

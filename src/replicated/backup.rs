@@ -57,6 +57,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
 fn write_backup(file: &Path, position: LogPosition, snapshot: &[u8]) -> io::Result<()> {
     let header = [
         MAGIC,
@@ -92,6 +93,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Renames a file or a directory, and makes the new name durable.
+#[expect(clippy::disallowed_methods, reason = "in a backup or a restore")]
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     if cfg!(unix) {
@@ -110,6 +112,7 @@ impl<T: StateMachine> Replicated<T> {
     ///
     /// # Errors
     /// Fails if the node already has a log, if a setting is invalid, or if the file is damaged or this release cannot read its state.
+    #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
     pub async fn restore(
         config: ReplicaConfig,
         file: impl AsRef<Path>,
@@ -150,6 +153,7 @@ impl<T: StateMachine> Replicated<T> {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
 fn read_backup(file: &Path) -> Result<(LogPosition, Bytes), String> {
     let mut bytes = Bytes::from(fs::read(file).map_err(|error| error.to_string())?);
     if !bytes.starts_with(&MAGIC) {
@@ -165,6 +169,7 @@ fn read_backup(file: &Path) -> Result<(LogPosition, Bytes), String> {
     Ok((LogPosition::new(term, index), bytes))
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
 async fn write_log(
     parts: &NodeParts,
     directory: &Path,

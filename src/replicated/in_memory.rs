@@ -39,6 +39,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     ///
     /// # Errors
     /// Returns [`RequestError::Invalid`] if the `Default` state cannot be stored.
+    #[expect(clippy::disallowed_methods, reason = "follows a test's paused time")]
     pub async fn in_memory() -> Result<Self, RequestError> {
         // The node would only report that it has stopped, and a test may have no log.
         let draft = Stored::<T>::new().draft();

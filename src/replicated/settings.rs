@@ -126,6 +126,7 @@ pub(super) struct NodeParts {
 }
 
 impl NodeParts {
+    #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
     pub(super) fn new(config: ReplicaConfig) -> Result<Self, ReplicaError> {
         let mut config = config.tidied();
         if let Some(field) = config.register_field() {
@@ -180,6 +181,7 @@ impl NodeParts {
 }
 
 /// The ids of the nodes that have a log beside `own`, unless `own` holds a log itself.
+#[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
 fn other_logs(own: &Path) -> impl Iterator<Item = String> {
     let has_log = |directory: &Path| directory.join("log").exists();
     let parent = own.parent().filter(|_| !has_log(own));

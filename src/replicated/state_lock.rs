@@ -7,6 +7,7 @@
 //! A busy state machine would take the lock again before the reader arrives. So it pauses until the woken readers have had their turn. It
 //! cannot tell a late reader from a parked one, and therefore limits each pause in proportion to the time for which it held the lock.
 //! It never gives up on a reader, because a loop whose other arm is always busy polls its stream only now and then.
+#![expect(clippy::disallowed_types, reason = "the node never takes these locks")]
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;

@@ -17,6 +17,7 @@ use crate::runtime::clock::is_paused;
 pub(crate) type Answer<T> = AssertUnwindSafe<oneshot::Receiver<T>>;
 
 /// Runs work on a new thread. Dropping the answer does not stop the work.
+#[expect(clippy::disallowed_methods, reason = "the home of blocking work")]
 pub(crate) fn run<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -34,6 +35,7 @@ pub(crate) fn run<T: Send + 'static>(
 ///
 /// The future may use the sockets of the caller's runtime. It must use no timer, because a timer panics if the runtime ends first.
 #[cfg(feature = "postgres")]
+#[expect(clippy::disallowed_methods, reason = "the home of blocking work")]
 pub(crate) async fn drive<T: Send + 'static>(
     name: &str,
     work: impl Future<Output = T> + Send + 'static,
@@ -54,6 +56,7 @@ pub(crate) async fn drive<T: Send + 'static>(
 /// Runs a future on a new thread with a runtime of its own, so that it can block without delaying any other task. Dropping the answer
 /// does not stop the future.
 #[cfg(feature = "replicated")]
+#[expect(clippy::disallowed_methods, reason = "the home of blocking work")]
 pub(crate) fn isolate(
     name: &str,
     work: impl Future<Output = ()> + Send + 'static,
@@ -72,6 +75,7 @@ pub(crate) fn isolate(
 
 /// Lets blocking work wait. Never call it in a future.
 #[cfg(any(feature = "file", all(feature = "process", target_os = "linux")))]
+#[expect(clippy::disallowed_methods, reason = "the home of blocking work")]
 pub(crate) fn pause(time: std::time::Duration) {
     thread::sleep(time);
 }
@@ -93,6 +97,7 @@ impl Worker {
     }
 
     /// Begins a task, or gives an error as the answer if the thread has ended by a panic.
+    #[expect(clippy::disallowed_methods, reason = "the home of blocking work")]
     pub(crate) fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

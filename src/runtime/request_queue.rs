@@ -7,7 +7,7 @@
 //! Memory stays bounded, because the requests beyond the capacity belong to callers that still wait. Dropping a caller removes its request.
 //!
 //! A caller can also reserve a place for a request that somebody else builds later. The requests behind that place wait for it.
-
+#![expect(clippy::disallowed_types, reason = "handles share it with their node")]
 #![cfg_attr(
     not(feature = "replicated"),
     expect(dead_code, reason = "a node without a log uses only a part")

@@ -231,6 +231,7 @@ struct VoteFile {
 }
 
 impl VoteFile {
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn open(path: &Path) -> Result<Self, FileStoreError> {
         let failed = |doing, source| FileStoreError::Io {
             path: path.to_owned(),
@@ -263,6 +264,7 @@ impl VoteFile {
         })
     }
 
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn read(&self) -> Result<Option<Vec<u8>>, FileStoreError> {
         let bytes = match fs::read(&self.path) {
             Ok(bytes) => bytes,
@@ -286,6 +288,7 @@ impl VoteFile {
         })
     }
 
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn write(&self, bytes: &[u8]) -> Result<(), FileStoreError> {
         let write_temp = || {
             let mut temp = File::create(&self.temp)?;
@@ -299,6 +302,7 @@ impl VoteFile {
     }
 
     /// Makes a rename survive a power loss.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn sync_folder(&self) -> Result<(), FileStoreError> {
         if cfg!(unix) {
             File::open(&self.folder)
@@ -320,6 +324,7 @@ impl VoteFile {
 
 /// The absolute path of a file, without symbolic links. So two names of one file have the same lock, and a later change of the
 /// working directory has no effect.
+#[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
 fn absolute(path: &Path) -> io::Result<PathBuf> {
     match fs::canonicalize(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {

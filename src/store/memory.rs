@@ -1,4 +1,5 @@
 //! A store in memory, for tests. It outlives its node, and it can stall or fail on demand.
+#![expect(clippy::disallowed_types, reason = "a test shares it with its node")]
 
 use std::io;
 use std::pin::Pin;

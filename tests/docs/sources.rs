@@ -1,239 +1,207 @@
-//! Checks the rules that the documentation states about the sources.
+//! The rules about the sources that clippy cannot check: pure cores, a driver without protocol rules, and the order of the layers.
+//! `src/clippy.toml` has the rules about locks, tasks, queues and blocking I/O.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::mem::take;
 
-use crate::{files, has_word, quoted, read, root};
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
-/// The sources of a module: its own file, and the files in the folder with its name.
-fn module(path: &str) -> Vec<PathBuf> {
-    let mut found = vec![root().join(format!("{path}.rs"))];
-    if root().join(path).is_dir() {
-        found.extend(files(path, ".rs"));
+use crate::{files, read, root};
+
+/// The cores, and the modules that they use.
+const PURE: [&str; 8] = [
+    "diagnostics::drop_log",
+    "diagnostics::no_leader",
+    "diagnostics::notices",
+    "diagnostics::outage_log",
+    "election",
+    "raft::replication",
+    "register_election",
+    "types",
+];
+
+const IMPURE: [&str; 26] = [
+    "crate::runtime",
+    "status_log",
+    "Instant::now",
+    "SystemTime",
+    "elapsed",
+    "sleep",
+    "tokio",
+    "async",
+    "await",
+    "Future",
+    "Waker",
+    "rand::rng",
+    "thread_rng",
+    "ThreadRng",
+    "SysRng",
+    "RandomState",
+    "random_seed",
+    "std::net",
+    "std::os",
+    "std::process",
+    "std::fs",
+    "std::io",
+    "std::thread",
+    "std::env",
+    "println",
+    "eprintln",
+];
+
+/// `TinyRaft` would need one of these names to make a decision of the protocol.
+const PROTOCOL: [&str; 19] = [
+    "MessageKind",
+    "MembershipVersion",
+    "HardState",
+    "Membership",
+    "LogPosition",
+    "NodeType",
+    "Heartbeat",
+    "HeartbeatResponse",
+    "TimeoutNow",
+    "hard_state",
+    "membership",
+    "vote",
+    "voted_for",
+    "quorum",
+    "rank",
+    "election_timeout",
+    "heartbeat_interval",
+    "term",
+    "lease",
+];
+
+/// Collects each name and path in the code, outside comments, strings and test modules. Grouped imports are spelled out.
+fn collect_paths(code: TokenStream, prefix: &str, found: &mut Vec<String>) {
+    let (mut tokens, mut path) = (code.into_iter().peekable(), String::new());
+    while let Some(token) = tokens.next() {
+        match token {
+            TokenTree::Punct(it) if it.as_char() == ':' => path.push(':'),
+            TokenTree::Ident(name) if path.ends_with("::") => path += &name.to_string(),
+            TokenTree::Group(group) if path.ends_with("::") => {
+                collect_paths(group.stream(), &take(&mut path), found);
+            }
+            TokenTree::Group(group)
+                if group.to_string().replace(' ', "") == "[cfg(test)]"
+                    && tokens.peek().is_some_and(|it| it.to_string() == "mod") =>
+            {
+                tokens.find(|it| match it {
+                    TokenTree::Group(body) => body.delimiter() == Delimiter::Brace,
+                    other => other.to_string() == ";",
+                });
+            }
+            other => {
+                found.push(take(&mut path));
+                match other {
+                    TokenTree::Ident(name) => path = format!("{prefix}{name}"),
+                    TokenTree::Group(group) => collect_paths(group.stream(), "", found),
+                    TokenTree::Punct(_) | TokenTree::Literal(_) => {}
+                }
+            }
+        }
+    }
+    found.push(path);
+}
+
+/// The paths in the code of this module. Those that begin with `super` are resolved.
+fn paths(module: &str, code: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    collect_paths(code.parse().expect("Rust code"), "", &mut found);
+    let resolve = |path: &str| {
+        let (mut parents, mut rest): (Vec<_>, _) = (module.split("::").collect(), path);
+        while let Some(inner) = rest.strip_prefix("super::") {
+            parents.pop();
+            rest = inner;
+        }
+        match rest == path {
+            true => path.to_owned(),
+            false => [&["crate"], &parents[..], &[rest]].concat().join("::"),
+        }
+    };
+    let found = found.iter().map(|it| it.trim_matches(':'));
+    found.filter(|it| !it.is_empty()).map(resolve).collect()
+}
+
+/// The top-level modules in the picture of the architecture, from the lowest to the highest.
+fn layers() -> Vec<String> {
+    let page = "src/guide/contributing/architecture.md";
+    let picture = support::pages::snippets(page, "text").remove(0);
+    let rows = picture.lines().rev().filter_map(|it| it.split('│').nth(1));
+    let modules = rows.flat_map(str::split_whitespace);
+    modules.map(str::to_owned).collect()
+}
+
+/// The rules that the code of this module breaks.
+fn violations(module: &str, code: &str, layers: &[String]) -> Vec<String> {
+    let contains = |path: &str, part: &str| format!("::{path}::").contains(&format!("::{part}::"));
+    let is_in = |parent: &str| format!("{module}::").starts_with(&format!("{parent}::"));
+    let Some(layer) = layers.iter().position(|it| is_in(it)) else {
+        return vec![format!("{module} is in no layer")];
+    };
+    let mut found = Vec::new();
+    for path in paths(module, code) {
+        if PURE.into_iter().any(is_in) && IMPURE.iter().any(|it| contains(&path, it)) {
+            found.push(format!("{module} must be pure, but uses {path}"));
+        }
+        if is_in("tiny_raft") && PROTOCOL.iter().any(|it| contains(&path, it)) {
+            found.push(format!("{module} is a driver, but uses {path}"));
+        }
+        let is_below = |it: &String| contains(&path, &format!("crate::{it}"));
+        if path.starts_with("crate::") && !layers[..=layer].iter().any(is_below) {
+            found.push(format!("{module} imports {path}, which is not below it"));
+        }
     }
     found
 }
 
-/// The code of a source file without its comments, and without unit tests: at its end, or in a file of their own.
-fn code(path: &Path) -> String {
-    if path.ends_with("tests.rs") {
-        return String::new();
+#[test]
+fn the_cores_are_pure_the_driver_has_no_rules_and_imports_point_down() {
+    let (layers, mut found) = (layers(), Vec::new());
+    for name in layers.iter().map(String::as_str).chain(PURE) {
+        let file = format!("src/{}.rs", name.replace("::", "/"));
+        assert!(root().join(&file).exists(), "there is no {file}");
     }
-    let text =
-        fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let code = text
-        .split("\n#[cfg(test)]\nmod ")
-        .next()
-        .unwrap_or_default();
-    let lines = code
-        .lines()
-        .map(|line| line.split("//").next().unwrap_or_default());
-    lines.collect::<Vec<_>>().join("\n")
-}
-
-/// Spells out grouped imports: `std::{fs, io::{self, Read}}` becomes `std::fs std::io::self std::io::Read`.
-fn ungrouped(code: &str) -> String {
-    let mut code = code.to_owned();
-    // The last group contains no other group.
-    while let Some(open) = code.rfind("::{") {
-        let Some(close) = code[open..].find('}').map(|at| open + at) else {
-            break;
-        };
-        let path = code[..open].trim_end_matches(|c: char| c.is_alphanumeric() || "_:".contains(c));
-        let (start, prefix) = (path.len(), &code[path.len()..open]);
-        let items = code[open + 3..close].split([',', ' ', '\n']);
-        let items = items.filter(|item| !item.is_empty());
-        let items: Vec<String> = items.map(|item| format!("{prefix}::{item}")).collect();
-        code.replace_range(start..=close, &items.join(" "));
-    }
-    code
-}
-
-#[test]
-fn grouped_imports_do_not_hide_a_module() {
-    let code = ungrouped("use std::{fs, io::{self, Read}};");
-    assert_eq!(code, "use std::fs std::io::self std::io::Read;");
-    let driver = ungrouped(&self::code(
-        &root().join("src/replica/register/exit_proof.rs"),
-    ));
-    assert!(has_word(&driver, "std::fs") && has_word(&driver, "std::os"));
-}
-
-fn assert_absent(sources: &[PathBuf], words: &[&str]) {
-    for source in sources {
-        let code = ungrouped(&code(source));
-        for word in words {
-            assert!(!has_word(&code, word), "{}: {word}", source.display());
-        }
-    }
-}
-
-#[test]
-fn has_word_matches_only_whole_words() {
-    assert!(has_word("let x = term;", "term") && has_word("a.term()", "term"));
-    assert!(!has_word("determine(term_limit)", "term"));
-    assert!(has_word("std::time::Instant::now()", "Instant::now"));
-    let node = code(&root().join("src/tiny_raft.rs"));
-    assert!(has_word(&node, "fn poll_next") && !has_word(&node, "assert_eq"));
-}
-
-#[test]
-fn the_cores_use_no_clock_os_randomness_io_or_async() {
-    let mut sources = module("src/election");
-    sources.extend(module("src/types/membership"));
-    sources.extend(["message", "state", "error"].map(|name| root().join(format!("src/{name}.rs"))));
-    sources.extend(module("src/register_election"));
-    sources.extend(module("src/raft/replication"));
-    assert!(sources.len() > 15, "{sources:?}");
-    let words = [
-        "Instant::now",
-        "SystemTime",
-        "elapsed",
-        "sleep",
-        "tokio",
-        "async",
-        "await",
-        "Future",
-        "Waker",
-        "rand::rng",
-        "thread_rng",
-        "ThreadRng",
-        "SysRng",
-        "RandomState",
-        "random_seed",
-        "std::net",
-        "std::os",
-        "std::process",
-        "std::fs",
-        "std::io",
-        "std::thread",
-        "std::env",
-        "println",
-        "eprintln",
-    ];
-    assert_absent(&sources, &words);
-}
-
-#[test]
-fn the_node_contains_no_protocol_rules() {
-    let words = [
-        "MessageKind",
-        "MembershipVersion",
-        "HardState",
-        "Membership",
-        "LogPosition",
-        "NodeType",
-        "Heartbeat",
-        "HeartbeatResponse",
-        "TimeoutNow",
-        "hard_state",
-        "membership",
-        "vote",
-        "voted_for",
-        "quorum",
-        "rank",
-        "election_timeout",
-        "heartbeat_interval",
-    ];
-    assert_absent(&module("src/tiny_raft"), &words);
-    // The views name the leader's term, but never compare it with another node's.
-    assert_absent(&[root().join("src/tiny_raft.rs")], &["term", "lease"]);
-}
-
-#[test]
-fn only_the_disk_stores_use_blocking_io() {
-    // A disk cannot be polled, so the stores have threads.
-    let mut sources = files("src", ".rs");
-    let mut on_disk = module("src/raft/store/disk");
-    on_disk.extend(module("src/register"));
-    on_disk.push(root().join("src/store/lock.rs"));
-    // The file with the secret is read before the node runs.
-    on_disk.push(root().join("src/replica/config/secret.rs"));
-    on_disk.push(root().join("src/replicated/backup.rs"));
-    // The command reads a script's first line before it starts the replica.
-    on_disk.push(root().join("src/bin/streamraft/executable.rs"));
-    sources.retain(|source| !source.ends_with("src/store/file.rs") && !on_disk.contains(source));
-    assert_absent(&sources, &["sync_all", "File"]);
-}
-
-#[test]
-fn nothing_spawns_locks_or_queues_without_bound() {
-    // A test and its node share the store in memory, so it has a lock.
-    let mut sources = files("src", ".rs");
-    sources.retain(|source| !source.ends_with("src/store/memory.rs"));
-    // Disks, host name lookups and a leader's work can block. Only this file gives them threads.
-    sources.retain(|source| !source.ends_with("src/runtime/blocking.rs"));
-    // Users' tests get a node in one line. It is a task, because a thread would not follow their paused time.
-    sources.retain(|source| !source.ends_with("src/replicated/in_memory.rs"));
-    // The command is no part of the library.
-    sources.retain(|source| !source.starts_with(root().join("src/bin")));
-    // These start processes, not tasks.
-    sources.retain(|source| !module("src/program").contains(source));
-    // A peer and its current dial share the addresses of that peer.
-    sources.retain(|source| !source.ends_with("src/transport/mesh/route.rs"));
-    // A mesh and its handles share the changes that it has not applied yet.
-    sources.retain(|source| !source.ends_with("src/transport/mesh/handle.rs"));
-    // An idle database connection is kept there for the next operation.
-    sources.retain(|source| !source.ends_with("src/register/postgres.rs"));
-    // The connections of a mesh share the list of certificates that were already logged.
-    sources.retain(|source| !source.ends_with("src/transport/mesh/tls.rs"));
-    // They also share the certificate that was loaded last.
-    sources.retain(|source| !source.ends_with("src/transport/mesh/tls/renewal.rs"));
-    // All threads share the defaults that the process has learned.
-    sources.retain(|source| !source.ends_with("src/encoding/document/learned.rs"));
-    // A node and its handles share the requests that wait for it.
-    sources.retain(|source| !source.ends_with("src/runtime/request_queue.rs"));
-    // Readers share a replicated state with its state machine, and the clones of a client share its idle connections.
-    let sharing = ["state_lock", "remote/call", "remote/scheduler"]
-        .map(|name| format!("src/replicated/{name}.rs"));
-    let (sharing, sources): (Vec<_>, Vec<_>) = sources
-        .into_iter()
-        .partition(|source| sharing.iter().any(|file| source.ends_with(file)));
-    assert_absent(&sharing, &["spawn", "unbounded_channel"]);
-    let words = [
-        "spawn",
-        "spawn_local",
-        "block_on",
-        "unbounded",
-        "unbounded_channel",
-        "LinkedList",
-        "Mutex",
-        "RwLock",
-        "std::thread",
-        "unsafe",
-    ];
-    assert_absent(&sources, &words);
-    assert!(read("src/lib.rs").contains("#![forbid(unsafe_code)]"));
-}
-
-#[test]
-fn each_module_imports_only_those_before_it_in_the_architecture_chapter() {
-    let chapter = read("src/guide/contributing/architecture.md");
-    let mut sections = chapter.split("\n# ");
-    let map = sections.find(|section| section.starts_with("Where things are"));
-    let modules: Vec<&str> = quoted(map.expect("the map"))
-        .filter_map(|place| place.strip_prefix("src/")?.strip_suffix(".rs"))
-        .collect();
-    let entrances = ["lib", "guide", "build"].map(|name| root().join(format!("src/{name}.rs")));
-    for source in files("src", ".rs") {
-        if entrances.contains(&source) || source.starts_with(root().join("src/bin")) {
-            continue;
-        }
-        let path = source
-            .strip_prefix(root().join("src"))
-            .expect("found there");
+    for file in files("src", ".rs") {
+        let path = file.strip_prefix(root().join("src")).expect("found there");
         let path = path.with_extension("");
-        let module = path.iter().next().expect("a name").to_string_lossy();
-        let place = modules.iter().position(|name| *name == module);
-        let place = place.unwrap_or_else(|| panic!("src/{module}.rs is not on the map"));
-        for import in code(&source).split("crate::").skip(1) {
-            let end = import.find(|c: char| !c.is_alphanumeric() && c != '_');
-            let import = &import[..end.unwrap_or(import.len())];
-            assert!(
-                modules[..=place].contains(&import),
-                "{}: crate::{import}: no such module stands before `{module}` on the map",
-                source.display()
-            );
+        let names: Vec<_> = path.iter().map(|it| it.to_string_lossy()).collect();
+        let is_in_a_layer = !["bin", "build", "guide", "lib"].contains(&&*names[0]);
+        if is_in_a_layer && !file.ends_with("tests.rs") {
+            found.extend(violations(&names.join("::"), &read(&file), &layers));
         }
     }
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+#[test]
+fn each_rule_finds_a_planted_violation_wherever_it_stands_in_a_file() {
+    let planted = [
+        ("election::vote", "fn f() { Instant::now(); }", "pure"),
+        ("types::id", "use std::{fmt, io::{self, Read}};", "pure"),
+        ("raft::replication", "use crate::runtime::clock;", "pure"),
+        ("tiny_raft", "fn f() { self.election.quorum() }", "driver"),
+        ("codec", "use crate::{types::id, replica::Member};", "below"),
+        ("codec::frame", "use super::super::raft::Raft;", "below"),
+        ("codec", "use crate::Replica;", "below"),
+        ("unknown", "", "no layer"),
+    ];
+    let beginnings = [
+        "",
+        "\n#[cfg(test)]\nmod tests;\n",
+        "\n#[cfg(test)]\nmod tests { fn f() {} }\n",
+        "const URL: &str = \"http://host\";",
+    ];
+    for (module, code, rule) in planted {
+        for beginning in beginnings {
+            let found = violations(module, &format!("{beginning}{code}"), &layers());
+            let is_found = found.iter().any(|it| it.contains(rule));
+            assert!(is_found, "{beginning}{code}: {found:?}");
+        }
+    }
+}
+
+#[test]
+fn comments_strings_and_test_modules_break_no_rule() {
+    let code = "/// crate::sim\nconst A: &str = \"tokio\"; // async\n#[cfg(test)]\nmod tests { use tokio; }";
+    assert_eq!(violations("election", code, &layers()), [""; 0]);
 }

@@ -2,6 +2,7 @@
 //!
 //! They only choose which fields are tested. Each document proves its own default fields, so a wrong entry cannot make a reader drop data.
 //! But it proves them together, which covers a reader that drops only some of them unless one default depends on another field's absence.
+#![expect(clippy::disallowed_types, reason = "all threads share the defaults")]
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 

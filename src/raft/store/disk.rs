@@ -222,6 +222,7 @@ impl<I: Id + Serialize> DiskLog<I> {
     }
 
     /// Waits until the running flush has ended, or reports that the disk is full.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn poll_running_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), DiskLogError>> {
         let Some(flush) = &mut self.flush else {
             return Poll::Ready(Ok(()));

@@ -53,6 +53,7 @@ impl Opened {
 
     /// Tests the rights to write, and the conditions of a write. Call it only [for inspection](Self::for_inspection). `blank` is a
     /// value that gives nobody any rights.
+    #[expect(clippy::disallowed_methods, reason = "runs in a one-off check")]
     pub(crate) async fn test_writes(&self, blank: &[u8]) -> Result<Tested, RegisterError> {
         let suffix = format!(".check-{:08x}", seed() as u32);
         let (method, (latency, warning)) = match &self.kind {

@@ -77,6 +77,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Keeps out the writers of earlier releases. They know no drafts, and take this lock exclusively. All others share it.
+    #[expect(clippy::disallowed_methods, reason = "runs on the register's thread")]
     fn begin(&mut self) -> Step {
         // A writer that is already too late must not cancel the others.
         if let Break(end) = self.compare()? {
@@ -98,6 +99,7 @@ impl<'a> Attempt<'a> {
         Ok(Continue(()))
     }
 
+    #[expect(clippy::disallowed_methods, reason = "runs on the register's thread")]
     fn prepare(&self) -> Step {
         match fs::create_dir(&self.drafts) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
@@ -111,6 +113,7 @@ impl<'a> Attempt<'a> {
         Ok(Continue(()))
     }
 
+    #[expect(clippy::disallowed_methods, reason = "runs on the register's thread")]
     fn cancel_others(&self) -> Step {
         let mut drafts = Vec::new();
         for entry in unless_gone(self.drafts.read_dir())?.into_iter().flatten() {
@@ -137,6 +140,7 @@ impl<'a> Attempt<'a> {
         Ok(Continue(()))
     }
 
+    #[expect(clippy::disallowed_methods, reason = "runs on the register's thread")]
     fn commit(&self) -> Step {
         if unless_gone(fs::rename(self.draft(), self.path))?.is_none() {
             return Ok(Break(End::Cancelled));
@@ -150,6 +154,7 @@ impl<'a> Attempt<'a> {
 }
 
 impl Drop for Attempt<'_> {
+    #[expect(clippy::disallowed_methods, reason = "runs on the register's thread")]
     fn drop(&mut self) {
         if self.lock.is_some() {
             // The directory stays while it holds another draft. The next writer removes whatever is left.

@@ -41,6 +41,7 @@ pub(super) fn s3(query: &str) -> Result<(Settings, String), RegisterError> {
 }
 
 /// Checks the first source of temporary credentials that is set, in the order of `object_store`.
+#[expect(clippy::disallowed_methods, reason = "a small credentials file")]
 fn check_role(settings: &Settings) -> Result<(), RegisterError> {
     if settings.get(S3::WebIdentityTokenFile).is_some() && settings.get(S3::RoleArn).is_some() {
         check_url(settings.get(S3::StsEndpoint))

@@ -32,6 +32,7 @@ pub(super) struct Store {
 
 impl Store {
     /// For the object at this address, or with this name if the address names only a bucket.
+    #[expect(clippy::disallowed_methods, reason = "a small credentials file")]
     pub(super) fn new(address: &str, name: &str) -> Result<Self, RegisterError> {
         let (url, query) = address.split_once('?').unwrap_or((address, ""));
         let Some((scheme, place)) = url.split_once("://") else {
@@ -102,6 +103,7 @@ impl Store {
     }
 
     /// Whether the file with the CAs has other content by now. It can be missing or empty while it is replaced.
+    #[expect(clippy::disallowed_methods, reason = "a small credentials file")]
     pub(super) fn has_new_cas(&self) -> bool {
         let mut bundle = self.bundle.iter();
         bundle.any(|(old, path)| fs::read(path).is_ok_and(|new| !new.is_empty() && new != *old))

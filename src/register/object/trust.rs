@@ -21,6 +21,7 @@ use super::settings::{Settings, flag};
 use crate::register::{RegisterError, tls};
 
 /// Trusts the CAs of the system and those in the settings. An endpoint without TLS (`is_plain`) needs none.
+#[expect(clippy::disallowed_methods, reason = "a small credentials file")]
 pub(super) fn config(settings: &Settings, is_plain: bool) -> Result<ClientConfig, RegisterError> {
     let is_on = |key| settings.option(key, "write true or false", flag) == Some(true);
     let file = |path: &str| certificates(&fs::read(path).ok()?);

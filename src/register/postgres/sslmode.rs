@@ -76,6 +76,7 @@ impl Tls {
 }
 
 /// All certificates in a file, at least one.
+#[expect(clippy::disallowed_methods, reason = "a small credentials file")]
 fn certificates(option: &str, path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let bytes = std::fs::read(path).map_err(|error| format!("{option}={path}: {error}"))?;
     let found = Vec::from_iter(CertificateDer::pem_slice_iter(&bytes).flatten());

@@ -43,6 +43,7 @@ impl ReplicaConfig {
     ///
     /// # Errors
     /// Fails if a setting is invalid or the data directory is unusable.
+    #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
     pub fn parts(self) -> Result<(Config, MeshBuilder, PathBuf), ReplicaError> {
         let mut this = self.listed()?.tidied();
         this.cluster = parse::tidy(&this.cluster).to_owned();

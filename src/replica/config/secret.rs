@@ -114,6 +114,7 @@ impl ReplicaConfig {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
 pub(crate) fn read_file(path: &Path) -> Result<String, String> {
     // The secret itself may stand in place of the path. So the path is shown only if it leads into a directory that exists.
     let exists = |part: &Path| part.file_name().is_some() && part.exists();

@@ -133,6 +133,7 @@ mod system {
         HERE.get_or_init(open).as_ref().map(|(proof, _)| proof)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "/proc is not on a disk")]
     fn open() -> Option<(ExitProof, UnixDatagram)> {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
         // A container may mask this file with an empty one, and then all hosts would look alike.

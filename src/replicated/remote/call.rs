@@ -1,4 +1,5 @@
 //! One call of a [`RemoteClient`](super::RemoteClient), and the connections and sessions that its calls share.
+#![expect(clippy::disallowed_types, reason = "clones share idle connections")]
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

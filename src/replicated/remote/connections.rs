@@ -29,6 +29,7 @@ pub(in crate::replicated) struct Limits {
 
 impl Limits {
     /// Reads the process's limit of open files.
+    #[expect(clippy::disallowed_methods, reason = "/proc is not on a disk")]
     pub(in crate::replicated) fn of_process() -> Self {
         let text = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
         let line = text

@@ -3,6 +3,7 @@
 //! A running call occupies a connection, and the client has no task that could finish it. If only its own caller polled it, a parked
 //! `buffered` stream could keep all connections forever. So the scheduler owns the calls, and a waiting caller that sees no progress
 //! polls the running calls too. The result of a parked caller is kept until that caller is polled again.
+#![expect(clippy::disallowed_types, reason = "clones share a client's calls")]
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;

@@ -1,4 +1,5 @@
 //! [`MeshHandle`]: changes the peers of a mesh that a driver owns.
+#![expect(clippy::disallowed_types, reason = "taken only after a change")]
 
 use std::collections::BTreeMap;
 use std::fmt;

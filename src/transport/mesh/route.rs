@@ -2,6 +2,7 @@
 //! Eyeballs").
 //!
 //! Absent here: what is said on the connection.
+#![expect(clippy::disallowed_types, reason = "a dial shares the addresses")]
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -170,6 +171,7 @@ where
 }
 
 /// Looks up text like `orders-2.internal:7000`. The system's resolver can block for minutes, so each look-up has a thread.
+#[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
 pub(super) fn look_up(name: String) -> Lookup {
     let answer = blocking::run("mesh-lookup", move || Ok(name.to_socket_addrs()?.collect()));
     Box::pin(async move { answer?.await.map_err(io::Error::other)? })

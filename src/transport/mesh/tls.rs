@@ -1,6 +1,7 @@
 //! TLS for the connections of a mesh. Each side shows a certificate, and each checks whose it is.
 //!
 //! Absent here: what is said on the connections.
+#![expect(clippy::disallowed_types, reason = "connections share certificates")]
 
 mod names;
 mod pem;

@@ -16,6 +16,7 @@ pub(super) struct SocketFile {
 }
 
 /// Binds a listener. Replaces a socket file that no process listens on, but no other file.
+#[expect(clippy::disallowed_methods, reason = "only when listening or closing")]
 pub(super) fn bind(path: &Path) -> io::Result<(UnixListener, SocketFile)> {
     let listener = match UnixListener::bind(path) {
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
@@ -34,6 +35,7 @@ pub(super) fn bind(path: &Path) -> io::Result<(UnixListener, SocketFile)> {
 }
 
 /// An error unless the file is a socket that no process listens on.
+#[expect(clippy::disallowed_methods, reason = "only when listening or closing")]
 fn check_abandoned(path: &Path) -> io::Result<()> {
     let in_use = |why| Err(io::Error::new(ErrorKind::AddrInUse, why));
     if !fs::symlink_metadata(path)?.file_type().is_socket() {
@@ -47,12 +49,14 @@ fn check_abandoned(path: &Path) -> io::Result<()> {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "only when listening or closing")]
 fn inode(path: &Path) -> io::Result<(u64, u64)> {
     let file = fs::symlink_metadata(path)?;
     Ok((file.dev(), file.ino()))
 }
 
 impl Drop for SocketFile {
+    #[expect(clippy::disallowed_methods, reason = "only when listening or closing")]
     fn drop(&mut self) {
         if inode(&self.path).is_ok_and(|inode| inode == self.inode)
             && let Err(error) = fs::remove_file(&self.path)

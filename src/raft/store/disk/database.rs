@@ -64,6 +64,7 @@ pub(super) struct Opened<I> {
     pub(super) blocked_writes: mpsc::Receiver<BlockedWrite>,
 }
 
+#[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
 pub(super) fn open<I: Id + Serialize + DeserializeOwned>(
     folder: &Path,
     node_id: &I,
@@ -96,6 +97,7 @@ pub(super) fn load(file: impl StorageBackend) -> Result<Database, redb::Database
 
 /// Creates an empty log under another name, and renames it when it is complete. So an incomplete file under the right
 /// name is always damage.
+#[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
 fn create<I: Id + Serialize>(
     folder: &LogFolder,
     node_id: &I,
@@ -411,6 +413,7 @@ impl<I: Id + Serialize> LogWriter<I> {
     }
 
     /// Writes the parts of snapshots, and installs complete ones. Returns the last of them.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn write_snapshots(
         &mut self,
         database: &LogDatabase,

@@ -38,6 +38,7 @@ fn decode(bytes: &[u8]) -> Option<u64> {
 
 impl FlushCount {
     /// The stored number. `None` if there is no file.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn read(folder: &LogFolder) -> Result<Option<u64>, DiskLogError> {
         let path = &folder.flushed;
         let mut bytes = Vec::new();
@@ -51,6 +52,7 @@ impl FlushCount {
     }
 
     /// Creates the file of a new log, with the number 0.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn create(folder: &LogFolder) -> Result<(), DiskLogError> {
         let create = || -> io::Result<()> {
             let mut file = File::create(&folder.flushed)?;
@@ -60,6 +62,7 @@ impl FlushCount {
         create().map_err(|error| DiskLogError::io(&folder.flushed, "creating the file", error))
     }
 
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn open(folder: &LogFolder) -> Result<Self, DiskLogError> {
         let file = OpenOptions::new().write(true).open(&folder.flushed);
         let file =

@@ -38,6 +38,7 @@ pub(super) struct LogFolder {
 
 impl LogFolder {
     /// Locks the directory.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn open(folder: &Path) -> Result<Self, DiskLogError> {
         let folder = fs::canonicalize(folder)
             .map_err(|error| DiskLogError::io(folder, "resolving the directory", error))?;
@@ -78,6 +79,7 @@ impl LogFolder {
     }
 
     /// Whether there is a database. An error if it is missing although its other files exist, or if it is no database.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn has_log(&self) -> Result<bool, DiskLogError> {
         let damaged = |reason: &str| Err(DiskLogError::damaged(&self.log, reason));
         let mut start = Vec::new();
@@ -108,6 +110,7 @@ impl LogFolder {
     }
 
     /// The files of all complete snapshots.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn snapshots(&self) -> Result<Vec<PathBuf>, DiskLogError> {
         let list = || -> io::Result<Vec<PathBuf>> {
             let mut found = Vec::new();
@@ -123,6 +126,7 @@ impl LogFolder {
     }
 
     /// Renames a file that was synced, and makes the new name durable.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskLogError> {
         fs::rename(from, to)
             .map_err(|error| DiskLogError::io(to, "renaming the new file", error))?;
@@ -130,6 +134,7 @@ impl LogFolder {
     }
 
     /// Makes created and renamed files durable.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn sync(&self) -> Result<(), DiskLogError> {
         if cfg!(unix) {
             File::open(&self.path)

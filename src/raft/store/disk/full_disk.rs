@@ -71,6 +71,7 @@ impl FullDiskWaiter {
     }
 
     /// Repeats a write while the disk is full and the store wants to try again.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn write<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let mut is_reported = false;
         loop {

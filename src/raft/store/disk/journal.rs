@@ -56,6 +56,7 @@ pub(super) struct Journaled {
 
 impl Journal {
     /// Creates the file if there is none.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn open(folder: &LogFolder) -> Result<Self, DiskLogError> {
         let path = &folder.journal;
         let mut is_new = false;
@@ -88,6 +89,7 @@ impl Journal {
     }
 
     /// Reads the flushes after the number `last`, which is the newest flush in the database.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn read(folder: &LogFolder, last: u64) -> Result<Journaled, DiskLogError> {
         let path = &folder.journal;
         let mut bytes = Vec::new();
@@ -117,6 +119,7 @@ impl Journal {
     }
 
     /// Makes a flush durable.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn append(
         &mut self,
         folder: &LogFolder,

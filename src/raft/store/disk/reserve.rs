@@ -47,14 +47,17 @@ impl Reserve {
         fs4::available_space(&self.folder).unwrap_or(u64::MAX)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn len(&self) -> u64 {
         fs::metadata(&self.path).map_or(0, |file| file.len())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn log_len(&self) -> u64 {
         fs::metadata(self.folder.join("log")).map_or(0, |file| file.len())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn file(&self) -> io::Result<File> {
         let mut options = File::options();
         options.write(true).create(true).open(&self.path)

@@ -31,6 +31,7 @@ pub(super) struct InstalledSnapshot {
 
 impl InstalledSnapshot {
     /// Checks that the file exists and has the right size.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn check(&self, path: &Path) -> Result<(), DiskLogError> {
         let len = match fs::metadata(path) {
             Ok(metadata) => metadata.len(),
@@ -48,6 +49,7 @@ impl InstalledSnapshot {
     }
 
     /// Reads up to `max_bytes` at `offset`.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn read(
         &self,
         path: &Path,
@@ -104,6 +106,7 @@ pub(super) struct PartialSnapshot {
 }
 
 impl PartialSnapshot {
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn create(
         folder: &LogFolder,
         waiter: &FullDiskWaiter,
@@ -156,6 +159,7 @@ impl PartialSnapshot {
     /// flush would wait for it.
     ///
     /// The sync runs beside that of the database, so that entries wait for one of them, not for both. The result waits for its end.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn begin_sync(&self) -> impl FnOnce(&LogFolder) -> Result<(), DiskLogError> + use<> {
         let (file, shared) = (Arc::clone(&self.file), Arc::clone(&self.file));
         let syncing = blocking::run("log-sync", move || shared.sync_data());
@@ -201,6 +205,7 @@ impl PartialSnapshot {
     }
 
     /// Syncs and renames the file. The snapshot has no effect until the database names it.
+    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn install(
         mut self,
         folder: &LogFolder,
@@ -233,6 +238,7 @@ impl PartialSnapshot {
 }
 
 /// Removes the snapshots that the database does not name: incomplete, not installed, or replaced ones.
+#[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
 pub(super) fn remove_unused(
     folder: &LogFolder,
     installed: Option<&Arc<InstalledSnapshot>>,

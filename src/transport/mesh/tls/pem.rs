@@ -25,6 +25,7 @@ impl Pem {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
     pub(super) fn read(part: &'static str, path: &Path) -> Result<Self, MeshBuildError> {
         let path = path.to_owned();
         match fs::read(&path) {

@@ -41,6 +41,7 @@ impl Renewal {
     }
 
     /// The newest content that is valid and names the same node. Files are replaced one by one, so for a moment the key may not match.
+    #[expect(clippy::disallowed_methods, reason = "a small credentials file")]
     pub(super) fn current(&self) -> MeshTls {
         let contents = (self.files.each_ref()).map(|it| std::fs::read(it).unwrap_or_default());
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);

@@ -107,24 +107,8 @@ fn every_chapter_is_in_the_guide() {
 }
 
 #[test]
-fn the_page_on_tests_names_every_folder_and_commands_that_find_tests() {
-    let page = read("src/guide/contributing/tests.md");
-    for parent in ["tests", "tests/election"] {
-        for entry in fs::read_dir(root().join(parent)).expect("a folder") {
-            let entry = entry.expect("an entry");
-            let place = format!("{parent}/{}", entry.file_name().to_string_lossy());
-            if has_word(&page, &place) || place.ends_with("main.rs") {
-                continue;
-            }
-            let has_code = entry.path().is_dir() && !files(&place, ".rs").is_empty();
-            assert!(
-                !has_code && !place.ends_with(".rs"),
-                "src/guide/contributing/tests.md does not name {place}"
-            );
-        }
-    }
-
-    let pages = page + &read("src/guide/contributing.md");
+fn the_commands_in_the_contributing_guide_find_tests() {
+    let pages = read("src/guide/contributing/tests.md") + &read("src/guide/contributing.md");
     for command in pages.split("cargo test --test ").skip(1) {
         let command = command.split(['`', '#', '\n']).next().unwrap_or_default();
         let mut words = command

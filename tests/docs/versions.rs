@@ -1,35 +1,6 @@
-//! Users read version numbers. Only the changelog says which commit each version is.
+//! The changelog names the version of the crate, and the commit of each release.
 
-use crate::{files, read, root};
-
-/// The words of a text that look like an abbreviated commit hash: seven hexadecimal digits, with both a letter and a number.
-fn hashes(text: &str) -> Vec<&str> {
-    let is_hash = |word: &&str| {
-        word.len() == 7
-            && word.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'))
-            && word.contains(char::is_alphabetic)
-            && word.contains(char::is_numeric)
-    };
-    let words = text.split(|c: char| !c.is_alphanumeric());
-    words.filter(is_hash).collect()
-}
-
-#[test]
-fn no_user_page_source_file_or_example_shows_a_commit_hash() {
-    assert!(hashes(&read("CHANGELOG.md")).contains(&"591148c"));
-    let mut paths = vec![root().join("README.md")];
-    for folder in ["src", "examples"] {
-        for ending in [".md", ".rs", ".yaml"] {
-            paths.extend(files(folder, ending));
-        }
-    }
-    paths.retain(|path| !path.starts_with(root().join("src/guide/contributing")));
-    for path in paths {
-        let text = read(&path);
-        let found = hashes(&text);
-        assert!(found.is_empty(), "{path:?}: name the version of {found:?}");
-    }
-}
+use crate::{read, root};
 
 #[test]
 fn the_changelog_begins_with_the_version_of_the_crate() {

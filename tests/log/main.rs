@@ -2,47 +2,16 @@
 
 use simulator as _;
 
-mod busy;
-mod commit_index;
-mod comparisons;
-mod conversation;
-mod coverage;
 mod disk;
-mod encrypted;
 mod formats;
-mod ids;
-mod input;
-mod jobs;
-mod joiners;
-mod known_bugs;
-mod lagging;
 mod linear;
-mod load;
-mod loopback;
-mod lost_disk;
-mod misuse;
-mod new_rules;
+mod machine;
 mod node;
-mod one;
-mod over;
-mod parking;
+mod overload;
 mod properties;
-mod queue;
-mod random;
-mod repairs;
+mod protocol;
 mod replicated;
-mod rules;
-mod session_table;
-mod sessions;
-mod slow;
-mod snapshots;
-mod state_machine;
-mod state_types;
-mod stores;
-mod stuck;
-mod successors;
-mod values;
-mod wire;
+mod sockets;
 
 #[path = "../../examples/log_in_memory.rs"]
 mod example;

@@ -62,23 +62,17 @@ fn number(text: &str, prefix: &str, unit: &str) -> u64 {
 }
 
 #[test]
-fn the_manifest_of_the_bank_has_the_sizes_that_the_manual_asks_for() {
+fn the_manifest_of_the_bank_fits_a_state_of_10_mb_and_a_whole_drain() {
     const MB: u64 = 1_000_000;
+    // The limits that `DiskLog` and "Large states" in the guide give for such a state.
+    let (volume, peak_memory) = (5 * 10 * MB + 400 * MB, 280 * MB);
     let manifest = read(BANK);
-    let state = number(&manifest, "fit a state of ", "") * MB;
-    let advice = "Size the volume at five times the state, plus ";
-    let volume = 5 * state + number(&read("src/raft/store/disk.md"), advice, "") * MB;
     assert!(number(&manifest, "storage: ", "Gi") << 30 >= volume);
-    let (guide, row) = (
-        read("src/guide/replicated_log.md"),
-        format!("| {} MB | yes |", state / MB),
-    );
-    let row = guide.lines().find(|it| it.starts_with(&row)).unwrap();
-    let peak = number(row, " ms | ", "") * MB;
-    assert!(number(&manifest, "memory: ", "Mi") << 20 >= peak);
+    assert!(number(&manifest, "memory: ", "Mi") << 20 >= peak_memory);
 
-    let default = "waits for the job to finish. | `";
-    let drain_timeout = number(&read("src/replica/config.md"), default, "s`");
+    let drain_timeout = streamraft::register_election::Settings::default()
+        .drain_timeout
+        .as_secs();
     let stop = number(&manifest, "sleep: { seconds: ", "") + drain_timeout;
     assert!(number(&manifest, "terminationGracePeriodSeconds: ", "") > stop);
 

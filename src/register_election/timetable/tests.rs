@@ -581,5 +581,5 @@ fn a_handover_without_the_register_waits_two_heartbeats_for_the_result_of_a_run(
     assert_eq!(leader.try_at(21, &calendar), Save);
     leader.now.skips_register = true;
     assert_eq!(leader.try_at(21, &calendar), Retry(21 * S + 200));
-    assert_eq!(leader.try_at(22, &calendar), Step::Finish);
+    assert_eq!(leader.try_at(22, &calendar), Finish);
 }

@@ -1,4 +1,4 @@
-//! Any value of the [family](crate::values) reads back equal, as a command, an answer and a state, or is refused with an error.
+//! Any value of the [family](crate::formats::values) reads back equal, as a command, an answer and a state, or is refused with an error.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,7 +12,7 @@ use streamraft::replicated::{Replicated, ReplicatedHandle, RequestError, StateMa
 use streamraft::{Config, ReplicaConfig};
 use support::seeds::seeds;
 
-use crate::values::Any;
+use crate::formats::values::Any;
 
 /// A state can hold values that no command could carry, so `apply` generates them from their seed and position.
 type Origin = (u64, usize);

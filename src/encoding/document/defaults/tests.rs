@@ -1,6 +1,6 @@
 //! Learned defaults save decodes, and change neither digests nor the edits that a type survives.
 
-#[path = "../../../../tests/log/values/mod.rs"]
+#[path = "../../../../tests/log/formats/values/mod.rs"]
 mod values;
 
 use std::cell::Cell;

@@ -7,7 +7,7 @@ use streamraft::{Command, LogPosition, MessageKind};
 
 use crate::ms;
 use crate::node::Group;
-use crate::one::{ELECTION_TIMEOUT, One, at, entries};
+use crate::protocol::one::{ELECTION_TIMEOUT, One, at, entries};
 
 /// The nodes that are asked to campaign.
 fn ordered(said: &[(u64, RaftMessage<u64>)]) -> Vec<u64> {

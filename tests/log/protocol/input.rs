@@ -11,7 +11,7 @@ use streamraft::raft::{
     SnapshotPart,
 };
 
-use crate::one::{One, acked, appends, at, entries};
+use crate::protocol::one::{One, acked, appends, at, entries};
 
 /// The highest indices of a log, and the highest numbers.
 const FAR: [u64; 5] = [

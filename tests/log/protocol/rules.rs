@@ -14,7 +14,7 @@ use streamraft::{
 
 use crate::ms;
 use crate::node::plain_log;
-use crate::one::{One, acked, appends, at, entries};
+use crate::protocol::one::{One, acked, appends, at, entries};
 
 /// Sends heartbeats, to which these nodes respond.
 fn beats(node: &mut One, count: u64, others: &[u64]) {

@@ -1,6 +1,12 @@
 //! The node as a stream and a sink, with its clients, its applied stream and its store.
 
 mod disks;
+mod jobs;
+mod misuse;
+mod over;
+mod parking;
+mod queue;
+mod stores;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};

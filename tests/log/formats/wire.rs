@@ -14,7 +14,7 @@ use streamraft::transport::{Payload, Queueing};
 use streamraft::{LogPosition, MembershipVersion, Message, MessageKind, MsgRouter};
 use tokio_util::codec::{Decoder, Encoder};
 
-use crate::one::{One, at, entries};
+use crate::protocol::one::{One, at, entries};
 use support::sample::{assert_sample, sample};
 use support::seeds::for_any;
 

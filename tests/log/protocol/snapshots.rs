@@ -10,7 +10,7 @@ use streamraft::raft::{
 
 use crate::ms;
 use crate::node::{Group, config};
-use crate::one::{One, acked, at, entries};
+use crate::protocol::one::{One, acked, at, entries};
 
 const LEN: usize = 2_000;
 

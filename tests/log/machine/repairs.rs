@@ -12,8 +12,8 @@ use streamraft::raft::{
 use support::traces::listen;
 use tracing::Level;
 
+use crate::machine::new_rules::{release, restart, write};
 use crate::ms;
-use crate::new_rules::{release, restart, write};
 use crate::node::{Group, Node, Troubled, config};
 
 #[tokio::test(start_paused = true)]

@@ -10,7 +10,7 @@ use streamraft::{Command, Config, Error, Inbound};
 
 use crate::ms;
 use crate::node::{Group, Troubled, config};
-use crate::one::{One, at};
+use crate::protocol::one::{One, at};
 
 const AT_ONCE: usize = LogLimits::MAX_AT_ONCE;
 const MOST: u64 = LogLimits::MAX_BYTES;

@@ -17,7 +17,7 @@ use streamraft::{HardState, LogPosition, MembershipVersion, Message, MessageKind
 
 use crate::ms;
 use crate::node::{config, plain_log};
-use crate::one::{at, entries};
+use crate::protocol::one::{at, entries};
 
 /// How a store misbehaves.
 #[derive(Default)]

@@ -12,7 +12,7 @@ use streamraft::{Config, NodeType};
 use support::folder::Folder;
 use tokio::time::timeout;
 
-use crate::loopback::{CLUSTER, Carried, PATIENCE, builder, fill, open, start, three};
+use crate::sockets::loopback::{CLUSTER, Carried, PATIENCE, builder, fill, open, start, three};
 
 /// A certificate authority for tests.
 struct Ca(CertifiedIssuer<'static, KeyPair>);

@@ -12,7 +12,7 @@ use streamraft::raft::{
 use streamraft::sim::{Cluster, LogInput, LogNode, World};
 
 use crate::ms;
-use crate::one::{One, at};
+use crate::protocol::one::{One, at};
 use support::seeds::seeds;
 
 const LEN: u64 = 100;

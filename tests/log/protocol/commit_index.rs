@@ -11,7 +11,7 @@ use streamraft::{MessageKind, MsgRouter};
 use tokio_test::task;
 
 use crate::node::config;
-use crate::one::{One, at, entries};
+use crate::protocol::one::{One, at, entries};
 
 const HEARTBEAT: Duration = Duration::from_millis(40);
 

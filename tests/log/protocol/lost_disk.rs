@@ -9,7 +9,7 @@ use streamraft::sim::{Cluster, Conditions, Failure, LogInput, LogNode, World};
 use streamraft::{Command, MessageKind};
 
 use crate::ms;
-use crate::one::One;
+use crate::protocol::one::One;
 use support::seeds::seeds;
 
 const LIMIT: Duration = Duration::from_secs(30);

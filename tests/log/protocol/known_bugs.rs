@@ -6,7 +6,7 @@ use streamraft::raft::{
 use streamraft::{LogPosition, MessageKind};
 
 use crate::ms;
-use crate::one::{ELECTION_TIMEOUT, One, acked, appends, at, entries};
+use crate::protocol::one::{ELECTION_TIMEOUT, One, acked, appends, at, entries};
 
 /// databend#16175 (openraft PR 1220): a node stored a vote that it had only seen, and a candidate with an outdated log
 /// won.

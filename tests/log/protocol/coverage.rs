@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use streamraft::raft::RaftMessage;
 use streamraft::sim::{Event, Invariant, LogInput, LogNode, World};
 
-use crate::random::cluster;
+use crate::protocol::random::cluster;
 use support::seeds::{is_repeated, seeds};
 
 type Counts = Arc<Mutex<BTreeMap<&'static str, u64>>>;

@@ -1,5 +1,10 @@
 //! Nodes store data in the same format as earlier releases, and can open the data of earlier releases.
 
+mod conversation;
+mod ids;
+pub(crate) mod values;
+mod wire;
+
 use std::convert::Infallible;
 use std::fs;
 use std::future::poll_fn;

@@ -1,0 +1,13 @@
+//! The rules of the log, on its core: one by one, against bad input, and under random faults.
+
+mod commit_index;
+mod coverage;
+mod input;
+mod joiners;
+mod known_bugs;
+mod lost_disk;
+pub(crate) mod one;
+pub(crate) mod random;
+mod rules;
+mod snapshots;
+mod successors;

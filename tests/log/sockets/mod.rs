@@ -1,0 +1,4 @@
+//! Nodes over real sockets.
+
+mod encrypted;
+pub(crate) mod loopback;

@@ -2,6 +2,7 @@
 
 mod compose;
 mod links;
+mod log_targets;
 mod no_leader;
 mod package;
 mod paper;

@@ -53,6 +53,7 @@ impl Reason {
 
 /// What the leader waits for after its work has drained, before it releases its lease. The drain timeout limits these waits.
 const RELEASE_WAITS: &[Wait] = &[
+    Wait::PendingWrite,
     Wait::WriteInterval,
     Wait::LongLease,
     Wait::QuickShares,
@@ -65,6 +66,8 @@ pub(super) enum Wait {
     /// No write has succeeded that this leader sent after the handover became wanted. The job or the health check may be failing
     /// because the register's database is down, which the leader would otherwise notice only at its next renewal.
     OwnWrite,
+    /// The handover is optional, and a write of this leader is in flight. It may reveal an outage, or make the successor's write conflict.
+    PendingWrite,
     /// The register limits its writes, and would not accept the successor's yet. Meanwhile, only a lease lets the leader renew the shares.
     WriteInterval,
     /// There is a successor, but it may be about to stop, too, because scaling down stops several replicas within moments.
@@ -97,6 +100,7 @@ impl Wait {
             Self::MovingShares => Some(settings.notice() + settings.promise() * 2),
             Self::QuickShares => Some(settings.heartbeat()),
             Self::OwnWrite
+            | Self::PendingWrite
             | Self::WriteInterval
             | Self::LongLease
             | Self::Owners
@@ -204,8 +208,8 @@ impl Handover {
         self.phase = Phase::Serving;
     }
 
-    pub(super) fn back_off(&mut self, until: NotBefore) {
-        self.backoff = until;
+    pub(super) fn back_off(&mut self, until: Timestamp) {
+        self.backoff = NotBefore::at(until);
     }
 
     pub(super) fn backoff(&self) -> NotBefore {

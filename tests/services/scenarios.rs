@@ -394,3 +394,10 @@ fn a_takeover_repeats_a_failed_probe_at_once() {
     let history = check(&Plan::with_independent_faults(55782)).history();
     assert!(history.contains("too many requests"), "{history}");
 }
+
+/// Users filter by this target, although the module is in `diagnostics`.
+#[test]
+fn the_line_about_a_new_leader_has_the_target_of_earlier_releases() {
+    let history = check(&plan(Features::default(), &[])).history();
+    assert!(history.contains("streamraft::status_log: this replica leads"));
+}

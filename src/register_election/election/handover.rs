@@ -62,7 +62,7 @@ impl<I: Id> Election<I> {
             (Reason::Stop, since)
         } else if self.can_write_instead(now, successor?) {
             (Reason::LostRegister, now)
-        } else if self.register.is_failing() || !self.should_yield_to(now, successor?) {
+        } else if !self.should_yield_to(now, successor?) {
             return None;
         } else if self.fitness.is_fit {
             (Reason::Outranked, now)
@@ -95,8 +95,10 @@ impl<I: Id> Election<I> {
         let shares = self.shares.as_ref();
         let is_moving = || shares.is_some_and(|it| !it.is_settled());
         match (wait, successor) {
-            (Wait::OwnWrite, _) => {
-                (self.handover.needs_write_since()).is_some_and(|at| !self.has_written_since(at))
+            (Wait::OwnWrite, _) => !self.has_cleared_handover(now),
+            (Wait::PendingWrite, _) => {
+                let is_pending = self.register.pending_write().is_some();
+                is_pending && !self.register.is_failing() && self.handover.is_optional()
             }
             (Wait::WriteInterval, Some(_)) => !self.register.next_write().has_passed(now),
             (Wait::Notice, Some(_)) => true,
@@ -121,6 +123,15 @@ impl<I: Id> Election<I> {
         }
     }
 
+    /// Whether a write has succeeded since the handover became wanted. If an earlier handover has failed, the register may limit its
+    /// writes without saying so, and would then reject the successor's right after this one.
+    fn has_cleared_handover(&self, now: Timestamp) -> bool {
+        let pause = (self.handover.backoff().0).map_or(0, |_| self.settings.promise() * 2);
+        let since = self.handover.needs_write_since();
+        since.is_some_and(|at| self.has_written_since(at))
+            && (self.register.record_since()).is_some_and(|(_, at)| at + pause <= now)
+    }
+
     /// Whether this successor can write to the register, as far as the leader knows.
     fn can_take_over(&self, now: Timestamp, successor: &Peer) -> bool {
         !self.register.is_failing() || self.can_write_instead(now, successor)
@@ -128,6 +139,8 @@ impl<I: Id> Election<I> {
 
     /// A released lease never resumes, so a leader that could stay releases its lease only to a successor that can take over.
     fn may_release(&self, now: Timestamp, successor: Option<&Peer>) -> bool {
+        // A replica whose own operations fail answers that it is unfit and has no priority.
+        let successor = successor.filter(|it| it.standing().merit() > (false, 0));
         !self.handover.is_optional() || successor.is_some_and(|it| self.can_take_over(now, it))
     }
 

@@ -255,8 +255,9 @@ impl<I: Id> Election<I> {
             // The last replica leaves a free record, so that the next start need not wait for the lifetime.
             self.write(now, record.token, None, Vec::new());
         } else if has_failed || !(has_released || is_stopping || self.leader.has_tokens_left()) {
-            let backoff = has_successor.then(|| now + self.settings.lifetime());
-            self.handover.back_off(NotBefore(backoff));
+            if has_failed {
+                self.handover.back_off(now + self.settings.lifetime());
+            }
             let token = self.next_token(now, record.token);
             self.write(now, token, Some(self.me.clone()), standbys);
         } else if has_news && !self.is_successors_turn(now) {

@@ -92,6 +92,8 @@ impl<I: Id> Election<I> {
             shares.await_leader();
         }
         let is_able = self.fitness.is_fit && self.is_available() && !self.is_stuck();
+        let is_blocked = self.handover.needs_write_since().is_some() && self.register.is_failing();
+        let stays = is_blocked || self.handover.phase() == Phase::Serving;
         // Without a lease, a leader may already have been replaced, so it must not extend the leases of shares (case 17).
         let lead = self
             .leader
@@ -100,7 +102,7 @@ impl<I: Id> Election<I> {
             .map(|end| Lead {
                 token: self.token(),
                 record_token: self.register.newest_token(),
-                lease_end: (self.handover.phase() == Phase::Serving).then_some(end),
+                lease_end: stays.then_some(end),
                 is_overloaded: self.adaptive_lease.outlasts_shares(),
                 followers: self.peers.iter().map(|(id, _)| id.clone()).collect(),
             });

@@ -96,7 +96,7 @@ fn a_failed_handover_is_undone_after_two_seconds_and_not_repeated_for_a_lifetime
             leader.swapped();
         }
     }
-    assert_eq!((drains, tokens), (vec![1_050, 33_100], vec![3_050, 35_100]));
+    assert_eq!((drains, tokens), (vec![1_050, 34_050], vec![3_050, 36_050]));
     assert_eq!(
         reads, 40,
         "one per heartbeat while it waits for the successor"
@@ -156,15 +156,15 @@ fn heartbeats_of_a_replaced_leader_do_not_hold_up_the_stop_of_the_next_one() {
     assert!(world.value.unwrap().record.is_free);
 }
 
-/// A stopping leader of three replicas with six shares. The work on its shares finishes after `work` milliseconds. Returns when the
-/// job was told to finish, and when the lease ended.
-fn stop_with_shares(input: Input<u8>, work: u64, followers_have_shares: bool) -> (u64, u64) {
+/// Gives this input to a leader with shares, whose work finishes `work` milliseconds later. Returns when the job was told to finish,
+/// and when the lease ended.
+fn hand_over(input: Input<u8>, work: u64, followers_have_shares: bool) -> (u64, u64) {
     let mut world = World::new(1, 6);
     for _ in 0..2 {
         world.start(if followers_have_shares { 6 } else { 0 });
     }
     world.run(40_000);
-    let (leader, began) = (world.leader(), world.now);
+    let leader = world.leader();
     (world.is_endless, world.is_job_endless) = (true, true);
     world.tell(leader, input);
     let mut told_at = None;
@@ -180,29 +180,29 @@ fn stop_with_shares(input: Input<u8>, work: u64, followers_have_shares: bool) ->
         }
         world.run(1);
     }
-    panic!("no handover since {began:?}");
+    panic!("the leader has not handed over");
 }
 
 /// Case 24.
 #[test]
 fn the_job_runs_while_the_shares_of_a_stopping_leader_move_but_only_for_a_second() {
-    let (told_at, released_at) = stop_with_shares(Input::Stop, 600, true);
+    let (told_at, released_at) = hand_over(Input::Stop, 600, true);
     assert!((600..750).contains(&told_at) && released_at < told_at + 10);
-    let (told_at, released_at) = stop_with_shares(Input::Stop, 2_500, true);
+    let (told_at, released_at) = hand_over(Input::Stop, 2_500, true);
     assert!((1_250..1_260).contains(&told_at) && released_at < told_at + 10);
 }
 
 /// Case 24.
 #[test]
 fn an_unfit_leader_stops_its_job_at_once_and_gives_its_shares_one_heartbeat() {
-    let (told_at, released_at) = stop_with_shares(Input::SetFit(false), 2_500, true);
+    let (told_at, released_at) = hand_over(Input::SetFit(false), 2_500, true);
     assert!(told_at < 100 && (100..110).contains(&released_at));
 }
 
 /// Case 24. The successor would not extend the lease of the shares that are still draining.
 #[test]
 fn a_leader_stays_for_its_slow_shares_if_the_successor_does_not_divide_work() {
-    let (_, released_at) = stop_with_shares(Input::Stop, 2_500, false);
+    let (_, released_at) = hand_over(Input::Stop, 2_500, false);
     assert!((2_500..2_700).contains(&released_at), "{released_at}");
 }
 

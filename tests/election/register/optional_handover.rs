@@ -1,6 +1,7 @@
 //! A leader that could stay releases its lease only to a replica that can take over.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use streamraft::register_election::{Input, Message, VersionedRecord};
 
@@ -233,4 +234,53 @@ fn a_leader_notices_an_outage_that_begins_during_a_long_drain() {
     world.is_away = true;
     world.run(10_000);
     assert_eq!((world.leader(), world.leases.len()), (leader, 2));
+}
+
+/// The leader's own write can make the successor's fail. The second attempt, a lifetime later, leaves a pause between the two.
+#[test]
+fn a_handover_completes_on_a_register_that_limits_its_writes_without_saying_so() {
+    for phase in [100, 3_000] {
+        let mut world = World::new(2, 0);
+        let leader = world.leader();
+        world.throttle_unannounced();
+        await_renewal(&mut world);
+        world.run(phase);
+        world.tell(leader, Input::SetFit(false));
+        world.run(40_000);
+        assert_ne!(world.leader(), leader);
+        assert!(world.leases.len() <= 3, "{:?}", world.leases);
+    }
+}
+
+/// The job finishes while the renewal of a long drain is on its way to a slow register.
+#[test]
+fn a_renewal_during_the_drain_does_not_make_the_successors_write_conflict() {
+    let mut world = draining(6);
+    let leader = world.leader();
+    world.register_delay = ms(600);
+    world.run(2_000);
+    world.is_job_endless = false;
+    world.run(5_000);
+    assert_ne!(world.leader(), leader);
+    let gap = world.longest_without_leader;
+    assert!(gap <= ms(700) && world.starts.is_empty(), "{gap:?}");
+}
+
+/// Case 22.
+#[test]
+fn a_handover_that_waits_for_the_register_does_not_shorten_the_lease_of_the_shares() {
+    let mut world = World::with_lifetime(2, 6, ms(LIFETIME));
+    let leader = world.leader();
+    for _ in 0..3 {
+        world.stalled = [1, 2].map(|id| (id, world.now + ms(2_500))).into();
+        world.run(2_800);
+    }
+    assert_eq!(world.leader(), leader);
+    world.run(2_000);
+    world.is_read_only = true;
+    world.lost = (Duration::MAX, |it| *it == Message::CheckRegister);
+    world.tell(leader, Input::SetJobFit(false));
+    world.run(10_000);
+    let lease_end = world.replicas[&leader].shares().map(|it| it.2).min();
+    assert!(lease_end > Some(world.start + world.now + ms(2_500)));
 }

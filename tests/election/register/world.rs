@@ -55,6 +55,10 @@ pub(crate) struct World {
     pub(crate) is_read_only: bool,
     /// If the register accepts only one write per second: when it accepts the next.
     throttled_until: Option<Duration>,
+    /// A throttled write fails instead of waiting, and the replicas do not know of the limit.
+    rejects_early_writes: bool,
+    /// The time for a request to reach the register.
+    pub(crate) register_delay: Duration,
     /// These replicas use a copy of the register. Their leases and shares are not recorded.
     pub(crate) copies: BTreeMap<u8, Option<Arc<VersionedRecord<u8>>>>,
     /// The end of the last lease.
@@ -131,6 +135,8 @@ impl World {
             loses_answers: false,
             is_read_only: false,
             throttled_until: None,
+            rejects_early_writes: false,
+            register_delay: ms(1),
             copies: BTreeMap::new(),
             led_until: Duration::ZERO,
             longest_without_leader: Duration::ZERO,
@@ -184,6 +190,11 @@ impl World {
         for replica in self.replicas.values_mut() {
             replica.set_write_interval(WRITE_INTERVAL);
         }
+    }
+
+    /// From now on, the register rejects a write within a second of the last one.
+    pub(crate) fn throttle_unannounced(&mut self) {
+        (self.throttled_until, self.rejects_early_writes) = (Some(self.now), true);
     }
 
     pub(crate) fn leader(&self) -> u8 {
@@ -281,8 +292,13 @@ impl World {
                     self.take_outputs(id);
                 }
             }
-            Event::Operation(_, _, Action::Swap(..)) if self.throttled_until > Some(self.now) => {
-                self.put(ms(100), event);
+            Event::Operation(id, number, Action::Swap(..))
+                if self.throttled_until > Some(self.now) =>
+            {
+                match self.rejects_early_writes {
+                    true => self.tell(id, Input::Done(number, Outcome::Unknown)),
+                    false => self.put(ms(100), event),
+                }
             }
             Event::Operation(id, number, action) => {
                 let outcome = self.operate(id, action);
@@ -372,7 +388,7 @@ impl World {
                     self.put(self.delay, Event::Input(to, Input::Message(id, message)));
                 }
                 Some(Output::Operate(number, action)) => {
-                    self.put(ms(1), Event::Operation(id, number, action));
+                    self.put(self.register_delay, Event::Operation(id, number, action));
                 }
                 _ => break,
             }

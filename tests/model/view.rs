@@ -423,7 +423,7 @@ fn every_field_that_the_election_view_names_exists() {
     let mut fields = NEVER.to_vec();
     fields.extend(IDLE.map(|it| (it.0, it.1)));
     fields.extend(SIMPLIFIED.map(|it| (it.0, it.1)));
-    assert_declared(&["election", "state"], &fields);
+    assert_declared(&["election", "types/state"], &fields);
 }
 
 #[test]

@@ -544,8 +544,9 @@ impl World {
                 self.call(id, Some(Input::SetPriority(u64::MAX)));
             }
             Fault::FailInOutage | Fault::FailJob => {
-                self.is_register_down = fault == Fault::FailInOutage;
-                self.must_keep_lease = self.is_register_down;
+                self.is_register_down |= fault == Fault::FailInOutage;
+                // After an earlier fault, the leader's write may already have succeeded.
+                self.must_keep_lease = self.is_register_down && self.history.len() == 1;
                 self.call(leader, Some(Input::SetJobFit(false)));
             }
             Fault::StopUnremoved => {

@@ -28,6 +28,7 @@ impl Judge<'_> {
         let mut allowed = self.waits_for_write(fault, key);
         allowed.extend(self.longer_outages(fault, key));
         allowed.extend(self.waits_for_read(fault, key));
+        allowed.extend(self.waits_before_call_off(fault).filter(|_| key.is_none()));
         allowed
     }
 
@@ -74,6 +75,13 @@ impl Judge<'_> {
             Some(Span(both.0, self.failover(end.max(both.0), key).1))
         };
         events.filter_map(pause).collect()
+    }
+
+    /// A leader whose job has drained calls its handover off once its write has failed, which takes until the timeout (`replica.md`).
+    fn waits_before_call_off(&self, fault: &Fault) -> impl Iterator<Item = Span> {
+        let own = self.effect(fault);
+        let call_offs = self.timeline.call_offs.iter();
+        call_offs.filter_map(move |at| Span(at.saturating_sub(OPERATION_TIMEOUT), *at).within(own))
     }
 
     /// After a change of the leader, a share that moves waits until its new owner has read the register, or has given up (`replica.md`).
@@ -142,7 +150,10 @@ impl Judge<'_> {
     /// succeeded, and stays if it learns of an outage before the drain ends. A register that is only slow delays any handover.
     fn handovers_into(&self, fault: &Fault) -> Vec<Span> {
         let is_down = fault.event.outage_length().is_some();
-        let drains = self.drains().filter(|(leader, drained)| {
+        // If the successor could not write, the same leader may be the next one. Without running work, nothing else shows that handover.
+        let leases = self.timeline.leases_of(None).map(|(id, it)| (id.0, it));
+        let unseen = leases.filter(|(_, it)| it.drained_at.is_none());
+        let drains = self.drains().chain(unseen).filter(|(leader, drained)| {
             // The retry of a job drains, too, but its leader continues at once under the next token.
             let mut leases = self.timeline.leases_of(None);
             !leases.any(|(id, it)| {

@@ -180,6 +180,9 @@ impl Ledger {
     pub(crate) fn log(&self, process: Option<Pid>, line: &str) {
         let (_date, text) = line.split_once(' ').unwrap_or_default();
         self.note(process, text.trim());
+        if text.contains("the handover was called off") {
+            self.timeline().call_offs.push(self.now());
+        }
     }
 
     pub(crate) fn fail(&self, rule: &'static str, text: String) {

@@ -165,6 +165,8 @@ pub(crate) struct Timeline {
     pub(crate) leases: BTreeMap<LeaseId, Lease>,
     pub(crate) lives: BTreeMap<Pid, Life>,
     pub(crate) faults: Vec<Fault>,
+    /// When a leader has logged that it has called off a handover.
+    pub(crate) call_offs: Vec<Duration>,
     /// From the first success of everything to the shutdown.
     pub(crate) service: Span,
 }

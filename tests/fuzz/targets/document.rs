@@ -76,7 +76,7 @@ fn check<T: Serialize + DeserializeOwned>(data: &[u8]) {
         }
     };
     assert_eq!(to_bytes(&value).ok(), rmp_serde::to_vec_named(&value).ok());
-    let draft = Dencoding::new(&value).unwrap();
+    let draft = Draft::new(&value).unwrap();
     Specimen::new(&value).unwrap().fingerprint::<T>().unwrap();
     match draft.finish::<T>() {
         Ok(document) => {

@@ -80,7 +80,8 @@ impl Judge<'_> {
     /// A leader whose job has drained calls its handover off once its write has failed, which takes until the timeout (`replica.md`).
     fn waits_before_call_off(&self, fault: &Fault) -> impl Iterator<Item = Span> {
         let own = self.effect(fault);
-        let call_offs = self.timeline.call_offs.iter();
+        let hangs = own != fault.span || matches!(fault.event, Event::SlowRegister(..));
+        let call_offs = self.timeline.call_offs.iter().filter(move |_| hangs);
         call_offs.filter_map(move |at| Span(at.saturating_sub(OPERATION_TIMEOUT), *at).within(own))
     }
 

@@ -379,14 +379,15 @@ fn a_claim_extends_the_lease_of_shares_for_at_most_a_lifetime() {
     assert_eq!(owned(&world), 0);
 }
 
-/// Case 11. The shares of the dead leader are assigned to replicas that cannot read the register, and whose own work takes 3 s to drain.
+/// Case 11. The shares of the dead leader are assigned to replicas whose read hangs. On a throttled register, it times out only after 2.2 s.
 #[test]
-fn a_replica_that_cannot_accept_another_share_keeps_the_lease_of_its_own_while_they_drain() {
+fn a_replica_that_cannot_accept_another_share_keeps_the_lease_of_its_own() {
     let mut world = World::new(8, 64);
+    world.throttle();
     world.kill(world.leader());
-    world.run(1_000);
-    (world.is_away, world.is_endless) = (true, true);
+    world.run(1_500);
+    (world.register_delay, world.is_endless) = (ms(10_000), true);
     let before = world.loads();
-    world.run(3_500);
+    world.run(3_700);
     assert!(before.iter().all(|(id, count)| world.loads()[id] >= *count));
 }

@@ -1,4 +1,4 @@
-//! What the operator is told, and how often. The pure cores use these modules, too, so only `status_log` reads a clock.
+//! Log lines for the operator, and their rate limits. The pure cores use these modules, too, so only `status_log` reads a clock.
 
 pub(crate) mod drop_log;
 pub(crate) mod no_leader;

@@ -1,4 +1,4 @@
-//! What a driver takes from tokio and the operating system: time, randomness, threads, wakeups and cryptography.
+//! The services that a driver takes from tokio and the operating system: time, randomness, threads, wakeups and cryptography.
 
 pub(crate) mod blocking;
 pub(crate) mod clock;

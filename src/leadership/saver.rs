@@ -27,7 +27,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// The jobs of all shares react to the same event within this time.
 const MOMENT: Duration = Duration::from_millis(5);
 
-/// What the states of one call of `with_state` have in common. They share a database, and their leases run out together.
+/// Coordinates the saves of all states from one call of `with_state`. They share a database, and their leases run out together.
 #[derive(Default)]
 pub(crate) struct Siblings {
     /// Has a receiver for each used state whose save is due.

@@ -36,7 +36,7 @@ impl Reason {
         self < Self::Stop
     }
 
-    /// What the leader waits for before it tells its work to finish.
+    /// The conditions that delay the drain.
     const fn waits(self) -> &'static [Wait] {
         use Wait::{
             Followers, LongLease, MovingShares, Newcomer, Notice, OwnWrite, Owners, WriteInterval,
@@ -51,7 +51,7 @@ impl Reason {
     }
 }
 
-/// What the leader waits for after its work has drained, before it releases its lease. The drain timeout limits these waits.
+/// The conditions that delay the release of the lease after the work has drained. The drain timeout limits these waits.
 const RELEASE_WAITS: &[Wait] = &[
     Wait::PendingWrite,
     Wait::WriteInterval,

@@ -8,9 +8,9 @@ mod durable;
 mod error;
 #[cfg(feature = "file")]
 mod file;
-pub(crate) mod last_write;
 #[cfg(any(feature = "file", feature = "raft-redb"))]
-pub(crate) mod lock;
+pub(crate) mod files;
+pub(crate) mod last_write;
 mod memory;
 #[cfg(feature = "file")]
 mod record;

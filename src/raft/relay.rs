@@ -177,11 +177,12 @@ impl<I: Id> Relay<I> {
         log: &Replication<I>,
         applied: u64,
         is_holding: bool,
+        unflushed_since: Option<Instant>,
     ) {
         let is_listening = !is_holding && self.writes.has_room() && self.reads.has_room();
         self.activity.send_if_modified(|activity| {
-            activity.record(now, is_listening, log.poll_timeout(), applied, log.commit());
-            activity.record_role(now, log.state(), log.election().node_id());
+            activity.record(now, log, applied, is_listening);
+            (activity.lag, activity.unflushed_since) = (self.reads.lag(), unflushed_since);
             // Nobody waits for a change.
             false
         });

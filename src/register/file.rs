@@ -2,7 +2,6 @@
 
 mod attempt;
 
-use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::panic::AssertUnwindSafe;
@@ -15,6 +14,7 @@ use tokio::sync::watch;
 
 use super::{Register, RegisterError, Versioned};
 use crate::runtime::blocking::{Worker, pause};
+use crate::store::files::with_suffix;
 use attempt::{Attempt, End};
 
 /// How the first line begins, before the version. The digit is the format version.
@@ -150,12 +150,6 @@ fn failed(path: &Path, error: &io::Error) -> RegisterError {
         "the register ",
         format!("{}: {error}{remedy}", path.display()),
     )
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = OsString::from(path);
-    name.push(suffix);
-    name.into()
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs on the register's thread")]

@@ -13,10 +13,11 @@
 use std::fs::{self, File};
 use std::future::poll_fn;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::{Buf, Bytes};
 
+use super::handle::StateGuard;
 use super::settings::{NodeParts, config_from_env};
 use super::stored::{Stored, unstorable};
 use super::{Replicated, ReplicatedHandle, StateMachine};
@@ -25,6 +26,7 @@ use crate::raft::{DiskLog, LogStore, Snapshot, SnapshotPart};
 use crate::replica::{ReplicaConfig, ReplicaError};
 use crate::runtime::blocking;
 use crate::runtime::clock::{now, seed, seeded};
+use crate::store::files::{sync_directory, with_suffix};
 use crate::types::message::LogPosition;
 
 const MAGIC: [u8; 8] = *b"SRBACKP1";
@@ -42,19 +44,41 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// is then unchanged.
     pub async fn backup(&self, file: impl AsRef<Path>) -> io::Result<()> {
         let stored = self.confirmed_state().await.map_err(io::Error::other)?;
-        let file = file.as_ref().to_owned();
-        let written = blocking::run("state-backup", move || {
-            let (position, capture) = (stored.position, stored.capture());
-            drop(stored);
-            let snapshot = capture.finish_blocking().result;
-            let snapshot = snapshot.map_err(|cause| io::Error::other(unstorable(&cause)))?;
-            write_backup(&file, position, &snapshot).map_err(|error| {
-                let message = format!("cannot write the backup {}: {error}", file.display());
-                io::Error::new(error.kind(), message)
-            })
-        })?;
-        written.await.map_err(io::Error::other)?
+        save(stored, file.as_ref()).await
     }
+
+    /// Writes a [backup](Self::backup) of a state that [may be stale](Self::read_stale), for a node that has lost its majority. A warning
+    /// names the last entry that it contains.
+    ///
+    /// Prefer [a recovery](crate::guide::replicated_cluster#recover-from-a-lost-majority), which keeps the node's whole log.
+    ///
+    /// # Errors
+    /// Fails like [`read_stale`](Self::read_stale), if the state cannot be stored, or if the file cannot be written.
+    pub async fn backup_stale(&self, file: impl AsRef<Path>) -> io::Result<()> {
+        let stored = self.local_state().await.map_err(io::Error::other)?;
+        let (entry, file) = (stored.position.index, file.as_ref());
+        save(stored, file).await?;
+        tracing::warn!(
+            ?file,
+            "wrote a backup that lacks all writes after entry {entry}, even acknowledged ones"
+        );
+        Ok(())
+    }
+}
+
+async fn save<T: StateMachine>(stored: StateGuard<T>, file: &Path) -> io::Result<()> {
+    let file = file.to_owned();
+    let written = blocking::run("state-backup", move || {
+        let (position, capture) = (stored.position, stored.capture());
+        drop(stored);
+        let snapshot = capture.finish_blocking().result;
+        let snapshot = snapshot.map_err(|cause| io::Error::other(unstorable(&cause)))?;
+        write_backup(&file, position, &snapshot).map_err(|error| {
+            let message = format!("cannot write the backup {}: {error}", file.display());
+            io::Error::new(error.kind(), message)
+        })
+    })?;
+    written.await.map_err(io::Error::other)?
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
@@ -86,21 +110,12 @@ fn write_backup(file: &Path, position: LogPosition, snapshot: &[u8]) -> io::Resu
         })
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
-}
-
 /// Renames a file or a directory, and makes the new name durable.
 #[expect(clippy::disallowed_methods, reason = "in a backup or a restore")]
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
-    if cfg!(unix) {
-        let parent = to.parent().filter(|parent| *parent != Path::new(""));
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
-    }
-    Ok(())
+    let parent = to.parent().filter(|parent| *parent != Path::new(""));
+    sync_directory(parent.unwrap_or(Path::new(".")))
 }
 
 impl<T: StateMachine> Replicated<T> {

@@ -28,6 +28,9 @@ pub(super) const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60)
 pub(super) const PARKED: &str =
     "this call was not polled in time, as happens under `buffered` while the loop's body waits";
 
+/// The locked state. Never hold it across an `.await`.
+pub(super) type StateGuard<T> = OwnedRwLockReadGuard<Stored<T>>;
+
 /// Writes and reads a replicated state, on whichever node it belongs to.
 ///
 /// Created by [`Replicated::handle`](super::Replicated::handle) or [`Raft::replicate`](crate::raft::Raft::replicate). It is cheap to
@@ -61,6 +64,8 @@ pub(super) struct Shared<T> {
     /// Holds the active rules, and changes with the state.
     pub(super) changed: watch::Receiver<u32>,
     pub(super) max_command: usize,
+    /// The last entry of the snapshot that the node had at its start, or 0.
+    pub(super) restored_index: u64,
 }
 
 impl<T: StateMachine> ReplicatedHandle<T> {
@@ -119,6 +124,17 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// Fails if no leader confirms the state in time, or if the node has stopped.
     pub async fn read<R>(&self, read: impl FnOnce(&T) -> R) -> Result<R, RequestError> {
         Ok(read(&self.confirmed_state().await?.state))
+    }
+
+    /// Calls `read` with this node's state as it is, without asking the leader. It works on a node that has lost its majority.
+    ///
+    /// **The state can lack acknowledged writes.** A node that was restarted without a leader has only its last snapshot, because it
+    /// does not know which of its later entries are committed.
+    ///
+    /// # Errors
+    /// Fails if the node has not loaded any state in time, as when its disk is empty, or if a command has panicked.
+    pub async fn read_stale<R>(&self, read: impl FnOnce(&T) -> R) -> Result<R, RequestError> {
+        Ok(read(&self.local_state().await?.state))
     }
 
     /// Returns a stream of the value that `select` derives from the state: first the current value, and then each one that differs from
@@ -256,10 +272,8 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         }
     }
 
-    /// Waits until this node's state includes everything that is committed now, and locks it. Never hold the guard across an `.await`.
-    pub(super) async fn confirmed_state(
-        &self,
-    ) -> Result<OwnedRwLockReadGuard<Stored<T>>, RequestError> {
+    /// Waits until this node's state includes everything that is committed now, and locks it.
+    pub(super) async fn confirmed_state(&self) -> Result<StateGuard<T>, RequestError> {
         self.check_member()?;
         let (deadline, (reply, confirmed)) = (self.deadline(), oneshot::channel());
         let _deposit = self.shared.reads.send(reply, 1);
@@ -267,6 +281,22 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         let confirmed =
             confirmed.map_err(|_| RequestError::Unavailable(self.explain_timeout(deadline)))?;
         confirmed.map_err(|_| RequestError::Stopped)?;
+        self.lock_state(deadline).await
+    }
+
+    /// Waits until this node has loaded a state, and locks it. Until then, the state is the `Default`, which would pass for an empty one.
+    pub(super) async fn local_state(&self) -> Result<StateGuard<T>, RequestError> {
+        let (deadline, mut changed) = (self.deadline(), self.shared.changed.clone());
+        while self.lock_state(deadline).await?.position.index < self.shared.restored_index.max(1) {
+            let cause = "this node has loaded no state: its disk may be empty";
+            let changed = timeout_at(deadline, changed.changed()).await;
+            let changed = changed.map_err(|_| timed_out(self.timeout, deadline, cause))?;
+            changed.map_err(|_| RequestError::Stopped)?;
+        }
+        self.lock_state(deadline).await
+    }
+
+    async fn lock_state(&self, deadline: Instant) -> Result<StateGuard<T>, RequestError> {
         match timeout_at(deadline, self.shared.stored.read()).await {
             Ok(stored) if stored.is_broken => Err(RequestError::Stopped),
             Ok(stored) => Ok(stored),
@@ -279,18 +309,13 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     }
 
     fn explain_timeout(&self, deadline: Instant) -> String {
-        let activity = *self.shared.activity.borrow();
-        let (began, now) = ((deadline - self.timeout).into_std(), now());
-        let cause = if activity.is_unpolled(began, now) {
-            "its node is not being polled: check that the program runs it, and that no arm of the `select!` loop that polls it awaits a \
-             request or blocks"
-        } else if activity.is_unapplied(began, now) {
-            "this node's state machine is not applying commands: look for a slow command or read, and poll the future from \
-             `Raft::replicate` if you use that"
-        } else if *self.shared.caught_up.borrow() {
-            "this node cannot reach a majority of its cluster, or is overloaded"
-        } else {
-            "this node has not caught up since its start: check that its peers are up"
+        let began = (deadline - self.timeout).into_std();
+        let cause = match self.shared.activity.borrow().obstacle(began, now()) {
+            Some(cause) => cause,
+            None if *self.shared.caught_up.borrow() => {
+                "this node cannot reach a majority of its cluster, or is overloaded"
+            }
+            None => "this node has not caught up since its start: check that its peers are up",
         };
         format!("no result within {:?}, because {cause}", self.timeout)
     }

@@ -7,7 +7,9 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// Returns `true` if requests to this node can succeed. Use it for a readiness probe.
     ///
     /// A node is ready if it has [caught up](Self::is_caught_up), unless it has been without a leader, has not been polled, or has been
-    /// stuck at one command for 4 s. So it stays ready during an ordinary failover, but not in a partition.
+    /// stuck at one command for 4 s. So it stays ready during an ordinary failover, but not in a partition. A follower is also not
+    /// ready while it has not applied what was committed 4 s ago, because its disk is full, its link is slow or its `apply` lags. To find
+    /// that out, it asks the leader once a second, so it can notice up to a second late.
     ///
     /// Do not use it for a liveness probe, because a restart does not bring a majority back. In Kubernetes, set
     /// `publishNotReadyAddresses` on the Service through which the nodes find each other.

@@ -74,7 +74,11 @@ pub(crate) fn isolate(
 }
 
 /// Lets blocking work wait. Never call it in a future.
-#[cfg(any(feature = "file", all(feature = "process", target_os = "linux")))]
+#[cfg(any(
+    feature = "file",
+    feature = "raft-redb",
+    all(feature = "process", target_os = "linux")
+))]
 #[expect(clippy::disallowed_methods, reason = "the home of blocking work")]
 pub(crate) fn pause(time: std::time::Duration) {
     thread::sleep(time);

@@ -1,9 +1,9 @@
 //! The errors of [`FileStore`](super::FileStore). Each one names the file and says what to do.
 
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::{error, fmt};
+use std::{error, fmt, io};
 
+use super::files::remedy;
 use crate::types::error::debug_as_display;
 
 /// An error opening or writing a vote file.
@@ -127,24 +127,6 @@ impl FileStoreError {
     }
 }
 
-/// Returns the fix to suggest for an operating system error.
-fn remedy(kind: ErrorKind) -> &'static str {
-    match kind {
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-            "free up disk space, then restart the node"
-        }
-        ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied => {
-            "give this process write access to the directory and read access to the file, then restart the node"
-        }
-        ErrorKind::NotFound | ErrorKind::NotADirectory => {
-            "create the directory or mount its volume (the store never creates directories, because a node whose volume is not \
-             mounted would appear never to have voted)"
-        }
-        ErrorKind::IsADirectory => "specify the path of a file, not of a directory",
-        _ => "check the disk, then restart the node",
-    }
-}
-
 /// The fix if the vote in a file is lost.
 const REJOIN: &str = "delete the file, and the other nodes will restore this node's right to vote (do not restore an older copy, because the node \
     could then vote twice)";
@@ -157,7 +139,7 @@ impl fmt::Display for FileStoreError {
         write!(f, "vote file {}: ", self.path().display())?;
         match self {
             Self::Io { doing, source, .. } => {
-                write!(f, "{doing}: {source}: {}", remedy(source.kind()))
+                write!(f, "{doing}: {source}: {}", remedy(source))
             }
             Self::Locked { .. } => f.write_str(
                 "the file is locked by another process or another FileStore: stop the other instance, or give this node its own \

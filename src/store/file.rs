@@ -2,8 +2,7 @@
 //!
 //! Writing blocks, so the store has a thread for it.
 
-use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -14,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 
-use super::lock::FileLock;
+use super::files::{FileLock, open_patiently, sync_directory, with_suffix};
 use super::{FileStoreError, VoteStore, record};
 use crate::runtime::blocking::{Answer, Worker};
 use crate::types::id::{Id, NodeId};
@@ -56,6 +55,7 @@ use crate::types::state::HardState;
 ///   options.
 /// - **Misuse.** A node that was not restored from its file could vote twice. The store therefore rejects a state with
 ///   an older term, a different vote in the same term, or a different disk id ([`FileStoreError::NotRestored`]).
+/// - **Open files.** If the process runs out of file descriptors, a save logs a warning and waits for one.
 /// - **Cost.** A save takes two syncs. Saving a state that is already in the file does no I/O.
 /// - **Cancel safety.** A dropped save either completes in the background or has no effect. The next save waits for it,
 ///   so an older state never overwrites a newer one.
@@ -231,7 +231,6 @@ struct VoteFile {
 }
 
 impl VoteFile {
-    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn open(path: &Path) -> Result<Self, FileStoreError> {
         let failed = |doing, source| FileStoreError::Io {
             path: path.to_owned(),
@@ -239,25 +238,13 @@ impl VoteFile {
             source,
         };
         let file = absolute(path).map_err(|error| failed("resolving the path", error))?;
-        let with_suffix = |suffix: &str| {
-            let mut name = OsString::from(&file);
-            name.push(suffix);
-            PathBuf::from(name)
-        };
-        let lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(with_suffix(".lock"))
-            .map_err(|error| failed("opening the lock file", error))?;
-        let lock = FileLock::try_new(lock).map_err(|error| match error {
-            TryLockError::WouldBlock => FileStoreError::Locked {
-                path: path.to_owned(),
-            },
-            TryLockError::Error(error) => failed("locking the lock file", error),
+        let lock = FileLock::acquire(&with_suffix(&file, ".lock"));
+        let lock = lock.map_err(|error| failed("locking the lock file", error))?;
+        let lock = lock.ok_or_else(|| FileStoreError::Locked {
+            path: path.to_owned(),
         })?;
         Ok(Self {
-            temp: with_suffix(".tmp"),
+            temp: with_suffix(&file, ".tmp"),
             folder: file.parent().unwrap_or(&file).to_owned(),
             path: file,
             _lock: lock,
@@ -291,7 +278,7 @@ impl VoteFile {
     #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn write(&self, bytes: &[u8]) -> Result<(), FileStoreError> {
         let write_temp = || {
-            let mut temp = File::create(&self.temp)?;
+            let mut temp = open_patiently(&self.temp, File::create)?;
             temp.write_all(bytes)?;
             temp.sync_all()
         };
@@ -301,16 +288,8 @@ impl VoteFile {
         self.sync_folder()
     }
 
-    /// Makes a rename survive a power loss.
-    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     fn sync_folder(&self) -> Result<(), FileStoreError> {
-        if cfg!(unix) {
-            File::open(&self.folder)
-                .and_then(|folder| folder.sync_all())
-                .map_err(|error| self.error("syncing the directory", error))
-        } else {
-            Ok(())
-        }
+        sync_directory(&self.folder).map_err(|error| self.error("syncing the directory", error))
     }
 
     fn error(&self, doing: &'static str, source: io::Error) -> FileStoreError {

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 use std::sync::{Arc, LazyLock, Mutex};
 
 use tracing::level_filters::LevelFilter;
-use tracing::subscriber::{DefaultGuard, set_default};
-use tracing::{Dispatch, Level};
+use tracing::subscriber::{DefaultGuard, set_default, set_global_default};
+use tracing::{Dispatch, Level, Subscriber};
 use tracing_subscriber::fmt::MakeWriter;
 
 /// A second subscriber, which wants nothing. With a single subscriber, `tracing` asks only the first thread that reaches an
@@ -61,10 +61,21 @@ impl MakeWriter<'_> for Log {
 pub fn listen(level: Level) -> (Log, DefaultGuard) {
     LazyLock::force(&SECOND);
     let log = Log::default();
-    let subscriber = tracing_subscriber::fmt()
+    let guard = set_default(subscriber(level, &log));
+    (log, guard)
+}
+
+/// Collects the traces of all threads. Only for a test that has [its own process](crate::program::in_own_process).
+pub fn listen_everywhere(level: Level) -> Log {
+    let log = Log::default();
+    set_global_default(subscriber(level, &log)).expect("the test has its own process");
+    log
+}
+
+fn subscriber(level: Level, log: &Log) -> impl Subscriber + Send + Sync + use<> {
+    tracing_subscriber::fmt()
         .with_max_level(level)
         .with_ansi(false)
         .with_writer(log.clone())
-        .finish();
-    (log, set_default(subscriber))
+        .finish()
 }

@@ -10,6 +10,8 @@ use crate::store::last_write::LastWrite;
 #[derive(Debug, Default)]
 pub(super) struct Flusher {
     state: FlushState,
+    /// When the first attempt began that has not succeeded yet.
+    unflushed_since: Option<Instant>,
     /// How often the store has failed since its last flush.
     failures: u32,
     /// When the state machine may be asked for a snapshot again.
@@ -36,8 +38,13 @@ impl Flusher {
         }
     }
 
-    pub(super) fn begin(&mut self) {
+    pub(super) fn begin(&mut self, now: Instant) {
         self.state = FlushState::Running;
+        self.unflushed_since.get_or_insert(now);
+    }
+
+    pub(super) fn unflushed_since(&self) -> Option<Instant> {
+        self.unflushed_since
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -46,7 +53,7 @@ impl Flusher {
 
     /// The flush has succeeded. Returns how often the store had failed since the previous success.
     pub(super) fn succeed(&mut self) -> u32 {
-        self.state = FlushState::Idle;
+        (self.state, self.unflushed_since) = (FlushState::Idle, None);
         mem::take(&mut self.failures)
     }
 

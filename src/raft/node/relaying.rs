@@ -118,7 +118,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             return self.fail_state_machine(reason.to_owned());
         }
         let (applied, is_holding) = (self.applied.get(), relaying.is_holding);
-        (relaying.relay).record_activity(now, &self.core, applied, is_holding);
+        let unflushed_since = self.flusher.unflushed_since();
+        (relaying.relay).record_activity(now, &self.core, applied, is_holding, unflushed_since);
         if relaying.is_stop_deferred && relaying.relay.close(now, &mut self.core) {
             relaying.is_stop_deferred = false;
             // Only a stopped node returns an error.

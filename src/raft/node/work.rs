@@ -95,7 +95,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             self.core.write_to(&mut self.store);
             if self.flusher.is_due(now, self.core.wants_flush()) {
                 self.core.begin_flush(now);
-                self.flusher.begin();
+                self.flusher.begin(now);
             }
             if !self.flusher.is_running() {
                 break;

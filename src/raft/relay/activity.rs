@@ -2,8 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use super::reads::PROBE_INTERVAL;
+use super::remote_leader;
+use crate::raft::replication::Replication;
 use crate::types::id::Id;
-use crate::types::state::{NodeState, NodeType};
+use crate::types::state::NodeType;
 
 /// A node or a state machine that is late by this much, or by half of the request's timeout, is the cause of that timeout.
 const MAX_LATENESS: Duration = Duration::from_secs(1);
@@ -11,8 +14,18 @@ const MAX_LATENESS: Duration = Duration::from_secs(1);
 /// How long a node stays ready without a leader or without progress. An ordinary failover takes less than half as long.
 const MAX_OUTAGE: Duration = Duration::from_secs(4);
 
+/// The oldest read that a node has not completed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lag {
+    /// When the newest completed read began.
+    pub(super) fresh_at: Instant,
+    pub(super) since: Instant,
+    /// The entry that the read waits for, once the leader has named it.
+    pub(super) index: Option<u64>,
+}
+
 /// The state of a node at its last poll.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Activity {
     polled_at: Option<Instant>,
     /// Whether a new request wakes the node. It does not while the node has no room for it.
@@ -20,60 +33,76 @@ pub(crate) struct Activity {
     /// When the node's timer wakes it next.
     due_at: Option<Instant>,
     /// The applied index, and since when committed entries have been waiting behind it.
-    backlog: Option<(u64, Instant)>,
-    leaderless_since: Option<Instant>,
+    stuck: Option<(u64, Instant)>,
+    pub(super) lag: Option<Lag>,
+    /// The commit index of this node's own log.
+    commit: u64,
+    /// When the store was asked for a flush that has not succeeded yet.
+    pub(super) unflushed_since: Option<Instant>,
+    has_remote_leader: bool,
+    is_leader: bool,
     /// The node knows that it is not a member of its cluster.
     pub(crate) is_removed: bool,
 }
 
 impl Activity {
-    pub(super) fn record(
+    pub(super) fn record<I: Id>(
         &mut self,
         now: Instant,
-        is_listening: bool,
-        due_at: Option<Instant>,
+        log: &Replication<I>,
         applied: u64,
-        commit: u64,
+        is_listening: bool,
     ) {
-        let unchanged = self.backlog.filter(|(index, _)| *index == applied);
-        *self = Self {
-            polled_at: Some(now),
-            is_listening,
-            due_at,
-            backlog: (applied < commit).then(|| unchanged.unwrap_or((applied, now))),
-            ..*self
-        };
-    }
-
-    pub(super) fn record_role<I: Id>(&mut self, now: Instant, state: &NodeState<I>, me: &I) {
+        (self.polled_at, self.due_at) = (Some(now), log.poll_timeout());
+        (self.is_listening, self.commit) = (is_listening, log.commit());
+        let unchanged = self.stuck.filter(|(index, _)| *index == applied);
+        self.stuck = (applied < self.commit).then(|| unchanged.unwrap_or((applied, now)));
+        let (state, me) = (log.state(), log.election().node_id());
         // A candidate names the leader that a voter has reported, although it cannot reach that leader itself.
-        let has_leader = state.leader().is_some() && state.node_type() != NodeType::Candidate;
-        self.leaderless_since = (!has_leader).then(|| self.leaderless_since.unwrap_or(now));
+        self.has_remote_leader =
+            remote_leader(log).is_some() && state.node_type() != NodeType::Candidate;
+        self.is_leader = state.node_type() == NodeType::Leader;
         self.is_removed = !state.hard_state().membership().contains(me);
     }
 
-    /// Whether the node has been without a leader, unpolled, or stuck at one command for longer than a failover takes.
+    /// Whether the node has been unpolled, stuck at one command, or behind its cluster for longer than a failover takes. A node without a
+    /// leader completes no read, so it counts as behind.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
-        let stuck_since = self.backlog.map(|(_, since)| since);
-        let mut outages = [self.leaderless_since, self.due_at, stuck_since]
+        // If all nodes lag under a load that is too high, one of them must still get the requests.
+        let lag = self.lag.filter(|_| !self.is_leader);
+        let behind_since = lag.map(|it| it.since.min(it.fresh_at + PROBE_INTERVAL));
+        let stuck_since = self.stuck.map(|(_, since)| since);
+        let mut outages = [self.due_at, stuck_since, behind_since]
             .into_iter()
             .flatten();
-        outages.any(|since| now.saturating_duration_since(since) > MAX_OUTAGE)
+        outages.any(|since| now > since + MAX_OUTAGE)
     }
 
-    /// Whether the node has ignored a request that woke it at `began`, or its own timer.
-    pub(crate) fn is_unpolled(&self, began: Instant, now: Instant) -> bool {
-        self.polled_at
-            .is_none_or(|at| at < began && self.is_listening)
-            || self.due_at.is_some_and(|at| is_overdue(at, began, now))
+    /// Explains why a request that began at `began` has no result, if the cause lies in this node.
+    pub(crate) fn obstacle(&self, began: Instant, now: Instant) -> Option<&'static str> {
+        let is_overdue = |since: Instant| now > since + MAX_LATENESS.min((now - began) / 2);
+        let has_ignored_request = self
+            .polled_at
+            .is_none_or(|at| at < began && self.is_listening);
+        let awaited = self
+            .lag
+            .filter(|it| is_overdue(it.since))
+            .map(|it| it.index);
+        let cause = if has_ignored_request || self.due_at.is_some_and(is_overdue) {
+            "its node is not being polled: check that the program runs it, and that no arm of the `select!` loop that polls it awaits a \
+             request or blocks"
+        } else if self.stuck.is_some_and(|(_, since)| is_overdue(since)) {
+            "this node's state machine is not applying commands: look for a slow command or read, and poll the future from \
+             `Raft::replicate` if you use that"
+        } else if awaited.flatten().is_some_and(|index| index <= self.commit) {
+            "this node's state machine applies commands more slowly than the cluster commits them"
+        } else if self.unflushed_since.is_some_and(is_overdue) {
+            "this node cannot write its log: its disk is full or stalled, or the process has too many open files"
+        } else if awaited.is_some() && self.has_remote_leader {
+            "this node has fallen behind its leader: its link to the leader is slow or broken, or its disk is too slow"
+        } else {
+            return None;
+        };
+        Some(cause)
     }
-
-    /// Whether the state machine has stopped applying committed entries.
-    pub(crate) fn is_unapplied(&self, began: Instant, now: Instant) -> bool {
-        (self.backlog).is_some_and(|(_, since)| is_overdue(since, began, now))
-    }
-}
-
-fn is_overdue(since: Instant, began: Instant, now: Instant) -> bool {
-    now.saturating_duration_since(since) > MAX_LATENESS.min((now - began) / 2)
 }

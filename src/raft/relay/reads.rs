@@ -1,10 +1,14 @@
 //! Linearizable reads on any node (thesis 6.4): the node asks the leader for its read index, and waits until it has applied that index.
+//!
+//! A node also reads without a caller, to find out how fresh its state is. The commit index in the leader's messages would not show
+//! that, because on a slow link it is as late as the entries.
 
 use std::task::Context;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use super::activity::Lag;
 use super::{Attempt, MAX_QUEUED, Outbox, ReadRequest, remote_leader};
 use crate::raft::message::{Forward, RaftMessage, ReadIndexResponse};
 use crate::raft::replication::{ReadIndex, Replication};
@@ -14,11 +18,15 @@ use crate::types::id::Id;
 /// How many rounds can wait for the leader or for the state machine. Further reads queue up, and then share a round.
 const MAX_ROUNDS: usize = 8;
 
+/// The longest time between two rounds, as far as the node is polled.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The reads that were queued when one request for the read index was made. A later read must not join them, because the leader may
 /// already have chosen the index.
 #[derive(Debug)]
 struct Round {
     id: u64,
+    began: Instant,
     callers: Vec<ReadRequest>,
     /// This node's commit index when the round began. No leader of the same log can name a lower read index.
     min_index: u64,
@@ -44,7 +52,10 @@ pub(super) struct Reads<I> {
     /// On the leader: the rounds of other nodes that wait for a quorum. At most [`MAX_QUEUED`].
     remote: Vec<(I, u64, ReadIndex)>,
     is_caught_up: watch::Sender<bool>,
-    has_completed: bool,
+    /// When the last round began.
+    last_began: Option<Instant>,
+    /// The state includes everything that was committed before this time.
+    fresh_at: Option<Instant>,
 }
 
 impl<I: Id> Reads<I> {
@@ -59,7 +70,8 @@ impl<I: Id> Reads<I> {
             last_id: seed,
             remote: Vec::new(),
             is_caught_up,
-            has_completed: false,
+            last_began: None,
+            fresh_at: None,
         }
     }
 
@@ -72,11 +84,13 @@ impl<I: Id> Reads<I> {
         }
     }
 
+    /// The leader has chosen the index after all earlier rounds had begun, so it answers those too.
     pub(super) fn on_response(&mut self, id: u64, index: u64) {
-        if let Some(round) = self.rounds.iter_mut().find(|round| round.id == id)
-            && let Stage::Asking(_) = round.stage
-        {
-            round.stage = Stage::Confirmed(index);
+        let newest_first = self.rounds.iter_mut().rev();
+        for round in newest_first.skip_while(|round| round.id != id) {
+            if let Stage::Asking(_) = round.stage {
+                round.stage = Stage::Confirmed(index);
+            }
         }
     }
 
@@ -91,10 +105,11 @@ impl<I: Id> Reads<I> {
         self.respond(log, outbox);
         let was_full = !self.has_room();
         if !was_full {
-            self.begin_round(log, cx);
+            self.begin_round(now, log, cx);
         }
         for round in &mut self.rounds {
-            round.advance(now, log, outbox);
+            round.advance(now, log);
+
             if matches!(round.stage, Stage::Confirmed(index) if index < round.min_index) {
                 return Err(
                     "this node has applied entries that its cluster has never committed, so it was restored from a backup that the \
@@ -102,12 +117,16 @@ impl<I: Id> Reads<I> {
                 );
             }
         }
+        if let Some(newest) = self.rounds.last_mut() {
+            newest.ask_leader(now, log, outbox);
+        }
         let is_done =
             |it: &mut Round| matches!(it.stage, Stage::Confirmed(index) if index <= applied);
         for round in self.rounds.extract_if(.., is_done) {
-            if !std::mem::replace(&mut self.has_completed, true) {
+            if self.fresh_at.is_none() {
                 self.is_caught_up.send_replace(true);
             }
+            self.fresh_at = self.fresh_at.max(Some(round.began));
             for caller in round.callers {
                 // The caller may have given up.
                 let _ = caller.send(());
@@ -124,13 +143,28 @@ impl<I: Id> Reads<I> {
         self.rounds.len() < MAX_ROUNDS
     }
 
-    fn begin_round(&mut self, log: &Replication<I>, cx: &Context<'_>) {
+    /// How far this node may be behind. `None`: all rounds have completed.
+    pub(super) fn lag(&self) -> Option<Lag> {
+        let oldest = self.rounds.first()?;
+        let index = match oldest.stage {
+            Stage::Confirmed(index) => Some(index),
+            Stage::Asking(_) | Stage::Confirming(_) => None,
+        };
+        Some(Lag {
+            fresh_at: self.fresh_at.unwrap_or(oldest.began),
+            since: oldest.began,
+            index,
+        })
+    }
+
+    fn begin_round(&mut self, now: Instant, log: &Replication<I>, cx: &Context<'_>) {
         let callers = self.queue.take_admitted(cx);
-        // A round without callers finds out when this node has caught up.
-        if !callers.is_empty() || (self.rounds.is_empty() && !self.has_completed) {
+        if !callers.is_empty() || self.last_began.is_none_or(|at| now >= at + PROBE_INTERVAL) {
+            self.last_began = Some(now);
             self.last_id = self.last_id.wrapping_add(1);
             self.rounds.push(Round {
                 id: self.last_id,
+                began: now,
                 callers,
                 min_index: log.commit(),
                 stage: Stage::Asking(None),
@@ -161,18 +195,24 @@ impl<I: Id> Reads<I> {
 }
 
 impl Round {
-    fn advance<I: Id>(&mut self, now: Instant, log: &mut Replication<I>, outbox: &mut Outbox<I>) {
+    fn ask_leader<I: Id>(&mut self, now: Instant, log: &Replication<I>, outbox: &mut Outbox<I>) {
         let term = log.state().term();
-        if let Stage::Asking(attempt) = self.stage {
-            if let Ok(read) = log.read(now) {
-                self.stage = Stage::Confirming(read);
-            } else if let Some(leader) = remote_leader(log)
-                && attempt.is_none_or(|it| it.term != term || now >= it.retry_at)
-            {
-                let request = Forward::new(log.header(), Vec::new(), Some(self.id));
-                outbox.push_back((leader.clone(), RaftMessage::Forward(request)));
-                self.stage = Stage::Asking(Some(Attempt::after(attempt, term, now)));
-            }
+        if let Stage::Asking(attempt) = self.stage
+            && let Some(leader) = remote_leader(log)
+            && attempt.is_none_or(|it| it.term != term || now >= it.retry_at)
+        {
+            let request = Forward::new(log.header(), Vec::new(), Some(self.id));
+            outbox.push_back((leader.clone(), RaftMessage::Forward(request)));
+            self.stage = Stage::Asking(Some(Attempt::after(attempt, term, now)));
+        }
+    }
+
+    /// Confirms the read on this node, if it leads.
+    fn advance<I: Id>(&mut self, now: Instant, log: &mut Replication<I>) {
+        if let Stage::Asking(_) = self.stage
+            && let Ok(read) = log.read(now)
+        {
+            self.stage = Stage::Confirming(read);
         }
         if let Stage::Confirming(read) = self.stage {
             match log.confirm_read(&read) {

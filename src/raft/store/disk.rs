@@ -81,6 +81,7 @@ use crate::types::state::HardState;
 ///   store waits up to 10 s for the disk.
 /// - **Full disk.** A flush fails with [`LogStoreError::Full`] but keeps its writes. The next flush retries them, using
 ///   the space of a discarded snapshot or of the reserve. Reads may have to wait in the meantime.
+/// - **Open files.** If the process runs out of file descriptors, flushes and reads log a warning and wait for one.
 /// - **Disk usage.** The space of purged entries is reused for new ones, but the file `log` may not shrink.
 /// - **Cancel safety.** A flush continues in the background if its future is dropped. The next flush waits for it.
 ///

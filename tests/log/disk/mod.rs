@@ -7,6 +7,8 @@ mod damage;
 mod flushes;
 mod mistakes;
 mod model;
+#[cfg(unix)]
+mod open_files;
 mod snapshots;
 mod tools;
 mod whole;

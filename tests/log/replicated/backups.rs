@@ -2,12 +2,15 @@
 
 use std::fs;
 
-use streamraft::replicated::Replicated;
+use streamraft::raft::{LogLimits, Raft};
+use streamraft::replicated::{Replicated, RequestError};
 use support::folder::Folder;
 use support::sample::{assert_sample, sample};
 
 use super::nodes::{Running, alone, cluster, stop_all};
-use super::{Bank, Command, deposit};
+use super::{Bank, Command, deposit, pad, short_log, start, three};
+use crate::ms;
+use crate::node::{Group, config};
 
 fn cluster_id(node: &Running) -> u32 {
     node.leadership.state().hard_state().membership().cluster_id
@@ -144,4 +147,67 @@ async fn a_stored_backup_still_restores() {
     let node = Running::start(&alone(&new));
     assert_eq!(node.bank.write(deposit(1)).await, Ok(6));
     node.stop().await;
+}
+
+#[tokio::test]
+async fn a_survivor_without_a_majority_writes_a_stale_backup_that_restores() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    let [old, new] = [Folder::new(), Folder::new()];
+    let (file, (configs, _ports)) = (old.join("backup"), cluster(&old));
+    let [a, b, survivor] = configs.each_ref().map(Running::start);
+    survivor.bank.write(deposit(5)).await.unwrap();
+    stop_all([a, b]).await;
+    survivor.bank.backup_stale(&file).await.unwrap();
+    survivor.stop().await;
+
+    Replicated::<Bank>::restore(alone(&new), &file)
+        .await
+        .unwrap();
+    let node = Running::start(&alone(&new));
+    assert_eq!(node.bank.write(deposit(1)).await, Ok(6));
+    node.stop().await;
+}
+
+/// The node may load the snapshot itself, or apply the entries that it still has from before the snapshot.
+#[tokio::test(start_paused = true)]
+async fn a_restarted_survivor_has_its_last_snapshot_and_never_an_earlier_state() {
+    for limits in [LogLimits::default(), short_log()] {
+        let (mut group, [_, id, _], [_, bank, _]) = three::<Bank>(limits).await;
+        for command in (0..600)
+            .map(|_| deposit(1))
+            .chain([pad(600_000), pad(600_000)])
+        {
+            group.until(bank.write(command)).await.unwrap();
+            group.run(ms(10)).await;
+        }
+        group.until(bank.write(deposit(1))).await.unwrap();
+        group.nodes.retain(|it, _| *it == id);
+        let confirmed = group.until(bank.read(Bank::total)).await;
+        assert!(matches!(confirmed, Err(RequestError::Unavailable(_))));
+        assert_eq!(bank.read_stale(Bank::total).await, Ok(601));
+
+        let store = group.nodes.remove(&id).unwrap().into_store();
+        group
+            .nodes
+            .insert(id, Raft::new(config(id, 3), limits, store).unwrap());
+        let bank = start::<Bank>(&mut group, id);
+        assert_eq!(group.until(bank.read_stale(Bank::total)).await, Ok(600));
+        let (folder, (log, _guard)) =
+            (Folder::new(), support::traces::listen(tracing::Level::WARN));
+        bank.backup_stale(folder.join("backup")).await.unwrap();
+        assert_eq!(log.count("lacks all writes after entry"), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_an_empty_disk_does_not_replace_a_backup_by_an_empty_state() {
+    let (folder, mut group) = (Folder::new(), Group::new(3, LogLimits::default()));
+    group.nodes.retain(|id, _| *id == 1);
+    let (file, bank) = (folder.join("backup"), start::<Bank>(&mut group, 1));
+    fs::write(&file, "good").unwrap();
+    let error = group.until(bank.backup_stale(&file)).await.unwrap_err();
+    assert!(error.to_string().contains("has loaded no state"), "{error}");
+    assert_eq!(fs::read_to_string(&file).unwrap(), "good");
 }

@@ -1,10 +1,14 @@
 //! A node is ready exactly while requests to it can succeed, apart from a failover.
 
-use streamraft::raft::LogLimits;
-use streamraft::replicated::{ReplicatedHandle, RequestError};
+use std::pin::pin;
 
-use super::{Bank, deposit, three};
+use futures::FutureExt;
+use streamraft::raft::{LogLimits, LogStoreError};
+use streamraft::replicated::{ReplicatedHandle, RequestError, StateMachine};
+
+use super::{Bank, Command, deposit, short_log, three};
 use crate::ms;
+use crate::node::{Group, SlowLink};
 
 #[tokio::test(start_paused = true)]
 async fn a_failover_keeps_nodes_ready_but_a_partition_does_not() {
@@ -47,4 +51,118 @@ async fn a_removed_node_is_not_caught_up_and_refuses_requests() {
     let refused = Err(RequestError::Stopped);
     assert_eq!(group.until(removed.write(deposit(1))).await, refused);
     assert_eq!(group.until(removed.read(Bank::total)).await, refused);
+}
+
+/// Writes `len` bytes every 100 ms for `steps` steps, and returns whether `watched` was ready after each.
+async fn readiness_under_load(
+    group: &mut Group,
+    [leader, watched]: [&ReplicatedHandle<Bank>; 2],
+    len: usize,
+    steps: usize,
+) -> Vec<bool> {
+    let mut seen = Vec::new();
+    for _ in 0..steps {
+        let note = Command::Note("x".repeat(len));
+        group.until(leader.write(note)).await.unwrap();
+        group.run(ms(100)).await;
+        assert!(leader.is_ready());
+        seen.push(watched.is_ready());
+    }
+    seen
+}
+
+/// Checks that the node was ready for the first 4 s and never after `step`, and that a request to it names the cause.
+async fn assert_behind(
+    group: &mut Group,
+    node: &ReplicatedHandle<Bank>,
+    seen: &[bool],
+    step: usize,
+    cause: &str,
+) {
+    assert!(
+        seen[..38].iter().all(|it| *it) && !seen[step..].contains(&true),
+        "{seen:?}"
+    );
+    let impatient = node.with_timeout(ms(1_000));
+    let error = group.until(impatient.read(Bank::total)).await.unwrap_err();
+    assert!(error.to_string().contains(cause), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_behind_a_slow_link_is_not_ready_until_it_has_caught_up() {
+    // With a short log, the follower is sent snapshots instead of entries.
+    for limits in [LogLimits::default(), short_log()] {
+        let (mut group, [_, id, _], [leader, follower, _]) = three::<Bank>(limits).await;
+        group.slow = Some(SlowLink::new(id, 20));
+        let seen = readiness_under_load(&mut group, [&leader, &follower], 20_000, 150).await;
+        assert_behind(&mut group, &follower, &seen, 80, "link to the leader").await;
+        group.slow = None;
+        group.run(ms(5_000)).await;
+        assert!(follower.is_ready());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_with_a_full_disk_is_not_ready_once_it_falls_behind() {
+    let limits = LogLimits::default()
+        .proposal(32 << 10)
+        .message(32 << 10)
+        .window(64 << 10)
+        .uncommitted(64 << 10);
+    let (mut group, [_, id, _], [leader, follower, _]) = three::<Bank>(limits).await;
+    let trouble = group.nodes[&id].store().trouble.clone();
+    trouble.borrow_mut().fails = Some(LogStoreError::Full);
+    let seen = readiness_under_load(&mut group, [&leader, &follower], 20_000, 100).await;
+    assert_behind(&mut group, &follower, &seen, 60, "its disk is full").await;
+    trouble.borrow_mut().fails = None;
+    group.run(ms(5_000)).await;
+    assert!(follower.is_ready());
+}
+
+/// Each command takes so long that it ends its batch, and with it the poll of the future that applies the log.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct OnePerPoll;
+
+impl StateMachine for OnePerPoll {
+    type Command = ();
+    type Answer = ();
+
+    fn apply(&mut self, (): (), _: u32) {
+        tokio::time::advance(ms(5)).now_or_never();
+    }
+}
+
+async fn paced(applying: impl Future<Output = ()>, is_slow: bool) {
+    let mut applying = pin!(applying);
+    if !is_slow {
+        return applying.await;
+    }
+    while futures::poll!(&mut applying).is_pending() {
+        tokio::time::sleep(ms(400)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_state_machine_makes_a_follower_unready_but_not_the_leader() {
+    for slow_id in [1, 2] {
+        let mut group = Group::new(3, LogLimits::default());
+        let handles = [1, 2, 3].map(|id| {
+            let (handle, applying) = group.nodes.get_mut(&id).unwrap().replicate::<OnePerPoll>();
+            tokio::spawn(paced(applying, id == slow_id));
+            handle
+        });
+        let (slow, fast) = (&handles[slow_id as usize - 1], &handles[2]);
+        group.until(slow.caught_up()).await.unwrap();
+        assert_eq!(group.leader(), Some(1));
+        for step in 0..150 {
+            group.until(fast.write(())).await.unwrap();
+            group.run(ms(100)).await;
+            if !(30..60).contains(&step) {
+                assert_eq!(slow.is_ready(), step < 30 || slow_id == 1, "step {step}");
+            }
+        }
+        let impatient = slow.with_timeout(ms(2_000));
+        let error = group.until(impatient.read(|_| ())).await.unwrap_err();
+        assert!(error.to_string().contains("more slowly than"), "{error}");
+    }
 }

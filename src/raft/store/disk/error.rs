@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{error, fmt};
 
 use crate::raft::LogStoreError;
+use crate::store::files::remedy;
 use crate::types::error::debug_as_display;
 
 /// An error opening, reading or writing the directory of a [`DiskLog`](super::DiskLog).
@@ -178,14 +179,6 @@ impl DiskLogError {
     }
 }
 
-/// Whether the disk, the quota or the file has no room left.
-pub(super) fn is_full(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge
-    )
-}
-
 impl From<DiskLogError> for LogStoreError {
     fn from(error: DiskLogError) -> Self {
         match error {
@@ -195,21 +188,6 @@ impl From<DiskLogError> for LogStoreError {
             }
             _ => Self::Broken(error.into()),
         }
-    }
-}
-
-/// Returns the fix to suggest for an operating system error.
-fn remedy(error: &io::Error) -> &'static str {
-    match error.kind() {
-        _ if is_full(error) => "free up disk space, then restart the node",
-        ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied => {
-            "give this process write access, then restart the node"
-        }
-        ErrorKind::NotFound | ErrorKind::NotADirectory => {
-            "create the directory or mount its volume (the store never creates directories, because a node whose volume is not \
-             mounted would look like a new node)"
-        }
-        _ => "check the disk, then restart the node",
     }
 }
 

@@ -1,6 +1,6 @@
 //! The directory of a log: its lock, and the names of its files.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use super::error::DiskLogError;
 use super::flush_count::FlushCount;
 use super::reserve::Reserve;
 use crate::raft::Snapshot;
-use crate::store::lock::FileLock;
+use crate::store::files::{FileLock, sync_directory};
 
 /// The first bytes of every redb file.
 const MAGIC: [u8; 9] = *b"redb\x1a\x0a\xa9\x0d\x0a";
@@ -43,18 +43,11 @@ impl LogFolder {
         let folder = fs::canonicalize(folder)
             .map_err(|error| DiskLogError::io(folder, "resolving the directory", error))?;
         let path = folder.join("lock");
-        let lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(&path)
-            .map_err(|error| DiskLogError::io(&path, "opening the lock file", error))?;
-        let lock = FileLock::try_new(lock).map_err(|error| match error {
-            TryLockError::WouldBlock => DiskLogError::Locked {
-                path: folder.clone(),
-            },
-            TryLockError::Error(error) => DiskLogError::io(&path, "locking the file", error),
-        })?;
+        let lock = FileLock::acquire(&path);
+        let lock = lock.map_err(|error| DiskLogError::io(&path, "locking the file", error))?;
+        let Some(lock) = lock else {
+            return Err(DiskLogError::Locked { path: folder });
+        };
         Ok(Self {
             log: folder.join("log"),
             new_log: folder.join("log.new"),
@@ -134,14 +127,8 @@ impl LogFolder {
     }
 
     /// Makes created and renamed files durable.
-    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn sync(&self) -> Result<(), DiskLogError> {
-        if cfg!(unix) {
-            File::open(&self.path)
-                .and_then(|folder| folder.sync_all())
-                .map_err(|error| DiskLogError::io(&self.path, "syncing the directory", error))
-        } else {
-            Ok(())
-        }
+        sync_directory(&self.path)
+            .map_err(|error| DiskLogError::io(&self.path, "syncing the directory", error))
     }
 }

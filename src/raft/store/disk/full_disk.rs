@@ -14,9 +14,9 @@ use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 use tokio::sync::{mpsc, oneshot};
 
-use super::error::is_full;
 use super::folder::LogFolder;
 use super::reserve::Reserve;
+use crate::store::files::is_full;
 
 /// A write that waits because the disk is full.
 #[derive(Debug)]

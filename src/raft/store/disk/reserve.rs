@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use fs4::FileExt;
 use redb::Database;
 
-use super::error::is_full;
+use crate::store::files::is_full;
 
 /// The reserve takes this share of the volume, and at most [`MAX`] bytes.
 const SHARE: u64 = 8;

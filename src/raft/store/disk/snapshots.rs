@@ -17,6 +17,7 @@ use super::folder::LogFolder;
 use super::full_disk::FullDiskWaiter;
 use crate::raft::{Snapshot, SnapshotPart};
 use crate::runtime::blocking;
+use crate::store::files::open_patiently;
 
 /// The size of a block.
 const BLOCK: usize = 64 << 10;
@@ -66,7 +67,7 @@ impl InstalledSnapshot {
         let start = offset / block * block;
         let read_end = len.min(end.div_ceil(block) * block);
         let mut bytes = vec![0; usize::try_from(read_end - start).unwrap_or(usize::MAX)];
-        File::open(path)
+        open_patiently(path, File::open)
             .and_then(|mut file| {
                 file.seek(SeekFrom::Start(start))?;
                 file.read_exact(&mut bytes)
@@ -113,7 +114,7 @@ impl PartialSnapshot {
         snapshot: Snapshot,
     ) -> Result<Self, DiskLogError> {
         let file = waiter
-            .write(|| File::create(&folder.part))
+            .write(|| open_patiently(&folder.part, File::create))
             .map_err(|error| DiskLogError::io(&folder.part, "creating the file", error))?;
         Ok(Self {
             snapshot,

@@ -1,0 +1,108 @@
+//! What the vote file, the log and backups need from the file system. All of it blocks.
+#![expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
+
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::time::Duration;
+
+use crate::runtime::blocking;
+
+/// The pause between two attempts to get a file descriptor.
+const RETRY: Duration = Duration::from_millis(100);
+
+const RAISE_LIMIT: &str =
+    "raise the limit of open files (`ulimit -n`, or `LimitNOFILE` in systemd)";
+
+/// An exclusive lock on a file, which is released when it is dropped.
+#[derive(Debug)]
+pub(crate) struct FileLock(File);
+
+impl FileLock {
+    /// Creates the file if necessary, and locks it. Returns `None` if another store holds the lock.
+    pub(crate) fn acquire(path: &Path) -> io::Result<Option<Self>> {
+        let mut options = File::options();
+        let file = options
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(path)?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(Self(file))),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+}
+
+impl Drop for FileLock {
+    /// Closing the file is not enough. If another thread is starting a child process, that child shares the lock until
+    /// it calls `exec`.
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
+
+/// Opens a file, and waits for as long as there is no free file descriptor, as during a burst of connections. To the node, that looks
+/// like a stalled disk, so it acknowledges nothing meanwhile. A failed open has changed nothing, so it is safe to repeat, unlike a sync.
+pub(crate) fn open_patiently<'a>(
+    path: &'a Path,
+    open: impl Fn(&'a Path) -> io::Result<File>,
+) -> io::Result<File> {
+    let mut opened = open(path);
+    if let Some(error) = opened.as_ref().err().filter(|it| is_out_of_files(it)) {
+        tracing::warn!(?path, "waiting to open a file: {error}: {RAISE_LIMIT}");
+        while opened.as_ref().is_err_and(is_out_of_files) {
+            blocking::pause(RETRY);
+            opened = open(path);
+        }
+        // Logged as a warning, so that every log that shows the problem also shows the recovery.
+        tracing::warn!(?path, "file descriptors are available again");
+    }
+    opened
+}
+
+/// Whether the system (`ENFILE`) or the process (`EMFILE`) has too many open files. All Unix systems use these numbers.
+fn is_out_of_files(error: &io::Error) -> bool {
+    cfg!(unix) && matches!(error.raw_os_error(), Some(23 | 24))
+}
+
+/// Whether the disk, the quota or the file has no room left.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge
+    )
+}
+
+/// Makes the files that were created or renamed in a directory survive a power loss. Windows cannot do that.
+pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+    if cfg!(unix) {
+        open_patiently(path, File::open)?.sync_all()?;
+    }
+    Ok(())
+}
+
+#[cfg(feature = "file")]
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> std::path::PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// Returns the fix to suggest for an error of the operating system.
+pub(crate) fn remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        _ if is_full(error) => "free up disk space, then restart the node",
+        _ if is_out_of_files(error) => RAISE_LIMIT,
+        ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied => {
+            "give this process write access to the directory and its files, then restart the node"
+        }
+        ErrorKind::NotFound | ErrorKind::NotADirectory => {
+            "create the directory or mount its volume (the store never creates directories, because a node whose volume is not \
+             mounted would look like a new node)"
+        }
+        ErrorKind::IsADirectory => "specify the path of a file, not of a directory",
+        _ => "check the disk, then restart the node",
+    }
+}

@@ -56,6 +56,8 @@ enum Request {
     Close {
         sessions: Vec<u64>,
     },
+    /// Asks for the active rules. The response holds them as a little-endian `u32`. A node of 0.1.5 refuses this request as invalid.
+    Rules,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

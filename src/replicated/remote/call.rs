@@ -197,9 +197,8 @@ impl Call {
         }
     }
 
-    pub(super) async fn read(mut self, query: Bytes) -> Result<Bytes, RequestError> {
-        let reply = self.ask(&Request::Read { query }).await?;
-        Ok(reply.unwrap_or_default())
+    pub(super) async fn read(mut self, request: Request) -> Result<Bytes, RequestError> {
+        Ok(self.ask(&request).await?.unwrap_or_default())
     }
 
     /// Closes some of the retired sessions that no other call is closing.

@@ -6,14 +6,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::call::{Call, Shared};
-use super::{MAX_REQUEST, check_len};
+use super::{MAX_REQUEST, Request, check_len};
 use crate::raft::LeaderFinder;
 use crate::replica::ReplicaError;
 use crate::replica::config::{invalid_setting, parse};
@@ -119,9 +119,23 @@ impl<T: StateMachine> RemoteClient<T> {
     where
         T: Queryable,
     {
-        let read = async |call: Call| call.read(encode("query", query).await?).await;
+        let read = async |call: Call| {
+            let query = encode("query", query).await?;
+            call.read(Request::Read { query }).await
+        };
         let reply = self.call(self.deadline(), read).await?;
         answer::decode(&reply).map_err(RequestError::UnreadableAnswer)
+    }
+
+    /// Returns the version of the [rules](crate::guide::replicated_log#change-the-rules) that is active. It never decreases, and every
+    /// member supports it. Check it before you send a command that only newer rules know, because that would stop the older nodes.
+    ///
+    /// # Errors
+    /// Fails if no node responds in time. A node of 0.1.5 or earlier refuses the request with [`RequestError::Invalid`].
+    pub async fn rules(&self) -> Result<u32, RequestError> {
+        let ask = |call: Call| call.read(Request::Rules);
+        let rules = self.call(self.deadline(), ask).await?.try_get_u32_le();
+        rules.map_err(|error| RequestError::UnreadableAnswer(error.to_string()))
     }
 
     /// Removes this client's sessions from the replicated state, and closes its connections. Call it before the process exits.

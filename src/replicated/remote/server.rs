@@ -97,6 +97,10 @@ impl<T: StateMachine> Server<T> {
                 try_join_all(sessions.into_iter().map(close)).await?;
                 return Ok(Some(Bytes::new()));
             }
+            Request::Rules => {
+                let rules = self.handle.confirmed_state().await?.sessions.rules();
+                return Ok(Some(Bytes::copy_from_slice(&rules.to_le_bytes())));
+            }
             Request::Read { query } => {
                 let answer = self.queries.get();
                 let answer = answer.ok_or_else(|| {

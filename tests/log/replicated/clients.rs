@@ -1,5 +1,6 @@
 //! `RemoteClient`, over real sockets.
 
+use std::future::pending;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -7,9 +8,11 @@ use serde::{Deserialize, Serialize};
 use streamraft::ReplicaConfig;
 use streamraft::replicated::{RemoteClient, Replicated, RequestError, StateMachine};
 use support::folder::Folder;
+use support::until_async;
 use tokio::time::timeout;
 
 use super::nodes::{CLIENT_SECRET, PATIENCE, PEERS_SECRET, Running, alone, cluster, stop_all};
+use super::upgrades::NewBank;
 use super::{Bank, deposit, pad};
 
 fn serving(config: &ReplicaConfig) -> Replicated<Bank> {
@@ -184,4 +187,27 @@ async fn a_request_that_the_node_cannot_serve_is_refused_and_stops_nobody() {
     }
     assert_eq!(bank.write(deposit(1)).await, Ok(1));
     node.stop().await;
+}
+
+#[tokio::test]
+async fn a_client_learns_the_active_rules_and_not_the_newest_known_ones() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    let folder = Folder::new();
+    for allowed in [1, 2] {
+        let node = Replicated::<NewBank>::new(alone(&folder)).unwrap();
+        let node = node.allow_rules(allowed);
+        let node = node.serve_clients("127.0.0.1:0", CLIENT_SECRET).unwrap();
+        let (address, handle) = (node.client_addr().unwrap().to_string(), node.handle());
+        let client = RemoteClient::<NewBank>::new([address], CLIENT_SECRET).unwrap();
+        let ask = async {
+            until_async(PATIENCE, async || {
+                handle.is_caught_up() && handle.rules() == allowed
+            })
+            .await;
+            assert_eq!(client.with_timeout(PATIENCE).rules().await, Ok(allowed));
+        };
+        node.run(pending::<()>(), ask).await.unwrap();
+    }
 }

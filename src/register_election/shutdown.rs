@@ -6,6 +6,9 @@ use crate::election::timestamp::{Timestamp, nanos};
 /// A replica without work waits this many promises for its handover to reach the register.
 const HANDOVER_PROMISES: u64 = 8;
 
+/// A leader whose drain has begun late still gets this many promises after it: four for the takeover, and one to free the record.
+const LATE_HANDOVER_PROMISES: u64 = 5;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shutdown {
     /// When the replica exits in any case, so that an unreachable register cannot block a deployment. `None`: it is not stopping.
@@ -45,7 +48,8 @@ impl Shutdown {
     /// The leader's work may drain until then, however long the handover has waited before.
     pub(super) fn outlast(&mut self, drain_deadline: Timestamp, settings: &Settings) {
         if let Some(deadline) = &mut self.deadline {
-            *deadline = (*deadline).max(drain_deadline + settings.promise() * HANDOVER_PROMISES);
+            *deadline =
+                (*deadline).max(drain_deadline + settings.promise() * LATE_HANDOVER_PROMISES);
         }
     }
 

@@ -105,13 +105,29 @@ impl Judge<'_> {
     fn pauses_without_fit_replica(&self) -> Vec<Span> {
         let lives = &self.timeline.lives;
         let fit = lives.iter().flat_map(|(pid, life)| {
+            let unadmitted = self.waits_for_admission(*pid);
             let away = self.separations(*pid, |(_, lease)| Some(lease.span.0));
-            let unable = [&life.unfit[..], &away].concat();
+            let unable = [&life.unfit[..], &away, &unadmitted].concat();
             let available = self.available(*pid).into_iter();
             available.flat_map(move |it| it.without(unable.iter().copied()))
         });
         let pauses = self.timeline.service.without(fit).into_iter();
         pauses.map(|it| it.extended(SETTLING)).collect()
+    }
+
+    /// A new replica can work only after a write of the leader, so it waits while that leader has lost the register (`replica.md`).
+    fn waits_for_admission(&self, process: Pid) -> Vec<Span> {
+        let joining = self.joining(process).extended(self.handover());
+        let mut waits = Vec::new();
+        for (id, lease) in self.timeline.leases_of(None) {
+            let faults = self.timeline.faults.iter();
+            let losses = faults.filter(|it| it.hits_only_register() && it.victim == Some(id.0));
+            let losses = losses
+                .map(|it| self.effect(it))
+                .filter(|it| it.meets(joining));
+            waits.extend(losses.filter_map(|it| it.within(lease.span)));
+        }
+        waits
     }
 
     /// If a follower releases a share before it has heard that the leader is gone, the next leader waits for an unknown owner (`shares.md`).
@@ -261,12 +277,17 @@ impl Judge<'_> {
                 .leader
                 .iter()
                 .chain(record.standbys.iter().filter(is_told));
+            // Nor could it tell the others, which therefore see this write only when they read, after the leader has fallen silent.
+            let leases = timeline.leases_of(None);
+            let unseen =
+                leases.filter(|(id, _)| !record.is_answered && record.leader == Some(id.0));
+            let unseen = unseen.map(|(_, it)| it.span.extended(POLL));
+            let unread = Vec::from_iter(unseen.chain(outages.iter().map(|it| it.extended(RETRY))));
             for stranded in held.without(named.flat_map(|it| self.able(*it))) {
                 // A replica counts the lifetime from its first read.
                 let available = timeline.lives.keys().flat_map(|it| self.available(*it));
                 let waits = available.filter_map(|it| it.within(stranded));
-                let waits =
-                    waits.flat_map(|it| it.without(outages.iter().map(|it| it.extended(RETRY))));
+                let waits = waits.flat_map(|it| it.without(unread.iter().copied()));
                 let waits = waits.filter(|it| it.length() > LIFETIME);
                 let end = waits.map(|it| it.0 + LIFETIME).min();
                 allowed.push(Span(stranded.0, end.unwrap_or(stranded.1 + SETTLING)));

@@ -173,7 +173,10 @@ impl Judge<'_> {
     fn was_cleared(&self, leader: Pid, lease: &Lease, fault: &Fault) -> bool {
         let released_at = lease.span.1;
         let mut records = self.timeline.records.iter();
-        let write = records.rfind(|it| it.is_answered && it.at <= released_at);
+        // The replicas reconnect one by one after an outage. The first of them can then read that its unanswered write has succeeded.
+        let can_read =
+            (fault.event.outage_length()).is_some_and(|it| fault.span.0 + it <= released_at);
+        let write = records.rfind(|it| (it.is_answered || can_read) && it.at <= released_at);
         let Some(write) = write.filter(|it| it.leader == Some(leader)) else {
             return false;
         };

@@ -52,9 +52,6 @@ spec:
   serviceName: bank
   replicas: 3
   podManagementPolicy: Parallel # No pod of a new cluster becomes ready until all of them are running.
-  # A replaced pod has a new address, but DNS can answer with the old one for 30 s. Two restarts within that time could leave no majority
-  # connected.
-  minReadySeconds: 35
   selector:
     matchLabels:
       app: bank
@@ -79,7 +76,7 @@ spec:
       terminationGracePeriodSeconds: 35 # This must exceed the sleep below plus BANK_DRAIN_TIMEOUT, which is 20 s by default.
       containers:
         - name: bank
-          image: bank:0.1.0
+          image: localhost/bank:0.1.0
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -107,6 +104,10 @@ spec:
             timeoutSeconds: 5
           readinessProbe:
             httpGet: { path: /ready, port: http }
+            # A replaced pod has a new address, but DNS can answer with the old one for 30 s. Two restarts within that time could leave
+            # no majority connected. Updates and evictions both wait for readiness, whereas `minReadySeconds` delays neither reliably.
+            # A single pod needs no delay.
+            initialDelaySeconds: 35
             periodSeconds: 2
             timeoutSeconds: 2
           lifecycle:

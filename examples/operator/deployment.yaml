@@ -60,7 +60,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
         - name: operator
-          image: operator:0.1.0
+          image: localhost/operator:0.1.0
           resources:
             requests: { cpu: 50m, memory: 32Mi }
           env:

@@ -72,7 +72,7 @@ spec:
       terminationGracePeriodSeconds: 30 # more than ORDERS_DRAIN_TIMEOUT, which is 20s by default
       containers:
         - name: orders
-          image: orders:0.1.0 # from the Containerfile; without a tag, Kubernetes ignores an image that is already on the machine
+          image: localhost/orders:0.1.0 # from the Containerfile; without a tag, Kubernetes ignores an image that is already on the machine
           resources:
             requests: { cpu: 50m, memory: 32Mi } # without a CPU request, a busy neighbour can cost the leadership
           env:

@@ -7,7 +7,7 @@ labels:
   - pairs: { app: orders } # the labels
     includeSelectors: true
 images:
-  - { name: orders, newName: orders, newTag: 0.1.0 } # the image
+  - { name: localhost/orders, newName: localhost/orders, newTag: 0.1.0 } # the image
 
 # The Lease is named after the Deployment. An overlay that adds a prefix must repeat this, or two services in one namespace share a leader.
 replacements:

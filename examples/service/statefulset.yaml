@@ -31,9 +31,6 @@ spec:
   serviceName: orders
   replicas: 3
   podManagementPolicy: Parallel # the first start needs all replicas
-  # A restarted pod has another address, and name servers answer with the old one for up to 30s. Two restarts within that time could
-  # leave no two replicas connected.
-  minReadySeconds: 35
   selector:
     matchLabels:
       app: orders
@@ -54,7 +51,7 @@ spec:
       terminationGracePeriodSeconds: 30 # more than ORDERS_DRAIN_TIMEOUT, which is 20s by default
       containers:
         - name: orders
-          image: orders:0.1.0
+          image: localhost/orders:0.1.0
           resources:
             requests: { cpu: 50m, memory: 32Mi } # without a CPU request, a busy neighbour can cost the leadership
           env:
@@ -79,6 +76,9 @@ spec:
             httpGet: { path: /healthz, port: 8080 }
           readinessProbe:
             httpGet: { path: /readyz, port: 8080 }
+            # A replaced pod has a new address, but DNS can answer with the old one for 30 s. Two restarts within that time could leave
+            # no majority connected. Updates and evictions both wait for readiness, whereas `minReadySeconds` delays neither reliably.
+            initialDelaySeconds: 35
           volumeMounts:
             - { name: data, mountPath: /data }
   volumeClaimTemplates:

@@ -6,11 +6,14 @@ Fails if a write is lost or repeated, if a step does not end with a full cluster
 import json
 import re
 import secrets
+import subprocess
 import sys
 import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
+from itertools import pairwise
 
 from cases import send_sigkill
 from ledger import Ledger, Outcome, balance
@@ -21,6 +24,7 @@ VOTE = re.compile(r"(?P<pod>bank-\d) is (?P<change>now|no longer|not) a voter")
 POSITION = re.compile(r"the log position of this node is (\S+)")
 WARNING = re.compile(r"^\S+ +(WARN|ERROR) |panicked|^Error")
 VOLUMES_PER_NODE = 10
+DNS_CACHE_SECONDS = 30
 
 
 def names(begin: int, end: int) -> list[str]:
@@ -96,9 +100,7 @@ class Bank(Namespace):
         wait_until(logs_show_the_change)
 
     def wait_until_full(self) -> None:
-        """Waits until all pods are ready, DNS has forgotten their old addresses, and the budget allows one eviction."""
-        self.wait_for_pods()
-        time.sleep(int(self.kubectl("get statefulset bank -o jsonpath={.spec.minReadySeconds}")))
+        """Waits until all pods are ready, and the budget allows one eviction."""
         self.wait_for_pods()
         self.kubectl("wait poddisruptionbudget/bank --for=jsonpath={.status.disruptionsAllowed}=1 --timeout=300s")
 
@@ -163,8 +165,34 @@ def grow(it: Bank) -> None:
     wait_until(warning_has_ended)
 
 
+def assert_gaps(it: Bank, since: float) -> None:
+    """All three pods have restarted, each after DNS had forgotten the old address of the previous one."""
+    starts = sorted(process.lines[0][0] for process in it.logs.processes if process.lines and process.lines[0][0] >= since)
+    gaps = [round(later - earlier, 1) for earlier, later in pairwise(starts)]
+    print(f"evidence | Kubernetes | seconds between the restarts: {gaps}", flush=True)
+    assert len(gaps) == 2 and min(gaps) > DNS_CACHE_SECONDS, gaps
+
+
 def update(it: Bank) -> None:
+    since = time.time()
     it.restart_all()
+    assert_gaps(it, since)
+
+
+def evict(it: Bank) -> None:
+    """Evicts each pod as soon as the disruption budget allows it, as the drains of a node upgrade do."""
+
+    def is_evicted(pod: str) -> bool:
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        command = ["kubectl", "create", "--raw", f"/api/v1/namespaces/{it.namespace}/pods/{pod}/eviction", "-f", "-"]
+        return subprocess.run(command, input=json.dumps(eviction), text=True, capture_output=True, check=False).returncode == 0
+
+    since = time.time()
+    for pod in names(0, 3):
+        wait_until(partial(is_evicted, pod))
+    wait_until(lambda: not all(is_ready(pod) for pod in it.pods()))
+    it.wait_for_pods()
+    assert_gaps(it, since)
 
 
 def kill(it: Bank) -> None:
@@ -205,9 +233,9 @@ def recover(it: Bank) -> None:
     it.wait_for_votes(lost, "now", since)
 
 
-STEPS: dict[str, Callable[[Bank], None]] = {it.__name__: it for it in (start, grow, update, kill, volume, five, three, recover)}
+STEPS: dict[str, Callable[[Bank], None]] = {it.__name__: it for it in (start, grow, update, evict, kill, volume, five, three, recover)}
 # The first list starts from the unchanged manifest. The last `kill` hits the survivor, so the replacements must elect a leader.
-ALL = ["start,kill", "grow,update,kill,volume,five,three,recover,kill"]
+ALL = ["start,evict,kill", "grow,update,kill,volume,five,three,recover,kill"]
 
 
 def measure(it: Bank, step: str) -> list[str]:
@@ -233,7 +261,7 @@ def measure(it: Bank, step: str) -> list[str]:
     problems = [f"{count} writes were {violation}" for violation, count in violations.items()]
     if not any(write.outcome is Outcome.ACKNOWLEDGED for write in it.ledger.between(end - 10, end)):
         problems.append("the Service takes no writes")
-    if step in ("start", "update") and (warnings or failures):
+    if step in ("start", "update", "evict") and (warnings or failures):
         problems.append("a healthy cluster logged a warning or failed a request")
     return problems
 

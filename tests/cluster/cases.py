@@ -97,7 +97,7 @@ def drain_both(it: Deployment, victim: Process) -> None:
 def neighbour(it: Deployment, victim: Process) -> None:
     """A pod on the same node requests one core, and runs eight busy loops for 20 s."""
     loops = "for _ in {1..8}; do while ((SECONDS < 20)); do :; done & done; wait"
-    container = {"name": "busy", "image": "bash:0.1.0", "args": ["-c", loops], "resources": {"requests": {"cpu": "1"}}}
+    container = {"name": "busy", "image": "localhost/bash:0.1.0", "args": ["-c", loops], "resources": {"requests": {"cpu": "1"}}}
     spec = {"nodeName": f"n{victim.node}", "restartPolicy": "Never", "containers": [container]}
     it.kubectl("create -f -", json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "busy"}, "spec": spec}))
     it.kubectl("wait pod/busy --for=jsonpath={.status.phase}=Succeeded --timeout=120s")

@@ -94,7 +94,7 @@ class Deployment(Namespace):
         template["metadata"]["annotations"] = {"changed": str(time.time())}
         container = template["spec"]["containers"][0]
         if program != "service":
-            container["image"] = f"{program}:0.1.0"
+            container["image"] = f"localhost/{program}:0.1.0"
         if program in CLIENT_GO:
             del container["livenessProbe"], container["readinessProbe"]
             container["args"] = ["--secure-port=0", "--leader-elect-resource-name=orders", f"--leader-elect-resource-namespace={self.namespace}"]

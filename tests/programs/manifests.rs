@@ -77,9 +77,30 @@ fn the_manifest_of_the_bank_fits_a_state_of_10_mb_and_a_whole_drain() {
     assert!(number(&manifest, "terminationGracePeriodSeconds: ", "") > stop);
 
     // A simulation shows that the other manifest's pause outlasts cached addresses.
-    let pause = |manifest| number(manifest, "minReadySeconds: ", "");
+    let pause = |manifest| number(manifest, "initialDelaySeconds: ", "");
     let simulated = read("examples/service/statefulset.yaml");
     assert!(pause(&manifest) >= pause(&simulated));
+}
+
+/// Podman puts `localhost/` before a name without a registry, and Kubernetes another registry.
+#[test]
+fn each_manifest_names_the_image_that_its_containerfile_builds_without_the_build_directory() {
+    for (example, manifest) in [
+        ("bank", "statefulset"),
+        ("service", "statefulset"),
+        ("service", "deployment"),
+    ] {
+        let [manifest, recipe, ignored] = [
+            &*format!("{manifest}.yaml"),
+            "Containerfile",
+            "Containerfile.dockerignore",
+        ]
+        .map(|file| read(&format!("examples/{example}/{file}")));
+        let image = words_after(&manifest, "image: ").next().unwrap();
+        assert!(image.starts_with("localhost/"), "{image}");
+        assert_eq!(words_after(&recipe, " -t ").next(), Some(image));
+        assert!(ignored.lines().any(|line| line == "**/target"));
+    }
 }
 
 #[test]

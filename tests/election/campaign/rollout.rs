@@ -16,9 +16,9 @@ const STARTING: Duration = Duration::from_secs(2);
 
 const PODS: [u64; 3] = [0, 1, 2];
 
-/// Restarts all pods as a `StatefulSet` does: the last one first, and the next one when it has been ready for `min_ready`. Returns the
-/// longest time without a leader.
-fn roll_out(min_ready: Duration) -> Result<Duration, Failure> {
+/// Restarts all pods as a `StatefulSet` does: the last one first, and the next one when the previous one is ready, which takes at
+/// least `delay`. Returns the longest time without a leader.
+fn roll_out(delay: Duration) -> Result<Duration, Failure> {
     let mut cluster = nodes(PODS).build(1)?;
     cluster.settle(ms(5_000))?;
     let mut restarted = [None; PODS.len()];
@@ -26,7 +26,7 @@ fn roll_out(min_ready: Duration) -> Result<Duration, Failure> {
     for pod in PODS.into_iter().rev() {
         cluster.restart(&pod)?;
         restarted[pod as usize] = Some(cluster.world().now());
-        let end = cluster.world().now() + STARTING + min_ready.max(CACHED * u32::from(pod == 0));
+        let end = cluster.world().now() + STARTING.max(delay).max(CACHED * u32::from(pod == 0));
         while cluster.world().now() < end {
             let now = cluster.world().now();
             let is_known = |pod: u64| restarted[pod as usize].is_none_or(|at| now >= at + CACHED);
@@ -52,12 +52,12 @@ fn a_rollout_of_the_stateful_set_outlasts_cached_addresses() -> Result<(), Faile
     let file = support::root().join("examples/service/statefulset.yaml");
     let manifest = fs::read_to_string(file).expect("a file");
     let mut lines = manifest.lines().map(str::trim);
-    let seconds = lines.find_map(|line| line.strip_prefix("minReadySeconds: "));
+    let seconds = lines.find_map(|line| line.strip_prefix("initialDelaySeconds: "));
     let seconds = seconds.and_then(|seconds| seconds.parse().ok());
-    let min_ready = Duration::from_secs(seconds.expect("a number"));
-    let [fast, slow] = [Duration::ZERO, min_ready].map(roll_out);
+    let delay = Duration::from_secs(seconds.expect("a number"));
+    let [fast, slow] = [Duration::ZERO, delay].map(roll_out);
     let (fast, slow) = (fast?, slow?);
-    println!("the longest time without a leader: {slow:?}, and without `minReadySeconds` {fast:?}");
+    println!("the longest time without a leader: {slow:?}, and without the delay {fast:?}");
     assert!(fast > CACHED / 2, "{fast:?}");
     assert!(slow < ms(3_000), "{slow:?}");
     Ok(())

@@ -1,5 +1,8 @@
 //! The cryptography of all TLS connections.
 
+#[cfg(any(feature = "tls", feature = "postgres", feature = "object-store"))]
+pub(crate) mod verifier;
+
 use std::sync::Arc;
 
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};

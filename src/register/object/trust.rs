@@ -1,24 +1,16 @@
 //! Which certificates of an object store are trusted.
 
 use std::fs;
-use std::sync::Arc;
 
-use tokio_rustls::rustls::client::danger::{
-    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
-};
-use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::crypto::{
-    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-};
+use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 
 use super::settings::{Settings, flag};
 use crate::register::{RegisterError, tls};
+use crate::runtime::crypto::verifier::{Chain, Trust, verifier};
 
 /// Trusts the CAs of the system and those in the settings. An endpoint without TLS (`is_plain`) needs none.
 #[expect(clippy::disallowed_methods, reason = "a small credentials file")]
@@ -43,14 +35,14 @@ pub(super) fn config(settings: &Settings, is_plain: bool) -> Result<ClientConfig
         return tls::client(roots);
     }
     let mut config = tls::client(RootCertStore::empty())?;
-    let algorithms = config.crypto_provider().signature_verification_algorithms;
-    let verifier = Arc::new(Verifier {
+    let trusted = Trusted {
         roots,
         named,
         accepts_all,
-        algorithms,
-    });
-    config.dangerous().set_certificate_verifier(verifier);
+    };
+    config
+        .dangerous()
+        .set_certificate_verifier(verifier(trusted));
     Ok(config)
 }
 
@@ -60,59 +52,28 @@ fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
 }
 
 #[derive(Debug)]
-struct Verifier {
+struct Trusted {
     roots: RootCertStore,
     /// The certificates in the settings.
     named: Vec<CertificateDer<'static>>,
     accepts_all: bool,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+impl Trust for Trusted {
+    fn verify(&self, chain: &Chain<'_>, name: &ServerName<'_>) -> Result<(), Error> {
         if self.accepts_all {
-            return Ok(ServerCertVerified::assertion());
+            return Ok(());
         }
-        let (parsed, all) = (
-            ParsedCertificate::try_from(certificate)?,
-            self.algorithms.all,
-        );
-        match verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, all) {
+        let parsed = match chain.verify_issuer(&self.roots) {
             // `openssl req -x509` marks a self-signed certificate as a CA. rustls refuses that for a server, after checking the
             // dates. The user has named this very certificate, so it counts.
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
-                if self.named.contains(certificate) => {}
+                if self.named.contains(chain.certificate) =>
+            {
+                ParsedCertificate::try_from(chain.certificate)?
+            }
             verified => verified?,
-        }
-        verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        };
+        verify_server_name(&parsed, name)
     }
 }

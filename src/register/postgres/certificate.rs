@@ -22,6 +22,8 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, SubjectAltName};
 use x509_cert::{Certificate, TbsCertificate, Version};
 
+use crate::runtime::crypto::verifier::Chain;
+
 /// A certificate from which rustls can read the same public key. It serves nothing else.
 pub(super) fn only_key(original: &CertificateDer<'_>) -> CertificateDer<'static> {
     let bare = Certificate::from_der(original).and_then(|mut certificate| {
@@ -73,11 +75,10 @@ impl Translated {
     pub(super) fn verify(
         &self,
         named: &[CertificateDer<'_>],
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-        algorithms: &[&dyn SignatureVerificationAlgorithm],
+        chain: &Chain<'_>,
     ) -> Result<ParsedCertificate<'_>, Error> {
-        let (mut roots, mut intermediates) = (RootCertStore::empty(), intermediates.to_vec());
+        let (now, algorithms) = (chain.now, chain.algorithms.all);
+        let (mut roots, mut intermediates) = (RootCertStore::empty(), chain.intermediates.to_vec());
         for certificate in named {
             match Certificate::from_der(certificate).map(|it| it.tbs_certificate) {
                 Ok(body) if body.subject != body.issuer && is_ca(&body) => {

@@ -3,23 +3,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::danger::{
-    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
-};
-use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
+use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-};
+use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 
 use super::certificate::{Translated, only_key};
 use crate::register::tls;
+use crate::runtime::crypto::verifier::{Chain, Trust, verifier};
 
 /// Which checks a server's certificate must pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -47,7 +41,7 @@ impl Tls {
         let mut client = tls::client(RootCertStore::empty()).map_err(|error| error.to_string())?;
         let provider = client.crypto_provider().clone();
         let path = self.roots.as_deref();
-        let verifier = Verifier {
+        let trusted = Trusted {
             check: self.check,
             roots: match self.check {
                 Check::Nothing => RootCertStore::empty(),
@@ -56,11 +50,10 @@ impl Tls {
             named: path
                 .map(|path| certificates("sslrootcert", path))
                 .transpose()?,
-            algorithms: provider.signature_verification_algorithms,
         };
         client
             .dangerous()
-            .set_certificate_verifier(Arc::new(verifier));
+            .set_certificate_verifier(verifier(trusted));
         if self.is_direct {
             // The server refuses a direct handshake that does not name its protocol.
             client.alpn_protocols = vec![b"postgresql".to_vec()];
@@ -111,42 +104,40 @@ fn identity(
 }
 
 #[derive(Debug)]
-struct Verifier {
+struct Trusted {
     check: Check,
     roots: RootCertStore,
     /// The content of `sslrootcert`. Only these CAs may issue certificates of the older forms.
     named: Option<Vec<CertificateDer<'static>>>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Verifier {
-    fn verify(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        let algorithms = self.algorithms.all;
+impl Trust for Trusted {
+    fn verify(&self, chain: &Chain<'_>, name: &ServerName<'_>) -> Result<(), Error> {
+        if self.check == Check::Nothing {
+            return Ok(());
+        }
+        let verified = self.verify_in_any_form(chain, name);
+        verified.map_err(|error| self.explain(error))
+    }
+
+    fn for_signatures<'a>(certificate: &CertificateDer<'a>) -> CertificateDer<'a> {
+        only_key(certificate)
+    }
+}
+
+impl Trusted {
+    fn verify_in_any_form(&self, chain: &Chain<'_>, name: &ServerName<'_>) -> Result<(), Error> {
         let verify_name = |parsed: &ParsedCertificate<'_>| match self.check {
             Check::IssuerAndName => verify_server_name(parsed, name),
             _ => Ok(()),
         };
-        let verified = ParsedCertificate::try_from(certificate).and_then(|parsed| {
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                &self.roots,
-                intermediates,
-                now,
-                algorithms,
-            )?;
-            verify_name(&parsed)
-        });
+        let issued = chain.verify_issuer(&self.roots);
+        let verified = issued.and_then(|parsed| verify_name(&parsed));
         if verified.is_err()
             && let Some(named) = &self.named
-            && let Some(translated) = Translated::new(certificate, name)
+            && let Some(translated) = Translated::new(chain.certificate, name)
         {
-            return verify_name(&translated.verify(named, intermediates, now, algorithms)?);
+            return verify_name(&translated.verify(named, chain)?);
         }
         verified
     }
@@ -182,44 +173,5 @@ impl Verifier {
             ),
         };
         Error::General(text.to_owned())
-    }
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        if self.check != Check::Nothing {
-            self.verify(certificate, intermediates, name, now)
-                .map_err(|error| self.explain(error))?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, &only_key(certificate), signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, &only_key(certificate), signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }

@@ -4,22 +4,15 @@
 
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::danger::{
-    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
-};
-use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
-use tokio_rustls::rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::version::TLS13;
-use tokio_rustls::rustls::{
-    ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
-};
+use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::pem::Pem;
+use crate::runtime::crypto::verifier::{Chain, Trust, verifier};
 use crate::transport::mesh::error::MeshBuildError;
 
 /// Trusts the certificates that a CA has signed, and no others.
@@ -27,7 +20,7 @@ pub(super) struct TrustedCa {
     ca: String,
     provider: Arc<CryptoProvider>,
     clients: Arc<dyn ClientCertVerifier>,
-    servers: Arc<ServerVerifier>,
+    roots: Arc<RootCertStore>,
 }
 
 impl TrustedCa {
@@ -46,12 +39,11 @@ impl TrustedCa {
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()
                 .map_err(|error| broken(Error::General(error.to_string())))?;
-        let algorithms = provider.signature_verification_algorithms;
         Ok(Self {
             ca: ca.to_string(),
             provider,
             clients,
-            servers: Arc::new(ServerVerifier { roots, algorithms }),
+            roots,
         })
     }
 
@@ -103,7 +95,7 @@ impl TrustedCa {
             .with_client_cert_verifier(Arc::clone(&self.clients))
             .with_single_cert(chain.to_vec(), secret.clone_key())
             .map_err(wrong)?;
-        let servers: Arc<ServerVerifier> = Arc::clone(&self.servers);
+        let servers = verifier(AnyName(Arc::clone(&self.roots)));
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(wrong)?
@@ -122,7 +114,13 @@ impl TrustedCa {
             return Err(Error::NoCertificatesPresented);
         };
         let now = UnixTime::now();
-        self.servers.check(certificate, intermediates, now)?;
+        let chain = Chain {
+            certificate,
+            intermediates,
+            now,
+            algorithms: self.provider.signature_verification_algorithms,
+        };
+        chain.verify_issuer(&self.roots)?;
         self.clients
             .verify_client_cert(certificate, intermediates, now)
             .map(drop)
@@ -132,62 +130,10 @@ impl TrustedCa {
 /// Verifies the certificate of a server as rustls does, except for its name. rustls can compare only ids that are DNS
 /// names. So the connection itself checks the name after the handshake, for clients and servers.
 #[derive(Debug)]
-struct ServerVerifier {
-    roots: Arc<RootCertStore>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
+struct AnyName(Arc<RootCertStore>);
 
-impl ServerVerifier {
-    fn check(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        let algorithms = self.algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            &self.roots,
-            intermediates,
-            now,
-            algorithms,
-        )
-    }
-}
-
-impl ServerCertVerifier for ServerVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.check(certificate, intermediates, now)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+impl Trust for AnyName {
+    fn verify(&self, chain: &Chain<'_>, _name: &ServerName<'_>) -> Result<(), Error> {
+        chain.verify_issuer(&self.0).map(drop)
     }
 }

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
-use pin_project::pin_project;
+use futures_util::TryStreamExt;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::addr::PeerAddr;
@@ -79,9 +79,7 @@ impl Sockets {
         T: Io + 'static,
     {
         Self {
-            incoming: Some(Box::pin(Openings {
-                connections: incoming,
-            })),
+            incoming: Some(Box::pin(incoming.map_ok(opening))),
             dial: Box::new(move |addr, _| opening(dial(addr))),
             listening_at: None,
         }
@@ -99,25 +97,5 @@ impl Sockets {
 
     pub(super) fn dial(&mut self, addr: &PeerAddr, route: &Route) -> Opening {
         (self.dial)(addr.clone(), route)
-    }
-}
-
-/// The caller's stream of connections, each as an [`Opening`].
-#[pin_project]
-struct Openings<S> {
-    #[pin]
-    connections: S,
-}
-
-impl<S, A, T> Stream for Openings<S>
-where
-    S: Stream<Item = io::Result<A>>,
-    A: Future<Output = io::Result<T>> + Send + 'static,
-    T: Io + 'static,
-{
-    type Item = io::Result<Opening>;
-
-    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Opening>>> {
-        self.project().connections.poll_next(cx).map_ok(opening)
     }
 }

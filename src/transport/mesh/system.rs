@@ -2,10 +2,10 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
-use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
+use futures_util::{TryStreamExt, stream};
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 #[cfg(unix)]
@@ -15,7 +15,7 @@ use super::addr::{AddrKind, PeerAddr};
 use super::route::{self, Route};
 use super::sockets::{Opening, Sockets, opening};
 #[cfg(unix)]
-use super::unix::{self, SocketFile};
+use super::unix;
 
 /// Binds a listener.
 pub(super) fn listen(addr: &PeerAddr) -> io::Result<Sockets> {
@@ -28,7 +28,16 @@ pub(super) fn listen(addr: &PeerAddr) -> io::Result<Sockets> {
         #[cfg(unix)]
         AddrKind::Unix(path) => {
             let (listener, file) = unix::bind(path)?;
-            let listener = SystemListener::BoundUnix { file, listener };
+            // The fields of a tuple are dropped in order, so the file is removed before the listener is closed. Until then no other
+            // file has its inode.
+            let listener = incoming(
+                (file, listener),
+                |(file, listener)| Ok((file, UnixListener::from_std(listener)?)),
+                |(_, listener), cx| {
+                    let (socket, _) = ready!(listener.poll_accept(cx))?;
+                    Poll::Ready(Ok(opening(async move { Ok(socket) })))
+                },
+            );
             Ok(Sockets::listening(listener, addr.clone()))
         }
     }
@@ -55,7 +64,11 @@ pub(crate) fn listen_everywhere(addr: SocketAddrV6) -> io::Result<std::net::TcpL
 pub(super) fn bound(listener: std::net::TcpListener) -> io::Result<Sockets> {
     listener.set_nonblocking(true)?;
     let at = listener.local_addr()?.into();
-    Ok(Sockets::listening(SystemListener::BoundTcp(listener), at))
+    let listener = incoming(listener, TcpListener::from_std, |listener, cx| {
+        let (socket, _) = ready!(listener.poll_accept(cx))?;
+        Poll::Ready(Ok(opening(async move { without_delay(socket) })))
+    });
+    Ok(Sockets::listening(listener, at))
 }
 
 /// Dials a peer.
@@ -89,61 +102,13 @@ pub(super) fn without_delay(socket: TcpStream) -> io::Result<TcpStream> {
 /// A stream of connections that others dial.
 ///
 /// A listener is bound when the mesh is built, and joins the runtime at the first poll: before that there may be no
-/// runtime.
-enum SystemListener {
-    BoundTcp(std::net::TcpListener),
-    Tcp(TcpListener),
-    // Fields are dropped in order, so the file is removed before the listener is closed. Until then no other file has
-    // its inode.
-    #[cfg(unix)]
-    BoundUnix {
-        file: SocketFile,
-        listener: std::os::unix::net::UnixListener,
-    },
-    #[cfg(unix)]
-    Unix {
-        _file: SocketFile,
-        listener: UnixListener,
-    },
-    /// The runtime has refused the listener.
-    Failed,
-}
-
-impl SystemListener {
-    fn join_runtime(&mut self) -> io::Result<()> {
-        *self = match std::mem::replace(self, Self::Failed) {
-            Self::BoundTcp(bound) => Self::Tcp(TcpListener::from_std(bound)?),
-            #[cfg(unix)]
-            Self::BoundUnix { file, listener } => Self::Unix {
-                _file: file,
-                listener: UnixListener::from_std(listener)?,
-            },
-            joined => joined,
-        };
-        Ok(())
-    }
-}
-
-impl Stream for SystemListener {
-    type Item = io::Result<Opening>;
-
-    fn poll_next(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<io::Result<Opening>>> {
-        self.join_runtime()?;
-        let accepted = match &*self {
-            Self::Tcp(listener) => {
-                let (socket, _) = ready!(listener.poll_accept(cx))?;
-                Some(Ok(opening(async move { without_delay(socket) })))
-            }
-            #[cfg(unix)]
-            Self::Unix { listener, .. } => {
-                let (socket, _) = ready!(listener.poll_accept(cx))?;
-                Some(Ok(opening(async move { Ok(socket) })))
-            }
-            _ => None,
-        };
-        Poll::Ready(accepted)
-    }
+/// runtime. If the runtime refuses the listener, the stream ends after that error.
+fn incoming<B, L>(
+    bound: B,
+    join_runtime: fn(B) -> io::Result<L>,
+    poll_accept: fn(&L, &mut Context<'_>) -> Poll<io::Result<Opening>>,
+) -> impl Stream<Item = io::Result<Opening>> {
+    let joined = stream::once(async move { join_runtime(bound) });
+    let accept = move |listener| stream::poll_fn(move |cx| poll_accept(&listener, cx).map(Some));
+    joined.map_ok(accept).try_flatten()
 }

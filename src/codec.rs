@@ -84,7 +84,7 @@ pub use error::CodecError;
 use frame::RawFrame;
 pub use frame::{Reader, Writer};
 #[cfg(feature = "tcp")]
-pub(crate) use hello::Agreement;
+pub(crate) use hello::Greeted;
 pub use hello::{Hello, HelloCodec};
 #[cfg(feature = "tcp")]
 pub(crate) use keep_alive::CLOSING;

@@ -311,7 +311,7 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
 }
 
 /// The peer's id and the connection, after the hellos.
-type Greeted<I, T, M> = (I, Agreement, Framed<T, MessageCodec<M>>);
+pub(crate) type Greeted<I, T, M> = (I, Agreement, Framed<T, MessageCodec<M>>);
 
 fn poll_hello<I: Id + DeserializeOwned, T: AsyncRead + Unpin>(
     framed: &mut Framed<T, HelloCodec<I>>,

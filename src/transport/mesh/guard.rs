@@ -24,11 +24,11 @@ use serde::de::DeserializeOwned;
 use super::Mesh;
 use super::accept::MeshAcceptor;
 use super::builder::{MeshBuilder, MeshSettings};
-use super::handshake::{FramedSocket, HandshakeError, Side, framed};
+use super::handshake::{HandshakeError, Side};
 use super::sockets::Io;
 #[cfg(feature = "__rustls")]
 use super::{key::Key, peek::begins_tls};
-use crate::codec::{CodecError, Wire};
+use crate::codec::{CodecError, Greeted, Wire};
 use crate::runtime::clock::seed;
 use crate::types::id::Id;
 
@@ -139,10 +139,10 @@ impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
         io: Box<dyn Io>,
         side: &Side<I>,
         settings: &MeshSettings<I>,
-    ) -> Result<(I, FramedSocket<M>), HandshakeError> {
+    ) -> Result<Greeted<I, Box<dyn Io>, M>, HandshakeError> {
         let (io, fingerprint) = self.encrypt(io, side).await?;
         let me = &settings.hello.node_id;
-        let (peer, agreement, connection) = if let Side::Dialling(dialled) = side {
+        if let Side::Dialling(dialled) = side {
             self.check_key(dialled, fingerprint)?;
             let mut hello = settings.hello.clone();
             hello.passes = self.macs(me, dialled, false);
@@ -151,16 +151,15 @@ impl<I: Id + Serialize + DeserializeOwned> Guard<I> {
             if peer == *dialled {
                 check_macs(&agreement.passes, &self.macs(me, &peer, true))?;
             }
-            (peer, agreement, connection)
+            Ok((peer, agreement, connection))
         } else {
             let admit = |peer: &I, shown: &[u64]| {
                 self.check_key(peer, fingerprint)?;
                 check_macs(shown, &self.macs(peer, me, false))?;
                 Ok::<_, HandshakeError>(self.macs(peer, me, true))
             };
-            settings.hello.answer(io, admit).await?
-        };
-        Ok((peer, framed(connection, agreement, settings.max_frame_len)))
+            settings.hello.answer(io, admit).await
+        }
     }
 }
 

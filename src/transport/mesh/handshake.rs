@@ -19,7 +19,7 @@ use super::pending::Progress;
 use super::sockets::{Io, Opening};
 #[cfg(feature = "tls")]
 use super::{key::is_plain_text, tls::ForeignCertificate};
-use crate::codec::{Agreement, CodecError, FrameCodec, MessageCodec, Wire};
+use crate::codec::{CodecError, FrameCodec, Greeted, Wire};
 use crate::types::id::Id;
 
 /// The limits for a second each way. Connecting has its own, because TCP repeats a lost first packet ever more slowly.
@@ -163,7 +163,11 @@ where
             settings.handshake_timeout
         };
         let opened = timeout(limit, opened).await;
-        opened.unwrap_or(Err(HandshakeError::TimedOut))
+        let (peer, agreement, connection) = opened.unwrap_or(Err(HandshakeError::TimedOut))?;
+        let connection = connection.map_codec(|messages| {
+            FrameCodec::agreed(messages.max_frame_len(settings.max_frame_len), agreement)
+        });
+        Ok((peer, connection))
     })
 }
 
@@ -171,7 +175,7 @@ async fn open<I, M>(
     opening: Opening,
     side: &Side<I>,
     settings: &MeshSettings<I>,
-) -> Result<(I, FramedSocket<M>), HandshakeError>
+) -> Result<Greeted<I, Box<dyn Io>, M>, HandshakeError>
 where
     I: Id + Serialize + DeserializeOwned,
     M: Wire,
@@ -188,9 +192,9 @@ where
             Side::Dialling(peer) => authenticator.dial(io, peer).await?,
             Side::Accepting(progress) => authenticator.accept(io, progress).await?,
         };
-        let (peer, connection) = exchange_hellos(io, settings).await?;
+        let (peer, agreement, connection) = settings.hello.exchange(io).await?;
         authenticator.check(&certificate, &peer)?;
-        return Ok((peer, connection));
+        return Ok((peer, agreement, connection));
     }
     #[cfg(feature = "file")]
     if let Some(guard) = &settings.guard {
@@ -198,32 +202,9 @@ where
     }
     #[cfg(feature = "__rustls")]
     if let Some(secrets) = settings.secrets() {
-        return exchange_hellos(secrets.open(io, side).await?, settings).await;
+        let io = secrets.open(io, side).await?;
+        return Ok(settings.hello.exchange(io).await?);
     }
     let _ = side;
-    exchange_hellos(io, settings).await
-}
-
-async fn exchange_hellos<I, M>(
-    io: Box<dyn Io>,
-    settings: &MeshSettings<I>,
-) -> Result<(I, FramedSocket<M>), HandshakeError>
-where
-    I: Id + Serialize + DeserializeOwned,
-    M: Wire,
-{
-    let (peer, agreement, connection) = settings.hello.exchange(io).await?;
-    Ok((peer, framed(connection, agreement, settings.max_frame_len)))
-}
-
-/// Makes a connection ready for messages, after the hellos.
-pub(super) fn framed<M: Wire>(
-    connection: Framed<Box<dyn Io>, MessageCodec<M>>,
-    agreement: Agreement,
-    max_frame_len: usize,
-) -> FramedSocket<M> {
-    connection.map_codec(|messages| {
-        let messages = messages.max_frame_len(max_frame_len);
-        FrameCodec::agreed(messages, agreement)
-    })
+    Ok(settings.hello.exchange(io).await?)
 }

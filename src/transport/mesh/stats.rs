@@ -1,8 +1,11 @@
 //! Counters of a mesh.
 
+#[cfg(feature = "tls")]
+use tokio_rustls::rustls::Error as TlsError;
+
 use super::handshake::HandshakeError;
 #[cfg(feature = "tls")]
-use super::tls::{TlsFault, tls_fault};
+use super::key::tls_error;
 use crate::codec::CodecError;
 
 /// Counters of a [`Mesh`](crate::transport::Mesh). They start at 0 when the mesh is built.
@@ -101,12 +104,15 @@ impl MeshStats {
     pub(super) fn count_refusal(&mut self, error: &HandshakeError, was_dialled: bool) {
         #[cfg(feature = "tls")]
         if let HandshakeError::Hello(CodecError::Io(error)) = error
-            && let Some(fault) = tls_fault(error)
+            && let Some(error) = tls_error(error)
         {
-            *match fault {
-                TlsFault::Certificate => &mut self.bad_certificate,
-                TlsFault::RefusedByPeer => &mut self.refused_by_peer,
-                TlsFault::Garbage => &mut self.garbage,
+            *match error {
+                TlsError::InvalidCertificate(_) | TlsError::NoCertificatesPresented => {
+                    &mut self.bad_certificate
+                }
+                TlsError::AlertReceived(_) => &mut self.refused_by_peer,
+                // The peer does not speak TLS, or no supported version of it.
+                _ => &mut self.garbage,
             } += 1;
             return;
         }

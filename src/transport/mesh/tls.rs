@@ -24,7 +24,7 @@ use tokio_rustls::rustls::server::{Acceptor, NoServerSessionStorage};
 use tokio_rustls::rustls::{self, ClientConfig, ServerConfig};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
-pub(super) use refusal::{ForeignCertificate, TlsFault, explain_refusal, tls_fault};
+pub(super) use refusal::{ForeignCertificate, explain_refusal};
 
 use super::error::MeshBuildError;
 use super::handshake::HandshakeError;

@@ -1,12 +1,11 @@
 //! Why a certificate is refused: a peer's, or the node's own by its peers.
 
-use std::{fmt, io};
+use std::fmt;
 
 use tokio_rustls::rustls::{self, CertificateError};
 
 use super::names::CertificateNames;
 use crate::transport::mesh::handshake::HandshakeError;
-use crate::transport::mesh::key::tls_error;
 
 /// Writes why peers would refuse a certificate, and what to do.
 pub(in crate::transport::mesh) fn explain_refusal(
@@ -62,26 +61,4 @@ impl From<ForeignCertificate> for HandshakeError {
     fn from(foreign: ForeignCertificate) -> Self {
         Self::ForeignCertificate(foreign)
     }
-}
-
-/// The problem with the peer that a connection's error reveals.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::transport::mesh) enum TlsFault {
-    /// Its certificate is missing or invalid.
-    Certificate,
-    /// It has refused this node.
-    RefusedByPeer,
-    /// It does not speak TLS, or no supported version of it.
-    Garbage,
-}
-
-/// `None`: the connection failed below TLS.
-pub(in crate::transport::mesh) fn tls_fault(error: &io::Error) -> Option<TlsFault> {
-    Some(match tls_error(error)? {
-        rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented => {
-            TlsFault::Certificate
-        }
-        rustls::Error::AlertReceived(_) => TlsFault::RefusedByPeer,
-        _ => TlsFault::Garbage,
-    })
 }

@@ -58,14 +58,14 @@ impl Object {
         is_limited.then_some(throttling::LIMIT)
     }
 
-    /// See [`Store::put`].
+    /// See [`Store::swap`].
     #[cfg(feature = "codec")]
     pub(super) async fn put(
         &self,
         before: Option<String>,
         value: Vec<u8>,
     ) -> Result<Option<String>, RegisterError> {
-        self.store()?.put(before, value).await
+        self.store()?.swap(before, value).await
     }
 
     /// The store with the credentials and CAs of this moment. Each request is signed, so each one needs them.
@@ -88,8 +88,10 @@ impl Object {
     }
 }
 
-impl Store {
-    async fn get(&self) -> Result<Option<Versioned>, RegisterError> {
+impl Register for Store {
+    type Error = RegisterError;
+
+    async fn read(&self) -> Result<Option<Versioned>, RegisterError> {
         let explain = |error| self.explain(&error);
         let found = match self.send(self.objects.get(&self.path)).await {
             Err(error @ Error::NotFound { .. }) if !errors::is_obstacle(&error) => return Ok(None),
@@ -101,7 +103,7 @@ impl Store {
     }
 
     /// A swap in one request. In `MinIO`, it also writes if the object was deleted.
-    async fn put(
+    async fn swap(
         &self,
         before: Option<String>,
         value: Vec<u8>,
@@ -135,7 +137,9 @@ impl Store {
             Err(error) => Err(self.explain(&error)),
         }
     }
+}
 
+impl Store {
     fn explain(&self, error: &Error) -> RegisterError {
         let text = errors::explain(error);
         RegisterError::about("the register ", format!("{}: {text}", self.place))
@@ -178,7 +182,7 @@ impl Register for Object {
     type Error = RegisterError;
 
     async fn read(&self) -> Result<Option<Versioned>, RegisterError> {
-        self.store()?.get().await
+        self.store()?.read().await
     }
 
     async fn swap(
@@ -189,10 +193,10 @@ impl Register for Object {
         let store = self.store()?;
         // MinIO ignores the condition if there is no object. After a deletion, a replica with an old version would then lead beside
         // the leader. Looking first leaves only the moment between these two requests for that.
-        if before.is_some() && store.client.may_be_minio() && store.get().await?.is_none() {
+        if before.is_some() && store.client.may_be_minio() && store.read().await?.is_none() {
             return Ok(None);
         }
-        store.put(before, value).await
+        store.swap(before, value).await
     }
 }
 

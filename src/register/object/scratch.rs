@@ -3,39 +3,21 @@
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
-use super::{Object, Register, RegisterError, Store, Versioned};
-
-pub(in crate::register) struct Scratch(Store);
+use super::{Object, RegisterError, Store};
 
 impl Object {
-    pub(in crate::register) fn scratch(&self, suffix: &str) -> Result<Scratch, RegisterError> {
+    pub(in crate::register) fn scratch(&self, suffix: &str) -> Result<Store, RegisterError> {
         let mut store = Store::new(&self.store()?.address, &self.name)?;
         let path = Path::parse(format!("{}{suffix}", store.path));
         store.path = path.map_err(|error| store.explain(&error.into()))?;
         store.place += suffix;
-        Ok(Scratch(store))
+        Ok(store)
     }
 }
 
-impl Scratch {
+impl Store {
     pub(in crate::register) async fn delete(&self) -> Result<(), RegisterError> {
-        let deleted = self.0.send(self.0.objects.delete(&self.0.path)).await;
-        deleted.map_err(|error| self.0.explain(&error))
-    }
-}
-
-impl Register for Scratch {
-    type Error = RegisterError;
-
-    async fn read(&self) -> Result<Option<Versioned>, RegisterError> {
-        self.0.get().await
-    }
-
-    async fn swap(
-        &self,
-        before: Option<String>,
-        value: Vec<u8>,
-    ) -> Result<Option<String>, RegisterError> {
-        self.0.put(before, value).await
+        let deleted = self.send(self.objects.delete(&self.path)).await;
+        deleted.map_err(|error| self.explain(&error))
     }
 }

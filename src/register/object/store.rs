@@ -14,7 +14,7 @@ use super::settings::{is_url, wrong};
 use super::{clouds, errors};
 use crate::register::{RegisterError, http};
 
-pub(super) struct Store {
+pub(in crate::register) struct Store {
     /// The text that this value comes from.
     pub(super) address: String,
     pub(super) objects: Arc<dyn ObjectStore>,

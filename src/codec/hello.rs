@@ -427,29 +427,10 @@ fn read_hello<I: Id + DeserializeOwned>(body: &[u8]) -> Result<Hello<I>, CodecEr
     } else {
         String::new()
     };
-    let take = |reader: &mut Reader<'_>, mark: u8| -> Result<bool, CodecError> {
-        let is_next = reader.peek().is_ok_and(|next| next == u32::from(mark));
-        if is_next {
-            let _: u8 = reader.value()?;
-        }
-        Ok(is_next)
-    };
-    let announces_closing = take(&mut reader, ANNOUNCES_CLOSING)?;
-    let service = if take(&mut reader, SERVICE)? {
-        reader.value()?
-    } else {
-        String::new()
-    };
-    let max_frame_len = if take(&mut reader, MAX_FRAME_LEN)? {
-        reader.value()?
-    } else {
-        0
-    };
-    let passes = if take(&mut reader, PASSES)? {
-        reader.value()?
-    } else {
-        Vec::new()
-    };
+    let announces_closing = read_optional::<()>(&mut reader, ANNOUNCES_CLOSING)?.is_some();
+    let service = read_optional(&mut reader, SERVICE)?.unwrap_or_default();
+    let max_frame_len = read_optional(&mut reader, MAX_FRAME_LEN)?.unwrap_or_default();
+    let passes = read_optional(&mut reader, PASSES)?.unwrap_or_default();
     reader.end()?;
     Ok(Hello {
         cluster,
@@ -461,6 +442,18 @@ fn read_hello<I: Id + DeserializeOwned>(body: &[u8]) -> Result<Hello<I>, CodecEr
         max_frame_len,
         passes,
     })
+}
+
+/// Reads the field that begins with `mark`, if it comes next.
+fn read_optional<T: DeserializeOwned>(
+    from: &mut Reader<'_>,
+    mark: u8,
+) -> Result<Option<T>, CodecError> {
+    if !from.peek().is_ok_and(|next| next == u32::from(mark)) {
+        return Ok(None);
+    }
+    let _: u8 = from.value()?;
+    from.value().map(Some)
 }
 
 #[cfg(test)]

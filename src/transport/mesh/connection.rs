@@ -4,7 +4,6 @@
 
 use std::any::Any;
 use std::convert::Infallible;
-use std::fmt;
 use std::future::Future;
 use std::io::ErrorKind;
 use std::mem;
@@ -465,14 +464,6 @@ fn write_at_once(io: &mut Box<dyn Io>, mut bytes: BytesMut) -> bool {
                 | ErrorKind::TimedOut
         ),
         Poll::Pending => false,
-    }
-}
-
-impl<M> fmt::Debug for ConnectionSlot<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ConnectionSlot")
-            .field("is_connected", &self.connection.is_some())
-            .finish_non_exhaustive()
     }
 }
 

@@ -3,9 +3,9 @@
 //! Absent here: whose keys count.
 
 use std::any::Any;
+use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use ring::digest::{SHA256, digest};
 use ring::rand::{SystemRandom, generate};
@@ -109,12 +109,6 @@ impl Key {
             binding: binding(stream.get_ref().1)?,
             io: Box::new(stream),
         })
-    }
-}
-
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Key").field(&self.fingerprint).finish()
     }
 }
 

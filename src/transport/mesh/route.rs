@@ -4,7 +4,6 @@
 //! Absent here: what is said on the connection.
 #![expect(clippy::disallowed_types, reason = "a dial shares the addresses")]
 
-use std::fmt;
 use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -85,12 +84,6 @@ impl Known {
                 self.addrs.push(addr);
             }
         }
-    }
-}
-
-impl fmt::Debug for Route {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Route").field(&self.known().addrs).finish()
     }
 }
 

@@ -242,6 +242,7 @@ impl fmt::Debug for MeshTls {
 }
 
 /// Encrypts connections, and checks whose certificate the peer shows.
+#[derive(Clone)]
 pub(super) struct Authenticator<I> {
     tls: MeshTls,
     /// The form of an id in certificates.
@@ -356,12 +357,6 @@ fn peer_names(chain: Option<&[CertificateDer<'_>]>) -> Result<CertificateNames, 
         return Err(io::Error::other(rustls::Error::NoCertificatesPresented));
     };
     CertificateNames::of(certificate).map_err(io::Error::other)
-}
-
-impl<I> Clone for Authenticator<I> {
-    fn clone(&self) -> Self {
-        self.with_tls(self.tls.clone())
-    }
 }
 
 impl<I> fmt::Debug for Authenticator<I> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 use std::{error, fmt};
 
 use crate::codec::CodecError;
+use crate::types::error::debug_as_display;
 use crate::types::id::NodeId;
 
 /// The reason why [`Connections`](super::Connections) no longer has a connection to a peer. Redial that
@@ -72,11 +73,6 @@ impl<I: fmt::Debug, E: fmt::Display> fmt::Display for ConnectionError<I, E> {
     }
 }
 
-/// Writes the same message as `Display`, like every error of this crate.
-impl<I: fmt::Debug, E: fmt::Display> fmt::Debug for ConnectionError<I, E> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
+debug_as_display!(ConnectionError<I: fmt::Debug, E: fmt::Display>);
 
 impl<I: fmt::Debug, E: fmt::Display> error::Error for ConnectionError<I, E> {}

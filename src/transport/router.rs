@@ -273,18 +273,12 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
     ) -> Poll<()> {
         let mut all = Poll::Ready(());
         let failures = self.failed.len();
-        let Self {
-            sinks,
-            last_sent,
-            failed,
-            ..
-        } = self;
-        let _ = poll_in_turn(sinks, last_sent, |id, sink| {
+        let _ = poll_in_turn(&mut self.sinks, &mut self.last_sent, |id, sink| {
             match poll(Pin::new(sink)) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => {
                     tracing::warn!(peer = ?id, "the sink of a peer failed and was removed");
-                    failed.insert(id.clone(), error);
+                    self.failed.insert(id.clone(), error);
                 }
                 Poll::Pending => all = Poll::Pending,
             }

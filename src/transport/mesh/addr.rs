@@ -37,7 +37,7 @@ const UNIX: &str = "unix:";
 /// # }
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct PeerAddr(AddrKind);
+pub struct PeerAddr(pub(super) AddrKind);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum AddrKind {
@@ -48,14 +48,6 @@ pub(super) enum AddrKind {
 }
 
 impl PeerAddr {
-    pub(super) fn kind(&self) -> &AddrKind {
-        &self.0
-    }
-
-    pub(super) fn into_kind(self) -> AddrKind {
-        self.0
-    }
-
     /// Returns the socket address, or `None` for a host name or a Unix socket.
     #[must_use]
     pub fn as_socket_addr(&self) -> Option<SocketAddr> {

@@ -83,9 +83,9 @@ enum Listen {
     On(Arc<TcpListener>),
 }
 
-impl<I> MeshSettings<I> {
-    fn new(hello: Hello<I>) -> Self {
-        Self {
+impl<I> MeshBuilder<I> {
+    pub(super) fn new(hello: Hello<I>) -> Self {
+        let settings = MeshSettings {
             hello,
             listen: None,
             #[cfg(feature = "tls")]
@@ -104,14 +104,9 @@ impl<I> MeshSettings<I> {
             max_backoff: DEFAULT_MAX_BACKOFF,
             report_transient: false,
             seed: None,
-        }
-    }
-}
-
-impl<I> MeshBuilder<I> {
-    pub(super) fn new(hello: Hello<I>) -> Self {
+        };
         Self {
-            settings: MeshSettings::new(hello),
+            settings,
             payload: PhantomData,
         }
     }

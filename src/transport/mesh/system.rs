@@ -19,7 +19,7 @@ use super::unix;
 
 /// Binds a listener.
 pub(super) fn listen(addr: &PeerAddr) -> io::Result<Sockets> {
-    match addr.kind() {
+    match &addr.0 {
         AddrKind::Socket(SocketAddr::V6(addr)) if addr.ip().is_unspecified() => {
             bound(listen_everywhere(*addr)?)
         }
@@ -74,7 +74,7 @@ pub(super) fn bound(listener: std::net::TcpListener) -> io::Result<Sockets> {
 /// Dials a peer.
 pub(super) fn dial(addr: PeerAddr, route: &Route) -> Opening {
     let connect = |addr: SocketAddr| async move { without_delay(TcpStream::connect(addr).await?) };
-    match addr.into_kind() {
+    match addr.0 {
         AddrKind::Socket(addr) => opening(connect(addr)),
         AddrKind::Name(name) => {
             let look_up = || route::look_up(name);

@@ -3,29 +3,15 @@
 mod resolver;
 
 use std::error::Error;
-#[cfg(feature = "kubernetes")]
-use std::path::Path;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::ClientConfig;
 
 pub(super) use self::resolver::Resolver;
 use super::LIMIT;
-#[cfg(feature = "kubernetes")]
-use super::{RegisterError, tls};
 
 /// The characters at which the host of a URL ends.
 const HOST_ENDS: [char; 4] = ['/', '?', '#', '\\'];
-
-/// A client that trusts the CAs in this PEM file, or else those of the system.
-#[cfg(feature = "kubernetes")]
-pub(super) fn client(roots: Option<&Path>, server: &str) -> Result<reqwest::Client, RegisterError> {
-    let tls = tls::client(tls::roots(roots)?)?;
-    let failed = |error| RegisterError::new(format!("HTTP: {error}"));
-    let resolver = Arc::<Resolver>::default();
-    resolver.expect(server);
-    builder(tls, resolver).build().map_err(failed)
-}
 
 pub(super) fn builder(tls: ClientConfig, resolver: Arc<Resolver>) -> reqwest::ClientBuilder {
     reqwest::Client::builder()

@@ -14,7 +14,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{Others, Register, RegisterError, Versioned, hex, http};
+use super::{Others, Register, RegisterError, Versioned, hex, http, tls};
 use crate::runtime::clock::now;
 
 /// Where Kubernetes tells a pod who it is.
@@ -112,7 +112,7 @@ impl Kubernetes {
         let ca = account.map(|account| account.join(CA));
         let server = http::authority(url);
         Ok(Self {
-            client: ArcSwap::from_pointee((http::client(ca.as_deref(), &server)?, Vec::new())),
+            client: ArcSwap::from_pointee((client(ca.as_deref(), &server)?, Vec::new())),
             leases: format!("{url}/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases"),
             namespace: namespace.to_owned(),
             name: name.to_owned(),
@@ -149,7 +149,7 @@ impl Kubernetes {
         if let Some(path) = self.account.as_ref().map(|it| it.join(CA))
             && let Ok(roots) = fs::read(&path)
             && roots != self.client.load().1
-            && let Ok(client) = http::client(Some(&path), &self.server)
+            && let Ok(client) = client(Some(&path), &self.server)
         {
             self.client.store(Arc::new((client, roots)));
         }
@@ -256,6 +256,15 @@ impl Kubernetes {
         };
         RegisterError::about("the register in ", detail)
     }
+}
+
+/// A client that trusts the CAs in this PEM file, or else those of the system.
+fn client(roots: Option<&Path>, server: &str) -> Result<reqwest::Client, RegisterError> {
+    let tls = tls::client(tls::roots(roots)?)?;
+    let failed = |error| RegisterError::new(format!("HTTP: {error}"));
+    let resolver = Arc::<http::Resolver>::default();
+    resolver.expect(server);
+    http::builder(tls, resolver).build().map_err(failed)
 }
 
 /// The status and the message of a refusal, on one line.

@@ -226,7 +226,6 @@ mod tls;
 
 use std::error::Error;
 use std::fmt;
-use std::future::Future;
 
 #[cfg(feature = "cli")]
 pub(crate) use address::dry_run::{Finding, Tested};

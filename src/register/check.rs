@@ -1,6 +1,6 @@
 //! [`check`]: a conformance test for registers.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 

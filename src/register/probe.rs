@@ -7,7 +7,6 @@
 //! deletion, and a rule counts as broken only after the second time.
 
 use std::error::Error;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};

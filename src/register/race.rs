@@ -1,6 +1,6 @@
 //! Finds the server that answers among several, without waiting for a silent one.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::{Pin, pin};

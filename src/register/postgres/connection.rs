@@ -1,6 +1,6 @@
 //! A connection that needs no task: its user polls it.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;

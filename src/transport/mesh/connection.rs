@@ -4,7 +4,6 @@
 
 use std::any::Any;
 use std::convert::Infallible;
-use std::future::Future;
 use std::io::ErrorKind;
 use std::mem;
 use std::pin::{Pin, pin};

@@ -3,7 +3,6 @@
 //! Absent here: whether that peer is welcome.
 
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;

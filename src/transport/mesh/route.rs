@@ -4,7 +4,7 @@
 //! Absent here: what is said on the connection.
 #![expect(clippy::disallowed_types, reason = "a dial shares the addresses")]
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::{Pin, pin};

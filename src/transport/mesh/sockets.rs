@@ -3,7 +3,6 @@
 //! Absent here: what is said on a connection.
 
 use std::any::Any;
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

@@ -39,6 +39,7 @@ const ED25519: [u8; 16] = *b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x0
 pub(super) struct Key {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    #[cfg_attr(not(feature = "file"), expect(dead_code))]
     pub(super) fingerprint: u128,
 }
 

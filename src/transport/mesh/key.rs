@@ -3,9 +3,9 @@
 //! Absent here: whose keys count.
 
 use std::any::Any;
+use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use ring::digest::{SHA256, digest};
 use ring::rand::{SystemRandom, generate};
@@ -39,6 +39,7 @@ const ED25519: [u8; 16] = *b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x0
 pub(super) struct Key {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    #[cfg_attr(not(feature = "file"), expect(dead_code))]
     pub(super) fingerprint: u128,
 }
 
@@ -109,12 +110,6 @@ impl Key {
             binding: binding(stream.get_ref().1)?,
             io: Box::new(stream),
         })
-    }
-}
-
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Key").field(&self.fingerprint).finish()
     }
 }
 

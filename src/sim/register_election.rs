@@ -17,7 +17,8 @@ use super::cluster::Cluster;
 use super::election::random_command;
 use super::faults::Faults;
 use super::invariant::{
-    Invariant, LeaderRegistered, LeaderSettles, OneOwner, OutputsBounded, RunsKept, SharesSettle,
+    Event, Invariant, LeaderRegistered, LeaderSettles, OneOwner, OutputsBounded, RunsKept,
+    SharesSettle,
 };
 use super::protocol::{Boot, Output, Protocol, first_word};
 use super::register;
@@ -87,8 +88,39 @@ pub(super) fn cut_off<I: Id>(world: &World<Node<I>>) -> Option<&I> {
     })
 }
 
+/// The time that the replicas get to settle after the last fault.
+#[derive(Debug)]
+pub(super) struct Grace {
+    limit: Duration,
+    /// The last fault was before this time, by `limit`.
+    ends_at: Option<Duration>,
+}
+
+impl Grace {
+    pub(super) const fn new(limit: Duration) -> Self {
+        let ends_at = None;
+        Self { limit, ends_at }
+    }
+
+    pub(super) fn restart(&mut self, now: Duration) {
+        self.ends_at = Some(now + self.limit);
+    }
+
+    /// Notes an event, and returns whether the replicas must have settled by now.
+    pub(super) fn advance<I: Id>(
+        &mut self,
+        event: &Event<'_, Node<I>>,
+        world: &World<Node<I>>,
+    ) -> bool {
+        if matches!(event, Event::Recovered) || self.ends_at.is_some() && is_held(world) {
+            self.restart(world.now());
+        }
+        self.ends_at.is_some_and(|end| world.now() >= end)
+    }
+}
+
 /// Whether a client-go program holds the Lease. The time for the replicas to settle begins after that.
-pub(super) fn is_held<I: Id>(world: &World<Node<I>>) -> bool {
+fn is_held<I: Id>(world: &World<Node<I>>) -> bool {
     world.running().any(|(_, node)| match node {
         Node::Register(place) => place.client_go.iter().any(|it| it.taken.is_some()),
         Node::Replica(_) => false,

@@ -3,26 +3,22 @@
 use std::time::Duration;
 
 use super::{Event, Invariant};
-use crate::sim::register_election::{Node, connected, cut_off, is_held};
+use crate::sim::register_election::{Grace, Node, connected, cut_off};
 use crate::sim::world::World;
 use crate::types::id::Id;
 
 /// A while after the last fault, a replica has the lease and keeps it, and as many others as possible may take over from it.
 #[derive(Debug)]
 pub(in crate::sim) struct LeaderSettles<I> {
-    limit: Duration,
-    /// The last fault was before this time, by `limit`.
-    from: Option<Duration>,
+    grace: Grace,
     leader: Option<I>,
 }
 
 impl<I> LeaderSettles<I> {
     pub(in crate::sim) const fn within(limit: Duration) -> Self {
-        let (from, leader) = (None, None);
         Self {
-            limit,
-            from,
-            leader,
+            grace: Grace::new(limit),
+            leader: None,
         }
     }
 }
@@ -33,10 +29,7 @@ impl<I: Id> Invariant<Node<I>> for LeaderSettles<I> {
     }
 
     fn check(&mut self, event: &Event<'_, Node<I>>, world: &World<Node<I>>) -> Result<(), String> {
-        if matches!(event, Event::Recovered) || self.from.is_some() && is_held(world) {
-            self.from = Some(world.now() + self.limit);
-        }
-        if self.from.is_none_or(|from| world.now() < from) {
+        if !self.grace.advance(event, world) {
             return Ok(());
         }
         let Some((leader, _)) = world.lease_holders().next() else {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::one_owner::owned;
 use super::{Event, Invariant};
-use crate::sim::register_election::{Node, connected, cut_off, is_held};
+use crate::sim::register_election::{Grace, Node, connected, cut_off};
 use crate::sim::world::World;
 use crate::types::id::Id;
 
@@ -14,9 +14,7 @@ use crate::types::id::Id;
 /// A replica on which all work fails owns at most one share, as a probe. A leader that has stalled repeatedly may own all of them for a while.
 #[derive(Debug)]
 pub(in crate::sim) struct SharesSettle<I> {
-    limit: Duration,
-    /// The last fault was before this time, by `limit`.
-    from: Option<Duration>,
+    grace: Grace,
     /// The owner of each share.
     owners: BTreeMap<u32, I>,
 }
@@ -24,8 +22,7 @@ pub(in crate::sim) struct SharesSettle<I> {
 impl<I> SharesSettle<I> {
     pub(in crate::sim) const fn within(limit: Duration) -> Self {
         Self {
-            limit,
-            from: None,
+            grace: Grace::new(limit),
             owners: BTreeMap::new(),
         }
     }
@@ -37,10 +34,7 @@ impl<I: Id> Invariant<Node<I>> for SharesSettle<I> {
     }
 
     fn check(&mut self, event: &Event<'_, Node<I>>, world: &World<Node<I>>) -> Result<(), String> {
-        if matches!(event, Event::Recovered) || self.from.is_some() && is_held(world) {
-            self.from = Some(world.now() + self.limit);
-        }
-        if self.from.is_none_or(|from| world.now() < from) {
+        if !self.grace.advance(event, world) {
             return Ok(());
         }
         let leader = world.lease_holders().next();
@@ -62,7 +56,7 @@ impl<I: Id> Invariant<Node<I>> for SharesSettle<I> {
                 .max(leader.settings.promise)
             && count > 0
         {
-            self.from = Some(world.now() + self.limit);
+            self.grace.restart(world.now());
             self.owners.clear();
             return Ok(());
         }

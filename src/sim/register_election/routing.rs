@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::{Letter, Node, Process, connected, cut_off, is_held};
+use super::{Grace, Letter, Node, Process, connected, cut_off};
 use crate::register_election::{Election, Input, Message};
 use crate::sim::invariant::{Event, Invariant};
 use crate::sim::world::World;
@@ -36,9 +36,7 @@ pub(super) fn drive<I: Id>(now: Instant, me: &Process<I>, election: &mut Electio
 /// leader remembers nothing about processes that have exited.
 #[derive(Debug)]
 pub(super) struct HintsSettle {
-    limit: Duration,
-    /// The hints must be right from this time on.
-    from: Option<Duration>,
+    grace: Grace,
     /// Shares still move after the last fault, for example as probes. A hint may be ahead of such a move, or behind it, by this long.
     lag: Duration,
     /// Since when a process has had a wrong hint for a share.
@@ -48,8 +46,7 @@ pub(super) struct HintsSettle {
 impl HintsSettle {
     pub(super) const fn within(limit: Duration, lag: Duration) -> Self {
         Self {
-            limit,
-            from: None,
+            grace: Grace::new(limit),
             lag,
             wrong_since: BTreeMap::new(),
         }
@@ -121,10 +118,7 @@ impl<I: Id> Invariant<Node<I>> for HintsSettle {
                 return Err(format!("{mail:?} concerns a replica that does not route"));
             }
         }
-        if matches!(event, Event::Recovered) || self.from.is_some() && is_held(world) {
-            self.from = Some(world.now() + self.limit);
-        }
-        let is_due = self.from.is_some_and(|from| world.now() >= from);
+        let is_due = self.grace.advance(event, world);
         match event {
             Event::Drained { .. } if is_due => self.check_hints(world),
             _ => Ok(()),

@@ -1,6 +1,7 @@
 //! A read sees everything that was committed before it (thesis 6.4).
 
 use std::collections::HashMap;
+use std::mem::replace;
 
 use super::{Event, Invariant};
 use crate::sim::log::LogNode;
@@ -12,37 +13,36 @@ use crate::types::id::Id;
 pub(super) struct ReadsSeeAll<I> {
     /// The greatest commit index of any leader.
     committed: u64,
-    /// By node and number of the read: the index that the read must see.
-    reads: HashMap<(I, u64), u64>,
-    /// By node: the number of its next read if its owner asks for one now, and the index that the read must see.
-    next: HashMap<I, (u64, u64)>,
-    /// By node: the number of its last read that was added to `reads`.
-    known: HashMap<I, u64>,
-    /// The number of each node's answers that were checked.
-    checked: HashMap<I, usize>,
+    nodes: HashMap<I, Reads>,
 }
 
 impl<I> Default for ReadsSeeAll<I> {
     fn default() -> Self {
-        Self {
-            committed: 0,
-            reads: HashMap::new(),
-            next: HashMap::new(),
-            known: HashMap::new(),
-            checked: HashMap::new(),
-        }
+        let (committed, nodes) = (0, HashMap::new());
+        Self { committed, nodes }
     }
 }
 
-impl<I: Id> ReadsSeeAll<I> {
-    /// Notes what a node's new reads must see.
-    fn note_reads(&mut self, id: &I, node: &LogNode<I>) {
-        let asked = node.reads_asked();
-        let known = self.known.insert(id.clone(), asked);
-        for number in known.unwrap_or_default() + 1..=asked {
-            let next = self.next.get(id).filter(|(next, _)| *next == number);
-            let least = next.map_or(self.committed, |(_, least)| *least);
-            self.reads.insert((id.clone(), number), least);
+/// The reads of a node since its start.
+#[derive(Debug, Default)]
+struct Reads {
+    /// By number of the read: the index that the read must see.
+    open: HashMap<u64, u64>,
+    /// The number of the next read if the node's owner asks for one now, and the index that the read must see.
+    next: Option<(u64, u64)>,
+    /// The number of the last read that was added to `open`.
+    known: u64,
+    /// The number of answers that were checked.
+    checked: usize,
+}
+
+impl Reads {
+    /// Notes what the new reads, up to the number `asked`, must see.
+    fn note(&mut self, asked: u64, committed: u64) {
+        for number in replace(&mut self.known, asked) + 1..=asked {
+            let next = self.next.filter(|(next, _)| *next == number);
+            let least = next.map_or(committed, |(_, least)| least);
+            self.open.insert(number, least);
         }
     }
 }
@@ -68,16 +68,13 @@ impl<I: Id> Invariant<LogNode<I>> for ReadsSeeAll<I> {
             return Ok(());
         };
         if let Event::Started { .. } = event {
-            self.checked.remove(*id);
-            self.known.remove(*id);
-            self.next.remove(*id);
-            self.reads.retain(|(of, _), _| of != *id);
+            self.nodes.remove(*id);
             return Ok(());
         }
-        self.note_reads(id, node);
+        let reads = self.nodes.entry((*id).clone()).or_default();
+        reads.note(node.reads_asked(), self.committed);
         if let Event::Asked { .. } = event {
-            let next = (node.reads_asked() + 1, self.committed);
-            self.next.insert((*id).clone(), next);
+            reads.next = Some((node.reads_asked() + 1, self.committed));
         }
         let Event::Drained { .. } = event else {
             return Ok(());
@@ -86,10 +83,9 @@ impl<I: Id> Invariant<LogNode<I>> for ReadsSeeAll<I> {
             self.committed = self.committed.max(node.raft().commit());
         }
         let answers = node.reads_answered();
-        let checked = self.checked.insert((*id).clone(), answers.len());
-        for (number, index) in answers.iter().skip(checked.unwrap_or_default()) {
-            let least = self.reads.remove(&((*id).clone(), *number));
-            let least = least.unwrap_or_default();
+        let checked = replace(&mut reads.checked, answers.len());
+        for (number, index) in answers.iter().skip(checked) {
+            let least = reads.open.remove(number).unwrap_or_default();
             if *index < least {
                 return Err(format!(
                     "{id:?} answers a read from entry {index}, but {least} was committed before the read"

@@ -117,12 +117,7 @@ pub trait Protocol: Sized + 'static {
     /// The node must then withhold its vote from other candidates. By default, only heartbeats count.
     fn heard(&self, from: &Self::Id, message: &Self::Message) -> Vec<(u64, u64)> {
         let _ = from;
-        let is_heartbeat =
-            |message: &Message<Self::Id>| matches!(message.kind, MessageKind::Heartbeat { .. });
-        Self::messages(message)
-            .filter(|(_, message)| is_heartbeat(message))
-            .map(|(group, message)| (group, message.term))
-            .collect()
+        heartbeats::<Self>(message).collect()
     }
 
     /// Returns the elections in which a received message might prove that the leader is alive, each as a group and a
@@ -174,6 +169,13 @@ pub trait Protocol: Sized + 'static {
     fn invariants() -> Vec<Box<dyn Invariant<Self>>> {
         Vec::new()
     }
+}
+
+/// The heartbeats in a message, each as a group and a term.
+pub(super) fn heartbeats<P: Protocol>(message: &P::Message) -> impl Iterator<Item = (u64, u64)> {
+    P::messages(message)
+        .filter(|(_, message)| matches!(message.kind, MessageKind::Heartbeat { .. }))
+        .map(|(group, message)| (group, message.term))
 }
 
 /// The first word of a value's `Debug` form: the name of a struct or of an enum's variant.

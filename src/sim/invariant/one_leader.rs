@@ -3,10 +3,9 @@
 use std::collections::HashMap;
 
 use super::{Event, Invariant};
-use crate::sim::protocol::Protocol;
+use crate::sim::protocol::{Protocol, heartbeats};
 use crate::sim::world::World;
 use crate::types::id::Id;
-use crate::types::message::MessageKind;
 use crate::types::state::NodeType;
 
 /// At most one node leads a term, and no node names another leader of that term.
@@ -45,10 +44,8 @@ impl<P: Protocol> Invariant<P> for OneLeader<P::Id> {
         let node = match event {
             Event::Sent { from, message, .. } => {
                 // A node with many groups may send this while it still saves another group and shows nothing yet.
-                for (group, message) in P::messages(message) {
-                    if let MessageKind::Heartbeat { .. } = message.kind {
-                        self.leads(group, message.term, from)?;
-                    }
+                for (group, term) in heartbeats::<P>(message) {
+                    self.leads(group, term, from)?;
                 }
                 return Ok(());
             }

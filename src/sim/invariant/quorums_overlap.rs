@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Event, Invariant};
-use crate::sim::protocol::Protocol;
+use crate::sim::protocol::{Protocol, heartbeats};
 use crate::sim::world::World;
 use crate::types::id::Id;
 use crate::types::membership::{Membership, MembershipVersion};
-use crate::types::message::{Message, MessageKind};
 use crate::types::state::HardState;
 
 /// Every quorum of a leader's next membership shares a node with every quorum of the current one.
@@ -136,11 +135,7 @@ impl<P: Protocol> Invariant<P> for QuorumsOverlap<P::Id> {
                 }
             }
             Event::Received { from, to, message } => {
-                let is_heartbeat = |(_, message): &(u64, &Message<P::Id>)| {
-                    matches!(message.kind, MessageKind::Heartbeat { .. })
-                };
-                let heartbeats = P::messages(message).filter(is_heartbeat);
-                let heartbeats = heartbeats.map(|(group, message)| (group, message.term));
+                let heartbeats = heartbeats::<P>(message);
                 // Heartbeats to a voter without an election are operations on its register.
                 let register = world.node(to).filter(|_| world.is_passive(to));
                 let written = register.map(|node| node.may_have_heard(from, message));

@@ -3,7 +3,7 @@
 use std::iter;
 use std::time::Instant;
 
-use super::invariant::{Invariant, OutputsBounded};
+use super::invariant::{Invariant, outputs_bounded};
 use super::protocol::{Output, Protocol, first_word};
 use super::rng::Rng;
 use crate::election::Election;
@@ -98,7 +98,7 @@ impl<I: Id> Protocol for Election<I> {
 
     fn invariants() -> Vec<Box<dyn Invariant<Self>>> {
         // A request and a reply.
-        vec![Box::new(OutputsBounded::per_peer(2))]
+        vec![Box::new(outputs_bounded::per_peer(2))]
     }
 }
 

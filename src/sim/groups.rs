@@ -7,7 +7,7 @@ use std::time::Instant;
 use super::builder::Builder;
 use super::cluster::Cluster;
 use super::election::{last_voters, random_command};
-use super::invariant::OutputsBounded;
+use super::invariant::outputs_bounded;
 use super::protocol::{Boot, Output, Protocol};
 use super::rng::Rng;
 use crate::config::{Config, ConfigError};
@@ -245,6 +245,6 @@ impl<I: Id> Cluster<Election<I>> {
         Cluster::of(voters, move |boot| Node::new(boot, groups))
             .inputs(input)
             .last_inputs(|rng, ids| Some((None, Some(last_voters(rng, ids)?))))
-            .invariant(move || OutputsBounded::per_peer(most))
+            .invariant(move || outputs_bounded::per_peer(most))
     }
 }

@@ -7,8 +7,8 @@ mod elected;
 mod leader_append_only;
 #[cfg(feature = "raft")]
 mod leader_complete;
-mod leader_registered;
-mod leader_settles;
+pub(super) mod leader_registered;
+pub(super) mod leader_settles;
 mod leader_stays;
 mod leader_steps_down;
 mod lease_backed;
@@ -21,16 +21,16 @@ mod logs_match;
 mod logs_stay_small;
 mod newest_membership;
 mod one_leader;
-mod one_owner;
+pub(super) mod one_owner;
 mod one_vote;
-mod outputs_bounded;
+pub(super) mod outputs_bounded;
 mod pre_voted;
 mod quorums_overlap;
 #[cfg(feature = "raft")]
 mod reads_see_all;
 mod runs_kept;
 mod settles;
-mod shares_settle;
+pub(super) mod shares_settle;
 mod terms_grow;
 mod tokens_used_once;
 mod withholds;
@@ -41,13 +41,8 @@ use std::fmt;
 use super::protocol::Protocol;
 use super::world::World;
 
-pub(super) use leader_registered::LeaderRegistered;
-pub(super) use leader_settles::LeaderSettles;
-pub(super) use one_owner::OneOwner;
-pub(super) use outputs_bounded::OutputsBounded;
 pub(super) use runs_kept::RunsKept;
 pub(super) use settles::is_settled;
-pub(super) use shares_settle::SharesSettle;
 
 /// A rule that must hold after every event of a run.
 ///
@@ -168,24 +163,56 @@ impl<P: Protocol> fmt::Debug for Event<'_, P> {
     }
 }
 
+/// An invariant whose state lives in the closure that checks each event.
+fn from_fn<P: Protocol>(
+    name: &'static str,
+    check: impl FnMut(&Event<'_, P>, &World<P>) -> Result<(), String>,
+) -> impl Invariant<P> {
+    FromFn { name, check }
+}
+
+struct FromFn<F> {
+    name: &'static str,
+    check: F,
+}
+
+impl<P: Protocol, F> Invariant<P> for FromFn<F>
+where
+    F: FnMut(&Event<'_, P>, &World<P>) -> Result<(), String>,
+{
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+        (self.check)(event, world)
+    }
+}
+
+impl<F> fmt::Debug for FromFn<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.name.fmt(f)
+    }
+}
+
 /// The invariants of elections.
 pub(super) fn of_elections<P: Protocol>() -> Vec<Box<dyn Invariant<P>>> {
     vec![
         Box::new(one_leader::OneLeader::default()),
         Box::new(one_vote::OneVote::default()),
-        Box::new(terms_grow::TermsGrow::default()),
-        Box::new(tokens_used_once::TokensUsedOnce::default()),
-        Box::new(leases_apart::LeasesApart),
-        Box::new(written_ahead::WrittenAhead::default()),
+        Box::new(terms_grow::invariant()),
+        Box::new(tokens_used_once::invariant()),
+        Box::new(leases_apart::invariant()),
+        Box::new(written_ahead::invariant()),
         Box::new(quorums_overlap::QuorumsOverlap::default()),
-        Box::new(elected::Elected::default()),
-        Box::new(pre_voted::PreVoted::default()),
-        Box::new(newest_membership::NewestMembership),
+        Box::new(elected::invariant()),
+        Box::new(pre_voted::invariant()),
+        Box::new(newest_membership::invariant()),
         Box::new(withholds::Withholds::default()),
         Box::new(lease_backed::LeaseBacked::default()),
         Box::new(leader_stays::LeaderStays::default()),
-        Box::new(leader_steps_down::LeaderStepsDown::default()),
-        Box::new(settles::Settles::default()),
+        Box::new(leader_steps_down::invariant()),
+        Box::new(settles::invariant()),
     ]
 }
 
@@ -193,14 +220,14 @@ pub(super) fn of_elections<P: Protocol>() -> Vec<Box<dyn Invariant<P>>> {
 #[cfg(feature = "raft")]
 pub(super) fn of_logs<I: crate::types::id::Id>() -> Vec<Box<dyn Invariant<super::LogNode<I>>>> {
     vec![
-        Box::new(leader_append_only::LeaderAppendOnly::default()),
-        Box::new(logs_match::LogsMatch::of_entries()),
-        Box::new(leader_complete::LeaderComplete::default()),
-        Box::new(logs_match::LogsMatch::of_applied()),
-        Box::new(committed_on_quorum::CommittedOnQuorum::default()),
-        Box::new(reads_see_all::ReadsSeeAll::default()),
-        Box::new(log_settles::LogSettles::default()),
-        Box::new(logs_stay_small::LogsStaySmall::default()),
+        Box::new(leader_append_only::invariant()),
+        Box::new(logs_match::of_entries()),
+        Box::new(leader_complete::invariant()),
+        Box::new(logs_match::of_applied()),
+        Box::new(committed_on_quorum::invariant()),
+        Box::new(reads_see_all::invariant()),
+        Box::new(log_settles::invariant()),
+        Box::new(logs_stay_small::invariant()),
     ]
 }
 
@@ -220,8 +247,7 @@ mod tests {
             .iter()
             .chain(&Election::<u64>::invariants())
             .for_each(|invariant| is_listed(invariant.name()));
-        let settles = LeaderSettles::<u64>::within(Duration::ZERO);
-        is_listed(Invariant::<Node<u64>>::name(&settles));
+        is_listed(leader_settles::within::<u64>(Duration::ZERO).name());
         for invariant in Node::<u64>::invariants() {
             is_listed(invariant.name());
         }

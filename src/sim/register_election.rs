@@ -17,8 +17,8 @@ use super::cluster::Cluster;
 use super::election::random_command;
 use super::faults::Faults;
 use super::invariant::{
-    Event, Invariant, LeaderRegistered, LeaderSettles, OneOwner, OutputsBounded, RunsKept,
-    SharesSettle,
+    Event, Invariant, RunsKept, leader_registered, leader_settles, one_owner, outputs_bounded,
+    shares_settle,
 };
 use super::protocol::{Boot, Output, Protocol, first_word};
 use super::register;
@@ -296,11 +296,11 @@ impl<I: Id> Protocol for Node<I> {
 
     fn invariants() -> Vec<Box<dyn Invariant<Self>>> {
         vec![
-            Box::new(LeaderRegistered),
-            Box::new(OneOwner::default()),
+            Box::new(leader_registered::invariant()),
+            Box::new(one_owner::invariant()),
             Box::new(RunsKept::new()),
             // A few for each process that a machine has had lately.
-            Box::new(OutputsBounded::per_peer(20)),
+            Box::new(outputs_bounded::per_peer(20)),
         ]
     }
 }
@@ -391,8 +391,8 @@ impl<I: Id> Cluster<Election<I>> {
                 })
             })
             .faults(faults.stalls().clocks().conditions().inputs())
-            .invariant(move || LeaderSettles::within(settled))
-            .invariant(move || SharesSettle::within(settled + divided))
+            .invariant(move || leader_settles::within(settled))
+            .invariant(move || shares_settle::within(settled + divided))
             .invariant(move || HintsSettle::within(settled + divided, promise))
     }
 

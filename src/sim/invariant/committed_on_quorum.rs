@@ -3,27 +3,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::raft::MemoryLog;
 use crate::sim::log::LogNode;
-use crate::sim::world::World;
 use crate::types::id::Id;
 use crate::types::membership::Membership;
 use crate::types::message::LogPosition;
-
-/// When a leader raises its commit index, the entry at that index is of the leader's term and on the disks of a quorum.
-#[derive(Debug)]
-pub(super) struct CommittedOnQuorum<I> {
-    /// By node: its last commit index, and its membership at that time.
-    seen: HashMap<I, (u64, Arc<Membership<I>>)>,
-}
-
-impl<I> Default for CommittedOnQuorum<I> {
-    fn default() -> Self {
-        let seen = HashMap::new();
-        Self { seen }
-    }
-}
 
 /// Whether a disk holds an entry, in its log or in its snapshot.
 fn has<I>(disk: &MemoryLog<I>, position: LogPosition) -> bool {
@@ -38,19 +23,14 @@ fn has<I>(disk: &MemoryLog<I>, position: LogPosition) -> bool {
         .is_some_and(|batch| batch.first() <= position.index && batch.term() == position.term)
 }
 
-impl<I: Id> Invariant<LogNode<I>> for CommittedOnQuorum<I> {
-    fn name(&self) -> &'static str {
-        "committed entries are on a quorum"
-    }
-
-    fn check(
-        &mut self,
-        event: &Event<'_, LogNode<I>>,
-        world: &World<LogNode<I>>,
-    ) -> Result<(), String> {
+/// When a leader raises its commit index, the entry at that index is of the leader's term and on the disks of a quorum.
+pub(super) fn invariant<I: Id>() -> impl Invariant<LogNode<I>> {
+    // By node: its last commit index, and its membership at that time.
+    let mut seen: HashMap<I, (u64, Arc<Membership<I>>)> = HashMap::new();
+    from_fn::<LogNode<I>>("committed entries are on a quorum", move |event, world| {
         let id = match event {
             Event::Started { node } => {
-                self.seen.remove(*node);
+                seen.remove(*node);
                 return Ok(());
             }
             Event::Drained { node } => *node,
@@ -62,7 +42,7 @@ impl<I: Id> Invariant<LogNode<I>> for CommittedOnQuorum<I> {
         let (commit, state) = (node.raft().commit(), node.raft().state());
         let membership = state.hard_state().membership();
         let now = (commit, Arc::clone(membership));
-        let before = self.seen.insert(id.clone(), now);
+        let before = seen.insert(id.clone(), now);
         let (before, old) = before.unwrap_or_else(|| (node.base(), Arc::clone(membership)));
         if commit < before {
             return Err(format!(
@@ -96,5 +76,5 @@ impl<I: Id> Invariant<LogNode<I>> for CommittedOnQuorum<I> {
             ));
         }
         Ok(())
-    }
+    })
 }

@@ -2,35 +2,15 @@
 
 use std::collections::HashMap;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::log::{Held, LogNode};
-use crate::sim::world::World;
 use crate::types::id::Id;
 
 /// While a node leads a term, its log only grows.
-#[derive(Debug)]
-pub(super) struct LeaderAppendOnly<I> {
-    /// By leader: its term and its last entry.
-    leading: HashMap<I, (u64, Held)>,
-}
-
-impl<I> Default for LeaderAppendOnly<I> {
-    fn default() -> Self {
-        let leading = HashMap::new();
-        Self { leading }
-    }
-}
-
-impl<I: Id> Invariant<LogNode<I>> for LeaderAppendOnly<I> {
-    fn name(&self) -> &'static str {
-        "a leader's log only grows"
-    }
-
-    fn check(
-        &mut self,
-        event: &Event<'_, LogNode<I>>,
-        world: &World<LogNode<I>>,
-    ) -> Result<(), String> {
+pub(super) fn invariant<I: Id>() -> impl Invariant<LogNode<I>> {
+    // By leader: its term and its last entry.
+    let mut leading: HashMap<I, (u64, Held)> = HashMap::new();
+    from_fn::<LogNode<I>>("a leader's log only grows", move |event, world| {
         let Event::Drained { node: id } = event else {
             return Ok(());
         };
@@ -38,11 +18,11 @@ impl<I: Id> Invariant<LogNode<I>> for LeaderAppendOnly<I> {
             return Ok(());
         };
         let Some((_, state)) = world.led_by(id).next() else {
-            self.leading.remove(*id);
+            leading.remove(*id);
             return Ok(());
         };
         let (term, last) = (state.term(), node.last_held());
-        let before = self.leading.insert((*id).clone(), (term, last));
+        let before = leading.insert((*id).clone(), (term, last));
         let Some((_, before)) = before.filter(|(before, _)| *before == term) else {
             return Ok(());
         };
@@ -52,5 +32,5 @@ impl<I: Id> Invariant<LogNode<I>> for LeaderAppendOnly<I> {
             return Err(format!("{id:?} leads term {term}, but has lost {before:?}"));
         }
         Ok(())
-    }
+    })
 }

@@ -1,27 +1,14 @@
 //! A leader has all entries that were committed in earlier terms (paper figure 3, leader completeness).
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::log::{Held, LogNode};
-use crate::sim::world::World;
 use crate::types::id::Id;
 
 /// The log of a leader contains all entries that were committed in earlier terms.
-#[derive(Debug, Default)]
-pub(super) struct LeaderComplete {
-    /// The last committed entry, and the term of the leader that committed it.
-    committed: Option<(u64, Held)>,
-}
-
-impl<I: Id> Invariant<LogNode<I>> for LeaderComplete {
-    fn name(&self) -> &'static str {
-        "a leader has all committed entries"
-    }
-
-    fn check(
-        &mut self,
-        event: &Event<'_, LogNode<I>>,
-        world: &World<LogNode<I>>,
-    ) -> Result<(), String> {
+pub(super) fn invariant<I: Id>() -> impl Invariant<LogNode<I>> {
+    // The last committed entry, and the term of the leader that committed it.
+    let mut committed: Option<(u64, Held)> = None;
+    from_fn::<LogNode<I>>("a leader has all committed entries", move |event, world| {
         let Event::Drained { .. } = event else {
             return Ok(());
         };
@@ -32,13 +19,13 @@ impl<I: Id> Invariant<LogNode<I>> for LeaderComplete {
         for (_, term, node) in leaders() {
             let commit = node.raft().commit();
             let is_newer = |(_, last): &(u64, Held)| last.position.index < commit;
-            if self.committed.as_ref().is_none_or(is_newer)
+            if committed.as_ref().is_none_or(is_newer)
                 && let Some(held) = node.held(commit)
             {
-                self.committed = Some((term, held));
+                committed = Some((term, held));
             }
         }
-        let Some((committed_in, last)) = self.committed else {
+        let Some((committed_in, last)) = committed else {
             return Ok(());
         };
         let index = last.position.index;
@@ -50,5 +37,5 @@ impl<I: Id> Invariant<LogNode<I>> for LeaderComplete {
             }
         }
         Ok(())
-    }
+    })
 }

@@ -1,8 +1,7 @@
 //! The register names the leader that has a lease.
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::register_election::{Node, staging};
-use crate::sim::world::World;
 use crate::types::id::Id;
 
 /// Among replicas that share a register, it names the holder of the lease, and no later token than that of the lease.
@@ -10,15 +9,8 @@ use crate::types::id::Id;
 /// No replica with a copy of the register is a standby or owns a share.
 ///
 /// Not checked after someone has edited the register.
-#[derive(Debug)]
-pub(in crate::sim) struct LeaderRegistered;
-
-impl<I: Id> Invariant<Node<I>> for LeaderRegistered {
-    fn name(&self) -> &'static str {
-        "a lease is in the register"
-    }
-
-    fn check(&mut self, event: &Event<'_, Node<I>>, world: &World<Node<I>>) -> Result<(), String> {
+pub(in crate::sim) fn invariant<I: Id>() -> impl Invariant<Node<I>> {
+    from_fn::<Node<I>>("a lease is in the register", |event, world| {
         let (Event::Drained { .. } | Event::Saved { .. }) = event else {
             return Ok(());
         };
@@ -58,5 +50,5 @@ impl<I: Id> Invariant<Node<I>> for LeaderRegistered {
             }
         }
         Ok(())
-    }
+    })
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
 use crate::types::membership::Membership;
@@ -12,28 +12,12 @@ use crate::types::membership::Membership;
 /// How late a node may be, because the simulator handles events one after the other.
 const SLACK: Duration = Duration::from_millis(1);
 
-/// A leader steps down when it has heard no quorum for two `leadership_timeout`s on its own clock. If it is paused then, it steps
-/// down as soon as it wakes up.
-#[derive(Debug)]
-pub(super) struct LeaderStepsDown<I> {
-    /// By group and leader.
-    leading: HashMap<(u64, I), Leading<I>>,
-}
-
-#[derive(Debug)]
 struct Leading<I> {
     term: u64,
     membership: Arc<Membership<I>>,
     /// When the leader last heard a quorum, was elected, or changed the membership. All nodes must save a new membership before a
     /// quorum can answer.
     heard: Duration,
-}
-
-impl<I> Default for LeaderStepsDown<I> {
-    fn default() -> Self {
-        let leading = HashMap::new();
-        Self { leading }
-    }
 }
 
 /// When a leader last heard a quorum of these voters.
@@ -53,50 +37,56 @@ fn quorum_heard<P: Protocol>(
     heard.iter().rev().nth(slowest).copied()
 }
 
-impl<P: Protocol> Invariant<P> for LeaderStepsDown<P::Id> {
-    fn name(&self) -> &'static str {
-        "a leader without a quorum steps down"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
-        let Event::Drained { .. } = event else {
-            return Ok(());
-        };
-        let now = world.now();
-        for (leader, group, state) in world.all_leaders() {
-            let membership = state.hard_state().membership();
-            let new = || Leading {
-                term: state.term(),
-                membership: Arc::clone(membership),
-                heard: now,
+/// A leader steps down when it has heard no quorum for two `leadership_timeout`s on its own clock. If it is paused then, it steps
+/// down as soon as it wakes up.
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    // By group and leader.
+    let mut leading: HashMap<(u64, P::Id), Leading<P::Id>> = HashMap::new();
+    from_fn::<P>(
+        "a leader without a quorum steps down",
+        move |event, world| {
+            let Event::Drained { .. } = event else {
+                return Ok(());
             };
-            let key = (group, leader.clone());
-            let leading = self.leading.entry(key).or_insert_with(new);
-            if leading.term != state.term() || !Arc::ptr_eq(&leading.membership, membership) {
-                *leading = new();
+            let now = world.now();
+            for (leader, group, state) in world.all_leaders() {
+                let membership = state.hard_state().membership();
+                let new = || Leading {
+                    term: state.term(),
+                    membership: Arc::clone(membership),
+                    heard: now,
+                };
+                let key = (group, leader.clone());
+                let leading = leading.entry(key).or_insert_with(new);
+                if leading.term != state.term() || !Arc::ptr_eq(&leading.membership, membership) {
+                    *leading = new();
+                }
+                // Two timeouts, because the timeout starts again when the leader saves a membership, perhaps behind other groups on the
+                // same disk. Hand-written tests check the exact time.
+                let timing = world.timing_of(leader);
+                let timeout = (timing.leadership_timeout + timing.extra) * 2;
+                let is_late = |heard| {
+                    let end = world.clock_at(leader, heard).map(|clock| clock + timeout);
+                    let end = end.and_then(|end| world.time_when(leader, end));
+                    end.is_some_and(|end| now > end + SLACK)
+                };
+                // Answers are only looked up when the last known ones are too old.
+                if is_late(leading.heard) {
+                    let heard = quorum_heard(world, leader, membership);
+                    leading.heard = leading.heard.max(heard.unwrap_or_default());
+                }
+                if is_late(leading.heard)
+                    && world.is_awake(leader)
+                    && world.well_for(leader) > SLACK
+                {
+                    return Err(format!(
+                        "{leader:?} still leads term {}, but last heard a quorum at {:?}",
+                        state.term(),
+                        leading.heard
+                    ));
+                }
             }
-            // Two timeouts, because the timeout starts again when the leader saves a membership, perhaps behind other groups on the
-            // same disk. Hand-written tests check the exact time.
-            let timing = world.timing_of(leader);
-            let timeout = (timing.leadership_timeout + timing.extra) * 2;
-            let is_late = |heard| {
-                let end = world.clock_at(leader, heard).map(|clock| clock + timeout);
-                let end = end.and_then(|end| world.time_when(leader, end));
-                end.is_some_and(|end| now > end + SLACK)
-            };
-            // Answers are only looked up when the last known ones are too old.
-            if is_late(leading.heard) {
-                let heard = quorum_heard(world, leader, membership);
-                leading.heard = leading.heard.max(heard.unwrap_or_default());
-            }
-            if is_late(leading.heard) && world.is_awake(leader) && world.well_for(leader) > SLACK {
-                return Err(format!(
-                    "{leader:?} still leads term {}, but last heard a quorum at {:?}",
-                    state.term(),
-                    leading.heard
-                ));
-            }
-        }
-        Ok(())
-    }
+            Ok(())
+        },
+    )
 }

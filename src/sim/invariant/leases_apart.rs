@@ -1,21 +1,13 @@
 //! Leases never overlap in true time (thesis 6.4.1).
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
-use crate::sim::world::World;
 
 /// Two nodes never hold the lease at the same true time, each by its own clock.
 ///
 /// A paused node counts as well, because its application may still read the lease.
-#[derive(Debug)]
-pub(super) struct LeasesApart;
-
-impl<P: Protocol> Invariant<P> for LeasesApart {
-    fn name(&self) -> &'static str {
-        "leases never overlap"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    from_fn::<P>("leases never overlap", |event, world| {
         // An overlap can only begin when a node gets a lease.
         let Event::Drained { node } = event else {
             return Ok(());
@@ -32,5 +24,5 @@ impl<P: Protocol> Invariant<P> for LeasesApart {
             }
         }
         Ok(())
-    }
+    })
 }

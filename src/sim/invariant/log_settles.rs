@@ -1,29 +1,16 @@
 //! After the last fault, new entries are committed soon, and all voters apply them.
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::log::LogNode;
-use crate::sim::world::World;
 use crate::types::id::Id;
 
 /// At the end of a run, all running voters whose disks work have saved and applied the entries that the leader had at the last request.
 ///
 /// A run that has lost too many disks to elect a leader is not checked, nor one whose leader has changed since.
-#[derive(Debug, Default)]
-pub(super) struct LogSettles {
-    /// The leader's term and last index at the last request to any node.
-    asked: Option<(u64, u64)>,
-}
-
-impl<I: Id> Invariant<LogNode<I>> for LogSettles {
-    fn name(&self) -> &'static str {
-        "logs settle after the last fault"
-    }
-
-    fn check(
-        &mut self,
-        event: &Event<'_, LogNode<I>>,
-        world: &World<LogNode<I>>,
-    ) -> Result<(), String> {
+pub(super) fn invariant<I: Id>() -> impl Invariant<LogNode<I>> {
+    // The leader's term and last index at the last request to any node.
+    let mut asked: Option<(u64, u64)> = None;
+    from_fn::<LogNode<I>>("logs settle after the last fault", move |event, world| {
         let is_end = matches!(event, Event::Ended) && world.could_settle();
         if !is_end && !matches!(event, Event::Asked { .. }) {
             return Ok(());
@@ -33,10 +20,10 @@ impl<I: Id> Invariant<LogNode<I>> for LogSettles {
         };
         if !is_end {
             let last = world.node(leader).map(|node| node.raft().last().index);
-            self.asked = last.map(|last| (state.term(), last));
+            asked = last.map(|last| (state.term(), last));
             return Ok(());
         }
-        let Some((_, least)) = self.asked.filter(|(term, _)| *term == state.term()) else {
+        let Some((_, least)) = asked.filter(|(term, _)| *term == state.term()) else {
             return Ok(());
         };
         let voters = state.voters().iter().filter(|id| !world.is_stuck(id));
@@ -49,5 +36,5 @@ impl<I: Id> Invariant<LogNode<I>> for LogSettles {
             }
         }
         Ok(())
-    }
+    })
 }

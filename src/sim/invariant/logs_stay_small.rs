@@ -2,35 +2,19 @@
 
 use std::collections::HashMap;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::raft::MemoryLog;
 use crate::sim::log::LogNode;
-use crate::sim::world::World;
 use crate::types::id::Id;
 
 /// A follower takes a whole message if it has any room, and the longest one has this many bytes.
 const SLACK: u64 = 1_000;
 
-/// The entries in memory take at most `cache` and `uncommitted` together. The entries that a new snapshot has replaced take at most
-/// `trailing`, or as much as the snapshot.
-#[derive(Debug)]
-pub(super) struct LogsStaySmall<I> {
-    seen: HashMap<I, Seen>,
-}
-
-#[derive(Debug)]
 struct Seen {
     /// The size of the log when the node started. The log does not know the sizes of these entries, and may keep them all.
     at_start: u64,
     /// The index of the last snapshot.
     snapshot: u64,
-}
-
-impl<I> Default for LogsStaySmall<I> {
-    fn default() -> Self {
-        let seen = HashMap::new();
-        Self { seen }
-    }
 }
 
 /// The size of the entries in a store up to this index.
@@ -41,16 +25,11 @@ fn bytes_up_to<I>(store: &MemoryLog<I>, index: u64) -> u64 {
     kept.map(|batch| batch.size() as u64).sum()
 }
 
-impl<I: Id> Invariant<LogNode<I>> for LogsStaySmall<I> {
-    fn name(&self) -> &'static str {
-        "logs stay small"
-    }
-
-    fn check(
-        &mut self,
-        event: &Event<'_, LogNode<I>>,
-        world: &World<LogNode<I>>,
-    ) -> Result<(), String> {
+/// The entries in memory take at most `cache` and `uncommitted` together. The entries that a new snapshot has replaced take at most
+/// `trailing`, or as much as the snapshot.
+pub(super) fn invariant<I: Id>() -> impl Invariant<LogNode<I>> {
+    let mut seen: HashMap<I, Seen> = HashMap::new();
+    from_fn::<LogNode<I>>("logs stay small", move |event, world| {
         let (Event::Started { node: id } | Event::Drained { node: id }) = event else {
             return Ok(());
         };
@@ -61,11 +40,11 @@ impl<I: Id> Invariant<LogNode<I>> for LogsStaySmall<I> {
         let snapshot = log.snapshot().map(|it| (it.position.index, it.len));
         let (index, len) = snapshot.unwrap_or_default();
         if let Event::Started { .. } = event {
-            let seen = Seen {
+            let start = Seen {
                 at_start: bytes_up_to(node.store(), u64::MAX),
                 snapshot: index,
             };
-            self.seen.insert(I::clone(id), seen);
+            seen.insert(I::clone(id), start);
         }
         let most = limits.get_cache() + limits.get_uncommitted();
         let held = log.bytes_in_memory();
@@ -74,7 +53,7 @@ impl<I: Id> Invariant<LogNode<I>> for LogsStaySmall<I> {
                 "{id:?} holds {held} bytes in memory, more than {most}"
             ));
         }
-        if let Some(seen) = self.seen.get_mut(*id)
+        if let Some(seen) = seen.get_mut(*id)
             && std::mem::replace(&mut seen.snapshot, index) != index
         {
             let most = limits.get_trailing().max(len);
@@ -86,5 +65,5 @@ impl<I: Id> Invariant<LogNode<I>> for LogsStaySmall<I> {
             }
         }
         Ok(())
-    }
+    })
 }

@@ -1,20 +1,12 @@
 //! No node votes for a candidate with an older membership than its own (logless section 4).
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
-use crate::sim::world::World;
 use crate::types::message::MessageKind;
 
 /// No node votes for a candidate whose membership is older than its own.
-#[derive(Debug)]
-pub(super) struct NewestMembership;
-
-impl<P: Protocol> Invariant<P> for NewestMembership {
-    fn name(&self) -> &'static str {
-        "no vote for an older membership"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    from_fn::<P>("no vote for an older membership", |event, world| {
         let Event::Received { from, to, message } = event else {
             return Ok(());
         };
@@ -44,5 +36,5 @@ impl<P: Protocol> Invariant<P> for NewestMembership {
             }
         }
         Ok(())
-    }
+    })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::register_election::Node;
 use crate::sim::world::World;
 use crate::types::id::Id;
@@ -11,18 +11,10 @@ use crate::types::id::Id;
 ///
 /// Shares of two divisions never have owners at the same time: the same work can have different numbers in them.
 /// Only a replica with the leader's lease may own a share for longer than the next leader would wait.
-#[derive(Debug, Default)]
-pub(in crate::sim) struct OneOwner {
-    /// The greatest token of each share.
-    tokens: HashMap<(u32, u32), u64>,
-}
-
-impl<I: Id> Invariant<Node<I>> for OneOwner {
-    fn name(&self) -> &'static str {
-        "a share has one owner"
-    }
-
-    fn check(&mut self, event: &Event<'_, Node<I>>, world: &World<Node<I>>) -> Result<(), String> {
+pub(in crate::sim) fn invariant<I: Id>() -> impl Invariant<Node<I>> {
+    // The greatest token of each share.
+    let mut tokens: HashMap<(u32, u32), u64> = HashMap::new();
+    from_fn::<Node<I>>("a share has one owner", move |event, world| {
         let Event::Drained { node } = event else {
             return Ok(());
         };
@@ -32,7 +24,7 @@ impl<I: Id> Invariant<Node<I>> for OneOwner {
             ));
         }
         for (count, number, token) in owned(world, node) {
-            let newest = self.tokens.entry((count, number)).or_default();
+            let newest = tokens.entry((count, number)).or_default();
             if token < *newest && !world.has_forgotten_terms() {
                 return Err(format!(
                     "{node:?} owns share {number} with token {token}, although token {newest} was already issued"
@@ -53,7 +45,7 @@ impl<I: Id> Invariant<Node<I>> for OneOwner {
             }
         }
         Ok(())
-    }
+    })
 }
 
 fn outlasts_next_leader<I: Id>(world: &World<Node<I>>, id: &I) -> bool {

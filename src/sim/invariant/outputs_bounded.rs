@@ -2,46 +2,29 @@
 
 use std::collections::HashMap;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
-use crate::sim::world::World;
 
 /// A node sends each peer at most `most` messages before it has no more output or saves something.
-#[derive(Debug)]
-pub(in crate::sim) struct OutputsBounded<I> {
-    most: usize,
-    /// By sender and receiver.
-    sent: HashMap<(I, I), usize>,
-}
-
-impl<I> OutputsBounded<I> {
-    pub(in crate::sim) fn per_peer(most: usize) -> Self {
-        let sent = HashMap::new();
-        Self { most, sent }
-    }
-}
-
-impl<P: Protocol> Invariant<P> for OutputsBounded<P::Id> {
-    fn name(&self) -> &'static str {
-        "few messages at a time"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, _: &World<P>) -> Result<(), String> {
+pub(in crate::sim) fn per_peer<P: Protocol>(most: usize) -> impl Invariant<P> {
+    // By sender and receiver.
+    let mut sent: HashMap<(P::Id, P::Id), usize> = HashMap::new();
+    from_fn::<P>("few messages at a time", move |event, _| {
         match event {
             Event::Sent { from, to, .. } => {
                 let link = ((*from).clone(), (*to).clone());
-                let count = self.sent.entry(link).or_default();
+                let count = sent.entry(link).or_default();
                 *count += 1;
-                if *count > self.most {
+                if *count > most {
                     return Err(format!("{from:?} sends {to:?} {count} messages at a time"));
                 }
             }
             // A node that saves may receive more messages meanwhile, and answers them afterwards.
             Event::Drained { .. } | Event::Crashed { .. } | Event::Saved { .. } => {
-                self.sent.clear();
+                sent.clear();
             }
             _ => {}
         }
         Ok(())
-    }
+    })
 }

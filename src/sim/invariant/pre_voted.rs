@@ -2,33 +2,20 @@
 
 use std::collections::HashMap;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
-use crate::sim::world::World;
 use crate::types::message::MessageKind;
 
+/// The round of a candidate's campaign, and the nodes that would vote for it.
+type Campaign<I> = (u64, Vec<I>);
+
 /// A node that asks for votes has the pre-votes of a quorum from the same campaign, unless the leader told it to campaign.
-#[derive(Debug)]
-pub(super) struct PreVoted<I> {
-    /// By group and candidate: the round of its campaign, and the nodes that would vote for it.
-    rounds: HashMap<(u64, I), (u64, Vec<I>)>,
-    /// By group and candidate: the last term that was checked.
-    checked: HashMap<(u64, I), u64>,
-}
-
-impl<I> Default for PreVoted<I> {
-    fn default() -> Self {
-        let (rounds, checked) = (HashMap::new(), HashMap::new());
-        Self { rounds, checked }
-    }
-}
-
-impl<P: Protocol> Invariant<P> for PreVoted<P::Id> {
-    fn name(&self) -> &'static str {
-        "pre-votes of a quorum"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    // By group and candidate.
+    let mut rounds: HashMap<(u64, P::Id), Campaign<P::Id>> = HashMap::new();
+    // By group and candidate: the last term that was checked.
+    let mut checked: HashMap<(u64, P::Id), u64> = HashMap::new();
+    from_fn::<P>("pre-votes of a quorum", move |event, world| {
         let Event::Sent { from, to, message } = event else {
             return Ok(());
         };
@@ -36,7 +23,7 @@ impl<P: Protocol> Invariant<P> for PreVoted<P::Id> {
             let (sender, receiver) = ((group, (*from).clone()), (group, (*to).clone()));
             match message.kind {
                 MessageKind::PreVoteRequest { round, .. } => {
-                    let asked = self.rounds.entry(sender).or_default();
+                    let asked = rounds.entry(sender).or_default();
                     if asked.0 != round {
                         *asked = (round, Vec::new());
                     }
@@ -46,7 +33,7 @@ impl<P: Protocol> Invariant<P> for PreVoted<P::Id> {
                     granted: true,
                     ..
                 } => {
-                    if let Some((asked, given)) = self.rounds.get_mut(&receiver)
+                    if let Some((asked, given)) = rounds.get_mut(&receiver)
                         && *asked == round
                         && !given.contains(from)
                     {
@@ -59,11 +46,11 @@ impl<P: Protocol> Invariant<P> for PreVoted<P::Id> {
                     let Some(election) = world.election(from, group) else {
                         continue;
                     };
-                    if self.checked.get(&sender) == Some(&message.term) {
+                    if checked.get(&sender) == Some(&message.term) {
                         continue;
                     }
                     let membership = election.state().hard_state().membership();
-                    let given = self.rounds.get(&sender).into_iter();
+                    let given = rounds.get(&sender).into_iter();
                     let given = given.flat_map(|(_, given)| given);
                     // A passive voter answers by its register, not by messages.
                     let passive = membership.voters.iter().filter(|id| world.is_passive(id));
@@ -75,11 +62,11 @@ impl<P: Protocol> Invariant<P> for PreVoted<P::Id> {
                             message.term, membership.voters
                         ));
                     }
-                    self.checked.insert(sender, message.term);
+                    checked.insert(sender, message.term);
                 }
                 _ => {}
             }
         }
         Ok(())
-    }
+    })
 }

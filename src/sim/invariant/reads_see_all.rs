@@ -3,25 +3,9 @@
 use std::collections::HashMap;
 use std::mem::replace;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::log::LogNode;
-use crate::sim::world::World;
 use crate::types::id::Id;
-
-/// The state that answers a read contains everything that any leader had committed when the read began.
-#[derive(Debug)]
-pub(super) struct ReadsSeeAll<I> {
-    /// The greatest commit index of any leader.
-    committed: u64,
-    nodes: HashMap<I, Reads>,
-}
-
-impl<I> Default for ReadsSeeAll<I> {
-    fn default() -> Self {
-        let (committed, nodes) = (0, HashMap::new());
-        Self { committed, nodes }
-    }
-}
 
 /// The reads of a node since its start.
 #[derive(Debug, Default)]
@@ -47,16 +31,12 @@ impl Reads {
     }
 }
 
-impl<I: Id> Invariant<LogNode<I>> for ReadsSeeAll<I> {
-    fn name(&self) -> &'static str {
-        "reads see all committed entries"
-    }
-
-    fn check(
-        &mut self,
-        event: &Event<'_, LogNode<I>>,
-        world: &World<LogNode<I>>,
-    ) -> Result<(), String> {
+/// The state that answers a read contains everything that any leader had committed when the read began.
+pub(super) fn invariant<I: Id>() -> impl Invariant<LogNode<I>> {
+    // The greatest commit index of any leader.
+    let mut committed = 0_u64;
+    let mut nodes: HashMap<I, Reads> = HashMap::new();
+    from_fn::<LogNode<I>>("reads see all committed entries", move |event, world| {
         let (Event::Started { node: id }
         | Event::Asked { node: id, .. }
         | Event::Received { to: id, .. }
@@ -68,19 +48,19 @@ impl<I: Id> Invariant<LogNode<I>> for ReadsSeeAll<I> {
             return Ok(());
         };
         if let Event::Started { .. } = event {
-            self.nodes.remove(*id);
+            nodes.remove(*id);
             return Ok(());
         }
-        let reads = self.nodes.entry((*id).clone()).or_default();
-        reads.note(node.reads_asked(), self.committed);
+        let reads = nodes.entry((*id).clone()).or_default();
+        reads.note(node.reads_asked(), committed);
         if let Event::Asked { .. } = event {
-            reads.next = Some((node.reads_asked() + 1, self.committed));
+            reads.next = Some((node.reads_asked() + 1, committed));
         }
         let Event::Drained { .. } = event else {
             return Ok(());
         };
         if world.led_by(id).next().is_some() {
-            self.committed = self.committed.max(node.raft().commit());
+            committed = committed.max(node.raft().commit());
         }
         let answers = node.reads_answered();
         let checked = replace(&mut reads.checked, answers.len());
@@ -93,5 +73,5 @@ impl<I: Id> Invariant<LogNode<I>> for ReadsSeeAll<I> {
             }
         }
         Ok(())
-    }
+    })
 }

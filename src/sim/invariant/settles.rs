@@ -2,20 +2,10 @@
 
 use std::time::Duration;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
 use crate::types::state::NodeState;
-
-/// After the last fault, every election has a leader with a lease within ten campaigns.
-///
-/// All running voters know that leader. The voters are those that were last requested, and no other node considers itself a
-/// voter. A run that has lost too many disks to elect a leader is not checked.
-#[derive(Debug, Default)]
-pub(super) struct Settles {
-    recovered: Option<Duration>,
-    has_settled: bool,
-}
 
 /// Whether a cluster is as it must be at the end of a run.
 pub(in crate::sim) fn is_settled<P: Protocol>(world: &World<P>) -> bool {
@@ -50,30 +40,35 @@ pub(in crate::sim) fn is_settled<P: Protocol>(world: &World<P>) -> bool {
     world.all_lease_holders().count() == groups.len()
 }
 
-impl<P: Protocol> Invariant<P> for Settles {
-    fn name(&self) -> &'static str {
-        "the cluster settles after the last fault"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
-        let Some(recovered) = self.recovered else {
-            if let Event::Recovered = event {
-                self.recovered = Some(world.now());
+/// After the last fault, every election has a leader with a lease within ten campaigns.
+///
+/// All running voters know that leader. The voters are those that were last requested, and no other node considers itself a
+/// voter. A run that has lost too many disks to elect a leader is not checked.
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    let mut recovered: Option<Duration> = None;
+    let mut has_settled = false;
+    from_fn::<P>(
+        "the cluster settles after the last fault",
+        move |event, world| {
+            let Some(recovered) = recovered else {
+                if let Event::Recovered = event {
+                    recovered = Some(world.now());
+                }
+                return Ok(());
+            };
+            let took = world.now().saturating_sub(recovered);
+            match event {
+                Event::Drained { .. } if !has_settled => {
+                    has_settled = took <= world.timing.settling_limit() && is_settled(world);
+                }
+                Event::Ended if !has_settled && world.could_settle() => {
+                    return Err(format!(
+                        "{took:?} after the last fault, no leader is known to all voters, or the voters are not those requested"
+                    ));
+                }
+                _ => {}
             }
-            return Ok(());
-        };
-        let took = world.now().saturating_sub(recovered);
-        match event {
-            Event::Drained { .. } if !self.has_settled => {
-                self.has_settled = took <= world.timing.settling_limit() && is_settled(world);
-            }
-            Event::Ended if !self.has_settled && world.could_settle() => {
-                return Err(format!(
-                    "{took:?} after the last fault, no leader is known to all voters, or the voters are not those requested"
-                ));
-            }
-            _ => {}
-        }
-        Ok(())
-    }
+            Ok(())
+        },
+    )
 }

@@ -2,9 +2,8 @@
 
 use std::collections::HashMap;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
-use crate::sim::world::World;
 use crate::types::membership::MembershipVersion;
 
 /// A group, a node, the number of its disk, the id that the node gave it, and the id of its cluster.
@@ -13,26 +12,11 @@ type Place<I> = (u64, I, u64, u32, u32);
 /// A node's term and its membership version never fall. Each new lease has a greater term than all earlier leases.
 ///
 /// The term of a lease is its fencing token.
-#[derive(Debug)]
-pub(super) struct TermsGrow<I> {
-    seen: HashMap<Place<I>, (u64, MembershipVersion)>,
-    /// By group: the greatest term with a lease, and its holder.
-    tokens: HashMap<u64, (u64, I)>,
-}
-
-impl<I> Default for TermsGrow<I> {
-    fn default() -> Self {
-        let (seen, tokens) = (HashMap::new(), HashMap::new());
-        Self { seen, tokens }
-    }
-}
-
-impl<P: Protocol> Invariant<P> for TermsGrow<P::Id> {
-    fn name(&self) -> &'static str {
-        "terms never fall"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    let mut seen: HashMap<Place<P::Id>, (u64, MembershipVersion)> = HashMap::new();
+    // By group: the greatest term with a lease, and its holder.
+    let mut tokens: HashMap<u64, (u64, P::Id)> = HashMap::new();
+    from_fn::<P>("terms never fall", move |event, world| {
         let (Event::Started { node } | Event::Drained { node }) = event else {
             return Ok(());
         };
@@ -43,7 +27,7 @@ impl<P: Protocol> Invariant<P> for TermsGrow<P::Id> {
             // States from before the node joined its cluster do not count.
             let cluster = hard_state.membership().cluster_id;
             let key = (group, (*node).clone(), disk, hard_state.disk(), cluster);
-            let before = self.seen.entry(key).or_insert(now);
+            let before = seen.entry(key).or_insert(now);
             // A late message can bring a cluster back that the node had given up, and that was never founded.
             if now.0 < before.0 || election.is_settled() && now.1 < before.1 {
                 return Err(format!(
@@ -62,7 +46,7 @@ impl<P: Protocol> Invariant<P> for TermsGrow<P::Id> {
                 continue;
             }
             let token = (state.term(), (*node).clone());
-            let newest = self.tokens.entry(group).or_insert_with(|| token.clone());
+            let newest = tokens.entry(group).or_insert_with(|| token.clone());
             if newest.0 > token.0 {
                 return Err(format!(
                     "{node:?} gets the lease in term {}, but {:?} had it in term {}",
@@ -72,5 +56,5 @@ impl<P: Protocol> Invariant<P> for TermsGrow<P::Id> {
             *newest = token;
         }
         Ok(())
-    }
+    })
 }

@@ -3,19 +3,8 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
-use crate::sim::world::World;
-
-/// A leader whose lease has ended gets the next one only in a newer term.
-///
-/// A part of the work that ran during the first lease may still run. With the same token for both, nobody could tell the work of
-/// the two apart.
-#[derive(Debug)]
-pub(super) struct TokensUsedOnce<I> {
-    /// By group and leader.
-    leases: HashMap<(u64, I), Lease>,
-}
 
 #[derive(Clone, Copy, Debug)]
 struct Lease {
@@ -25,19 +14,14 @@ struct Lease {
     is_over: bool,
 }
 
-impl<I> Default for TokensUsedOnce<I> {
-    fn default() -> Self {
-        let leases = HashMap::new();
-        Self { leases }
-    }
-}
-
-impl<P: Protocol> Invariant<P> for TokensUsedOnce<P::Id> {
-    fn name(&self) -> &'static str {
-        "one lease per token"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+/// A leader whose lease has ended gets the next one only in a newer term.
+///
+/// A part of the work that ran during the first lease may still run. With the same token for both, nobody could tell the work of
+/// the two apart.
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    // By group and leader.
+    let mut leases: HashMap<(u64, P::Id), Lease> = HashMap::new();
+    from_fn::<P>("one lease per token", move |event, world| {
         // A leader can become a quorum by itself while it saves, and its lease then goes on.
         let (Event::Received { to: node, .. }
         | Event::Saving { node }
@@ -50,7 +34,7 @@ impl<P: Protocol> Invariant<P> for TokensUsedOnce<P::Id> {
             && (world.is_writing(node) || matches!(event, Event::Saved { .. }))
         {
             // A group whose state is being saved does not show that its lease is extended meanwhile.
-            self.leases.retain(|(_, id), _| id != *node);
+            leases.retain(|(_, id), _| id != *node);
             return Ok(());
         }
         let now = world.clock_at(node, world.now());
@@ -59,7 +43,7 @@ impl<P: Protocol> Invariant<P> for TokensUsedOnce<P::Id> {
         };
         for (group, state) in world.node(node).into_iter().flat_map(P::states) {
             let key = (group, (*node).clone());
-            let before = self.leases.get(&key).copied();
+            let before = leases.get(&key).copied();
             let mut before = before.filter(|before| before.term == state.term());
             if let Some(before) = &mut before {
                 before.is_over |=
@@ -67,7 +51,7 @@ impl<P: Protocol> Invariant<P> for TokensUsedOnce<P::Id> {
             }
             if !state.leads_at(now) {
                 if let Some(before) = before {
-                    self.leases.insert(key, before);
+                    leases.insert(key, before);
                 }
                 continue;
             }
@@ -87,8 +71,8 @@ impl<P: Protocol> Invariant<P> for TokensUsedOnce<P::Id> {
                 end: state.lease().filter(|_| !state.leads_alone()),
                 is_over: false,
             };
-            self.leases.insert(key, lease);
+            leases.insert(key, lease);
         }
         Ok(())
-    }
+    })
 }

@@ -2,38 +2,22 @@
 
 use std::collections::HashMap;
 
-use super::{Event, Invariant};
+use super::{Event, Invariant, from_fn};
 use crate::sim::protocol::Protocol;
-use crate::sim::world::World;
 use crate::types::membership::MembershipVersion;
 use crate::types::message::MessageKind;
 
 /// No message reveals a term, vote or membership that is neither on the sender's disk nor in its settings.
-#[derive(Debug)]
-pub(super) struct WrittenAhead<I> {
-    /// By group and node: the term and the membership version with which it started.
-    started: HashMap<(u64, I), (u64, MembershipVersion)>,
-}
-
-impl<I> Default for WrittenAhead<I> {
-    fn default() -> Self {
-        let started = HashMap::new();
-        Self { started }
-    }
-}
-
-impl<P: Protocol> Invariant<P> for WrittenAhead<P::Id> {
-    fn name(&self) -> &'static str {
-        "saved before sent"
-    }
-
-    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
+    // By group and node: the term and the membership version with which it started.
+    let mut started: HashMap<(u64, P::Id), (u64, MembershipVersion)> = HashMap::new();
+    from_fn::<P>("saved before sent", move |event, world| {
         let (from, to, message) = match event {
             Event::Started { node } => {
                 for (group, election) in world.node(node).into_iter().flat_map(P::elections) {
                     let hard_state = election.state().hard_state();
                     let start = (hard_state.term(), hard_state.membership().version);
-                    self.started.insert((group, (*node).clone()), start);
+                    started.insert((group, (*node).clone()), start);
                 }
                 return Ok(());
             }
@@ -42,7 +26,7 @@ impl<P: Protocol> Invariant<P> for WrittenAhead<P::Id> {
         };
         for (group, message) in P::messages(message) {
             let saved = world.hard_state(from, group);
-            let started = self.started.get(&(group, from.clone())).copied();
+            let started = started.get(&(group, from.clone())).copied();
             let known = match saved {
                 // A node that has joined no cluster yet takes the membership from its settings.
                 Some(saved) if saved.membership().voters.is_empty() => {
@@ -74,5 +58,5 @@ impl<P: Protocol> Invariant<P> for WrittenAhead<P::Id> {
             }
         }
         Ok(())
-    }
+    })
 }

@@ -52,19 +52,8 @@ impl<I: crate::types::id::Id> Target<I> {
     }
 }
 
-#[derive(Clone, Copy)]
-enum Kind {
-    Crash,
-    LostDisk,
-    Cut,
-    Pause,
-    Stall,
-    Clock,
-    Conditions,
-    Input,
-    Busy,
-    Far,
-}
+/// A kind of fault, as the method that draws its steps.
+type Kind<D> = fn(&mut D);
 
 struct Draw<'a, P: Protocol> {
     builder: &'a Builder<P>,
@@ -105,7 +94,7 @@ pub(super) fn draw<P: Protocol>(builder: &Builder<P>, seed: u64) -> Steps<P> {
             break;
         };
         let at = draw.steps.len();
-        draw.fault(kind);
+        kind(&mut draw);
         let wait = draw.wait(hurry);
         if let Some(first) = draw.steps.get_mut(at) {
             first.after = wait;
@@ -156,25 +145,25 @@ impl<P: Protocol> Draw<'_, P> {
     }
 
     /// The kinds of faults to draw from. Some occur several times, others not at all.
-    fn mixture(&mut self) -> Vec<Kind> {
+    fn mixture(&mut self) -> Vec<Kind<Self>> {
         let faults = self.builder.faults;
         let varies = !self.timing.extra.is_zero();
-        let kinds = [
-            (Kind::Crash, faults.crashes),
-            (Kind::LostDisk, faults.lost_disks),
-            (Kind::Cut, faults.cuts),
-            (Kind::Cut, faults.cuts),
-            (Kind::Pause, faults.pauses),
-            (Kind::Stall, faults.stalls),
-            (Kind::Clock, faults.clocks),
-            (Kind::Conditions, faults.conditions),
-            (Kind::Input, faults.inputs),
-            (Kind::Input, faults.inputs),
-            (Kind::Busy, faults.pauses && varies),
-            (Kind::Far, faults.conditions && varies),
+        let kinds: [(Kind<Self>, bool); _] = [
+            (Self::crash, faults.crashes),
+            (Self::lose_disk, faults.lost_disks),
+            (Self::cut, faults.cuts),
+            (Self::cut, faults.cuts),
+            (Self::pause, faults.pauses),
+            (Self::stall, faults.stalls),
+            (Self::any_clock, faults.clocks),
+            (Self::conditions, faults.conditions),
+            (Self::input, faults.inputs),
+            (Self::input, faults.inputs),
+            (Self::busy_or_calm, faults.pauses && varies),
+            (Self::far, faults.conditions && varies),
         ];
         let chosen = kinds.into_iter().filter(|(_, is_chosen)| *is_chosen);
-        let chosen: Vec<Kind> = chosen.map(|(kind, _)| kind).collect();
+        let chosen: Vec<Kind<Self>> = chosen.map(|(kind, _)| kind).collect();
         let mut mixture = Vec::new();
         for kind in &chosen {
             let times = self.rng.pick(&[0, 1, 2, 4]).copied().unwrap_or(0);
@@ -213,28 +202,6 @@ impl<P: Protocol> Draw<'_, P> {
             Target::Leader
         } else {
             self.node()
-        }
-    }
-
-    fn fault(&mut self, kind: Kind) {
-        match kind {
-            Kind::Crash => self.crash(),
-            Kind::LostDisk => self.lose_disk(),
-            Kind::Cut => self.cut(),
-            Kind::Pause => self.pause(),
-            Kind::Stall => {
-                let (target, time) = (self.leader_or_node(), self.duration(200));
-                self.each(target, move |cluster, id| cluster.stall(id, time));
-            }
-            Kind::Clock => {
-                let target = self.node();
-                self.clock(target);
-            }
-            Kind::Conditions => self.conditions(),
-            Kind::Input => self.input(),
-            Kind::Busy if self.rng.chance(200) => self.calm(),
-            Kind::Busy => self.busy(),
-            Kind::Far => self.far(),
         }
     }
 
@@ -341,6 +308,19 @@ impl<P: Protocol> Draw<'_, P> {
         self.each(target, move |cluster, id| cluster.pause(id, time));
     }
 
+    fn stall(&mut self) {
+        let (target, time) = (self.leader_or_node(), self.duration(200));
+        self.each(target, move |cluster, id| cluster.stall(id, time));
+    }
+
+    fn busy_or_calm(&mut self) {
+        if self.rng.chance(200) {
+            self.calm();
+        } else {
+            self.busy();
+        }
+    }
+
     /// Simulates an overloaded host: one node or all of them stall several times in a row.
     fn busy(&mut self) {
         let target = if self.rng.chance(500) {
@@ -382,6 +362,11 @@ impl<P: Protocol> Draw<'_, P> {
             cluster.set_conditions(Conditions::good().delay(delay, delay + jitter));
             cluster.run(delay * 8)
         });
+    }
+
+    fn any_clock(&mut self) {
+        let target = self.node();
+        self.clock(target);
     }
 
     /// Changes a clock's rate. Half of the clocks are as fast or as slow as the bound allows.

@@ -42,8 +42,8 @@ pub struct Builder<P: Protocol> {
     /// Random runs can lose all disks, because the nodes store nothing but votes.
     pub(super) only_votes: bool,
     invariants: Vec<Rc<NewInvariant<P>>>,
-    input: Option<Rc<Input<P>>>,
-    last_input: Option<Rc<Input<P>>>,
+    pub(super) input: Rc<Input<P>>,
+    pub(super) last_input: Rc<Input<P>>,
     pub(super) shrinking: usize,
     pub(super) chart_lines: usize,
 }
@@ -57,8 +57,8 @@ impl<P: Protocol> Clone for Builder<P> {
             spares: self.spares.clone(),
             config: Rc::clone(&self.config),
             invariants: self.invariants.clone(),
-            input: self.input.clone(),
-            last_input: self.last_input.clone(),
+            input: Rc::clone(&self.input),
+            last_input: Rc::clone(&self.last_input),
             ..*self
         }
     }
@@ -119,8 +119,8 @@ impl<P: Protocol> Cluster<P> {
             faults: Faults::all(),
             only_votes: false,
             invariants: Vec::new(),
-            input: None,
-            last_input: None,
+            input: Rc::new(|_, _| None),
+            last_input: Rc::new(|_, _| None),
             shrinking: 1_000,
             chart_lines: 40,
         }
@@ -191,7 +191,7 @@ impl<P: Protocol> Builder<P> {
         mut self,
         input: impl Fn(&mut Rng, &[P::Id]) -> Option<P::Input> + 'static,
     ) -> Self {
-        self.input = Some(Rc::new(input));
+        self.input = Rc::new(input);
         self
     }
 
@@ -204,7 +204,7 @@ impl<P: Protocol> Builder<P> {
         mut self,
         input: impl Fn(&mut Rng, &[P::Id]) -> Option<P::Input> + 'static,
     ) -> Self {
-        self.last_input = Some(Rc::new(input));
+        self.last_input = Rc::new(input);
         self
     }
 
@@ -288,14 +288,6 @@ impl<P: Protocol> Builder<P> {
         invariants.extend(P::invariants());
         invariants.extend(self.invariants.iter().map(|new| new()));
         invariants
-    }
-
-    pub(super) fn random_input(&self, rng: &mut Rng, ids: &[P::Id]) -> Option<P::Input> {
-        self.input.as_ref().and_then(|input| input(rng, ids))
-    }
-
-    pub(super) fn random_last_input(&self, rng: &mut Rng, ids: &[P::Id]) -> Option<P::Input> {
-        self.last_input.as_ref().and_then(|input| input(rng, ids))
     }
 }
 

@@ -91,7 +91,7 @@ fn ask_last<P: Protocol>(cluster: &mut Cluster<P>, includes_leader: bool) -> Res
     // With several groups every node may lead one, and then nobody would be asked.
     let is_one_group = world.all_leaders().all(|(_, group, _)| group == 0);
     let skips_leader = rng.chance(500) && !includes_leader && is_one_group;
-    let input = cluster.builder().random_last_input(&mut rng, &able);
+    let input = (cluster.builder().last_input)(&mut rng, &able);
     let Some(input) = input else {
         return Ok(());
     };

@@ -390,7 +390,7 @@ impl<P: Protocol> Draw<'_, P> {
     }
 
     fn input(&mut self) {
-        let Some(input) = self.builder.random_input(&mut self.rng, &self.ids) else {
+        let Some(input) = (self.builder.input)(&mut self.rng, &self.ids) else {
             return;
         };
         let target = match self.rng.up_to(9) {

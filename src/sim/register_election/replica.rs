@@ -217,37 +217,15 @@ impl<I: Id> Replica<I> {
 
     pub(super) fn poll_output(&mut self, now: Instant) -> Option<Output<I, Letter<I>, Stored<I>>> {
         if let Some(staging) = &mut self.staging
-            && let Some(((id, to), message)) = staging.poll_message(now)
+            && let Some((to, message)) = staging.poll_message(now)
         {
-            let (from, to, secrets) = (
-                staging.number,
-                Some(to),
-                staging.election.secrets().to_vec(),
-            );
-            return Some(Output::Send(
-                id,
-                Letter::Peer(Mail {
-                    from,
-                    to,
-                    secrets,
-                    message,
-                }),
-            ));
+            return Some(mail(staging.number, &staging.election, to, message));
         }
         self.staging.take_if(|it| it.has_left);
         let start = self.me.1;
         Some(match self.election.poll_output()? {
-            register_election::Output::Send((id, to), message) => {
-                let (from, to, secrets) = (start, Some(to), self.election.secrets().to_vec());
-                Output::Send(
-                    id,
-                    Letter::Peer(Mail {
-                        from,
-                        to,
-                        secrets,
-                        message,
-                    }),
-                )
+            register_election::Output::Send(to, message) => {
+                mail(start, &self.election, to, message)
             }
             register_election::Output::Operate(number, action) => {
                 let (before, write) = match action {
@@ -292,4 +270,20 @@ impl<I: Id> Replica<I> {
             self.handle(now, Input::Done(number, outcome));
         }
     }
+}
+
+/// Addresses a message of the process `from`, which runs this election.
+fn mail<I: Id>(
+    from: u32,
+    election: &register_election::Election<Process<I>>,
+    (id, to): Process<I>,
+    message: register_election::Message<Process<I>>,
+) -> Output<I, Letter<I>, Stored<I>> {
+    let mail = Mail {
+        from,
+        to: Some(to),
+        secrets: election.secrets().to_vec(),
+        message,
+    };
+    Output::Send(id, Letter::Peer(mail))
 }

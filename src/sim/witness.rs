@@ -13,7 +13,7 @@ use super::register::{self, Operation};
 use crate::config::ConfigError;
 use crate::election::Election;
 use crate::types::id::Id;
-use crate::types::message::{Command, Inbound, Message, MsgRouter};
+use crate::types::message::{Command, Message, MsgRouter};
 use crate::types::state::HardState;
 use crate::witness::voter::{Action, Content, Outcome, Voter};
 
@@ -79,10 +79,7 @@ impl<I: Id> Replica<I> {
     fn poll_output(&mut self, now: Instant) -> Option<Output<I, Letter<I>, Write<I>>> {
         loop {
             if let Some(answer) = self.voter.poll_answer() {
-                // Only a stopped node refuses it.
-                let _ = self
-                    .election
-                    .handle(now, Inbound::FromNode(self.witness.clone(), answer));
+                Protocol::receive(&mut self.election, now, &self.witness, answer);
             }
             if let Some((number, action)) = self.voter.poll_action() {
                 self.number = number;
@@ -136,10 +133,7 @@ impl<I: Id> Protocol for Node<I> {
                 node.voter.handle(now, done.number, outcome);
             }
             (Self::Replica(node), Letter::Peer(message)) => {
-                // Only a stopped node refuses it.
-                let _ = node
-                    .election
-                    .handle(now, Inbound::FromNode(from.clone(), message));
+                Protocol::receive(&mut node.election, now, from, message);
             }
             _ => {}
         }
@@ -147,10 +141,7 @@ impl<I: Id> Protocol for Node<I> {
 
     fn ask(&mut self, now: Instant, command: Command<I>) -> bool {
         match self {
-            Self::Replica(node) => node
-                .election
-                .handle(now, Inbound::FromSelf(command))
-                .is_ok(),
+            Self::Replica(node) => Protocol::ask(&mut node.election, now, command),
             // Somebody deletes the value.
             Self::Register(register) => {
                 matches!(command, Command::SetFit(_)) && register.edit(None, false)

@@ -1,6 +1,5 @@
 //! A simulated node's log and snapshot on disk.
 
-use std::error::Error;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
@@ -99,8 +98,10 @@ impl<I: Id> LogNode<I> {
     /// Reads committed entries that the log no longer has in memory.
     pub(super) fn read_committed(&mut self, first: u64) -> Result<Batch, BoxError> {
         let mut cx = Context::from_waker(Waker::noop());
-        let batch = ready(self.store.poll_read(&mut cx, first, usize::MAX))?;
-        let committed = batch.up_to(self.raft.commit());
+        let Poll::Ready(batch) = self.store.poll_read(&mut cx, first, usize::MAX) else {
+            return Err("the in-memory store is not ready".into());
+        };
+        let committed = batch?.up_to(self.raft.commit());
         committed.ok_or_else(|| "the store returned the wrong entries".into())
     }
 }
@@ -122,12 +123,4 @@ pub(super) fn last_entry_of(snapshot: &Snapshot, data: &Bytes) -> Result<Held, B
         position: snapshot.position,
         digest: u64::from_be_bytes(*digest),
     })
-}
-
-/// The result of a store in memory, which is always ready.
-fn ready<T, E: Error + Send + Sync + 'static>(polled: Poll<Result<T, E>>) -> Result<T, BoxError> {
-    match polled {
-        Poll::Ready(result) => Ok(result?),
-        Poll::Pending => Err("the in-memory store is not ready".into()),
-    }
 }

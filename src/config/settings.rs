@@ -182,42 +182,18 @@ impl<I: Id> Settings<I> {
                 common: "not shown".into(),
             });
         }
-        let durations = [
-            (
-                "election_timeout",
-                self.election_timeout,
-                other.election_timeout,
-            ),
-            ("random_timeout", self.random_timeout, other.random_timeout),
-            (
-                "heartbeat_interval",
-                self.heartbeat_interval,
-                other.heartbeat_interval,
-            ),
-            (
-                "leadership_timeout",
-                self.leadership_timeout,
-                other.leadership_timeout,
-            ),
-            ("lease_duration", self.lease_duration, other.lease_duration),
-            ("drain_timeout", self.drain_timeout, other.drain_timeout),
-            // The drift itself is not stored, only the lease that results from it.
-            (
-                "max_clock_drift (shown as the lease)",
-                self.lease_span,
-                other.lease_span,
-            ),
-            (
-                "max_lease_duration",
-                self.max_lease_duration,
-                other.max_lease_duration,
-            ),
-        ];
         same("can_lead", &self.can_lead, &other.can_lead)?;
         same("witness", &self.witness, &other.witness)?;
-        durations
-            .iter()
-            .try_for_each(|(field, common, value)| same(field, common, value))
+        let same_time = |field, get: fn(&Self) -> Duration| same(field, &get(self), &get(other));
+        same_time("election_timeout", |it| it.election_timeout)?;
+        same_time("random_timeout", |it| it.random_timeout)?;
+        same_time("heartbeat_interval", |it| it.heartbeat_interval)?;
+        same_time("leadership_timeout", |it| it.leadership_timeout)?;
+        same_time("lease_duration", |it| it.lease_duration)?;
+        same_time("drain_timeout", |it| it.drain_timeout)?;
+        // The drift itself is not stored, only the lease that results from it.
+        same_time("max_clock_drift (shown as the lease)", |it| it.lease_span)?;
+        same_time("max_lease_duration", |it| it.max_lease_duration)
     }
 }
 

@@ -28,7 +28,7 @@ type ReplySender<I> = Sender<Result<u64, ClientError<I>>>;
 #[derive(Debug)]
 pub(super) struct PendingRequests<I> {
     proposals: VecDeque<PendingProposal<I>>,
-    committed: VecDeque<Committed<I>>,
+    committed: VecDeque<PendingProposal<I>>,
     reads: VecDeque<(ReadIndex, ReplySender<I>)>,
     /// Reads that may be answered when this index is applied.
     confirmed: VecDeque<(u64, ReplySender<I>)>,
@@ -47,11 +47,6 @@ pub(super) struct PendingRequests<I> {
 #[derive(Debug)]
 struct PendingProposal<I> {
     term: u64,
-    entry: Committed<I>,
-}
-
-#[derive(Debug)]
-struct Committed<I> {
     index: u64,
     /// Released when the entry is applied, even if its client has gone.
     _permit: Permit<ClientRequest<I>>,
@@ -125,13 +120,12 @@ impl<I: Id> PendingRequests<I> {
         match request {
             ClientRequest::Propose { data, reply } => match core.propose(&data) {
                 Ok(index) => {
-                    let term = core.state().term();
-                    let entry = Committed {
+                    self.proposals.push_back(PendingProposal {
+                        term: core.state().term(),
                         index,
                         _permit: permit,
                         reply,
-                    };
-                    self.proposals.push_back(PendingProposal { term, entry });
+                    });
                 }
                 Err(ClientError::Busy | ClientError::Transferring { .. }) => {
                     self.blocked = Some((ClientRequest::Propose { data, reply }, permit));
@@ -179,7 +173,7 @@ impl<I: Id> PendingRequests<I> {
 
     fn admit_bulk(&mut self, core: &mut Replication<I>, now: Instant) {
         let oldest = self.proposals.front();
-        if oldest.is_some_and(|proposal| proposal.entry.reply.is_closed()) {
+        if oldest.is_some_and(|proposal| proposal.reply.is_closed()) {
             self.bulk.on_abandoned(now);
         }
         while self.blocked.is_none()
@@ -244,7 +238,7 @@ impl<I: Id> PendingRequests<I> {
         {
             self.ready_term = Some(start.term);
         }
-        let is_applied = |entry: &Committed<I>| entry.index <= applied;
+        let is_applied = |entry: &PendingProposal<I>| entry.index <= applied;
         while self.committed.front().is_some_and(is_applied)
             && let Some(entry) = self.committed.pop_front()
         {
@@ -271,14 +265,14 @@ impl<I: Id> PendingRequests<I> {
         // A leader that is elected again commits the entries of its earlier terms, too.
         let will_commit = leads || core.election().is_taking_over();
         while let Some(first) = self.proposals.front() {
-            let index = first.entry.index;
+            let index = first.index;
             // Another leader may have replaced this entry.
             let is_in_log = leads && first.term == term || core.term_at(index) == Some(first.term);
             let is_committed = is_in_log && index <= commit;
             if is_in_log && will_commit && !is_committed {
                 break;
             }
-            let Some(PendingProposal { entry, .. }) = self.proposals.pop_front() else {
+            let Some(entry) = self.proposals.pop_front() else {
                 break;
             };
             if is_committed {

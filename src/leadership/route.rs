@@ -1,10 +1,8 @@
 //! [`Leadership::route`]: whether this replica serves a request, or which other one does.
 
-use std::future::{Future, pending, poll_fn};
+use std::future::{Future, pending};
 use std::pin::pin;
 use std::sync::Arc;
-
-use std::task::Poll;
 use std::time::Duration;
 use std::{error, fmt};
 
@@ -394,28 +392,16 @@ impl Leadership {
                     timeout,
                 });
             }
-            let mut state = pin!(states.changed());
-            let mut address = pin!(addresses.changed());
-            let mut load = pin!(async {
+            let state = pin!(states.changed());
+            let address = pin!(addresses.changed());
+            let load = pin!(async {
                 match &mut loaded {
                     Some(loaded) => loaded.changed().await,
                     None => pending().await,
                 }
             });
-            is_late = poll_fn(|cx| {
-                if timer.as_mut().poll(cx).is_ready() {
-                    return Poll::Ready(true);
-                }
-                let has_changed = state.as_mut().poll(cx).is_ready()
-                    || address.as_mut().poll(cx).is_ready()
-                    || load.as_mut().poll(cx).is_ready();
-                if has_changed {
-                    Poll::Ready(false)
-                } else {
-                    Poll::Pending
-                }
-            })
-            .await;
+            let changed = select(state, select(address, load));
+            is_late = matches!(select(timer.as_mut(), changed).await, Either::Left(_));
         }
     }
 }

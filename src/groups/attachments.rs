@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::types::message::LinkHeartbeat;
+use crate::types::message::{Attachment, LinkHeartbeat};
 
 /// If the other end has missed more reports than this, a new session is cheaper than a longer list.
 const MAX_NEWS: usize = 8_192;
@@ -69,8 +69,9 @@ impl Attachments {
         self.news.len() > MAX_NEWS
     }
 
-    pub(super) fn detached(&self) -> u64 {
-        self.detached
+    /// The attachment `number` as an offer or an agreement names it.
+    pub(super) fn describe(&self, session: u64, listener: u64, number: u64) -> Attachment {
+        Attachment::new(session, listener, number, self.detached)
     }
 
     /// Whether an offer or an agreement may name an attachment that its sender has ended by now. `detached` is the sender's

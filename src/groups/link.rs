@@ -282,13 +282,8 @@ impl Speaker {
 
     /// The offer of an attachment. `None` until the other node has answered.
     pub(super) fn attachment(&self, number: u64) -> Option<Attachment> {
-        let detached = self.attachments.detached();
-        Some(Attachment::new(
-            self.session,
-            self.listener?,
-            number,
-            detached,
-        ))
+        let (session, listener) = (self.session, self.listener?);
+        Some(self.attachments.describe(session, listener, number))
     }
 
     pub(super) fn knows_listener(&self) -> bool {
@@ -411,12 +406,7 @@ impl Listener {
 
     /// The agreement to an attachment.
     pub(super) fn attachment(&self, number: u64) -> Option<Attachment> {
-        let detached = self.attachments.detached();
-        Some(Attachment::new(
-            self.session?,
-            self.own_session,
-            number,
-            detached,
-        ))
+        let (session, listener) = (self.session?, self.own_session);
+        Some(self.attachments.describe(session, listener, number))
     }
 }

@@ -117,26 +117,14 @@ impl Reporter {
             ("conflicting", stats.conflicting),
             ("stale", stats.stale),
         ] {
-            counter!(
-                "streamraft_dropped_messages_total",
-                self.with_reason(reason)
-            )
-            .absolute(count);
+            self.set_dropped(reason, count);
         }
     }
 
     fn set_connections<I: Id, M: Payload>(&self, mesh: &Mesh<I, M>) {
         gauge!("streamraft_connected_peers", self.labels()).set(mesh.connected().count() as f64);
-        for (reason, count) in [
-            ("unroutable", mesh.stats().unroutable),
-            ("not_sent", mesh.stats().not_sent),
-        ] {
-            counter!(
-                "streamraft_dropped_messages_total",
-                self.with_reason(reason)
-            )
-            .absolute(count);
-        }
+        self.set_dropped("unroutable", mesh.stats().unroutable);
+        self.set_dropped("not_sent", mesh.stats().not_sent);
         counter!("streamraft_refused_connections_total", self.labels())
             .absolute(mesh.stats().refused());
         #[cfg(feature = "tls")]
@@ -155,10 +143,10 @@ impl Reporter {
         labels(&self.jobs)
     }
 
-    fn with_reason(&self, reason: &'static str) -> Vec<Label> {
+    fn set_dropped(&self, reason: &'static str, count: u64) {
         let mut labels = self.labels();
         labels.push(Label::new("reason", reason));
-        labels
+        counter!("streamraft_dropped_messages_total", labels).absolute(count);
     }
 }
 

@@ -5,4 +5,5 @@ pub(crate) mod clock;
 #[cfg(feature = "__rustls")]
 pub(crate) mod crypto;
 pub(crate) mod flag;
+pub(crate) mod home;
 pub(crate) mod request_queue;

@@ -1,7 +1,6 @@
 //! Transports, which carry messages between nodes and queue them while a peer is slow.
 //!
-//! A transport is a `Stream` of `Result<(sender, message), _>` and a `Sink` of `(receiver, message)`. Both must stay
-//! usable after an error, because the node keeps running.
+//! A transport is a `Stream` of `Result<(sender, message), _>` and a `Sink` of `(receiver, message)`.
 //!
 //! | you have | transport |
 //! |---|---|
@@ -16,15 +15,30 @@
 //!
 //! Every transport can carry a node's messages and any other type that implements [`Payload`]. A `Mesh` also requires
 //! `Wire`.
+//!
+//! # Errors of a transport
+//!
+//! A transport must stay usable after an error, because the node keeps running and retransmits what still matters. These sinks of
+//! `futures` panic instead:
+//!
+//! | sink | panics | remedy |
+//! |---|---|---|
+//! | `sink::unfold` | after its first error | use [`sink_fn`] |
+//! | `SinkExt::with` | after its closure has failed once | let the closure only wrap the message, or use `sink_fn` |
+//! | `sink_map_err`, `sink_err_into` | at the second error | convert the error inside the function of `sink_fn` |
+//!
+//! The sink of a single peer in a [`Router`] may be any of these, because a router drops a sink at its first error.
+//!
+//! An [`Adapter`] and [`Over::run`](crate::Over::run) log the first error at `WARN`. Later lines count the repeats, and a last line
+//! follows a minute after the last error. A stream that yields nothing but errors is read with pauses of up to 128 ms.
 
-mod backlog;
 mod both;
 pub(crate) mod driver;
 mod keyed_queue;
 pub(crate) mod lossy;
 #[cfg(feature = "tcp")]
 mod mesh;
-pub(crate) mod queue;
+mod queue;
 mod router;
 mod sink_fn;
 mod turns;

@@ -13,6 +13,7 @@ pub(super) use self::resolver::Resolver;
 use super::LIMIT;
 #[cfg(feature = "kubernetes")]
 use super::{RegisterError, tls};
+use crate::runtime::home::HomeRuntime;
 
 /// The characters at which the host of a URL ends.
 const HOST_ENDS: [char; 4] = ['/', '?', '#', '\\'];
@@ -33,6 +34,20 @@ pub(super) fn builder(tls: ClientConfig, resolver: Arc<Resolver>) -> reqwest::Cl
         .dns_resolver(resolver)
         .user_agent("streamraft")
         .timeout(LIMIT)
+}
+
+/// Lets a request be dropped anywhere. If its answer has arrived, the drop returns the connection to the pool, which may spawn a task.
+pub(super) async fn droppable<F: Future>(request: F) -> F::Output {
+    struct Guard<F>(Option<F>, HomeRuntime);
+
+    impl<F> Drop for Guard<F> {
+        fn drop(&mut self) {
+            self.1.run(|| self.0 = None);
+        }
+    }
+
+    let mut guard = Guard(None, HomeRuntime::current());
+    guard.0.insert(Box::pin(request)).await
 }
 
 /// Whether a password has ended the host of this URL early. A client would then look up a part of that password, and trace it.

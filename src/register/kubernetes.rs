@@ -184,7 +184,7 @@ impl Kubernetes {
             let json = "application/json";
             request = request.header("content-type", json).body(body.to_string());
         }
-        let answer = request.send().await.map_err(failed)?;
+        let answer = http::droppable(request.send()).await.map_err(failed)?;
         let (status, pause) = (answer.status(), retry_after(&answer));
         let text = answer.text().await.map_err(failed)?;
         let answer = serde_json::from_str(&text).unwrap_or_default();

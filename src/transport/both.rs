@@ -33,8 +33,7 @@ use pin_project::pin_project;
 /// # Ok(()) }
 /// ```
 ///
-/// **The sink must stay usable after an error**, because a node keeps sending. The sink of `futures::sink::unfold`
-/// panics in that case, so wrap an `async fn publish` with [`sink_fn`](crate::transport::sink_fn) instead.
+/// **The sink must [stay usable after an error](crate::transport#errors-of-a-transport)**, which `sink::unfold` and `SinkExt::with` do not.
 ///
 /// Each call is delegated to the stream or the sink, which determines wakeups, errors and cancel safety. The two
 /// are independent: closing the sink does not end the stream, and the end of the stream does not close the sink.

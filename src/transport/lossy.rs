@@ -10,7 +10,6 @@ use std::task::{Context, Poll, ready};
 use futures_sink::Sink;
 use pin_project::pin_project;
 
-use super::backlog::Backlog;
 use super::driver::closing::{CloseTimeout, LAST_MESSAGES};
 use super::queue::Queue;
 use crate::types::id::Id;
@@ -67,7 +66,8 @@ use crate::types::message::{Message, MsgRouter, Payload};
 pub struct Lossy<S, M: Payload = Message> {
     #[pin]
     sink: S,
-    backlog: Backlog<Queue<M>>,
+    queue: Queue<M>,
+    needs_flush: bool,
     progress: Closing,
     close_timeout: CloseTimeout,
 }
@@ -107,7 +107,7 @@ impl<S, M: Payload> Lossy<S, M> {
 
     /// Replaces the inner sink, and returns the old one. Messages that wait go to the new one.
     pub(super) fn replace(&mut self, sink: S) -> S {
-        self.backlog.change_sink();
+        self.needs_flush = false;
         self.progress = Closing::No;
         mem::replace(&mut self.sink, sink)
     }
@@ -118,7 +118,8 @@ impl<S: Sink<M>, M: Payload> Lossy<S, M> {
     pub fn new(sink: S) -> Self {
         Self {
             sink,
-            backlog: Backlog::default(),
+            queue: Queue::default(),
+            needs_flush: false,
             progress: Closing::No,
             close_timeout: CloseTimeout::default(),
         }
@@ -129,7 +130,7 @@ impl<S: Sink<M>, M: Payload> Lossy<S, M> {
         let this = self.project();
         let is_open = *this.progress == Closing::No;
         if is_open {
-            this.backlog.queue.put(message);
+            this.queue.put(message);
         }
         is_open
     }
@@ -139,12 +140,21 @@ impl<S: Sink<M>, M: Payload> Lossy<S, M> {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), S::Error>> {
-        let this = self.project();
-        let sent = this.backlog.poll_send(this.sink, cx, true);
-        if matches!(sent, Poll::Ready(Err(_))) {
-            *this.backlog = Backlog::default();
+        let mut this = self.project();
+        let mut sent = Ok(());
+        while sent.is_ok() && !this.queue.is_empty() {
+            sent = ready!(this.sink.as_mut().poll_ready(cx));
+            // Taken only now: until the sink is ready, a newer message can still replace this one.
+            if let (Ok(()), Some(message)) = (&sent, this.queue.take()) {
+                *this.needs_flush = true;
+                sent = this.sink.as_mut().start_send(message);
+            }
         }
-        sent
+        if sent.is_ok() && *this.needs_flush {
+            sent = ready!(this.sink.poll_flush(cx));
+        }
+        *this.needs_flush = false;
+        Poll::Ready(sent.inspect_err(|_| *this.queue = Queue::default()))
     }
 
     /// Sends and flushes what waits, then closes the inner sink. Once this was ready, the inner sink is not polled
@@ -198,7 +208,7 @@ impl<I: Id, S: Sink<M>, M: Payload> Sink<MsgRouter<I, M>> for Lossy<S, M> {
         let mut timeout = mem::take(self.as_mut().project().close_timeout);
         let closed = timeout.poll(cx, LAST_MESSAGES, |cx| self.as_mut().poll_closed(cx));
         *self.project().close_timeout = timeout;
-        closed.map(|closed| closed.unwrap_or(Ok(())))
+        closed
     }
 }
 
@@ -206,7 +216,7 @@ impl<S: fmt::Debug, M: Payload> fmt::Debug for Lossy<S, M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lossy")
             .field("sink", &self.sink)
-            .field("waiting", &self.backlog.queue)
+            .field("waiting", &self.queue)
             .field("closing", &self.progress)
             .finish_non_exhaustive()
     }

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use super::backlog::SendQueue;
 use super::keyed_queue::KeyedQueue;
 use crate::types::message::{Payload, Queueing};
 
@@ -39,16 +38,13 @@ impl<M: Payload> Queue<M> {
         let sum = self.bytes.saturating_add(bytes);
         self.in_order.is_empty() || (self.in_order.len() < MAX_COUNT && sum <= MAX_BYTES)
     }
-}
 
-impl<M: Payload> SendQueue for Queue<M> {
-    type Message = M;
-
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.latest.is_empty() && self.in_order.is_empty()
     }
 
-    fn take(&mut self) -> Option<M> {
+    /// Takes the message that leaves next.
+    pub(crate) fn take(&mut self) -> Option<M> {
         if let Some((_, message)) = self.latest.pop() {
             return Some(message);
         }

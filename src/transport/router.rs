@@ -333,13 +333,13 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Sink<MsgRouter<I, M>> for Router<I, 
     fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         let this = self.get_mut();
         let mut timeout = std::mem::take(&mut this.close_timeout);
-        let close = |cx: &mut Context<'_>| this.poll_sinks(|sink| sink.poll_closed(cx));
+        let close = |cx: &mut Context<'_>| this.poll_sinks(|sink| sink.poll_closed(cx)).map(Ok);
         let closed = timeout.poll(cx, LAST_MESSAGES, close);
         // Peers can be inserted after a close, and the next close then gets the full time.
         if closed.is_pending() {
             this.close_timeout = timeout;
         }
-        closed.map(|_| Ok(()))
+        closed
     }
 }
 

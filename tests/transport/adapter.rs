@@ -13,6 +13,7 @@ use streamraft::{Config, HardState, MembershipVersion, Message, MessageKind, Msg
 use support::PATIENCE;
 use support::traces::listen;
 use tokio::time::timeout;
+use tokio_util::sync::PollSender;
 use tracing::Level;
 
 type Letter = (u64, Message<u64>);
@@ -70,6 +71,30 @@ async fn the_stream_discards_input_during_a_close_and_ends_only_after_it() {
     let Ok(()) = adapter.close().await;
     assert_eq!(wakes.get(), 1);
     assert!(adapter.next().await.is_none() && sent.next().await.is_none());
+}
+
+/// A `PollSender` reserves a place in `poll_ready`, and keeps it until it gets an item.
+#[tokio::test]
+async fn an_idle_adapter_holds_no_place_in_a_channel_that_it_shares() {
+    let state = || MsgRouter::ToSelf(node().state().clone());
+    let letter = || MsgRouter::ToNode(2, message());
+    let cases = [
+        (vec![], 0),
+        (vec![state()], 0),
+        (vec![letter()], 1),
+        (vec![state(), letter(), state()], 1),
+    ];
+    for (items, letters) in cases {
+        let (sender, receiver) = tokio::sync::mpsc::channel::<Letter>(4);
+        let received = stream::pending::<io::Result<Letter>>();
+        let sink = PollSender::new(sender.clone());
+        let mut adapter = Adapter::new(&node(), Both::new(received, sink));
+        for item in items {
+            let Ok(()) = adapter.send(item).await;
+        }
+        let Ok(()) = future::poll_fn(|cx| adapter.poll_ready_unpin(cx)).await;
+        assert_eq!((receiver.len(), sender.capacity()), (letters, 4 - letters));
+    }
 }
 
 struct BrokenDisk;

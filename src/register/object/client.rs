@@ -17,7 +17,7 @@ use super::settings::{Settings, flag, wrong};
 use super::throttling::Throttling;
 use super::{errors, trust};
 use crate::register::RegisterError;
-use crate::register::http::{Resolver, authority, builder, in_full, is_torn};
+use crate::register::http::{Resolver, authority, builder, droppable, in_full, is_torn};
 
 #[derive(Clone, Debug)]
 pub(super) struct Client {
@@ -73,7 +73,7 @@ impl HttpService for Client {
         self.resolver.expect(&server);
         let unanswered = |error| errors::unanswered(&server, &error);
         let answer = self.throttling.retry(request, |it| self.http.call(it));
-        let answer = answer.await.map_err(unanswered)?;
+        let answer = droppable(answer).await.map_err(unanswered)?;
         if is_from_minio(answer.headers()) {
             self.is_minio.get_or_init(|| true);
         }

@@ -9,9 +9,8 @@ use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 use pin_project::pin_project;
 
-use super::closing::{CLOSE, CloseTimeout, LAST_MESSAGES};
-use super::monitor::{Monitor, RECEIVE_FAILED, SEND_FAILED};
-use super::outgoing::{Outgoing, ROUNDS};
+use super::ROUNDS;
+use super::link::{Link, Progress, RECEIVE_FAILED, SEND_FAILED};
 use crate::node::contract::AsNode;
 use crate::runtime::flag::Flag;
 use crate::types::error::Error;
@@ -33,9 +32,11 @@ use crate::types::message::{Inbound, MsgRouter};
 /// let leadership = node.leadership();
 /// let node = node.stop_on(leadership.elected()); // or `Replica::stop_signal()`
 ///
-/// let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
+/// let peers = Adapter::new(&node, mesh);
+/// let (outcome, (to_peers, from_peers)) = (peers.outcome(), peers.split());
 /// let (to_node, from_node) = node.split();
 /// tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
+/// outcome.await?; // an error if the transport has ended
 /// # Ok(()) }
 /// ```
 ///
@@ -44,11 +45,8 @@ use crate::types::message::{Inbound, MsgRouter};
 ///   upstream with `inspect`.
 /// - **Backpressure** from the transport does not stop the node's timers, because `poll_ready` and `poll_flush`
 ///   never wait for the transport. Messages that it cannot accept wait in a bounded queue per peer.
-/// - **Errors.** Neither half ever fails, and the node retransmits what still matters. The first transport error is
-///   logged at `WARN`, later lines count the repeats, and a last line follows a minute after the last error. To act on
-///   such errors, call `inspect_err` on the transport before you wrap it. A stream that yields nothing but errors is
-///   read with pauses of up to 128 ms. The transport's sink must stay usable after an error, which a `sink::unfold`
-///   does not; see [`transport`](crate::transport).
+/// - **Errors.** Neither half ever fails, and [errors of the transport](crate::transport#errors-of-a-transport) are logged. To act on
+///   them, call `inspect_err` on the transport before you wrap it.
 /// - **Wakeups.** Polling either half sends the queued messages. When a full transport has room again, it wakes the
 ///   task that polled last.
 /// - **Fairness.** After 64 consecutive items, a half wakes its task and returns `Pending` once, so a flood in one
@@ -56,23 +54,19 @@ use crate::types::message::{Inbound, MsgRouter};
 /// - **Closing.** `forward` closes the sink when the node has stopped, which sends the final messages, closes the
 ///   transport, and then ends the stream. If that takes more than 5 s, the adapter logs a warning and gives up. A `Mesh`
 ///   keeps its own limit, and without tokio's timer there is none.
-/// - **A transport that ends** also ends this stream, and `forward` then stops the node. Both `forward`s return `Ok`,
-///   so use [`outcome`](Self::outcome) to tell this from a requested stop.
+/// - **A transport that ends**, as an empty `StreamMap` does, also ends this stream, and `forward` then stops the node. Both `forward`s
+///   return `Ok`, so use [`outcome`](Self::outcome) to tell this from a requested stop.
 /// - **Cancel safety.** The futures of `next()`, `send()` and `close()` can be dropped at any await point.
 #[pin_project]
 #[must_use = "streams and sinks do nothing unless polled"]
 pub struct Adapter<N: AsNode, T> {
     #[pin]
-    transport: T,
-    outgoing: Outgoing<N::Id, N::Message>,
-    // Nothing waits and the transport is ready, so the next message skips the queue. That saves a fifth of the instructions of a
-    // heartbeat round over a transport in memory, which pays for the two `split`s.
-    is_ready: bool,
+    link: Link<N::Id, N::Message, T>,
+    // The message from `start_send`, which has no task to poll the transport with. Keeping it out of the queue saves a fifth of the
+    // instructions of a heartbeat round over a transport in memory, which pays for the two `split`s.
+    newest: Option<(N::Id, N::Message)>,
     receive_budget: Budget,
     send_budget: Budget,
-    progress: Progress,
-    // The transport's stream has returned `None`, and must not be polled again.
-    is_deaf: bool,
     // This stream has returned `None`.
     has_ended: bool,
     // The task that polled the stream last. The end of a close wakes it.
@@ -80,19 +74,6 @@ pub struct Adapter<N: AsNode, T> {
     // A `forward` that fails does not close its sink. Without this flag, the other `forward` would feed the failed node forever.
     has_node_failed: Option<Arc<Flag>>,
     is_stop_requested: Option<Arc<Flag>>,
-    monitor: Monitor,
-    close_timeout: CloseTimeout,
-}
-
-/// ```text
-///   Open ── poll_close ──▶ Draining ── nothing waits ──▶ Closing ── the transport has closed ──▶ Closed
-/// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Progress {
-    Open,
-    Draining,
-    Closing,
-    Closed,
 }
 
 /// Counts the items that one direction has moved without a pause. `forward` loops for as long as both of its ends are ready.
@@ -124,41 +105,19 @@ impl<N: AsNode, T> Adapter<N, T> {
         T: Stream<Item = Result<(N::Id, N::Message), R>> + Sink<(N::Id, N::Message)>,
     {
         Self {
-            transport,
-            outgoing: Outgoing::new(),
-            is_ready: false,
+            link: Link::new(transport),
+            newest: None,
             receive_budget: Budget::new(ROUNDS.saturating_mul(node.read_ahead().max(1))),
             send_budget: Budget::new(ROUNDS),
-            progress: Progress::Open,
-            is_deaf: false,
             has_ended: false,
             receiver: None,
             has_node_failed: node.failure_flag(),
             is_stop_requested: node.stop_flag(),
-            monitor: Monitor::default(),
-            close_timeout: CloseTimeout::default(),
         }
     }
 
     /// Returns a future that tells whether the end of the transport has stopped the node. Call this method before `split`,
-    /// and await the future after the `forward`s, so that the process exits with an error and its supervisor restarts it:
-    ///
-    /// ```
-    /// use futures::{channel::mpsc, prelude::*};
-    /// use streamraft::transport::{Adapter, Both};
-    /// use streamraft::{Config, Error, Message, TinyRaft};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (publisher, _broker) = mpsc::unbounded::<(u64, Message<u64>)>();
-    /// let subscriber = stream::empty::<std::io::Result<(u64, Message<u64>)>>(); // the broker has closed it
-    /// let node = TinyRaft::new(Config::with_id(1, [1, 2, 3])?)?.stop_on(future::pending::<()>());
-    /// let peers = Adapter::new(&node, Both::new(subscriber, publisher));
-    /// let outcome = peers.outcome();
-    /// let ((to_peers, from_peers), (to_node, from_node)) = (peers.split(), node.split());
-    /// tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
-    /// assert_eq!(outcome.await, Err(Error::TransportEnded));
-    /// # Ok(()) }
-    /// ```
+    /// and await the future after the `forward`s, so that the process exits with an error and its supervisor restarts it.
     ///
     /// The future does not borrow the adapter, and dropping it has no effect. It resolves to `Ok` when the adapter is
     /// closed or dropped.
@@ -167,31 +126,28 @@ impl<N: AsNode, T> Adapter<N, T> {
     /// Resolves to [`Error::TransportEnded`] as soon as the transport's stream ends, unless a [`StopOn`](crate::StopOn) was
     /// already asked to stop. The adapter cannot see that request on a plain node, so there it also fails during the drain.
     pub fn outcome(&self) -> impl Future<Output = Result<(), Error>> + Send + use<N, T> {
-        self.monitor.outcome()
+        self.link.outcome()
     }
 
     /// Returns a reference to the transport.
     pub const fn get_ref(&self) -> &T {
-        &self.transport
+        &self.link.transport
     }
 
     /// Returns a mutable reference to the transport, for example to add a peer. Items taken directly from its stream do
     /// not reach the node.
     pub const fn get_mut(&mut self) -> &mut T {
-        self.is_ready = false; // the caller may fill the transport
-        &mut self.transport
+        &mut self.link.transport
     }
 
     /// Returns a pinned mutable reference to the transport. Items taken directly from its stream do not reach the node.
     pub fn get_pin_mut(self: Pin<&mut Self>) -> Pin<&mut T> {
-        let this = self.project();
-        *this.is_ready = false;
-        this.transport
+        self.project().link.transport_pin_mut()
     }
 
     /// Returns the transport, discarding any queued messages.
     pub fn into_inner(self) -> T {
-        self.transport
+        self.link.transport
     }
 }
 
@@ -199,25 +155,18 @@ impl<N: AsNode, T> Adapter<N, T>
 where
     T: Sink<(N::Id, N::Message), Error: fmt::Display>,
 {
-    /// Moves the waiting messages into the transport. Ready: none is left.
-    fn poll_send(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+    /// Moves the waiting messages into the transport, and logs its errors. Ready: none is left.
+    fn poll_send(self: Pin<&mut Self>, cx: &mut Context<'_>, flushes: bool) -> Poll<()> {
         let mut this = self.project();
-        // This loop ends, because each error discards at least one message.
-        while let Poll::Ready(sent) = this.outgoing.poll_send(this.transport.as_mut(), cx) {
-            let Err(error) = sent else {
-                return Poll::Ready(());
-            };
-            *this.is_ready = false;
-            this.monitor.warn(SEND_FAILED, &error);
+        if let Some(item) = this.newest.take()
+            && let Err(error) = this.link.as_mut().offer(cx, item)
+        {
+            this.link.as_mut().warn(SEND_FAILED, &error);
         }
-        this.outgoing.report_wait(this.monitor);
-        Poll::Pending
-    }
-
-    /// Moves the waiting messages into the transport, and flushes it. Ready: both are done.
-    fn poll_send_and_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        self.as_mut().project().outgoing.burst = false;
-        self.poll_send(cx)
+        while let Err(error) = ready!(this.link.as_mut().poll_send(cx, flushes)) {
+            this.link.as_mut().warn(SEND_FAILED, &error);
+        }
+        Poll::Ready(())
     }
 }
 
@@ -229,59 +178,39 @@ where
     type Item = Result<Inbound<N::Id, N::Message, N::Command>, N::SinkError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.progress == Progress::Open {
+        let progress = self.link.progress();
+        if progress == Progress::Open {
             // In a `select!` loop, nobody polls the sink between two messages of the node.
-            let _ = self.as_mut().poll_send_and_flush(cx);
+            let _ = self.as_mut().poll_send(cx, true);
         }
         let mut this = self.project();
-        if this.has_node_failed.as_ref().is_some_and(|it| it.take(cx)) {
-            (*this.is_deaf, *this.has_ended) = (true, true);
-        }
-        while !*this.is_deaf && *this.progress != Progress::Closed {
-            ready!(this.receive_budget.poll_proceed(cx));
-            if this.monitor.poll_may_receive(cx).is_pending() {
-                break;
-            }
-            let polled = this.transport.as_mut().poll_next(cx);
-            this.monitor
-                .on_received(matches!(polled, Poll::Ready(Some(Err(_)))));
-            let Poll::Ready(item) = polled else {
-                this.receive_budget.spent = 0;
-                break;
-            };
-            this.receive_budget.spent += 1;
-            let is_open = *this.progress == Progress::Open;
-            match item {
-                Some(Ok((from, message))) if is_open => {
-                    return Poll::Ready(Some(Ok(Inbound::FromNode(from, message))));
-                }
-                // The node has ended. Reading goes on, because a peer may not read until it can write.
-                Some(Ok(_)) => {}
-                Some(Err(error)) => this.monitor.warn(RECEIVE_FAILED, &error),
-                None => {
-                    if is_open {
-                        let stop = this.is_stop_requested.as_deref();
-                        this.monitor.on_ended(stop.is_some_and(Flag::is_raised));
-                    }
-                    *this.is_deaf = true;
-                }
-            }
-        }
         // A mesh ends its stream as soon as a close begins. Passing that on would let a `select!` over both `forward`s return before
         // the last messages have left.
-        *this.has_ended |= match this.progress {
-            Progress::Open => *this.is_deaf,
-            Progress::Draining | Progress::Closing => false,
-            Progress::Closed => true,
-        };
-        if *this.has_ended {
-            return Poll::Ready(None);
+        *this.has_ended |= progress == Progress::Closed;
+        *this.has_ended |= this.has_node_failed.as_ref().is_some_and(|it| it.take(cx));
+        while !*this.has_ended {
+            ready!(this.receive_budget.poll_proceed(cx));
+            let Poll::Ready(item) = this.link.as_mut().poll_receive(cx) else {
+                this.receive_budget.spent = 0;
+                let receiver = this.receiver.get_or_insert_with(|| cx.waker().clone());
+                receiver.clone_from(cx.waker());
+                return Poll::Pending;
+            };
+            this.receive_budget.spent += 1;
+            match item {
+                Some(Ok((from, message))) if progress == Progress::Open => {
+                    return Poll::Ready(Some(Ok(Inbound::FromNode(from, message))));
+                }
+                Some(Ok(_)) => {} // the node has ended
+                Some(Err(error)) => this.link.as_mut().warn(RECEIVE_FAILED, &error),
+                None => {
+                    let stop = this.is_stop_requested.as_deref();
+                    this.link.on_ended(stop.is_some_and(Flag::is_raised));
+                    *this.has_ended = true;
+                }
+            }
         }
-        match this.receiver {
-            Some(waker) => waker.clone_from(cx.waker()),
-            None => *this.receiver = Some(cx.waker().clone()),
-        }
-        Poll::Pending
+        Poll::Ready(None)
     }
 }
 
@@ -305,48 +234,24 @@ where
 
     /// Never waits for the transport.
     fn poll_ready(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
-        if self
-            .as_mut()
-            .project()
-            .send_budget
-            .poll_proceed(cx)
-            .is_pending()
-        {
-            // `forward` flushes only when its stream is pending, and thousands of groups may always have another message.
-            let _ = self.poll_send_and_flush(cx);
-            return Poll::Pending;
-        }
-        if !self.is_ready
-            && self.progress == Progress::Open
-            && self.as_mut().poll_send(cx).is_ready()
-        {
-            let this = self.project();
-            match this.transport.poll_ready(cx) {
-                Poll::Ready(Ok(())) => *this.is_ready = true,
-                Poll::Ready(Err(error)) => this.monitor.warn(SEND_FAILED, &error),
-                Poll::Pending => {}
-            }
-        }
-        Poll::Ready(Ok(()))
+        let proceed = self.as_mut().project().send_budget.poll_proceed(cx);
+        // `forward` flushes only when its stream is pending, and thousands of groups may always have another message.
+        let _ = self.poll_send(cx, proceed.is_pending());
+        proceed.map(Ok)
     }
 
-    /// Sends a message, or queues it if the transport is full. Drops the message if closing has started.
+    /// Accepts a message, which the next poll of either half sends. Drops the message if closing has started.
     fn start_send(
         self: Pin<&mut Self>,
         item: MsgRouter<N::Id, N::Message, N::State>,
     ) -> Result<(), N::Failure> {
         let this = self.project();
         this.send_budget.spent += 1;
-        let MsgRouter::ToNode(to, message) = item else {
-            return Ok(());
-        };
-        if *this.progress != Progress::Open {
-            return Ok(());
-        }
-        if !std::mem::take(this.is_ready) {
-            this.outgoing.put(to, message);
-        } else if let Err(error) = this.outgoing.start_send(this.transport, (to, message)) {
-            this.monitor.warn(SEND_FAILED, &error);
+        if let MsgRouter::ToNode(to, message) = item
+            && this.link.progress() == Progress::Open
+            && let Some(older) = this.newest.replace((to, message))
+        {
+            this.link.put(older);
         }
         Ok(())
     }
@@ -354,32 +259,21 @@ where
     /// Sends as much as the transport accepts. Never returns `Pending`; the rest is sent while either half is polled.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
         self.as_mut().project().send_budget.spent = 0;
-        let _ = self.poll_send_and_flush(cx);
+        let _ = self.poll_send(cx, true);
         Poll::Ready(Ok(()))
     }
 
     /// Sends the queued messages, closes the transport, and ends the stream. Gives up after 5 s.
-    fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), N::Failure>> {
+        self.as_mut().project().link.drain();
+        ready!(self.as_mut().poll_send(cx, true));
         let mut this = self.project();
-        if matches!(this.progress, Progress::Open | Progress::Draining) {
-            (*this.progress, this.outgoing.burst) = (Progress::Draining, false);
-            while let Some(Err(error)) = ready!(this.close_timeout.poll(cx, LAST_MESSAGES, |cx| {
-                this.outgoing.poll_send(this.transport.as_mut(), cx)
-            })) {
-                this.monitor.warn(SEND_FAILED, &error);
-            }
-            *this.progress = Progress::Closing;
+        if let Err(error) = ready!(this.link.as_mut().poll_close(cx)) {
+            (this.link.as_mut()).warn("the transport failed to close", &error);
         }
-        if *this.progress == Progress::Closing {
-            let close = |cx: &mut Context<'_>| this.transport.poll_close(cx);
-            if let Some(Err(error)) = ready!(this.close_timeout.poll(cx, CLOSE, close)) {
-                this.monitor.warn("the transport failed to close", &error);
-            }
-            *this.progress = Progress::Closed;
-            this.monitor.on_stopped();
-            if let Some(receiver) = this.receiver.take() {
-                receiver.wake();
-            }
+        this.link.decide(Ok(()));
+        if let Some(receiver) = this.receiver.take() {
+            receiver.wake();
         }
         Poll::Ready(Ok(()))
     }
@@ -388,8 +282,8 @@ where
 impl<N: AsNode, T: fmt::Debug> fmt::Debug for Adapter<N, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Adapter")
-            .field("transport", &self.transport)
-            .field("progress", &self.progress)
+            .field("transport", self.get_ref())
+            .field("progress", &self.link.progress())
             .finish_non_exhaustive()
     }
 }

@@ -34,21 +34,21 @@ pub(crate) struct CloseTimeout {
 }
 
 impl CloseTimeout {
-    /// Polls one step of the close, which `what` names for the log. `None`: the time is over. Each later step is then polled only
-    /// once, so that the transport still learns of the close.
+    /// Polls one step of the close, which `what` names for the log. When the time is over, the step counts as done. Each later step is
+    /// then polled only once, so that the transport still learns of the close.
     #[cold]
-    pub(crate) fn poll<T>(
+    pub(crate) fn poll<E>(
         &mut self,
         cx: &mut Context<'_>,
         what: &str,
-        step: impl FnOnce(&mut Context<'_>) -> Poll<T>,
-    ) -> Poll<Option<T>> {
+        step: impl FnOnce(&mut Context<'_>) -> Poll<Result<(), E>>,
+    ) -> Poll<Result<(), E>> {
         HAS_OWN_DEADLINE.set(false);
         if let Poll::Ready(output) = step(cx) {
-            return Poll::Ready(Some(output));
+            return Poll::Ready(output);
         }
         if self.has_given_up {
-            return Poll::Ready(None);
+            return Poll::Ready(Ok(()));
         }
         if HAS_OWN_DEADLINE.get() {
             return Poll::Pending;
@@ -60,7 +60,7 @@ impl CloseTimeout {
             target: LOG_TARGET,
             "the transport is still busy {TIMEOUT:?} after the node has stopped: abandoning {what}"
         );
-        Poll::Ready(None)
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -6,16 +6,16 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
-use std::{error, fmt};
+use std::{error, fmt, mem};
 
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 use pin_project::{pin_project, pinned_drop};
 
+use super::ROUNDS;
+use super::link::{ENDED, Link, Progress, RECEIVE_FAILED, SEND_FAILED};
 pub(crate) use crate::node::contract::{Node, NodeMessage};
-use crate::transport::driver::closing::{CLOSE, CloseTimeout, LAST_MESSAGES};
-use crate::transport::driver::monitor::{ENDED, Monitor, RECEIVE_FAILED, SEND_FAILED};
-use crate::transport::driver::outgoing::{Outgoing, ROUNDS};
+use crate::runtime::home::HomeRuntime;
 use crate::types::error::Error;
 use crate::types::message::{Inbound, MsgRouter};
 
@@ -23,14 +23,10 @@ const LOG_TARGET: &str = "streamraft::over";
 
 /// A node together with its transport. Poll this value to run the election.
 ///
-/// Created by the node's `over` method, such as [`TinyRaft::over`](crate::TinyRaft::over).
-///
-/// - **The transport** is any value that is both a `Stream` and a `Sink`, such as a `Mesh`. Its stream yields a
-///   sender and a message as `Result<(I, M), R>`, and its sink accepts a recipient and a message as `(I, M)`. To
-///   poll the node yourself with `forward` or `select!`, wrap the same transport in an
-///   [`Adapter`](crate::transport::Adapter) instead.
-/// - **`Over` itself** is a stream of the node's states: first the current state, then each new one. Send commands
-///   into its sink, or call the node's methods through [`get_mut`](Self::get_mut).
+/// Created by the node's `over` method, such as [`TinyRaft::over`](crate::TinyRaft::over), from any [transport](crate::transport).
+/// `Over` is a stream of the node's states: first the current state, then each new one. Send commands into its sink, or call the node's
+/// methods through [`get_mut`](Self::get_mut). On a pinned `Over`, use [`get_pin_mut`](Self::get_pin_mut), because `get_mut` then resolves
+/// to [`Pin::get_mut`]. To poll the node yourself with `forward` or `select!`, use an [`Adapter`](crate::transport::Adapter) instead.
 ///
 /// ```
 /// use futures::{SinkExt, TryStreamExt, future};
@@ -62,67 +58,67 @@ const LOG_TARGET: &str = "streamraft::over";
 /// # Ok(()) }
 /// ```
 ///
-/// - **Order.** A message that depends on a state is sent only after that state has been taken from this stream.
-///   With a store, the state is saved first.
-/// - **Backpressure** from the transport stops neither timers nor states. Messages that the transport cannot accept
-///   wait in a bounded queue per peer; see [`Payload`](crate::transport::Payload).
-/// - **Fairness.** Each round handles one incoming message (up to 8 for `Groups`), one output of the node, and all
-///   queued outgoing messages. After 64 rounds, a poll wakes its own task and yields.
-/// - **Errors** are items of the stream:
-///   - [`OverError::Receive`] and [`OverError::Send`]: the transport failed, and the stream continues. `Send`
-///     discards the queued messages, or only the one that the transport rejected. A `Mesh` reconnects by itself and
-///     does not report lost connections, so they do not end a loop that uses `?`. The transport's sink must stay
-///     usable after an error, which a `sink::unfold` does not; see [`transport`](crate::transport).
-///   - [`OverError::Node`]: the node's store failed. The node's documentation says whether it can continue.
-///   - [`OverError::Ended`]: the transport's stream has ended, so the node stops.
+/// # Order and backpressure
 ///
-///   A transport's stream that yields nothing but errors is read with pauses of up to 128 ms.
-/// - **Stopping.** Stop the node or close this sink, and keep polling. The stream yields the final state, sends the
-///   final messages, and ends with `None`. If the transport does not take them within 5 s, they are abandoned with a
-///   warning. The transport is left open for [`close_transport`](Self::close_transport).
-/// - **Dropping** this value stops the node. A leader hands over to its best successor, even if its task panics or
-///   is cancelled. Its lease ends immediately, which [`Leadership`](crate::Leadership) reflects but an earlier
-///   [`NodeState`](crate::NodeState) does not. Dropping never blocks, so if the store is still saving or the
-///   transport is full, the other nodes elect a leader after their timeouts instead.
-/// - **Wakeups.** The node and the transport wake the task that last polled this stream. The sink is always ready.
-/// - **Cancel safety.** The futures of `next()` and `send()` can be dropped at any await point.
+/// A message that depends on a state is sent only after that state has been taken from this stream. With a store, the state is saved
+/// first. A full transport stops neither timers nor states, because its messages wait in a [bounded queue](crate::transport::Payload) per peer.
+///
+/// # Errors
+///
+/// Each [`OverError`] is an item of the stream, which continues after [errors of the transport](crate::transport#errors-of-a-transport).
+/// A `Mesh` reconnects by itself and does not report lost connections, so they do not end a loop that uses `?`.
+///
+/// # Stopping
+///
+/// Stop the node or close this sink, and keep polling. The stream yields the final state, sends the final messages, and ends with `None`.
+/// If the transport does not take them within 5 s, they are abandoned with a warning. The transport is left open for
+/// [`close_transport`](Self::close_transport).
+///
+/// # Dropping
+///
+/// Dropping this value stops the node. A leader hands over to its best successor, even if its task panics or is cancelled. Its lease ends
+/// immediately, which [`Leadership`](crate::Leadership) reflects but an earlier [`NodeState`](crate::NodeState) does not. Dropping never
+/// blocks, so if the store is still saving, the transport is full or the runtime has shut down, the other nodes elect a leader after their
+/// timeouts instead.
+///
+/// Dropping does not panic, even outside the runtime or after it. tokio leaves two exceptions, which are caught unless you build with
+/// `panic = "abort"`: the runtime has no timer, or another thread shuts it down during the drop.
+///
+/// # Wakeups and fairness
+///
+/// The node and the transport wake the task that last polled this stream, and the sink is always ready. Each round handles one incoming
+/// message (up to 8 for `Groups`), one output of the node, and all queued outgoing messages. After 64 rounds, a poll wakes its task and yields.
+///
+/// # Cancel safety
+///
+/// The futures of `next()` and `send()` can be dropped at any await point.
 #[pin_project(PinnedDrop)]
 #[must_use = "a node does nothing unless it is polled"]
 pub struct Over<N: Node, T: Sink<(N::Id, N::Message)>> {
     #[pin]
     node: N,
     #[pin]
-    transport: T,
-    outgoing: Outgoing<N::Id, N::Message>,
-    // The state that came out last.
+    link: Link<N::Id, N::Message, T>,
+    // The last output of the node was a message, and more may follow. One flush is then enough for all of them.
+    is_in_burst: bool,
+    // The state that came out last, and the runtime in which it did.
     shown: Option<N::State>,
+    runtime: HomeRuntime,
     // An output of the node that came together with an error of the transport. It comes out after that error.
     held: Option<Shown<N>>,
-    // The transport's stream has ended.
-    is_deaf: bool,
     // The `shutdown` of `run` has resolved.
     is_stop_requested: bool,
-    progress: Progress,
-    monitor: Monitor,
-    close_timeout: CloseTimeout,
 }
 
 #[pinned_drop]
 impl<N: Node, T: Sink<(N::Id, N::Message)>> PinnedDrop for Over<N, T> {
-    fn drop(self: Pin<&mut Self>) {
-        // The transport may have panicked, and may panic again. A second panic that leaves `drop` would end the process.
-        let _ = catch_unwind(AssertUnwindSafe(|| self.hand_over()));
+    fn drop(mut self: Pin<&mut Self>) {
+        if self.link.progress() == Progress::Open {
+            let runtime = mem::take(self.as_mut().project().runtime);
+            // The transport may have panicked, and may panic again. A second panic that leaves `drop` would end the process.
+            let _ = catch_unwind(AssertUnwindSafe(|| runtime.run(|| self.hand_over())));
+        }
     }
-}
-
-/// ```text
-///   Running ── the node has ended ──▶ Draining ── everything is flushed ──▶ Ended
-/// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Progress {
-    Running,
-    Draining,
-    Ended,
 }
 
 /// An output of the node for its owner.
@@ -130,9 +126,6 @@ type Shown<N> = Result<<N as Node>::State, <N as Node>::Failure>;
 
 /// The [`OverError`] for this node, and for these errors of the transport's stream and sink.
 type Fault<N, R, W> = OverError<<N as Node>::Failure, R, W>;
-
-/// Whether a message was received.
-type Received<N, R, W> = Result<(), Fault<N, R, W>>;
 
 impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
     /// Creates a driver for any kind of node and a transport.
@@ -142,15 +135,12 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
     {
         Self {
             node,
-            transport,
-            outgoing: Outgoing::new(),
+            link: Link::new(transport),
+            is_in_burst: false,
             shown: None,
+            runtime: HomeRuntime::default(),
             held: None,
-            is_deaf: false,
             is_stop_requested: false,
-            progress: Progress::Running,
-            monitor: Monitor::default(),
-            close_timeout: CloseTimeout::default(),
         }
     }
 
@@ -164,7 +154,7 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
     /// # Errors
     /// Resolves to [`Error::TransportEnded`] as soon as the transport's stream ends, unless the node was already asked to stop.
     pub fn outcome(&self) -> impl Future<Output = Result<(), Error>> + Send + use<N, T> {
-        self.monitor.outcome()
+        self.link.outcome()
     }
 
     /// Closes the transport after this stream has ended, which tells the peers that the node has gone.
@@ -178,16 +168,7 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
     where
         Self: Unpin,
     {
-        poll_fn(|cx| Pin::new(&mut *self).poll_close_transport(cx)).await
-    }
-
-    fn poll_close_transport(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<(), T::Error>> {
-        let this = self.project();
-        let closed = (this.close_timeout).poll(cx, CLOSE, |cx| this.transport.poll_close(cx));
-        closed.map(|closed| closed.unwrap_or(Ok(())))
+        poll_fn(|cx| Pin::new(&mut *self).project().link.poll_close(cx)).await
     }
 
     /// Returns a reference to the node.
@@ -208,13 +189,13 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
 
     /// Returns a reference to the transport.
     pub const fn transport(&self) -> &T {
-        &self.transport
+        &self.link.transport
     }
 
     /// Returns a mutable reference to the transport, for example to add or remove a peer.
     /// Items taken directly from its stream do not reach the node.
     pub const fn transport_mut(&mut self) -> &mut T {
-        &mut self.transport
+        &mut self.link.transport
     }
 
     /// Stops the node, and sends its `TimeoutNow` if the transport takes it now.
@@ -223,9 +204,7 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
     /// state. `TimeoutNow` does not: the leader's own vote was saved before the others elected it.
     fn hand_over(self: Pin<&mut Self>) {
         let mut this = self.project();
-        if *this.progress != Progress::Running {
-            return;
-        }
+        let mut transport = this.link.transport_pin_mut();
         let cx = &mut Context::from_waker(Waker::noop());
         // After the second close, a leader does not wait for its owner's work.
         for _ in 0..2 {
@@ -237,13 +216,13 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
         while may_lead && let Poll::Ready(Some(Ok(output))) = this.node.as_mut().poll_output(cx) {
             if let MsgRouter::ToNode(to, message) = output
                 && message.is_timeout_now()
-                && let Poll::Ready(Ok(())) = this.transport.as_mut().poll_ready(cx)
+                && let Poll::Ready(Ok(())) = transport.as_mut().poll_ready(cx)
             {
-                has_sent |= this.transport.as_mut().start_send((to, message)).is_ok();
+                has_sent |= transport.as_mut().start_send((to, message)).is_ok();
             }
         }
         if has_sent {
-            let _ = this.transport.poll_flush(cx);
+            let _ = transport.poll_flush(cx);
         }
     }
 }
@@ -255,8 +234,8 @@ where
 {
     /// Runs the node until `shutdown` resolves, then hands over if the node is the leader, and returns.
     ///
-    /// Observe the node's states through a view such as [`Leadership`](crate::Leadership). Transport errors are logged
-    /// as an [`Adapter`](crate::transport::Adapter) does, and the node continues. If the transport ends, the node stops and
+    /// Observe the node's states through a view such as [`Leadership`](crate::Leadership). Errors of the transport are
+    /// [logged](crate::transport#errors-of-a-transport), and the node continues. If the transport ends, the node stops and
     /// this method returns `Ok`, so use [`outcome`](Self::outcome) to tell that from a requested stop.
     ///
     /// This method is not cancel safe: dropping the future drops the node.
@@ -288,7 +267,7 @@ where
             }
         }
         // Tells the peers that this node has gone.
-        let closed = poll_fn(|cx| this.as_mut().poll_close_transport(cx));
+        let closed = poll_fn(|cx| this.as_mut().project().link.poll_close(cx));
         if let Err(error) = closed.await {
             tracing::debug!(target: LOG_TARGET, "failed to close the transport: {error}");
         }
@@ -307,18 +286,23 @@ where
     {
         for _ in 0..ROUNDS {
             let item = ready!(self.as_mut().poll_next(cx));
-            let monitor = self.as_mut().project().monitor;
+            let link = self.as_mut().project().link;
             match item {
                 None => return Poll::Ready(None),
                 Some(Ok(state)) => return Poll::Ready(Some(Ok(state))),
                 Some(Err(OverError::Node(error))) => return Poll::Ready(Some(Err(error))),
-                Some(Err(OverError::Receive(error))) => monitor.warn(RECEIVE_FAILED, &error),
-                Some(Err(OverError::Send(error))) => monitor.warn(SEND_FAILED, &error),
+                Some(Err(OverError::Receive(error))) => link.warn(RECEIVE_FAILED, &error),
+                Some(Err(OverError::Send(error))) => link.warn(SEND_FAILED, &error),
                 Some(Err(OverError::Ended)) => {}
             }
         }
         // A flood of errors must not hide the stop signal.
-        self.project().outgoing.burst = false;
+        self.yield_now(cx)
+    }
+
+    /// Lets other tasks run. Under a flood of requests the node always has another reply, so only this ends its burst.
+    fn yield_now<U>(self: Pin<&mut Self>, cx: &Context<'_>) -> Poll<U> {
+        *self.project().is_in_burst = false;
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -332,10 +316,15 @@ where
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<N::State, Fault<N, R, T::Error>>>> {
-        // Sending comes first because it cannot fail forever: each error discards at least one message.
-        let sent = self.as_mut().poll_send(cx);
-        if let Poll::Ready(Err(error)) = sent {
+        let mut this = self.as_mut().project();
+        // Sending comes first because it cannot fail forever.
+        if let Poll::Ready(Err(error)) = this.link.as_mut().poll_send(cx, !*this.is_in_burst) {
+            tracing::debug!(target: LOG_TARGET, "{SEND_FAILED}");
             return Poll::Ready(Some(Err(OverError::Send(error))));
+        }
+        if this.link.progress() == Progress::Drained {
+            this.link.decide(Ok(()));
+            return Poll::Ready(None);
         }
         let mut received = self.as_mut().poll_receive(cx);
         for _ in 1..self.node.inputs_per_output() {
@@ -343,13 +332,7 @@ where
                 received = self.as_mut().poll_receive(cx);
             }
         }
-        if self.progress == Progress::Draining {
-            if sent.is_ready() {
-                let this = self.project();
-                *this.progress = Progress::Ended;
-                this.monitor.on_stopped();
-                return Poll::Ready(None);
-            }
+        if self.link.progress() == Progress::Draining {
             return received.map(|received| received.err().map(Err));
         }
         // The node has its turn even after an error. A transport that gives nothing but errors must not silence it.
@@ -367,37 +350,13 @@ where
         }
     }
 
-    /// Moves all waiting messages into the transport, and flushes it unless the node has more to send. Ready: no message waits.
-    fn poll_send(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), T::Error>> {
-        let this = self.project();
-        let sent = if *this.progress == Progress::Draining {
-            let send = |cx: &mut Context<'_>| this.outgoing.poll_send(this.transport, cx);
-            let sent = this.close_timeout.poll(cx, LAST_MESSAGES, send);
-            sent.map(|sent| sent.unwrap_or(Ok(())))
-        } else {
-            let sent = this.outgoing.poll_send(this.transport, cx);
-            if sent.is_pending() {
-                this.outgoing.report_wait(this.monitor);
-            }
-            sent
-        };
-        if matches!(sent, Poll::Ready(Err(_))) {
-            tracing::debug!(target: LOG_TARGET, "the transport failed to send");
-        }
-        sent
-    }
-
     /// Hands one message from the transport to the node.
-    fn poll_receive(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Received<N, R, T::Error>> {
+    fn poll_receive(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), Fault<N, R, T::Error>>> {
         let mut this = self.project();
-        if *this.is_deaf {
-            return Poll::Pending;
-        }
-        ready!(this.monitor.poll_may_receive(cx));
-        let polled = this.transport.poll_next(cx);
-        this.monitor
-            .on_received(matches!(polled, Poll::Ready(Some(Err(_)))));
-        Poll::Ready(match ready!(polled) {
+        Poll::Ready(match ready!(this.link.as_mut().poll_receive(cx)) {
             Some(Ok((from, message))) => {
                 // Only a stopped node refuses a message, and it needs none.
                 if let Poll::Ready(Ok(())) = this.node.as_mut().poll_ready(cx) {
@@ -407,12 +366,8 @@ where
             }
             Some(Err(error)) => Err(OverError::Receive(error)),
             None => {
-                *this.is_deaf = true;
-                if *this.progress == Progress::Draining {
-                    return Poll::Ready(Ok(()));
-                }
-                this.monitor
-                    .on_ended(*this.is_stop_requested || this.node.is_stopping());
+                let is_stop_requested = *this.is_stop_requested || this.node.is_stopping();
+                this.link.on_ended(is_stop_requested);
                 let _ = this.node.poll_close(cx);
                 Err(OverError::Ended)
             }
@@ -422,17 +377,18 @@ where
     /// Takes one output of the node. `Ready(None)`: there is nothing to show.
     fn poll_node(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Shown<N>>> {
         let mut this = self.project();
-        let burst = std::mem::take(&mut this.outgoing.burst);
+        let was_in_burst = mem::take(this.is_in_burst);
         let output = this.node.as_mut().poll_output(cx);
         let state = match output {
             Poll::Ready(Some(Ok(MsgRouter::ToSelf(state)))) => Some(state),
             Poll::Ready(Some(Ok(MsgRouter::ToNode(to, message)))) => {
-                this.outgoing.put(to, message);
+                this.link.put((to, message));
+                *this.is_in_burst = true;
                 return Poll::Ready(None);
             }
             Poll::Ready(Some(Err(failure))) => return Poll::Ready(Some(Err(failure))),
             Poll::Ready(None) => {
-                *this.progress = Progress::Draining;
+                this.link.drain();
                 this.node.state().filter(|_| this.shown.is_none()).cloned()
             }
             // The first state is read after the node was polled: only then does the node know how much time has passed.
@@ -440,13 +396,14 @@ where
                 this.node.state().cloned()
             }
             // One more round flushes what the burst has left.
-            Poll::Pending if burst => None,
+            Poll::Pending if was_in_burst => None,
             Poll::Pending => return Poll::Pending,
         };
         if state.is_none() || *this.shown == state {
             return Poll::Ready(None);
         }
         this.shown.clone_from(&state);
+        *this.runtime = HomeRuntime::current();
         Poll::Ready(state.map(Ok))
     }
 }
@@ -463,17 +420,14 @@ where
             return Poll::Ready(Some(held.map_err(OverError::Node)));
         }
         for _ in 0..ROUNDS {
-            if self.progress == Progress::Ended {
+            if self.is_terminated() {
                 return Poll::Ready(None);
             }
             if let Some(item) = ready!(self.as_mut().poll_round(cx)) {
                 return Poll::Ready(Some(item));
             }
         }
-        // Under a flood of requests the node always has another reply, so its burst would never end, and nothing would be flushed.
-        self.project().outgoing.burst = false;
-        cx.waker().wake_by_ref();
-        Poll::Pending
+        self.yield_now(cx)
     }
 }
 
@@ -484,7 +438,7 @@ where
 {
     /// Returns `true` if the stream will only return `None` from now on.
     fn is_terminated(&self) -> bool {
-        self.progress == Progress::Ended
+        self.link.progress() >= Progress::Drained
     }
 }
 
@@ -527,7 +481,7 @@ where
         f.debug_struct("Over")
             .field("node", self.get_ref())
             .field("transport", self.transport())
-            .field("progress", &self.progress)
+            .field("progress", &self.link.progress())
             .finish_non_exhaustive()
     }
 }
@@ -536,36 +490,27 @@ where
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OverError<F, R, W = R> {
-    /// The node's store failed. No output that depends on unsaved state has left the node.
+    /// The node's store failed. No output that depends on unsaved state has left the node. The node's documentation says whether it can
+    /// continue.
     Node(F),
     /// The transport's stream returned an error. The stream of [`Over`] continues.
     Receive(R),
-    /// The transport failed to send. The node retransmits what still matters, and the stream continues.
+    /// The transport failed to send. This discards the queued messages, or only the one that the transport rejected. The node
+    /// retransmits what still matters, and the stream continues.
     Send(W),
     /// The transport's stream has ended. The node is stopped, and the stream of [`Over`] ends.
     Ended,
 }
 
-impl<F, R, W> OverError<F, R, W> {
-    /// The part that failed, without the cause.
-    const fn failure(&self) -> &'static str {
-        match self {
-            Self::Node(_) => "the node's store failed",
-            Self::Receive(_) => RECEIVE_FAILED,
-            Self::Send(_) => SEND_FAILED,
-            Self::Ended => ENDED,
-        }
-    }
-}
+const STORE_FAILED: &str = "the node's store failed";
 
 impl<F: fmt::Display, R: fmt::Display, W: fmt::Display> fmt::Display for OverError<F, R, W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.failure())?;
         match self {
-            Self::Node(cause) => write!(f, ": {cause}"),
-            Self::Receive(cause) => write!(f, ": {cause}"),
-            Self::Send(cause) => write!(f, ": {cause}"),
-            Self::Ended => Ok(()),
+            Self::Node(cause) => write!(f, "{STORE_FAILED}: {cause}"),
+            Self::Receive(cause) => write!(f, "{RECEIVE_FAILED}: {cause}"),
+            Self::Send(cause) => write!(f, "{SEND_FAILED}: {cause}"),
+            Self::Ended => f.write_str(ENDED),
         }
     }
 }
@@ -573,12 +518,11 @@ impl<F: fmt::Display, R: fmt::Display, W: fmt::Display> fmt::Display for OverErr
 /// Writes the same message as `Display`, but requires only `Debug` of the store's and the transport's errors.
 impl<F: fmt::Debug, R: fmt::Debug, W: fmt::Debug> fmt::Debug for OverError<F, R, W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.failure())?;
         match self {
-            Self::Node(cause) => write!(f, ": {cause:?}"),
-            Self::Receive(cause) => write!(f, ": {cause:?}"),
-            Self::Send(cause) => write!(f, ": {cause:?}"),
-            Self::Ended => Ok(()),
+            Self::Node(cause) => write!(f, "{STORE_FAILED}: {cause:?}"),
+            Self::Receive(cause) => write!(f, "{RECEIVE_FAILED}: {cause:?}"),
+            Self::Send(cause) => write!(f, "{SEND_FAILED}: {cause:?}"),
+            Self::Ended => f.write_str(ENDED),
         }
     }
 }

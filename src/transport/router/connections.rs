@@ -17,7 +17,7 @@ use super::incoming::Incoming;
 use super::peer::{End, Peer, TICKS};
 use crate::codec::{Frame, Wire};
 use crate::runtime::clock::{Alarm, now};
-use crate::transport::driver::outgoing::ROUNDS;
+use crate::transport::driver::ROUNDS;
 use crate::transport::turns::poll_in_turn;
 use crate::types::id::Id;
 use crate::types::message::{Message, MsgRouter};

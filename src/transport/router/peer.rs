@@ -11,7 +11,7 @@ use futures_sink::Sink;
 use tokio::task::coop::has_budget_remaining;
 
 use crate::codec::{Frame, Wire};
-use crate::transport::driver::outgoing::ROUNDS;
+use crate::transport::driver::ROUNDS;
 
 /// How many ticks, and so how many keep-alives, there are per idle timeout.
 pub(super) const TICKS: u32 = 3;

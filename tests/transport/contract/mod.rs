@@ -5,6 +5,7 @@
 mod alone;
 mod driven;
 mod drivers;
+mod dropping;
 mod faults;
 mod kinds;
 mod network;
@@ -49,7 +50,7 @@ macro_rules! checklist {
         mod $module {
             use super::drivers::Driver;
             use super::kinds::$kind;
-            use super::{alone, driven, faults, run};
+            use super::{alone, driven, dropping, faults, run};
 
             $(#[test]
             fn $alone() {
@@ -79,6 +80,11 @@ macro_rules! checklist {
             #[test]
             fn the_program_learns_that_its_transport_has_ended() {
                 run(faults::the_program_learns_that_its_transport_has_ended::<$kind>());
+            }
+
+            #[test]
+            fn no_drop_panics() {
+                dropping::no_drop_panics::<$kind>();
             }
 
             #[test]

@@ -39,6 +39,7 @@ pub(crate) enum NoLeader {
     SomeRefuse {
         silent: String,
     },
+    AnswersAreLate(String),
     AllAnswer,
     NotConnected(String),
     Restarted(Duration),
@@ -135,6 +136,11 @@ impl fmt::Display for NoLeader {
             Self::SomeRefuse { silent } => write!(
                 f,
                 "no answer from {silent}, and other voters are currently refusing to vote for this node"
+            ),
+            Self::AnswersAreLate(late) => write!(
+                f,
+                "no answer from {late} in time, although their messages arrive: check for a slow network, overloaded voters, or a link \
+                 that works in only one direction"
             ),
             Self::AllAnswer => {
                 f.write_str("all voters answer, but this node is not yet allowed to lead")

@@ -199,11 +199,20 @@ impl<I: Id> Election<I> {
         if !campaign.is_in_vain() {
             return None;
         }
-        let voters = self.peers.iter().filter(|peer| peer.voter);
-        let silent: Vec<_> = voters
-            .filter(|peer| peer.vote.is_none() && !peer.answered_pre_vote)
-            .collect();
-        Some(if silent.is_empty() {
+        let (mut late, mut silent) = (Vec::new(), Vec::new());
+        for (index, peer) in self.peers.iter().enumerate() {
+            if peer.voter && peer.vote.is_none() && !peer.answered_pre_vote {
+                match self.is_peer_running(index) {
+                    true => late.push(peer),
+                    false => silent.push(peer),
+                }
+            }
+        }
+        let (all, quorum) = (self.membership().voters.len(), self.membership().quorum());
+        let needed = if self.would_found() { all } else { quorum };
+        Some(if !late.is_empty() && all - silent.len() >= needed {
+            NoLeader::AnswersAreLate(names(late))
+        } else if silent.is_empty() {
             NoLeader::AllAnswer
         } else if self.would_found() {
             NoLeader::FoundersAreSilent(names(silent))
@@ -212,9 +221,8 @@ impl<I: Id> Election<I> {
                 silent: names(silent),
             }
         } else {
-            let all = self.membership().voters.len();
             NoLeader::NoQuorum {
-                quorum: self.membership().quorum(),
+                quorum,
                 all,
                 answering: all - silent.len(),
                 silent: names(silent),

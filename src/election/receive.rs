@@ -71,6 +71,9 @@ impl<I: Id> Election<I> {
                 .inspect(|()| self.update_position(index, *position, *priority)),
             _ => self.receive_for_election(now, index, message),
         };
+        if self.has_failed && !self.leads() {
+            self.note_running_peer(now, index);
+        }
         if let Err(reason) = done {
             self.reject(now, from, message, reason);
         }

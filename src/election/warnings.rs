@@ -1,5 +1,6 @@
 //! The state that keeps an election's warnings from flooding the log. No protocol rule reads it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
@@ -22,6 +23,8 @@ struct Trouble {
     budget: LineBudget,
     /// How many warnings the budget has refused since the last one.
     omitted: u64,
+    /// The peers, by index, that were heard after a campaign had failed, and until when they count as running.
+    running_peers: BTreeMap<usize, Timestamp>,
 }
 
 impl<I: Id> Election<I> {
@@ -38,7 +41,21 @@ impl<I: Id> Election<I> {
     /// Why this group has dropped its last message, if an operator can fix that.
     #[cfg(feature = "groups")]
     pub(crate) fn take_dropped(&mut self) -> Option<Dropped> {
-        self.warnings.0.take()?.of_group
+        let reason = self.warnings.0.as_mut()?.of_group.take();
+        self.warnings.0.take_if(|it| it.running_peers.is_empty());
+        reason
+    }
+
+    /// Remembers a peer for two campaigns, because each ballot starts with no answers and would call a slow voter unreachable.
+    #[cold]
+    pub(super) fn note_running_peer(&mut self, now: Timestamp, index: usize) {
+        let until = now + (self.settings.election_timeout + self.patience()) * 2;
+        let trouble = self.warnings.0.get_or_insert_default();
+        trouble.running_peers.insert(index, until);
+    }
+
+    pub(super) fn is_peer_running(&self, index: usize) -> bool {
+        (self.warnings.0.as_ref()).is_some_and(|it| it.running_peers.contains_key(&index))
     }
 
     /// Logs the problems that have ended. It needs no timer, because every input and timeout calls it.
@@ -46,6 +63,7 @@ impl<I: Id> Election<I> {
     pub(super) fn expire_warnings(&mut self, now: Timestamp) {
         if let Some(trouble) = &mut self.warnings.0 {
             trouble.drops.expire(|| now.instant(self.settings.origin));
+            trouble.running_peers.retain(|_, until| now < *until);
         }
     }
 

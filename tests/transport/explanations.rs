@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use futures::{StreamExt, future, sink, stream};
+use futures::{FutureExt, StreamExt, channel::mpsc, future, sink, stream};
 use streamraft::groups::Groups;
 use streamraft::transport::{Adapter, Both, Dialer, sink_fn};
 use streamraft::{ClusterTag, Config, MembershipVersion, Message, MessageKind, TinyRaft};
 use streamraft::{Replica, ReplicaConfig};
 use support::traces::listen;
 use support::{PATIENCE, closed_port::ClosedPort, folder::Folder, until_async};
-use tokio::time::{Instant, advance, sleep, timeout};
+use tokio::time::{Instant, advance, sleep, sleep_until, timeout};
 use tracing::Level;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -128,6 +128,50 @@ async fn a_node_warns_only_after_the_time_that_its_elections_need() {
         let _ = timeout(3 * SECOND, node.count()).await;
         assert_eq!(log.count("no leader for"), 1, "{:#?}", log.lines());
     }
+}
+
+/// Runs three nodes without a store for a minute, over links with this round trip. Two of them are killed after `kill_at`.
+async fn run_over_slow_links(round_trip: Duration, kill_at: Duration) {
+    let (senders, inboxes): (Vec<_>, Vec<_>) = (0..3).map(|_| mpsc::unbounded()).unzip();
+    let nodes = (1..).zip(inboxes).map(|(me, inbox)| {
+        let senders = &senders;
+        let send = sink_fn(move |(to, message): (u64, Message<u64>)| {
+            let letter = (Instant::now() + round_trip / 2, me, message);
+            future::ready(senders[to as usize - 1].unbounded_send(letter))
+        });
+        let received = inbox.then(async |(at, from, message)| {
+            sleep_until(at).await;
+            Ok::<_, String>((from, message))
+        });
+        let node = TinyRaft::new(Config::with_id(me, [1, 2, 3]).unwrap().seed(me));
+        let over = node.unwrap().over(Both::new(received, send));
+        timeout(if me == 1 { 60 * SECOND } else { kill_at }, over.count())
+    });
+    future::join_all(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn voters_that_answer_too_late_are_not_called_unreachable() {
+    // On the slower links, a node's first warning comes before it has heard anyone.
+    for (millis, unheard) in [(700, 0), (1_450, 3), (2_000, 3), (3_000, 4)] {
+        let (log, _guard) = listen(Level::WARN);
+        let round_trip = Duration::from_millis(millis);
+        let run = run_over_slow_links(round_trip, 60 * SECOND);
+        let forget = sleep(unheard * SECOND).map(|()| log.take());
+        tokio::join!(run, forget);
+        let counts = ["unreachable voters", "in time, although"].map(|it| log.count(it));
+        let lines = log.lines();
+        assert!(counts[0] == 0 && counts[1] > 0, "{millis}: {lines:#?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_voters_that_have_died_are_called_unreachable() {
+    let (log, _guard) = listen(Level::WARN);
+    run_over_slow_links(SECOND, 10 * SECOND).await;
+    let lines = log.lines();
+    let last = lines.iter().rfind(|line| line.contains("no leader for"));
+    assert!(last.unwrap().contains("unreachable voters"), "{lines:#?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -90,6 +90,9 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
         assert!(guide.contains(&program(name)), "{name}");
     }
     assert!(read("examples/register_node.rs").ends_with(&(program("register_mesh") + "\n")));
+    let example = read("examples/own_protocol.rs");
+    let is_its_part = |it: &String| it.contains("async fn serve") && example.contains(it);
+    assert!(guide.iter().any(is_its_part));
     assert!(snippets("README.md", "rust").contains(&program("readme")));
 }
 

@@ -1,13 +1,14 @@
 use futures::{prelude::*, stream::FusedStream};
-use std::{error::Error, pin::pin, time::Duration};
+use std::{error::Error, time::Duration};
 use streamraft::transport::{Adapter, Mesh};
 use streamraft::{MsgRouter, TinyRaft, store::Durable, store::FileStore};
+use tokio_util::sync::CancellationToken;
 
 type Node = Durable<TinyRaft, FileStore>;
 
-async fn serve(mut node: Node, mesh: Mesh, stop: impl Future) -> Result<(), Box<dyn Error>> {
+async fn serve(node: Node, mesh: Mesh, stop: CancellationToken) -> Result<(), Box<dyn Error>> {
+    let mut node = node.stop_on(stop.cancelled());
     let mut peers = Adapter::new(&node, mesh);
-    let mut stop = pin!(stop.into_stream());
     let mut tick = tokio::time::interval(Duration::from_millis(100));
     loop {
         tokio::select! {
@@ -17,11 +18,10 @@ async fn serve(mut node: Node, mesh: Mesh, stop: impl Future) -> Result<(), Box<
                 peers.send(item).await?; // a slow peer cannot block this
             }
             input = peers.next(), if !peers.is_terminated() => match input {
-                Some(input) => _ = node.send(input?).await, // fails only if the node has stopped
+                Some(input) => node.send(input?).await?,
                 None => node.close().await?, // the transport has ended, so stop the node
             },
-            Some(_) = stop.next() => node.stop(), // hands over if leader, then ends the stream
-            _ = tick.tick() => if node.is_leader() { println!("token {}", node.state().term()) },
+            _ = tick.tick() => if node.get_ref().is_leader() { println!("token {}", node.get_ref().state().term()) },
         }
     }
     peers.close().await?; // sends the last messages
@@ -30,7 +30,7 @@ async fn serve(mut node: Node, mesh: Mesh, stop: impl Future) -> Result<(), Box<
 // end of the snippet
 
 #[tokio::test]
-async fn a_select_loop_leads_until_it_is_stopped_and_then_another_node_leads() {
+async fn a_select_loop_leads_until_it_is_cancelled_and_then_another_node_leads() {
     let folder = support::folder::Folder::new();
     let [(a, mesh_a), (b, mesh_b), (c, mesh_c)] = super::three_nodes().map(|(node, mesh)| {
         let id = node.node_id().clone();
@@ -39,15 +39,37 @@ async fn a_select_loop_leads_until_it_is_stopped_and_then_another_node_leads() {
     });
     let (first, second) = (a.leadership(), [b.leadership(), c.leadership()]);
     let others = future::try_join(
-        serve(b, mesh_b, future::pending::<()>()),
-        serve(c, mesh_c, future::pending::<()>()),
+        serve(b, mesh_b, CancellationToken::new()),
+        serve(c, mesh_c, CancellationToken::new()),
     );
     let story = async {
-        serve(a, mesh_a, first.elected()).await.expect("a stop");
+        let stop = CancellationToken::new();
+        let cancel = first.elected().map(|_| stop.cancel());
+        let (served, ()) = tokio::join!(serve(a, mesh_a, stop.clone()), cancel);
+        served.expect("a stop");
         future::select_all(second.iter().map(|it| it.elected().boxed_local())).await;
     };
     tokio::select! {
         ended = others => panic!("nobody stops them: {ended:?}"),
         told = tokio::time::timeout(support::PATIENCE, story) => told.expect("two leaders"),
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_token_lets_the_job_drain() {
+    let folder = support::folder::Folder::new();
+    let id = streamraft::NodeId::new("a").expect("a name");
+    let (store, saved) = FileStore::open(folder.join("a"), id.clone(), "").expect("a directory");
+    let config = streamraft::Config::with_id(id.clone(), [id.clone()]).expect("a list");
+    let config = config.restore(saved).drain_timeout(Duration::from_secs(20));
+    let node = TinyRaft::new(config).expect("good settings").durable(store);
+    let (stop, has_drained) = (CancellationToken::new(), std::cell::Cell::new(false));
+    let job = node.leadership().each(async |_term| {
+        stop.cancel();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        has_drained.set(true);
+    });
+    let mesh = Mesh::builder("", id).build().expect("no sockets");
+    let (served, ()) = tokio::join!(serve(node, mesh, stop.clone()), job);
+    assert!(served.is_ok() && has_drained.get());
 }

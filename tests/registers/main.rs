@@ -7,6 +7,7 @@ mod client_go;
 #[cfg(target_os = "linux")]
 mod command;
 mod deployment;
+mod dropping;
 mod kubectl;
 mod kubernetes;
 mod leaders;

@@ -21,6 +21,7 @@ pub mod http;
 pub mod kubernetes;
 pub mod objects;
 pub mod pages;
+pub mod panics;
 pub mod postgres;
 pub mod prerequisites;
 pub mod program;

@@ -1,9 +1,6 @@
 //! Everything that can be polled is dropped inside, outside and after its runtime. Even a panic that is caught fails a check, because it
 //! would end a program that is built with `panic = "abort"`.
 
-use std::cell::Cell;
-use std::panic;
-use std::sync::Once;
 use std::time::Duration;
 
 use futures::future::{self, BoxFuture, FutureExt};
@@ -11,7 +8,7 @@ use futures::{SinkExt, StreamExt, stream};
 use streamraft::codec::{FrameCodec, Hello};
 use streamraft::transport::{Acceptor, Adapter, Dialer, Mesh, Router};
 use streamraft::{Config, Leadership, Over, Replica, ReplicaConfig, StopOn, TinyRaft};
-use support::{PATIENCE, folder::Folder};
+use support::{PATIENCE, folder::Folder, panics};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
@@ -46,23 +43,6 @@ const PLACES: [Place; 6] = [
     Place::AfterInAnother,
 ];
 
-thread_local! {
-    static PANICS: Cell<usize> = const { Cell::new(0) };
-}
-
-/// Counts by thread, because the hook belongs to all tests of this program.
-fn panics() -> usize {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let print = panic::take_hook();
-        panic::set_hook(Box::new(move |info| {
-            PANICS.set(PANICS.get() + 1);
-            print(info);
-        }));
-    });
-    PANICS.get()
-}
-
 fn runtime(is_paused: bool) -> Runtime {
     let mut builder = Builder::new_current_thread();
     let runtime = builder.enable_all().start_paused(is_paused).build();
@@ -72,7 +52,7 @@ fn runtime(is_paused: bool) -> Runtime {
 /// Returns the runtime if it is still running.
 fn drop_at(place: Place, program: Program, home: Runtime) -> Option<Runtime> {
     println!("{place:?}");
-    let (before, handle) = (panics(), home.handle().clone());
+    let (before, handle) = (panics::count(), home.handle().clone());
     let (mut home, mut program) = (Some(home), Some(program));
     if place == Place::During {
         handle.spawn(program.take().unwrap());
@@ -85,7 +65,7 @@ fn drop_at(place: Place, program: Program, home: Runtime) -> Option<Runtime> {
         Place::Outside | Place::During | Place::After => None,
     };
     drop(program);
-    assert_eq!(panics(), before, "{place:?}");
+    assert_eq!(panics::count(), before, "{place:?}");
     home
 }
 

@@ -71,9 +71,6 @@ impl<I: Id> Election<I> {
                 .inspect(|()| self.update_position(index, *position, *priority)),
             _ => self.receive_for_election(now, index, message),
         };
-        if self.has_failed && !self.leads() {
-            self.note_running_peer(now, index);
-        }
         if let Err(reason) = done {
             self.reject(now, from, message, reason);
         }
@@ -90,6 +87,7 @@ impl<I: Id> Election<I> {
         index: usize,
         message: &Message<I>,
     ) -> Result<(), Rejection> {
+        self.note_running_peer(now, index);
         let (term, membership_version) = (message.term, message.membership_version);
         match message.kind {
             MessageKind::PreVoteRequest {
@@ -343,6 +341,11 @@ impl<I: Id> Election<I> {
         };
         *count = count.saturating_add(1);
         let count = *count;
+        if reason == Rejection::Stale
+            && let Some(index) = self.index_of(from)
+        {
+            self.note_running_peer(now, index);
+        }
         if reason == Rejection::Unsupported && !self.settings.has_groups {
             trace_unsupported(&self.settings.me, from, count);
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::time::Instant;
 
 use super::Election;
 use super::timestamp::Timestamp;
@@ -27,6 +28,15 @@ struct Trouble {
     running_peers: BTreeMap<usize, Timestamp>,
 }
 
+impl Trouble {
+    #[cold]
+    #[inline(never)]
+    fn expire(&mut self, now: Timestamp, origin: Instant) {
+        self.drops.expire(|| now.instant(origin));
+        self.running_peers.retain(|_, until| now < *until);
+    }
+}
+
 impl<I: Id> Election<I> {
     pub(super) fn log_dropped(&mut self, now: Timestamp, from: &I, reason: Dropped) {
         let trouble = self.warnings.0.get_or_insert_default();
@@ -47,8 +57,10 @@ impl<I: Id> Election<I> {
     }
 
     /// Remembers a peer for two campaigns, because each ballot starts with no answers and would call a slow voter unreachable.
-    #[cold]
     pub(super) fn note_running_peer(&mut self, now: Timestamp, index: usize) {
+        if !self.has_failed || self.leads() {
+            return;
+        }
         let until = now + (self.settings.election_timeout + self.patience()) * 2;
         let trouble = self.warnings.0.get_or_insert_default();
         trouble.running_peers.insert(index, until);
@@ -62,8 +74,7 @@ impl<I: Id> Election<I> {
     #[inline]
     pub(super) fn expire_warnings(&mut self, now: Timestamp) {
         if let Some(trouble) = &mut self.warnings.0 {
-            trouble.drops.expire(|| now.instant(self.settings.origin));
-            trouble.running_peers.retain(|_, until| now < *until);
+            trouble.expire(now, self.settings.origin);
         }
     }
 

@@ -87,7 +87,9 @@ impl<I: Id> Election<I> {
         index: usize,
         message: &Message<I>,
     ) -> Result<(), Rejection> {
-        self.note_running_peer(now, index);
+        if self.has_failed {
+            self.note_running_peer(now, index);
+        }
         let (term, membership_version) = (message.term, message.membership_version);
         match message.kind {
             MessageKind::PreVoteRequest {
@@ -341,7 +343,8 @@ impl<I: Id> Election<I> {
         };
         *count = count.saturating_add(1);
         let count = *count;
-        if reason == Rejection::Stale
+        if self.has_failed
+            && reason == Rejection::Stale
             && let Some(index) = self.index_of(from)
         {
             self.note_running_peer(now, index);

@@ -57,8 +57,9 @@ impl<I: Id> Election<I> {
     }
 
     /// Remembers a peer for two campaigns, because each ballot starts with no answers and would call a slow voter unreachable.
+    #[cold]
     pub(super) fn note_running_peer(&mut self, now: Timestamp, index: usize) {
-        if !self.has_failed || self.leads() {
+        if self.leads() {
             return;
         }
         let until = now + (self.settings.election_timeout + self.patience()) * 2;

@@ -68,6 +68,7 @@ pub(crate) enum NoLeader {
 }
 
 impl fmt::Display for NoLeader {
+    #[expect(clippy::too_many_lines, reason = "a table with one text per reason")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::WaitingForOthers => {

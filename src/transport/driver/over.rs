@@ -127,6 +127,9 @@ type Shown<N> = Result<<N as Node>::State, <N as Node>::Failure>;
 /// The [`OverError`] for this node, and for these errors of the transport's stream and sink.
 type Fault<N, R, W> = OverError<<N as Node>::Failure, R, W>;
 
+/// Whether a message was received.
+type Received<N, R, W> = Result<(), Fault<N, R, W>>;
+
 impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
     /// Creates a driver for any kind of node and a transport.
     pub fn new<R>(node: N, transport: T) -> Self
@@ -351,10 +354,7 @@ where
     }
 
     /// Hands one message from the transport to the node.
-    fn poll_receive(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<(), Fault<N, R, T::Error>>> {
+    fn poll_receive(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Received<N, R, T::Error>> {
         let mut this = self.project();
         Poll::Ready(match ready!(this.link.as_mut().poll_receive(cx)) {
             Some(Ok((from, message))) => {

@@ -39,6 +39,7 @@ pub(crate) enum NoLeader {
     SomeRefuse {
         silent: String,
     },
+    AnswersAreLate(String),
     AllAnswer,
     NotConnected(String),
     Restarted(Duration),
@@ -67,6 +68,7 @@ pub(crate) enum NoLeader {
 }
 
 impl fmt::Display for NoLeader {
+    #[expect(clippy::too_many_lines, reason = "a table with one text per reason")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::WaitingForOthers => {
@@ -135,6 +137,11 @@ impl fmt::Display for NoLeader {
             Self::SomeRefuse { silent } => write!(
                 f,
                 "no answer from {silent}, and other voters are currently refusing to vote for this node"
+            ),
+            Self::AnswersAreLate(late) => write!(
+                f,
+                "no answer from {late} in time, although their messages arrive: check for a slow network, overloaded voters, or a link \
+                 that works in only one direction"
             ),
             Self::AllAnswer => {
                 f.write_str("all voters answer, but this node is not yet allowed to lead")

@@ -87,6 +87,9 @@ impl<I: Id> Election<I> {
         index: usize,
         message: &Message<I>,
     ) -> Result<(), Rejection> {
+        if self.has_failed {
+            self.note_running_peer(now, index);
+        }
         let (term, membership_version) = (message.term, message.membership_version);
         match message.kind {
             MessageKind::PreVoteRequest {
@@ -340,6 +343,12 @@ impl<I: Id> Election<I> {
         };
         *count = count.saturating_add(1);
         let count = *count;
+        if self.has_failed
+            && reason == Rejection::Stale
+            && let Some(index) = self.index_of(from)
+        {
+            self.note_running_peer(now, index);
+        }
         if reason == Rejection::Unsupported && !self.settings.has_groups {
             trace_unsupported(&self.settings.me, from, count);
         }

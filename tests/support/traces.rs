@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::sync::{Arc, LazyLock, Mutex};
 
+use tokio::sync::Notify;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::{DefaultGuard, set_default};
 use tracing::{Dispatch, Level};
@@ -17,9 +18,14 @@ static SECOND: LazyLock<Dispatch> = LazyLock::new(|| {
 
 /// The traces of this thread.
 #[derive(Clone, Default)]
-pub struct Log(Arc<Mutex<Vec<u8>>>);
+pub struct Log(Arc<Mutex<Vec<u8>>>, Arc<Notify>);
 
 impl Log {
+    /// Resolves as soon as there is a new line since the last call. Only one task may wait.
+    pub async fn written(&self) {
+        self.1.notified().await;
+    }
+
     pub fn lines(&self) -> Vec<String> {
         let bytes = self.0.lock().unwrap().clone();
         let text = String::from_utf8(bytes).unwrap();
@@ -41,6 +47,7 @@ impl Log {
 
 impl Write for Log {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1.notify_one();
         self.0.lock().unwrap().write(bytes)
     }
 

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use example_support::reserved_port::ReservedPort;
 use futures::future::join_all;
 use streamraft::replicated::{Replicated, ReplicatedHandle};
-use streamraft::{Leadership, ReplicaConfig, ReplicaError};
+use streamraft::{Leadership, Replica, ReplicaConfig, ReplicaError, ReplicaHandle};
 use support::folder::Folder;
 use support::until_async;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use tracing::Instrument;
 
 use super::{Bank, Command, deposit};
 
@@ -23,8 +24,10 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 pub(super) const PEERS_SECRET: &str = "peers-peers-peers-peers-peers-peers";
 pub(super) const CLIENT_SECRET: &str = "client-client-client-client-client";
 
-pub(super) struct Running {
-    pub(super) bank: ReplicatedHandle<Bank>,
+/// `B` is `()` for a replica without a log.
+pub(super) struct Running<B = ReplicatedHandle<Bank>> {
+    pub(super) bank: B,
+    pub(super) handle: ReplicaHandle,
     pub(super) leadership: Leadership,
     pub(super) client_addr: Option<SocketAddr>,
     stop: oneshot::Sender<()>,
@@ -36,24 +39,41 @@ impl Running {
         let (stop, stopped) = oneshot::channel();
         Self {
             bank: node.handle().with_timeout(PATIENCE),
+            handle: node.replica_handle(),
             leadership: node.leadership(),
             client_addr: node.client_addr(),
             stop,
-            task: tokio::spawn(node.run(pending::<()>(), stopped)),
+            task: tokio::spawn(node.run(pending::<()>(), stopped).in_current_span()),
         }
     }
 
     pub(super) fn start(config: &ReplicaConfig) -> Self {
         Self::new(Replicated::new(config.clone()).unwrap())
     }
+}
 
+impl Running<()> {
+    pub(super) fn without_log(node: Replica) -> Self {
+        let (stop, stopped) = oneshot::channel();
+        Self {
+            bank: (),
+            handle: node.handle(),
+            leadership: node.leadership(),
+            client_addr: None,
+            stop,
+            task: tokio::spawn(node.run(pending::<()>(), stopped).in_current_span()),
+        }
+    }
+}
+
+impl<B> Running<B> {
     pub(super) async fn stop(self) {
         drop(self.stop);
         self.task.await.unwrap().unwrap();
     }
 }
 
-pub(super) async fn stop_all(nodes: impl IntoIterator<Item = Running>) {
+pub(super) async fn stop_all<B>(nodes: impl IntoIterator<Item = Running<B>>) {
     join_all(nodes.into_iter().map(Running::stop)).await;
 }
 

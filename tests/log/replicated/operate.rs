@@ -1,5 +1,8 @@
-//! Each row of the guide's "Operate a cluster", step by step through `Replicated`. The modules cover recovery and an operator's slips.
+//! Each row of the guide's "Operate a cluster", step by step through `Replicated`. The modules cover recovery, an operator's
+//! slips, and all procedures with random leaders and kills.
 
+mod operator;
+mod procedures;
 mod recovery;
 mod site;
 mod slips;

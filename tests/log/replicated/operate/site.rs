@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use example_support::reserved_port::ReservedPort;
-use streamraft::replicated::Replicated;
-use streamraft::{NodeId, ReplicaConfig};
+use streamraft::replicated::{Replicated, ReplicatedHandle};
+use streamraft::{NodeId, Replica, ReplicaConfig, ReplicaError};
 use support::folder::Folder;
 use support::traces::{Log, listen};
 use support::until_async;
@@ -18,8 +18,8 @@ use super::super::nodes::{PATIENCE, PEERS_SECRET, Running, stop_all};
 use super::super::{Bank, deposit};
 
 /// A node is named by a letter, and several nodes by a string. The letter `l` stands for the id `local`.
-pub(super) struct Site {
-    pub(super) nodes: BTreeMap<char, Running>,
+pub(super) struct Site<B = ReplicatedHandle<Bank>> {
+    pub(super) nodes: BTreeMap<char, Running<B>>,
     pub(super) list: &'static str,
     pub(super) recover_from: String,
     /// The sum of the acknowledged deposits.
@@ -27,7 +27,40 @@ pub(super) struct Site {
     pub(super) log: Log,
     pub(super) folder: Folder,
     ports: BTreeMap<char, ReservedPort>,
+    /// They stay reserved, because nodes with an old list still dial them.
+    old_ports: Vec<ReservedPort>,
     _listening: DefaultGuard,
+}
+
+/// The handle of a node's state, which is `()` for a `Replica` without a log.
+pub(super) trait Kind: Clone + 'static {
+    fn start(config: ReplicaConfig) -> Result<Running<Self>, ReplicaError>;
+
+    fn state(&self) -> Option<&ReplicatedHandle<Bank>>;
+
+    fn is_ready(&self) -> bool {
+        self.state().is_none_or(ReplicatedHandle::is_ready)
+    }
+}
+
+impl Kind for ReplicatedHandle<Bank> {
+    fn start(config: ReplicaConfig) -> Result<Running, ReplicaError> {
+        Replicated::new(config).map(Running::new)
+    }
+
+    fn state(&self) -> Option<&Self> {
+        Some(self)
+    }
+}
+
+impl Kind for () {
+    fn start(config: ReplicaConfig) -> Result<Running<()>, ReplicaError> {
+        Replica::new(config).map(Running::without_log)
+    }
+
+    fn state(&self) -> Option<&ReplicatedHandle<Bank>> {
+        None
+    }
 }
 
 /// Longer than a node waits without a leader before it logs its position or acts on the setting.
@@ -42,7 +75,7 @@ pub(super) async fn skip(time: Duration) {
     }
 }
 
-fn id(node: char) -> String {
+pub(super) fn id(node: char) -> String {
     if node == 'l' {
         "local".into()
     } else {
@@ -53,24 +86,7 @@ fn id(node: char) -> String {
 impl Site {
     /// Returns `None` if the test has run in a process of its own.
     pub(super) fn new(list: &'static str) -> Option<Self> {
-        if !support::program::in_own_process(512) {
-            return None;
-        }
-        support::clock::ignore_stalls();
-        let (log, listening) = listen(Level::INFO);
-        let ports = "abcdel"
-            .chars()
-            .map(|node| (node, ReservedPort::new().unwrap()));
-        Some(Self {
-            nodes: BTreeMap::new(),
-            list,
-            recover_from: String::new(),
-            total: 0,
-            log,
-            folder: Folder::new(),
-            ports: ports.collect(),
-            _listening: listening,
-        })
+        support::program::in_own_process(512).then(|| Self::on_this_thread(list))
     }
 
     pub(super) async fn founded(list: &'static str) -> Option<Self> {
@@ -78,6 +94,71 @@ impl Site {
         site.start_all(list).await;
         site.assert_full().await;
         Some(site)
+    }
+
+    /// A flush of the node's previous run can still hold the lock of its directory.
+    pub(super) async fn open(&self, node: char) -> Replicated<Bank> {
+        let open = async || Replicated::new(self.config(node)).map_err(|error| error.to_string());
+        until_async(PATIENCE, open).await
+    }
+
+    /// Restarts the nodes one at a time, and writes through each of them.
+    pub(super) async fn roll(&mut self, nodes: &str) {
+        for node in nodes.chars() {
+            self.stop(&node.to_string()).await;
+            self.start(node).await;
+            self.write(node).await;
+        }
+    }
+
+    pub(super) async fn write(&mut self, node: char) {
+        self.total += 1;
+        assert_eq!(
+            self.nodes[&node].bank.write(deposit(1)).await,
+            Ok(self.total)
+        );
+    }
+
+    /// Waits [until the cluster is full](Self::until_full). Each node must then take a write, and have all earlier ones.
+    pub(super) async fn assert_full(&mut self) {
+        self.until_full().await;
+        let listed: Vec<_> = self.list.chars().collect();
+        for node in &listed {
+            self.write(*node).await;
+        }
+        for node in &listed {
+            assert_eq!(
+                self.nodes[node].bank.read(Bank::total).await,
+                Ok(self.total)
+            );
+        }
+    }
+}
+
+impl<B: Kind> Site<B> {
+    pub(super) fn on_this_thread(list: &'static str) -> Self {
+        support::clock::ignore_stalls();
+        let (log, listening) = listen(Level::INFO);
+        let ports = "abcdel"
+            .chars()
+            .map(|node| (node, ReservedPort::new().unwrap()));
+        Self {
+            nodes: BTreeMap::new(),
+            list,
+            recover_from: String::new(),
+            total: 0,
+            log,
+            folder: Folder::new(),
+            ports: ports.collect(),
+            old_ports: Vec::new(),
+            _listening: listening,
+        }
+    }
+
+    /// Gives a node another address.
+    pub(super) fn readdress(&mut self, node: char) {
+        let old = self.ports.insert(node, ReservedPort::new().unwrap());
+        self.old_ports.extend(old);
     }
 
     pub(super) fn directory(&self, node: char) -> PathBuf {
@@ -100,14 +181,17 @@ impl Site {
             .recover_from(&self.recover_from)
     }
 
-    /// A flush of the node's previous run can still hold the lock of its directory.
-    pub(super) async fn open(&self, node: char) -> Replicated<Bank> {
-        let open = async || Replicated::new(self.config(node)).map_err(|error| error.to_string());
-        until_async(PATIENCE, open).await
+    pub(super) async fn start(&mut self, node: char) {
+        self.start_with(node, self.config(node)).await;
     }
 
-    pub(super) async fn start(&mut self, node: char) {
-        let running = Running::new(self.open(node).await);
+    /// The node's lines in the log contain `node{id=a}`.
+    pub(super) async fn start_with(&mut self, node: char, config: ReplicaConfig) {
+        let span = tracing::error_span!("node", id = %node);
+        // A flush of the node's previous run can still hold the lock of its directory.
+        let start =
+            async || span.in_scope(|| B::start(config.clone()).map_err(|it| it.to_string()));
+        let running = until_async(PATIENCE, start).await;
         assert!(self.nodes.insert(node, running).is_none());
     }
 
@@ -144,30 +228,13 @@ impl Site {
         }
     }
 
-    /// Restarts the nodes one at a time, and writes through each of them.
-    pub(super) async fn roll(&mut self, nodes: &str) {
-        for node in nodes.chars() {
-            self.stop(&node.to_string()).await;
-            self.start(node).await;
-            self.write(node).await;
-        }
-    }
-
-    pub(super) async fn write(&mut self, node: char) {
-        self.total += 1;
-        assert_eq!(
-            self.nodes[&node].bank.write(deposit(1)).await,
-            Ok(self.total)
-        );
-    }
-
     pub(super) fn voters(&self, node: char) -> String {
         let state = self.nodes[&node].leadership.state();
         state.voters().iter().map(|id| &id.as_str()[..1]).collect()
     }
 
-    /// Waits until exactly the listed nodes vote from their present disks. Each must then be ready, take a write, and have all earlier ones.
-    pub(super) async fn assert_full(&mut self) {
+    /// Waits until exactly the listed nodes vote from their present disks, and are ready.
+    pub(super) async fn until_full(&self) {
         let mut listed: Vec<_> = self.list.chars().collect();
         listed.sort_unstable();
         let ids: Vec<_> = listed
@@ -189,15 +256,6 @@ impl Site {
                 .ok_or_else(|| format!("{states:?}"))
         })
         .await;
-        for node in &listed {
-            self.write(*node).await;
-        }
-        for node in &listed {
-            assert_eq!(
-                self.nodes[node].bank.read(Bank::total).await,
-                Ok(self.total)
-            );
-        }
     }
 
     pub(super) async fn logs(&self, text: &str) {
@@ -227,7 +285,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl<B> Drop for Site<B> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.log.lines().join("\n"));

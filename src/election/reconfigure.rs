@@ -206,7 +206,11 @@ impl<I: Id> Election<I> {
             },
             |id| peer(id).is_some_and(|peer| peer.extra().lost_disk.is_some()),
         );
-        let step = self.wait_for_logs(step);
+        let step = match self.wait_for_logs(step) {
+            // A leader that is to leave waits for nobody. It still has the old list, so it may never reach a new node.
+            Step::Wait(_) if self.can_leave_now() => Step::HandOver,
+            step => step,
+        };
         let waiting_for = match &step {
             Step::Wait(nodes) => nodes.clone(),
             _ => Vec::new(),
@@ -229,6 +233,15 @@ impl<I: Id> Election<I> {
             }
             Step::Done | Step::Wait(_) => None,
         }
+    }
+
+    /// Whether this leader is to leave, and a voter that stays could take over at once.
+    fn can_leave_now(&self) -> bool {
+        let is_ready = |peer: &Peer<I>| {
+            peer.may_succeed() && !peer.is_far_behind() && peer.membership == Delivery::Confirmed
+        };
+        !self.has_say(&self.settings.me)
+            && (self.peers.iter()).any(|peer| self.has_say(&peer.id) && is_ready(peer))
     }
 
     /// Whether a voter must get its vote again, because it runs on another disk.
@@ -256,6 +269,15 @@ impl<I: Id> Election<I> {
                 && peer.progress.acked >= Some(lead.installed_at)
         });
         confirmed.count() + 1 >= self.membership().quorum()
+    }
+
+    /// Whether another node has this membership too, unless this node is a quorum by itself. Until then, it is lost with this disk.
+    #[cfg(any(all(feature = "tcp", feature = "file"), feature = "raft"))]
+    pub(crate) fn is_membership_shared(&self) -> bool {
+        let is_from_leader = matches!(self.role, Role::Follower)
+            && self.state.leader.is_some()
+            && self.membership_version().term == self.term();
+        is_from_leader || self.is_confirmed() || !self.membership().contains(&self.settings.me)
     }
 
     /// Installs a new membership as the leader, and tells everyone, the removed nodes included.

@@ -210,6 +210,17 @@ fn grow() -> Bounds {
     }
 }
 
+/// A node replaces the leader, which hands over without waiting for that node.
+fn replace() -> Bounds {
+    Bounds {
+        name: "log-replace",
+        orders: vec![Command::SetNodes(vec![2, 3])],
+        campaigns: vec![(2, vec![1])],
+        sights: vec![Sight::Transferred, Sight::Changed],
+        ..grow()
+    }
+}
+
 /// The leader's disk is full for a while.
 fn full() -> Bounds {
     Bounds {
@@ -347,6 +358,15 @@ fn a_new_voter_has_all_committed_entries() {
         beats: 3,
         campaigns: Vec::new(),
         ..grow
+    }));
+}
+
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn no_committed_entry_is_lost_when_the_leader_is_replaced() {
+    check(sized(replace(), |replace| Bounds {
+        proposals: 1,
+        ..replace
     }));
 }
 

@@ -71,13 +71,7 @@ impl<I: Id> Membership<I> {
             return self.with(joiner);
         }
         if !learners.is_empty() {
-            // A leader that is to leave was started with the older list, and may not know the addresses of the new nodes.
-            let has_successor = self.voters.iter().any(|id| in_target(id) && live(id));
-            return if !in_target(me) && has_successor {
-                Step::HandOver
-            } else {
-                Step::Wait(learners)
-            };
+            return Step::Wait(learners);
         }
         let unable = leavers().find(|id| !can_confirm(id));
         if let Some(leaver) = unable.or_else(|| leavers().next()) {
@@ -214,8 +208,8 @@ mod tests {
             ),
             // Node 3 stays until the new node answers.
             (&[1, 2, 3], &[1, 2, 4], &[4], &[], Step::Wait(vec![4])),
-            // The leader is to leave, and may not know where node 4 is. Another leader will.
-            (&[1, 2, 3], &[2, 3, 4], &[4], &[], Step::HandOver),
+            // So does the leader, unless the election finds it a successor.
+            (&[1, 2, 3], &[2, 3, 4], &[4], &[], Step::Wait(vec![4])),
             // Node 4 stays until the others have a quorum without it.
             (
                 &[1, 2, 3, 4],

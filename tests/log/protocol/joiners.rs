@@ -1,9 +1,13 @@
-//! Two nodes join at once, and only one of them catches up.
+//! New nodes that do not catch up, or that the leader cannot reach.
 
 use std::time::{Duration, Instant};
 
 use streamraft::raft::{LogLimits, MemoryLog, RaftMessage, Recovered, Replication};
+use streamraft::sim::{Cluster, LogInput, LogNode, World};
 use streamraft::{Command, Config, MsgRouter};
+use support::seeds::seeds;
+
+const LIMIT: Duration = Duration::from_secs(30);
 
 /// Node 2 gets no entries, and its slow disk delays its first answer by `delay` steps. Returns the voters at the end.
 fn voters_after(delay: u32) -> Vec<u64> {
@@ -51,4 +55,39 @@ fn a_learner_that_has_only_just_answered_is_not_promoted_in_place_of_one_that_ha
     let outcomes: Vec<_> = (0..50).map(voters_after).collect();
     assert!(outcomes.iter().all(|it| !it.contains(&2)), "{outcomes:?}");
     assert!(outcomes.contains(&vec![1, 3]), "{outcomes:?}");
+}
+
+/// Asks the leader to replace itself by node 4, which it cannot reach. Returns that leader and the new voters.
+fn replace_leader(cluster: &mut Cluster<LogNode<u64>>) -> (u64, Vec<u64>) {
+    let leader = cluster.settle(LIMIT).unwrap();
+    cluster.cut(&leader, &4);
+    cluster.cut(&4, &leader);
+    let target: Vec<_> = (1..=4).filter(|id| *id != leader).collect();
+    let replace = LogInput::Command(Command::SetNodes(target.clone()));
+    assert_eq!(cluster.ask(&leader, replace).unwrap(), Some(true));
+    (leader, target)
+}
+
+#[test]
+fn a_leader_that_cannot_reach_its_replacement_hands_over() {
+    for seed in seeds(8) {
+        let mut cluster = Cluster::logs(1..=3_u64).joiners([4]).build(seed).unwrap();
+        let (_, target) = replace_leader(&mut cluster);
+        let is_done = |it: &World<_>| it.state(&4).is_some_and(|it| it.voters() == target);
+        let took = cluster.run_until(LIMIT, is_done).unwrap();
+        assert!(took.is_some(), "{}", cluster.chart());
+    }
+}
+
+#[test]
+fn a_leader_that_waits_for_its_replacement_does_not_hand_over_to_nodes_that_never_lead() {
+    let only_one_leads = |config: Config<u64>| {
+        let can_lead = *config.node_id() == 1;
+        config.can_lead(can_lead)
+    };
+    let nodes = Cluster::logs(1..=3_u64).joiners([4]).config(only_one_leads);
+    let mut cluster = nodes.build(0).unwrap();
+    let (leader, _) = replace_leader(&mut cluster);
+    let is_disturbed = |it: &World<_>| it.lease_holders().all(|(id, _)| *id != leader);
+    assert_eq!(cluster.run_until(LIMIT, is_disturbed).unwrap(), None);
 }

@@ -148,22 +148,10 @@ impl<I: Id> TinyRaft<I> {
         self.election.stats()
     }
 
-    /// How long a lease lasts after its heartbeat was sent.
+    /// For an owner that reports on this node in its log and its metrics.
     #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn lease_span(&self) -> std::time::Duration {
-        self.election.lease_span()
-    }
-
-    /// How long the next leader would wait if the present one fell silent, and how long a lease of this node lasts now.
-    #[cfg(feature = "metrics")]
-    pub(crate) fn promise(&self) -> (std::time::Duration, std::time::Duration) {
-        self.election.promise()
-    }
-
-    /// Why this node does not win its campaign; see [`Election::explain_failure`].
-    #[cfg(all(feature = "tcp", feature = "file"))]
-    pub(crate) fn explain_failure(&self) -> Option<crate::diagnostics::no_leader::NoLeader> {
-        self.election.explain_failure()
+    pub(crate) fn election(&self) -> &Election<I> {
+        &self.election
     }
 
     /// For an owner that knows more about why there is no leader, and logs that itself.

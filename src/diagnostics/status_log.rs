@@ -1,10 +1,11 @@
-//! Tells the operator who leads, why the voters change, and periodically what a node without a leader waits for.
+//! Tells the operator who leads, why the voters change, and periodically what a change or a node without a leader waits for.
 
 use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
 use crate::diagnostics::no_leader::NoLeader;
+use crate::diagnostics::notices::Notices;
 use crate::diagnostics::outage_log::{DEFAULT_GRACE, OutageLog};
 use crate::runtime::clock::{Alarm, now};
 use crate::types::id::{Id, NodeId};
@@ -13,12 +14,18 @@ use crate::types::state::{NodeState, NodeType};
 
 const LOG_TARGET: &str = "streamraft::status_log";
 
+/// How long a change of the voters may take before the leader says what it waits for.
+const CHANGE_GRACE: Duration = Duration::from_secs(5);
+
 #[derive(Debug)]
 pub(crate) struct StatusLog<I = NodeId> {
     /// The leader and its term, as logged last.
     leader: Option<(I, u64)>,
     /// The membership whose voters were logged last.
     membership: Option<SharedMembership<I>>,
+    /// When the unfinished change of the voters is explained next.
+    change_due: Option<Instant>,
+    notices: Notices,
     outage: OutageLog,
     alarm: Alarm,
 }
@@ -34,6 +41,8 @@ impl<I: Id> StatusLog<I> {
         Self {
             leader: None,
             membership: None,
+            change_due: None,
+            notices: Notices::default(),
             outage: OutageLog::with_grace(grace),
             alarm: Alarm::default(),
         }
@@ -50,14 +59,22 @@ impl<I: Id> StatusLog<I> {
         self.outage.postpone(until);
     }
 
-    /// Calls [`update`](Self::update), and wakes the task of `cx` for the next line.
+    /// Logs changes of the voters, calls [`update`](Self::update), and wakes the task of `cx` for the next line.
+    ///
+    /// Operators stop nodes and replace disks as soon as they read about the voters. So those lines wait until the membership
+    /// `is_safe`: on this node's disk, and on another one.
     pub(crate) fn poll(
         &mut self,
         state: &NodeState<I>,
         me: &I,
+        is_safe: bool,
         cx: &mut Context<'_>,
         explain: impl Fn() -> Option<NoLeader>,
     ) {
+        if is_safe || self.membership.is_none() {
+            self.log_voters(state.hard_state().membership());
+        }
+        self.watch_change(state);
         while let Some(due) = self.update(state, me, &explain)
             && self.alarm.poll(due, cx).is_ready()
         {}
@@ -70,7 +87,6 @@ impl<I: Id> StatusLog<I> {
         me: &I,
         explain: impl Fn() -> Option<NoLeader>,
     ) -> Option<Instant> {
-        self.log_voters(state.hard_state().membership());
         if let Some(leader) = state.leader() {
             if self.outage.end().is_some() {
                 // After a warning, the operator needs to see the recovery, even if the same leader returns.
@@ -93,7 +109,8 @@ impl<I: Id> StatusLog<I> {
             return;
         }
         let before = self.membership.replace(Arc::clone(membership));
-        let Some(before) = before.filter(|before| !before.voters.is_empty()) else {
+        // A new node has only its peer list, which says nothing about who was a voter.
+        let Some(before) = before.filter(|before| before.cluster_id != 0) else {
             return;
         };
         for id in before.voters.iter().filter(|id| !membership.is_voter(id)) {
@@ -109,8 +126,31 @@ impl<I: Id> StatusLog<I> {
                 );
             }
         }
-        for id in membership.voters.iter().filter(|id| !before.is_voter(id)) {
+        // A voter with a new disk can lose its vote and regain it between two calls.
+        let is_new = |id: &&I| match membership.disk_of(id) {
+            0 => !before.is_voter(id),
+            disk => !before.has_vote(id, disk),
+        };
+        for id in membership.voters.iter().filter(is_new) {
             tracing::info!(target: LOG_TARGET, "{id:?} is now a voter: it is in the list and has caught up");
+        }
+    }
+
+    /// Warns on the leader about a change that takes long. It needs no timer, because each heartbeat polls the leader.
+    fn watch_change(&mut self, state: &NodeState<I>) {
+        if !self.notices.is_empty() {
+            self.notices.expire(now());
+        }
+        if state.hard_state().membership().is_at_target() && state.waiting_for().is_empty() {
+            self.change_due = None;
+            return;
+        }
+        let now = now();
+        let due = self.change_due.get_or_insert(now + CHANGE_GRACE);
+        if now >= *due && state.node_type() == NodeType::Leader {
+            *due = now + CHANGE_GRACE;
+            let topic = "the change of the voters is waiting";
+            self.notices.warn_of(topic, &explain_change(state), now);
         }
     }
 
@@ -130,6 +170,23 @@ impl<I: Id> StatusLog<I> {
     }
 }
 
+fn explain_change<I: Id>(state: &NodeState<I>) -> String {
+    let waiting_for = state.waiting_for().iter();
+    let (slow, silent): (Vec<_>, Vec<_>) =
+        waiting_for.partition(|id| state.followers().contains(id));
+    if let Some(to) = state.transferring_to() {
+        format!("this replica is handing over to {to:?}")
+    } else if !silent.is_empty() {
+        format!(
+            "no answer from {silent:?}: start them with the new peer list and check their addresses, or remove them from the list"
+        )
+    } else if !slow.is_empty() {
+        format!("{slow:?} must catch up: if this lasts, check their disks and their network")
+    } else {
+        "a majority of the voters must store the last step: check their disks".to_owned()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::task::Waker;
@@ -143,11 +200,11 @@ mod tests {
         let (mut log, mut cx) = (StatusLog::default(), Context::from_waker(Waker::noop()));
         let without = NodeState::new(HardState::new(7, None, Membership::initial([1, 2])));
         log.log_leader(&2, 7, &1);
-        log.poll(&without, &1, &mut cx, || None);
+        log.poll(&without, &1, true, &mut cx, || None);
         assert_eq!(log.outage.end(), None);
-        log.poll(&without, &1, &mut cx, || None);
+        log.poll(&without, &1, true, &mut cx, || None);
         tokio::time::advance(DEFAULT_GRACE).await;
-        log.poll(&without, &1, &mut cx, || None);
+        log.poll(&without, &1, true, &mut cx, || None);
         assert_eq!(log.leader, Some((2, 7)));
         assert!(log.outage.end().is_some());
     }

@@ -364,8 +364,9 @@ impl<S: LogStore<I> + Unpin, I: Id> Stream for Raft<S, I> {
             }
             let election = this.core.election();
             let explain = || oversight::explain_no_leader(election);
+            let is_safe = this.core.is_saved() && election.is_membership_shared();
             this.waiting
-                .poll(election.state(), election.node_id(), cx, explain);
+                .poll(election.state(), election.node_id(), is_safe, cx, explain);
             match this.deadline() {
                 None => return Poll::Pending,
                 Some(at) => std::task::ready!(this.alarm.poll(at, cx)),

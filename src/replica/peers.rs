@@ -36,7 +36,6 @@ pub(super) struct PeersBackend {
     leadership: Leadership,
     /// The last value that the node was given.
     is_fit: bool,
-    lease_span: Duration,
     status_log: StatusLog,
 }
 
@@ -78,7 +77,6 @@ impl PeersBackend {
         let drain_timeout = node.get_ref().drain_timeout();
         service::name_jobs(&leadership, &transport.get_ref().hello().cluster);
         let backend = Self {
-            lease_span: node.get_ref().lease_span(),
             node: Over::new(node, transport),
             leadership: leadership.clone(),
             is_fit: true,
@@ -110,7 +108,7 @@ impl Backend for PeersBackend {
     }
 
     fn lease_span(&self) -> Duration {
-        self.lease_span
+        self.node.get_ref().get_ref().election().lease_span()
     }
 
     fn set_fit(&mut self, is_fit: bool) {
@@ -140,9 +138,10 @@ impl Backend for PeersBackend {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<NodeState, ReplicaError>>> {
-        let (node, me) = (&self.node, self.node.get_ref().get_ref().node_id());
-        let state = node.get_ref().state();
-        self.status_log.poll(state, me, cx, || explain(node));
+        let (node, election) = (&self.node, self.node.get_ref().get_ref().election());
+        let (saved, me) = (node.get_ref().state(), election.node_id());
+        let is_safe = election.is_membership_shared();
+        (self.status_log).poll(saved, me, is_safe, cx, || explain(node));
         service::poll_state(&mut self.node, cx).map_err(ReplicaError::Store)
     }
 
@@ -154,14 +153,19 @@ impl Backend for PeersBackend {
     #[cfg(feature = "metrics")]
     fn report(&self, reporter: &mut Reporter) {
         let node = self.node.get_ref().get_ref();
-        reporter.report(node.state(), node.promise(), node.stats(), self.mesh());
+        reporter.report(
+            node.state(),
+            node.election().promise(),
+            node.stats(),
+            self.mesh(),
+        );
     }
 }
 
 /// Explains why this replica has no leader.
 fn explain(node: &Node) -> Option<NoLeader> {
     let (state, mesh) = (node.get_ref().state(), node.transport().get_ref());
-    let reason = node.get_ref().get_ref().explain_failure();
+    let reason = node.get_ref().get_ref().election().explain_failure();
     reason.or_else(|| {
         // A node that is not campaigning, or may never lead, has no failed campaign to explain. Its missing connections are the best hint.
         let is_missing =

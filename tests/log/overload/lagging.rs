@@ -175,3 +175,48 @@ async fn a_node_whose_state_machine_hangs_is_named_and_does_not_lead() {
         assert_eq!(group.leader() == Some(id), is_fit);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_waits_says_why_on_the_leader_within_ten_seconds() {
+    const WAITING: &str = "the change of the voters is waiting";
+    let (traced, _guard) = support::traces::listen(tracing::Level::WARN);
+    let mut group = three().await;
+    let client = group.client(1);
+    group.until(client.propose(vec![0; 900_000])).await.unwrap();
+    group.order(2, Command::SetNodes(vec![1, 2, 3, 4]));
+    group.run(ms(4_000)).await;
+    assert_eq!(traced.count(WAITING), 0);
+    group.run(ms(6_000)).await;
+    assert_eq!(traced.count(WAITING), 1);
+    assert_eq!(traced.count("no answer from [4]: start"), 1);
+
+    let node = Raft::new(Config::join(4), LogLimits::default(), Troubled::default());
+    group.nodes.insert(4, node.unwrap());
+    group.slow = Some(crate::node::SlowLink::new(4, 50));
+    group.run(ms(10_000)).await;
+    assert_eq!(traced.count("[4] must catch up"), 1);
+
+    group.slow = None;
+    for _ in 0..14 {
+        group.run(ms(5_000)).await;
+    }
+    assert_eq!(traced.count(&format!("ended: {WAITING}")), 1);
+}
+
+/// The operator stops a node when the line appears, and a crash must not bring that node's vote back.
+#[tokio::test(start_paused = true)]
+async fn a_removal_is_logged_only_when_it_is_on_the_disk() {
+    let (traced, _guard) = support::traces::listen(tracing::Level::INFO);
+    let mut group = Group::new(2, LogLimits::default());
+    group.run(ms(100)).await;
+    group.nodes[&1].store().trouble.borrow_mut().flush_time = ms(20);
+    group.order(1, Command::SetNodes(vec![1]));
+    for _ in 0..200 {
+        group.run(ms(1)).await;
+        if traced.count("2 is no longer a voter") > 0 {
+            assert!(group.nodes[&1].log().is_saved());
+            return;
+        }
+    }
+    panic!("{:#?}", traced.lines());
+}

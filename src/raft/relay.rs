@@ -28,6 +28,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::message::RaftMessage;
 use super::replication::Replication;
+use super::session::Session;
 use crate::runtime::request_queue::{self, Sender};
 use crate::types::id::Id;
 
@@ -185,6 +186,11 @@ impl<I: Id> Relay<I> {
             // Nobody waits for a change.
             false
         });
+    }
+
+    /// Asks the leader for an entry without effect, which closes a session that cannot exist. The request may be lost.
+    pub(super) fn advance_log(&mut self, log: &Replication<I>) {
+        writes::forward(log, vec![Session::new(0).close()], &mut self.outbox);
     }
 
     pub(super) fn poll_output(&mut self) -> Option<(I, RaftMessage<I>)> {

@@ -384,7 +384,7 @@ impl<I: Id> Replication<I> {
         self.tail.bytes() + self.open_batch.size() as u64
     }
 
-    fn durable_position(&self) -> LogPosition {
+    pub(crate) fn durable_position(&self) -> LogPosition {
         let index = self.store.durable();
         let term = self.terms.term_at(index);
         term.map_or_else(|| self.terms.purged(), |term| LogPosition::new(term, index))

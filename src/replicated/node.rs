@@ -94,16 +94,20 @@ impl<T: StateMachine> Replicated<T> {
     ///
     /// # Errors
     /// Fails if a setting is invalid or names a register, if the data directory or its log is unusable, or if the listener cannot be
-    /// bound.
+    /// bound. A node that would found a cluster [beside an abandoned log](super#a-log-that-no-node-uses) fails here or in
+    /// [`run`](Self::run).
     pub fn new(config: ReplicaConfig) -> Result<Self, ReplicaError> {
         let _span = service::span(config.service_name()).entered();
         let parts = NodeParts::new(config)?;
         let cluster = parts.cluster().to_owned();
         let log = DiskLog::open(&parts.directory, parts.election.node_id(), &cluster);
         let log = log.map_err(|error| ReplicaError::Log(error.into()))?;
-        let raft = Raft::new(parts.election, LogLimits::default(), log);
+        let raft = Raft::new(parts.election.clone(), LogLimits::default(), log);
         let mut raft = raft.map_err(|error| ReplicaError::Log(error.into()))?;
         let (handle, applying) = raft.replicate();
+        if !raft.state().hard_state().membership().is_founded() || raft.log().last().index == 0 {
+            raft.forbid_founding(parts.founding_ban()?);
+        }
         let (leadership, drain_timeout) =
             (raft.leadership(), raft.log().election().drain_timeout());
         service::name_jobs(&leadership, &cluster);

@@ -2,7 +2,8 @@
 //!
 //! The setting can stay on every node forever, so a position must be valid only once. Its check digits cover the disk and the version of
 //! the membership. A recovery stores a higher version, and versions never decrease. So the write that stores the new voters also uses up
-//! the position, and the stored state needs no field that an earlier release could not read.
+//! the position, and the stored state needs no field that an earlier release could not read. If the majority turns out to be there, the node
+//! uses up its position by advancing its log.
 //!
 //! Absent here: the clock, the log lines, and the change of the voters.
 
@@ -84,6 +85,8 @@ pub(super) enum Verdict {
     Needless(String),
     /// The setting is wrong. It stays without effect until the next start, or a later partition would trigger it.
     Refused(String),
+    /// The position is valid, but the majority is not lost. It must be used up, or a restart during a partition would trigger it.
+    Refuted(String),
     Waiting(String),
     Applies,
 }
@@ -139,7 +142,7 @@ impl Recovery {
             let reason =
                 format!("{leader:?} leads, so the majority is not lost: remove the setting");
             return if is_valid {
-                Verdict::Refused(reason)
+                Verdict::Refuted(reason)
             } else {
                 Verdict::Needless(reason)
             };
@@ -175,7 +178,7 @@ impl Recovery {
         };
         let intact: Vec<_> = membership.voters.iter().filter(has_disk).collect();
         if intact.len() >= membership.quorum() {
-            return Verdict::Refused(format!(
+            return Verdict::Refuted(format!(
                 "{intact:?} are running with their disks, so the majority is not lost: remove the setting"
             ));
         }

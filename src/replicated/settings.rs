@@ -1,11 +1,13 @@
 //! The settings of a [`Replicated`](super::Replicated) that go beyond those of a replica with a peer list.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::recovery::Recovery;
 use super::supervisor::Supervision;
 use crate::config::Config;
+use crate::raft::DiskLog;
 use crate::replica::config::misspelled::Get;
 use crate::replica::config::parse::{entries, tidy};
 use crate::replica::config::secret::read_file;
@@ -122,6 +124,8 @@ pub(super) struct NodeParts {
     pub(super) mesh: MeshBuilder,
     /// The directory of the log. It exists.
     pub(super) directory: PathBuf,
+    /// The names by which the operator knows the data directory and the id.
+    names: [String; 2],
     pub(super) supervision: Supervision,
 }
 
@@ -146,25 +150,16 @@ impl NodeParts {
             let id = config.id.get_or_insert_with(|| LOCAL_ID.to_owned());
             config.peers = vec![format!("{id}=127.0.0.1:0")];
         }
-        let setting = config.name("data_dir");
-        let (id, peers) = (config.name("id"), config.name("peers"));
+        let names = ["data_dir", "id"].map(|field| config.name(field));
+        let peers = config.name("peers");
         let listed = config.peers()?.into_keys().filter(|_| !is_alone).collect();
         let (mut election, mesh, directory) = config.parts()?;
         election.has_default_list = is_alone;
-        // The nodes of a peer list can share a data directory. But a log must not be left behind when a list is added or forgotten.
-        if let Some(other) = other_logs(&directory).find(|other| is_alone || other == LOCAL_ID) {
-            let _ = fs::remove_dir(&directory);
-            let problem = format!(
-                "the directory holds the log of the node {other:?}, but this node is {:?} and would start empty: set {id} and {peers} \
-                 as they were for that node, or, if that node ran by mistake, move {other}.node out of the directory",
-                election.node_id().as_str()
-            );
-            return Err(invalid_setting(setting, problem));
-        }
-        Ok(Self {
+        let parts = Self {
             election,
             mesh,
             directory,
+            names,
             supervision: Supervision {
                 listed,
                 recovery,
@@ -172,27 +167,56 @@ impl NodeParts {
                 recover_from,
                 cluster_setting,
             },
-        })
+        };
+        // A node that is refused right away leaves no log behind.
+        if !parts.directory.join("log").exists() {
+            parts.founding_ban()?;
+        }
+        Ok(parts)
     }
 
     pub(super) fn cluster(&self) -> &str {
         self.election.get_cluster()
     }
-}
 
-/// The ids of the nodes that have a log beside `own`, unless `own` holds a log itself.
-#[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
-fn other_logs(own: &Path) -> impl Iterator<Item = String> {
-    let has_log = |directory: &Path| directory.join("log").exists();
-    let parent = own.parent().filter(|_| !has_log(own));
-    let entries = parent.and_then(|parent| fs::read_dir(parent).ok());
-    let entries = entries.into_iter().flatten().flatten();
-    entries.filter_map(move |entry| {
-        let id = entry
-            .file_name()
-            .to_str()?
-            .strip_suffix(".node")?
-            .to_owned();
-        has_log(&entry.path()).then_some(id)
-    })
+    /// Returns why this node may join a cluster but must not found one: the state of its service is in a log beside its own, which no
+    /// listed node will open. It blocks while it reads such logs.
+    ///
+    /// # Errors
+    /// Fails with that reason if the node has no peers, or if the log is that of a single node, which is missing from its first list.
+    #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
+    pub(super) fn founding_ban(&self) -> Result<Option<String>, ReplicaError> {
+        let (listed, me) = (&self.supervision.listed, self.election.node_id());
+        let abandoned = |path: PathBuf| {
+            let id = path.file_name()?.to_str()?.strip_suffix(".node")?;
+            let is_listed = listed.iter().chain([me]).any(|it| it.as_str() == id);
+            // A log that cannot be read may be one of this service.
+            let is_ours = || DiskLog::is_owned_by(&path, id, self.cluster()).unwrap_or(true);
+            (!is_listed && path.join("log").exists() && is_ours())
+                .then(|| (id.to_owned(), path.clone()))
+        };
+        let entries = self.directory.parent().and_then(|it| fs::read_dir(it).ok());
+        let entries = entries.into_iter().flatten().flatten();
+        let logs: BTreeMap<_, _> = entries.filter_map(|it| abandoned(it.path())).collect();
+        if logs.is_empty() {
+            return Ok(None);
+        }
+        let ([data_dir, id], peers) = (&self.names, &self.supervision.peers);
+        let found: Vec<_> = logs
+            .iter()
+            .map(|(id, path)| format!("{} holds the log of the node {id:?}", path.display()))
+            .collect();
+        let problem = format!(
+            "{}, but this node is {:?} and would found an empty cluster. To keep the data, give every node its old id: set {id}, and \
+             write OLD_ID=HOST:PORT in {peers}. To discard the data, move that log out of the data directory",
+            found.join(", and "),
+            me.as_str()
+        );
+        if listed.len() > 1 && !logs.contains_key(LOCAL_ID) {
+            return Ok(Some(problem));
+        }
+        // This removes only an empty directory.
+        let _ = fs::remove_dir(&self.directory);
+        Err(invalid_setting(data_dir.clone(), problem))
+    }
 }

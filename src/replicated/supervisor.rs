@@ -55,6 +55,8 @@ pub(super) struct Supervisor {
     hold_ticks_left: u32,
     /// The position that was logged during the current outage.
     logged: Option<Position>,
+    /// The position in a setting that has met a healthy cluster, until the log on the disk has moved on.
+    refuted: Option<Position>,
     notices: Notices,
 }
 
@@ -70,6 +72,7 @@ impl Supervisor {
             lone_ticks: 0,
             hold_ticks_left: HOLD_TICKS,
             logged: None,
+            refuted: None,
             notices: Notices::default(),
         }
     }
@@ -92,7 +95,11 @@ impl Supervisor {
             self.watch_size(node.get_ref());
             self.watch_other_cluster(node.get_mut());
             self.hold_until_known(node.get_mut());
-            self.recover(node.get_mut());
+            // A position that is not durable may not survive the next restart.
+            if node.get_ref().log().is_saved() {
+                self.recover(node.get_mut());
+                self.use_up_position(node.get_mut());
+            }
             self.probe(node, cx);
         }
     }
@@ -256,7 +263,7 @@ impl Supervisor {
             me: raft.node_id(),
             listed: &self.settings.listed,
             state: raft.state().hard_state(),
-            last: raft.log().last(),
+            last: raft.log().durable_position(),
             leader: raft.state().leader(),
             has_listened: self.leaderless_ticks > OUTAGE_TICKS,
             origins: raft.origins().collect(),
@@ -265,6 +272,12 @@ impl Supervisor {
             Verdict::TooEarly => return,
             Verdict::Needless(reason) => tracing::info!("{name} is ignored: {reason}"),
             Verdict::Refused(reason) => tracing::warn!("{name} is ignored: {reason}"),
+            Verdict::Refuted(reason) => {
+                tracing::warn!(
+                    "{name} is not applied, and this node is using up its position: {reason}"
+                );
+                self.refuted = position(raft);
+            }
             Verdict::Waiting(reason) => {
                 let detail = format_args!("{name} is waiting: {reason}");
                 return self
@@ -286,6 +299,15 @@ impl Supervisor {
             }
         }
         self.settings.recovery = None;
+    }
+
+    fn use_up_position(&mut self, raft: &mut Raft<DiskLog>) {
+        if (self.refuted.take_if(|it| Some(*it) != position(raft))).is_some() {
+            let name = &self.settings.recover_from;
+            tracing::info!("{name} is ignored from now on: its position is used up");
+        } else if self.refuted.is_some() {
+            raft.advance_log();
+        }
     }
 
     /// Asks peers for their cluster and their disk. A follower speaks only to its leader, and ignores other clusters. But every member
@@ -322,5 +344,9 @@ impl Supervisor {
 }
 
 fn position(raft: &Raft<DiskLog>) -> Option<Position> {
-    Position::of(raft.node_id(), raft.state().hard_state(), raft.log().last())
+    Position::of(
+        raft.node_id(),
+        raft.state().hard_state(),
+        raft.log().durable_position(),
+    )
 }

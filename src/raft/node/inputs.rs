@@ -38,6 +38,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         }
         self.core.receive(now, &from, message);
         self.check_restored();
+        self.check_founding();
         self.on_input();
     }
 

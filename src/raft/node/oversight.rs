@@ -31,6 +31,7 @@ pub(crate) struct Origin {
 pub(super) struct Oversight<I> {
     origins: BTreeMap<I, Origin>,
     is_refusing: bool,
+    founding_ban: Option<String>,
     pub(super) holds_requests: bool,
 }
 
@@ -39,6 +40,7 @@ impl<I> Oversight<I> {
         Self {
             origins: BTreeMap::new(),
             is_refusing: false,
+            founding_ban: None,
             holds_requests: false,
         }
     }
@@ -83,6 +85,34 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     pub(crate) fn hold_requests(&mut self, holds: bool) {
         if let Some(relaying) = &mut self.relaying {
             relaying.oversight.holds_requests = holds;
+        }
+    }
+
+    /// Asks the leader to append an entry, unless this node is still storing one. Poll the node afterwards.
+    pub(crate) fn advance_log(&mut self) {
+        if let Some(relaying) = &mut self.relaying
+            && self.core.durable() == self.core.last().index
+        {
+            relaying.relay.advance_log(&self.core);
+        }
+    }
+
+    /// Lets this node join a cluster, but ends it with this reason if it is about to found one.
+    pub(crate) fn forbid_founding(&mut self, reason: Option<String>) {
+        if let Some(relaying) = &mut self.relaying {
+            relaying.oversight.founding_ban = reason;
+        }
+    }
+
+    /// A new cluster needs the votes of all listed nodes. This node ends before its own vote is saved or sent.
+    pub(super) fn check_founding(&mut self) {
+        let hard_state = self.core.state().hard_state();
+        if !hard_state.membership().is_founded()
+            && hard_state.voted_for().is_some()
+            && let Some(relaying) = &mut self.relaying
+            && let Some(reason) = relaying.oversight.founding_ban.take()
+        {
+            self.fail_state_machine(reason);
         }
     }
 

@@ -377,7 +377,7 @@ impl Writes {
 }
 
 /// Sends the proposals to the leader, if that is another node.
-fn forward<I: Id>(log: &Replication<I>, proposals: Vec<Bytes>, outbox: &mut Outbox<I>) {
+pub(super) fn forward<I: Id>(log: &Replication<I>, proposals: Vec<Bytes>, outbox: &mut Outbox<I>) {
     if let Some(leader) = remote_leader(log) {
         for proposals in batches(proposals, log.limits().get_message()) {
             let forward = Forward::new(log.header(), proposals, None);

@@ -9,6 +9,8 @@ mod flush_count;
 mod folder;
 mod full_disk;
 mod journal;
+#[cfg(feature = "replicated")]
+mod owner;
 mod reserve;
 mod snapshots;
 mod tables;

@@ -29,7 +29,7 @@ use crate::types::state::{HardState, stored};
 /// An entry is never split, so a piece with one long entry can waste half of its page.
 pub(super) const PIECE: usize = (32 << 10) - 64;
 
-const VERSION: u8 = 1;
+pub(super) const VERSION: u8 = 1;
 const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
 const STATE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("state");
 

@@ -44,15 +44,17 @@ fn of_any_peer_list<B: Kind>() -> Vec<(&'static str, Procedure<B>)> {
 
 #[test]
 fn every_procedure_of_the_guide_completes_and_loses_nothing() {
-    if !support::program::in_own_process(1_024) {
+    if !support::program::in_own_process(4_096) {
         return;
     }
     let without_log = [of_any_peer_list(), named![found_again]].concat();
     let own: Vec<(_, Procedure<_>)> = named![grow, restore, recover, forget_list];
     let with_log = [of_any_peer_list(), own].concat();
     for seed in seeds(1) {
-        perform("Replicated", &with_log, seed);
-        perform("Replica", &without_log, seed);
+        thread::scope(|scope| {
+            scope.spawn(|| perform("Replica", &without_log, seed));
+            perform("Replicated", &with_log, seed);
+        });
     }
 }
 

@@ -167,6 +167,48 @@ async fn a_wrong_position_a_wrong_disk_and_a_living_majority_change_nothing() {
 
 #[tokio::test]
 #[ignore = "second level: `tests/long` runs it"]
+async fn a_setting_that_has_met_an_idle_cluster_is_used_up_and_a_later_loss_is_recovered() {
+    let Some(mut site) = Site::founded("abc").await else {
+        return;
+    };
+    let mut nodes = site.nodes.iter();
+    let (&node, _) = nodes.find(|(_, it)| !it.leadership.is_leader()).unwrap();
+    let (name, others) = (node.to_string(), "abc".replace(node, ""));
+    // The first restart closes the node's session, which advances the log.
+    for _ in 0..2 {
+        site.stop(&name).await;
+        site.log.take();
+        site.start(node).await;
+        site.nodes[&node].bank.caught_up().await.unwrap();
+    }
+    let lines = site.log.take();
+    let position = lines
+        .iter()
+        .find_map(|it| it.split_once("of this node is "));
+    site.recover_from = position.unwrap().1.to_owned();
+    site.stop(&name).await;
+    site.start(node).await;
+    site.logs("is ignored").await;
+
+    site.crash("abc").await;
+    site.start(node).await;
+    skip(OUTAGE).await;
+    until_async(PATIENCE, async || {
+        assert_eq!(site.log.count(RECOVERED), 0);
+        site.log.count("is used up, outdated") > 0
+    })
+    .await;
+
+    site.lose(&others).await;
+    site.recover_from = site.position(node).await;
+    site.stop(&name).await;
+    site.start_all("abc").await;
+    listen().await;
+    site.assert_full().await;
+}
+
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
 async fn an_old_member_rejoins_unless_its_state_has_writes_that_the_cluster_has_lost() {
     let Some(mut site) = Site::founded("abc").await else {
         return;

@@ -1,8 +1,10 @@
-//! A forgotten peer list or a misspelled variable does no lasting harm, and a healthy rolling update logs no warning.
+//! A forgotten peer list, a new name or a misspelled variable does no lasting harm, and a healthy rolling update logs no warning.
 
 use std::cell::Cell;
+use std::fs;
 use std::time::Duration;
 
+use futures::future::select_all;
 use streamraft::replicated::{Replicated, RequestError};
 use support::folder::Folder;
 use support::program::own_test;
@@ -70,6 +72,61 @@ async fn a_node_that_has_founded_a_second_cluster_refuses_requests_once_its_list
     site.lose("c").await;
     site.start('c').await;
     site.assert_full().await;
+}
+
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
+async fn renamed_nodes_found_no_cluster_beside_an_old_log() {
+    let Some(mut site) = Site::founded("ab").await else {
+        return;
+    };
+    site.stop("ab").await;
+    // Only d has an old disk. It refuses again at its next start, although it has a log of its own by then.
+    fs::rename(site.directory('a'), site.folder.join("d")).unwrap();
+    let old = site.directory('d').join("a.node");
+    site.list = "cde";
+    site.start_all("ce").await;
+    for _ in 0..2 {
+        site.start('d').await;
+        let tasks = site.nodes.values_mut().map(|it| &mut it.task);
+        let (ended, ..) = timeout(PATIENCE, select_all(tasks)).await.unwrap();
+        let error = ended.unwrap().unwrap_err().to_string();
+        for part in [old.to_str().unwrap(), "To keep the data", "To discard"] {
+            assert!(error.contains(part), "{error}");
+        }
+        site.nodes.remove(&'d');
+    }
+    assert!(site.nodes.values().all(|it| !it.bank.is_ready()));
+
+    // The old ids keep the data, at any address.
+    site.stop("ce").await;
+    site.list = "ab";
+    site.readdress('a');
+    fs::rename(site.directory('d'), site.folder.join("a")).unwrap();
+    site.start_all("ab").await;
+    site.assert_full().await;
+}
+
+#[cfg(unix)]
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
+async fn services_and_nodes_share_a_directory_and_a_replacement_joins_there() {
+    let Some(mut site) = Site::new("abc") else {
+        return;
+    };
+    let shared = site.directory('a');
+    for node in "bcd".chars() {
+        std::os::unix::fs::symlink(&shared, site.folder.join(node.to_string())).unwrap();
+    }
+    let other = Running::start(&streamraft::ReplicaConfig::new("orders", [""; 0], &shared));
+    other.bank.write(deposit(7)).await.unwrap();
+    site.start_all("abc").await;
+    site.assert_full().await;
+    site.list = "abd";
+    site.start('d').await;
+    site.roll("ab").await;
+    site.assert_full().await;
+    assert_eq!(other.bank.write(deposit(1)).await, Ok(8));
 }
 
 #[tokio::test]
@@ -154,7 +211,7 @@ fn every_documented_variable_is_known_and_its_misspelling_gets_a_warning() {
     ];
     let mut names = Vec::new();
     for (page, start) in pages {
-        let page = std::fs::read_to_string(support::root().join(page)).unwrap();
+        let page = fs::read_to_string(support::root().join(page)).unwrap();
         let fields = page
             .split(start)
             .skip(1)

@@ -1,0 +1,27 @@
+//! Recognizes the log of another node without opening it. Opening takes its lock and can change its files, and that node may be running.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use super::DiskLog;
+use super::tables::VERSION;
+
+const CHUNK: u64 = 1 << 20;
+
+impl DiskLog {
+    /// Whether the directory holds a log of this node of this cluster. It searches the database for the record of its owner.
+    #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
+    pub(crate) fn is_owned_by(folder: &Path, node_id: &str, cluster: &str) -> io::Result<bool> {
+        let owner = postcard::to_extend(&(VERSION, cluster, node_id), Vec::new());
+        let owner = owner.map_err(io::Error::other)?;
+        let (file, mut bytes) = (File::open(folder.join("log"))?, Vec::new());
+        while (&file).take(CHUNK).read_to_end(&mut bytes)? > 0 {
+            if bytes.windows(owner.len()).any(|it| it == owner) {
+                return Ok(true);
+            }
+            bytes.drain(..bytes.len().saturating_sub(owner.len()));
+        }
+        Ok(false)
+    }
+}

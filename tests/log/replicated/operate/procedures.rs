@@ -121,15 +121,17 @@ async fn replace_dead<B: Kind>(it: &mut Operator<B>) {
     it.roll(without("abc", &dead)).await;
 }
 
-/// The next disk is that of the node that has logged the line, because no other node may know of the new voter yet.
+/// If the node that has logged the line still has its first disk, it is next, because no other node may know of the new voter yet.
 async fn replace_disks<B: Kind>(it: &mut Operator<B>) {
-    let mut node = it.found("abc").await.to_string();
-    for _ in 0..3 {
+    let (mut next, mut left) = (it.found("abc").await, "abc");
+    while let Some(first) = left.chars().next() {
+        let node = if left.contains(next) { next } else { first }.to_string();
+        left = without(left, &node);
         it.lose(&node).await;
         let mark = it.mark();
         it.start(&node).await;
         let line = format!(" {node} is now a voter");
-        node = it.wait_for(mark, &[&line]).await.to_string();
+        next = it.wait_for(mark, &[&line]).await;
     }
 }
 
@@ -199,6 +201,12 @@ async fn recover(it: &mut WithLog) {
     let lost = &without(list, &first)[..2];
     let survivors = without(list, lost);
     it.lose(lost).await;
+    // A leader of four that hears an empty node before its lease ends could still repair the cluster.
+    until_async(PATIENCE, async || {
+        let mut states = it.site.nodes.values().map(|it| it.leadership.state());
+        states.all(|it| it.leader().is_none())
+    })
+    .await;
     let starts_early = it.rng.random();
     if starts_early {
         it.start(lost).await;

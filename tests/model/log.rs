@@ -364,10 +364,7 @@ fn a_new_voter_has_all_committed_entries() {
 #[test]
 #[ignore = "takes long: `tests/evidence` runs it"]
 fn no_committed_entry_is_lost_when_the_leader_is_replaced() {
-    check(sized(replace(), |replace| Bounds {
-        proposals: 1,
-        ..replace
-    }));
+    check(replace());
 }
 
 #[test]

@@ -130,7 +130,6 @@ pub(super) struct NodeParts {
 }
 
 impl NodeParts {
-    #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
     pub(super) fn new(config: ReplicaConfig) -> Result<Self, ReplicaError> {
         let mut config = config.tidied();
         if let Some(field) = config.register_field() {

@@ -140,7 +140,7 @@ impl<B: Kind> Operator<B> {
     fn forget(&mut self, nodes: &str) {
         for node in nodes.chars() {
             self.killed.remove(&node);
-            self.users.remove(&node).inspect(|user| user.abort());
+            self.users.remove(&node).inspect(JoinHandle::abort);
         }
     }
 

@@ -1,4 +1,5 @@
 //! Users' commands and states as bytes, with the checks that they read back unchanged. Nothing here knows of Raft.
+#![doc = include_str!("encoding/README.md")]
 
 #[cfg(feature = "codec")]
 mod compare;
@@ -6,14 +7,14 @@ mod compare;
 pub(crate) mod digest;
 #[cfg(feature = "codec")]
 pub(crate) mod document;
+#[cfg(feature = "serde")]
+mod pass;
 #[cfg(feature = "codec")]
 mod shape;
 #[cfg(feature = "codec")]
 pub(crate) mod snapshot;
 #[cfg(feature = "codec")]
 mod trace;
-#[cfg(feature = "replicated")]
-pub(crate) mod tree;
 
 /// The mixer of `SplitMix64`. Ids and digests depend on it, so it must never change.
 #[inline]

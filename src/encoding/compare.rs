@@ -4,7 +4,8 @@
 
 use serde::de::DeserializeOwned;
 
-use super::shape::{Content, Node, Shape, Step};
+use super::pass::{Content, Step};
+use super::shape::{Node, Shape};
 use super::trace::{Expected, Names, Trace};
 
 /// Deeper parts are not compared, which bounds the stack.

@@ -17,10 +17,12 @@
 
 mod candidates;
 mod defaults;
+pub(crate) mod difference;
 mod explain;
 mod learned;
 mod notes;
 mod records;
+mod table;
 #[cfg(test)]
 mod tests;
 mod unknown;
@@ -31,16 +33,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::encoding::digest::{FAST, Observed, STRICT};
-use candidates::{Candidates, Order};
+use crate::encoding::digest::{MAX_LEVELS, Mode};
+use difference::{MAX_KEY, summary};
 use notes::Notes;
-use records::{MAX_DEPTH, splice};
-pub(crate) use writer::to_bytes;
+use records::{Cursor, MAX_DEPTH, splice};
 
 /// How many fields of one document are tested at most. Each test decodes the whole document.
 const MAX_TESTS: usize = 1_024;
 
 const NIL: &[u8] = b"\xc0";
+
+/// The header of a map with one entry.
+const ONE_ENTRY: &[u8] = b"\x81";
 
 const PANICKED: &str = "its `Serialize` or `Deserialize` has panicked";
 
@@ -62,16 +66,19 @@ pub(crate) fn caught<R>(run: impl FnOnce() -> Result<R, String>) -> Result<R, St
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(PANICKED.to_owned()))
 }
 
-fn fast_digest<T: Serialize>(value: &T) -> Option<u64> {
-    Observed::default().digest::<FAST, T>(value)
+/// Encodes a value without checking that it can be decoded.
+pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
+    writer::write(value, Mode::Fast, MAX_LEVELS).map(|draft| draft.body)
 }
 
 /// Equal for two values only if serde sees no difference between them, apart from the order of elements.
 pub(crate) fn strict_digest<T: Serialize>(value: &T) -> Option<u64> {
-    Observed::default().digest::<STRICT, T>(value)
+    Mode::Strict.digest(value)
 }
 
-pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, String> {
+pub(crate) fn encode<T: Serialize + DeserializeOwned + 'static>(
+    value: &T,
+) -> Result<Vec<u8>, String> {
     Draft::new(value)?.finish::<T>()
 }
 
@@ -80,19 +87,23 @@ pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u
 pub(crate) struct Draft {
     body: Vec<u8>,
     notes: Notes,
-    strict_digest: Option<u64>,
+    mode: Mode,
+    digest: Option<u64>,
 }
 
 impl Draft {
     pub(crate) fn new<T: Serialize>(value: &T) -> Result<Self, String> {
-        caught(|| {
-            let (body, notes) = writer::with_notes(value)?;
-            Ok(Self {
-                body,
-                notes,
-                strict_digest: strict_digest(value),
-            })
-        })
+        caught(|| Ok(writer::write(value, Mode::Strict, MAX_LEVELS)?.with_digest(value)))
+    }
+
+    /// Adds the digest of `value`, if the writer could not.
+    fn with_digest<T: Serialize>(mut self, value: &T) -> Self {
+        self.digest = self.digest.or_else(|| self.mode.digest(value));
+        self
+    }
+
+    fn has_digest_of<T: Serialize>(&self, value: &T) -> bool {
+        self.mode.digest(value) == self.digest
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -104,12 +115,10 @@ impl Draft {
         let decoded = caught(|| from_bytes::<T>(&self.body));
         let decoded = decoded.map_err(|error| explain::undecodable::<T>(&self.body, &error))?;
         caught(|| {
-            let observed = Observed::default();
-            if observed.digest::<STRICT, T>(&decoded) != self.strict_digest {
-                return Err(explain::change(self, &decoded));
-            }
+            let (digest, has_two_forms) = self.mode.digest_and_forms(&decoded);
             // With equal digests, `decode` finds every field again, unless the stored form is not the one that the digest covers.
-            if observed.has_two_forms.get() && check_fields(&self.body, &decoded).is_err() {
+            if digest != self.digest || has_two_forms && check_fields(&self.body, &decoded).is_err()
+            {
                 return Err(explain::change(self, &decoded));
             }
             Ok(())
@@ -117,7 +126,9 @@ impl Draft {
     }
 
     /// [Checks](Self::check) the value, and returns the document.
-    pub(crate) fn finish<T: Serialize + DeserializeOwned>(mut self) -> Result<Vec<u8>, String> {
+    pub(crate) fn finish<T: Serialize + DeserializeOwned + 'static>(
+        mut self,
+    ) -> Result<Vec<u8>, String> {
         self.check::<T>()?;
         let ids = self.default_ids::<T>()?;
         self.body.extend(ids.iter().flat_map(|id| id.to_le_bytes()));
@@ -125,28 +136,16 @@ impl Draft {
     }
 }
 
-/// An encoded state for a comparison of replicas. It needs another digest than a [`Draft`], and each digest lengthens the state's pause.
-pub(crate) struct Specimen {
-    draft: Draft,
-    fast_digest: Option<u64>,
-}
+/// An encoded state for a comparison of replicas. Its digest ignores types, because all releases must find the same default fields.
+pub(crate) struct Specimen(Draft);
 
 impl Specimen {
     pub(crate) fn new<T: Serialize>(value: &T) -> Result<Self, String> {
-        caught(|| {
-            let (body, notes) = writer::with_notes(value)?;
-            let draft = Draft {
-                body,
-                notes,
-                strict_digest: None,
-            };
-            let fast_digest = fast_digest(value);
-            Ok(Self { draft, fast_digest })
-        })
+        caught(|| Ok(writer::write(value, Mode::Fast, MAX_LEVELS)?.with_digest(value))).map(Self)
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.draft.len()
+        self.0.len()
     }
 
     /// A digest for comparing replicas. It ignores the order of fields, of entries and of elements, and all fields that are empty or
@@ -155,16 +154,15 @@ impl Specimen {
     /// It tests each field afresh, and uses nothing that the process has [`learned`]. A default can depend on other fields, so replicas
     /// that had learned it from different states would report different digests for equal states.
     pub(crate) fn fingerprint<T: Serialize + DeserializeOwned>(&self) -> Result<u64, String> {
-        let draft = &self.draft;
-        let candidates = Candidates::of(draft, Order::Ignored)?;
+        let draft = &self.0;
+        let cells = candidates::cells(draft)?;
         let mut values = Vec::new();
-        for group in candidates.by_shape().into_iter().take(MAX_TESTS) {
+        for group in candidates::groups(&cells).into_iter().take(MAX_TESTS) {
             let is_empty = records::fingerprint(group.value, &draft.notes.names)? == 0;
             if is_empty || !group.can_hide() {
                 continue;
             }
-            let digest = caught(|| Ok(fast_digest(&draft.without::<T>(&[&group])?)));
-            if digest == Ok(self.fast_digest) {
+            if caught(|| Ok(draft.has_digest_of(&draft.without::<T>(&[&group])?))) == Ok(true) {
                 values.extend(group.values());
             }
         }
@@ -178,8 +176,8 @@ impl Specimen {
 /// Fails if the document does not fit the type, or has a field with data that the type would drop.
 pub(crate) fn decode<T: Serialize + DeserializeOwned>(document: &[u8]) -> Result<T, String> {
     // The limit of `rmp_serde` does not count enums, so a client could overflow the stack with a recursive one.
-    if document.len() > MAX_DEPTH && records::depth(document) > MAX_DEPTH {
-        return Err(explain::TOO_DEEP.to_owned());
+    if document.len() > MAX_DEPTH {
+        records::depth(&mut Cursor::new(document), MAX_DEPTH)?;
     }
     let value = from_bytes::<T>(document)?;
     check_fields(document, &value)?;
@@ -188,10 +186,31 @@ pub(crate) fn decode<T: Serialize + DeserializeOwned>(document: &[u8]) -> Result
 
 /// Checks that `value` has lost nothing but default fields of the document that it was decoded from.
 fn check_fields<T: Serialize + DeserializeOwned>(document: &[u8], value: &T) -> Result<(), String> {
-    let again = writer::again(value, None)?;
-    // A `MessagePack` value is no prefix of another one, so the body is the same.
-    if document.starts_with(&again) {
+    // The value has just been decoded, so the stack has room for it. Release 0.1.4 stores values with more than `MAX_LEVELS` options
+    // and newtypes, and a node that refused one would stop.
+    let again = writer::write(value, Mode::Fast, usize::MAX)?;
+    // A `MessagePack` value is no prefix of another one, so the body is the same. Or it differs only in the order of its hash maps.
+    let is_reordered = || summary(&again.body).is_some_and(|it| summary(document) == Some(it));
+    if document.starts_with(&again.body) || is_reordered() {
         return Ok(());
     }
-    unknown::check(document, &again, value)
+    unknown::check::<T>(document, again.with_digest(value))
+}
+
+/// The number of keys and values in an encoded value.
+pub(crate) fn count(bytes: &[u8]) -> usize {
+    let mut cursor = Cursor::new(bytes);
+    std::iter::from_fn(|| cursor.next()).count()
+}
+
+/// The name of the variant, if the document looks like an enum. A string looks like one too.
+pub(crate) fn variant(document: &[u8]) -> Option<String> {
+    let name = Cursor::new(document.strip_prefix(ONE_ENTRY).unwrap_or(document)).peek_text()?;
+    let name = String::from_utf8_lossy(name);
+    Some(
+        name.chars()
+            .take(MAX_KEY)
+            .flat_map(char::escape_debug)
+            .collect(),
+    )
 }

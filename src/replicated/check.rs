@@ -12,15 +12,15 @@ use serde::de::DeserializeOwned;
 use super::stored::Stored;
 use super::{Replicated, StateMachine, answer, document};
 use crate::encoding::digest::digest;
-use crate::encoding::tree::{Path, Tree};
+use crate::encoding::document::difference::{self, Path, reordered};
 use crate::runtime::blocking;
 use crate::types::error::debug_as_display;
 
 /// Two hash maps with two entries have the same order half of the time, so one comparison proves little.
 const MAX_ROUNDS: usize = 40;
 
-/// No further round begins after this many values have been compared, so that a large test takes only one.
-const MAX_VALUES: usize = 200_000;
+/// No further round begins after this many keys and values have been compared, so that a large test takes only one.
+const MAX_VALUES: usize = 400_000;
 
 /// A sequence that keeps its order through this many reloads is a list, and not a hash set.
 const RELOADS: usize = 64;
@@ -213,7 +213,7 @@ impl Script {
         let mut commands = self.commands.iter().enumerate();
         let failure = commands.find_map(|(index, command)| {
             let reason = document::caught(|| step(command, self.rules)).err()?;
-            let name = Tree::decode(command).ok().and_then(Tree::into_variant);
+            let name = document::variant(command);
             let name = name.map(|name| format!(" ({name})")).unwrap_or_default();
             Some((index, format!("after commands[{index}]{name}, {reason}")))
         });
@@ -227,8 +227,8 @@ impl Script {
 /// Compares values including the order of their lists, which a running cluster ignores.
 #[derive(Default)]
 struct Comparison {
-    /// The sequences that are known to be hash sets.
-    sets: BTreeSet<Path>,
+    /// The hashes of the paths that are known to lead to hash sets.
+    sets: BTreeSet<u64>,
     values: usize,
 }
 
@@ -242,21 +242,20 @@ impl Comparison {
         if let Some(path) = find_difference(left, right, name)? {
             return Ok(Some(path));
         }
-        let (bytes, root) = (stored_form(left, name)?, Path::new(name));
-        let left = Tree::decode(&bytes).map_err(|reason| unstorable(name, &reason))?;
-        self.values += left.count();
-        let mut reordered = left.reordered(&tree(right, name)?, &root);
+        let (left, right) = (stored_form(left, name)?, stored_form(right, name)?);
+        self.values += document::count(&left);
         // Serde does not tell a list from a hash set, but only a list keeps its order when it is reloaded.
         for _ in 0..RELOADS {
-            reordered.retain(|path| !path.is_within(&self.sets));
-            if reordered.is_empty() {
-                break;
+            if reordered(&left, &right, name, &self.sets).is_empty() {
+                return Ok(None);
             }
-            let reloaded = document::from_bytes::<V>(&bytes);
+            let reloaded = document::from_bytes::<V>(&left);
             let reloaded = reloaded.map_err(|reason| unstorable(name, &reason))?;
-            (self.sets).extend(left.reordered(&tree(&reloaded, name)?, &root));
+            let sets = reordered(&left, &stored_form(&reloaded, name)?, name, &self.sets);
+            self.sets.extend(sets.into_keys());
         }
-        Ok(reordered.into_iter().find(|it| !it.is_within(&self.sets)))
+        let lists = reordered(&left, &right, name, &self.sets);
+        Ok(lists.into_values().next())
     }
 }
 
@@ -284,7 +283,7 @@ fn reload<T: StateMachine>(state: T) -> Result<T, String> {
         state,
         ..Stored::new()
     };
-    let snapshot = stored.draft()?.finish::<T>()?;
+    let snapshot = stored.encode()?;
     Ok(Stored::decode(&snapshot, stored.position)?.state)
 }
 
@@ -293,12 +292,8 @@ fn find_difference<V: Serialize>(left: &V, right: &V, name: &str) -> Result<Opti
     if digest(left) == digest(right) {
         return Ok(None);
     }
-    let (left, right) = (tree(left, name)?, tree(right, name)?);
-    Ok(Some(left.locate_difference(&right, Path::new(name))))
-}
-
-fn tree<V: Serialize>(value: &V, name: &str) -> Result<Tree, String> {
-    Tree::decode(&stored_form(value, name)?).map_err(|reason| unstorable(name, &reason))
+    let (left, right) = (stored_form(left, name)?, stored_form(right, name)?);
+    Ok(Some(difference::locate(&left, &right, name)))
 }
 
 fn stored_form<V: Serialize>(value: &V, name: &str) -> Result<Vec<u8>, String> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::{join, select};
 
-use super::stored::{SnapshotDraft, Stored};
+use super::stored::Stored;
 use super::{ReplicatedHandle, RequestError, StateMachine};
 use crate::config::Config;
 use crate::raft::{LogLimits, MemoryLog, Raft};
@@ -42,9 +42,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     #[expect(clippy::disallowed_methods, reason = "follows a test's paused time")]
     pub async fn in_memory() -> Result<Self, RequestError> {
         // The node would only report that it has stopped, and a test may have no log.
-        let draft = Stored::<T>::new().draft();
-        let snapshot = draft.and_then(SnapshotDraft::finish::<T>);
-        snapshot.map_err(RequestError::Invalid)?;
+        Stored::<T>::new().encode().map_err(RequestError::Invalid)?;
 
         let mut node = single_node().map_err(|error| RequestError::Invalid(error.to_string()))?;
         let (handle, applying) = node.replicate::<T>();

@@ -146,7 +146,7 @@ enum Event {
 impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
     async fn run(&mut self) -> Result<(), String> {
         // A type that cannot be stored must fail in the first test, and not when the log is first compacted.
-        self.stored.shared().read().await.draft()?.finish::<T>()?;
+        self.stored.shared().read().await.encode()?;
         loop {
             match poll_fn(|cx| self.poll_event(cx)).await {
                 Event::Item(Applied::Entry(entry)) => {

@@ -29,13 +29,6 @@ pub(super) struct Stored<T> {
     pub(super) is_broken: bool,
 }
 
-/// A snapshot before its checks, which no longer needs the state.
-#[derive(Debug)]
-pub(super) struct SnapshotDraft {
-    sessions: Bytes,
-    state: Draft,
-}
-
 impl<T: StateMachine> Stored<T> {
     pub(super) fn new() -> Self {
         Self {
@@ -67,33 +60,25 @@ impl<T: StateMachine> Stored<T> {
         })
     }
 
-    pub(super) fn draft(&self) -> Result<SnapshotDraft, String> {
-        Ok(SnapshotDraft {
-            sessions: self.sessions.encode(),
-            state: Draft::new(&self.state).map_err(|error| unstorable(&error))?,
-        })
+    pub(super) fn encode(&self) -> Result<Bytes, String> {
+        let state = document::encode(&self.state).map_err(|error| unstorable(&error))?;
+        Ok(join(&self.sessions.encode(), state))
     }
 
     /// Begins a snapshot that can be finished without the state. Its error is only the cause, without the words of [`unstorable`].
     pub(super) fn capture(&self) -> Capture<Bytes> {
         let sessions = self.sessions.encode();
         Capture::new(&self.state, Draft::new, Draft::len, move |state| {
-            Ok(join(&sessions, &state.finish::<T>()?))
+            Ok(join(&sessions, state.finish::<T>()?))
         })
     }
 }
 
-impl SnapshotDraft {
-    pub(super) fn finish<T: StateMachine>(self) -> Result<Bytes, String> {
-        let state = self.state.finish::<T>();
-        let state = state.map_err(|error| unstorable(&error))?;
-        Ok(join(&self.sessions, &state))
-    }
-}
-
-fn join(sessions: &[u8], state: &[u8]) -> Bytes {
+/// Reuses the state's buffer, because a copy of a large state would raise the peak of memory.
+fn join(sessions: &[u8], mut state: Vec<u8>) -> Bytes {
     let len = (sessions.len() as u64).to_le_bytes();
-    [&MAGIC[..], &len, sessions, state].concat().into()
+    state.splice(..0, [&MAGIC[..], &len, sessions].concat());
+    state.into()
 }
 
 pub(super) fn unstorable(cause: &str) -> String {

@@ -4,17 +4,19 @@ use std::ops::Range;
 
 use serde::de::DeserializeOwned;
 
-use super::explain::Reader;
-use super::notes::{ByHash, IS_FIELD, IS_UNORDERED, key};
-use super::records::{Field, for_each_record, hash, splice};
+use super::difference::summary;
+use super::notes::{IS_FIELD, IS_UNORDERED};
+use super::records::{for_each_field, splice};
+use super::table::Table;
 use super::{Draft, from_bytes};
+use crate::encoding::digest::{Mode, fast_hash};
 
 /// A default field's value is at most this long. Longer ones are not worth a test.
 const MAX_LEN: usize = 1_024;
 
-/// If the values at a place differ, and it has at most this many shapes, each shape is tested by itself. They can be the variants of a
+/// If the values at a place differ, and it has at most this many ids, each id is tested by itself. They can be the variants of a
 /// tagged enum, of which only one has gained the field.
-const MAX_SHAPES: usize = 8;
+const MAX_IDS: usize = 8;
 
 /// A hand-written `Serialize` can make data look like a tag, so that each record has a kind of its own. Kinds are ignored at a place that
 /// has more than `MAX_KINDS`, and in a document with more than `MAX_CELLS`.
@@ -23,14 +25,6 @@ const MAX_CELLS: usize = 16_384;
 
 /// Replaces a field's name, so that the field is missing: the string `"\0"`.
 const HIDDEN_NAME: &[u8] = b"\xa1\0";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Order {
-    /// Lists must have the order of their default, and hash sets can have any.
-    Counts,
-    /// For the fingerprint, which must compare plain bytes here, as in every release.
-    Ignored,
-}
 
 /// All fields with the same place, id and kind.
 pub(super) struct Cell<'a> {
@@ -73,104 +67,70 @@ pub(super) struct Group<'c, 'a> {
 /// A hash that is equal for equal values.
 pub(super) fn mark(value: &[u8], is_unordered: bool) -> u64 {
     if !is_unordered {
-        return hash(value);
+        return fast_hash(value);
     }
-    Reader::new(value, &[]).summary().unwrap_or_default()
+    summary(value).unwrap_or_default()
 }
 
-/// The declared fields of a document, sorted by place.
-pub(super) struct Candidates<'a> {
-    pub(super) cells: Vec<Cell<'a>>,
-    has_kinds: bool,
-}
-
-impl<'a> Candidates<'a> {
-    pub(super) fn of(draft: &'a Draft, order: Order) -> Result<Self, String> {
-        let (mut cells, mut index) = (Vec::<Cell<'a>>::new(), ByHash::default());
-        let (notes, mut has_kinds) = (&draft.notes, order == Order::Counts);
-        index.reserve(notes.entries.len().min(64));
-        let mut add = |field: &Field<'a>| {
-            has_kinds &= cells.len() < MAX_CELLS;
-            let kind = if has_kinds { notes.kind(field) } else { 0 };
-            let value = draft.body.get(field.value.clone());
-            let value = value.filter(|value| value.len() <= MAX_LEN);
-            let is_unordered = order == Order::Counts && notes.has(field, IS_UNORDERED);
-            let at = *index
-                .entry(key(field.place, field.id, kind))
-                .or_insert_with(|| {
-                    cells.push(Cell {
-                        name: field.name,
-                        place: field.place,
-                        id: field.id,
-                        kind,
-                        value,
-                        mark: value.map_or(0, |value| mark(value, is_unordered)),
-                        is_unordered,
-                        key_len: field.key.len(),
-                        starts: Vec::new(),
-                        has_data: false,
-                    });
-                    cells.len() - 1
-                });
-            let Some(cell) = cells.get_mut(at).filter(|cell| cell.value.is_some()) else {
-                return;
-            };
-            if cell.has_value(value, is_unordered) {
-                cell.starts.push(field.key.start);
-                cell.has_data |= !notes.has(field, IS_FIELD);
-            } else {
-                (cell.value, cell.starts) = (None, Vec::new());
-            }
-        };
-        for_each_record(&draft.body, &notes.names, |fields| {
-            fields.iter().filter(|it| it.is_declared).for_each(&mut add);
-        })?;
-        cells.sort_unstable_by_key(|it| (it.place, it.id));
-        Ok(Self { cells, has_kinds })
-    }
-
-    /// One group for each place, or for each of its shapes. The fingerprint depends on these groups and their order.
-    pub(super) fn by_shape(&self) -> Vec<Group<'_, 'a>> {
-        let places = self.cells.chunk_by(|a, b| a.place == b.place);
-        places.flat_map(by_shape).collect()
-    }
-
-    /// Prepares [`by_kind`](Self::by_kind).
-    pub(super) fn sort_by_kind(&mut self) {
-        for place in self.cells.chunk_by_mut(|a, b| a.place == b.place) {
-            place.sort_unstable_by_key(|it| it.kind);
-            if !has_few_kinds(place) || !self.has_kinds {
-                place.sort_unstable_by_key(|it| it.id);
-                place.iter_mut().for_each(|cell| cell.kind = 0);
-            }
+/// The declared fields of a document, sorted by place, kind and id. Where kinds are ignored, they are 0.
+pub(super) fn cells(draft: &Draft) -> Result<Vec<Cell<'_>>, String> {
+    let (mut cells, notes) = (Table::default(), &draft.notes);
+    // The fingerprint must ignore kinds and compare plain bytes here, as in every release.
+    let is_strict = draft.mode == Mode::Strict;
+    let mut has_kinds = is_strict;
+    for_each_field(&draft.body, &notes.names, |field| {
+        if !field.is_declared {
+            return;
+        }
+        has_kinds &= cells.rows.len() < MAX_CELLS;
+        let kind = if has_kinds { notes.kind(field) } else { 0 };
+        let value = Some(field.value).filter(|value| value.len() <= MAX_LEN);
+        let is_unordered = is_strict && notes.has(field, IS_UNORDERED);
+        let key = (field.hash, field.parent, field.siblings, kind);
+        let cell = cells.get_or_add(key, || Cell {
+            name: field.name,
+            place: field.place(),
+            id: field.id(),
+            kind,
+            value,
+            mark: value.map_or(0, |value| mark(value, is_unordered)),
+            is_unordered,
+            key_len: field.key.len(),
+            starts: Vec::new(),
+            has_data: false,
+        });
+        if cell.has_value(value, is_unordered) {
+            cell.starts.push(field.key.start);
+            cell.has_data |= !notes.has(field, IS_FIELD);
+        } else if cell.value.is_some() {
+            (cell.value, cell.starts) = (None, Vec::new());
+        }
+    })?;
+    let mut cells = Vec::from_iter(cells.rows.into_iter().map(|(_, cell)| cell));
+    cells.sort_unstable_by_key(|it| (it.place, it.kind, it.id));
+    for place in cells.chunk_by_mut(|a, b| a.place == b.place) {
+        if !has_kinds || place.chunk_by(|a, b| a.kind == b.kind).count() > MAX_KINDS {
+            place.iter_mut().for_each(|cell| cell.kind = 0);
+            place.sort_unstable_by_key(|it| it.id);
         }
     }
+    Ok(cells)
+}
 
-    /// One group for each field of each type or variant. So a variant's new field is not tested with a required field of another one.
-    pub(super) fn by_kind(&self) -> Vec<Group<'_, 'a>> {
-        let mut groups = Vec::new();
-        for cells in (self.cells).chunk_by(|a, b| (a.place, a.kind) == (b.place, b.kind)) {
-            match cells.first().map(|it| it.kind) {
-                Some(0) => groups.extend(by_shape(cells)),
-                kind => groups.extend(Group::new(cells, kind)),
-            }
+/// One group for each field of each type or variant, so that a variant's new field is not tested with a required field of another one.
+/// Without kinds, one group for each place, or for each of its ids. The fingerprint depends on those groups and their order.
+pub(super) fn groups<'c, 'a>(cells: &'c [Cell<'a>]) -> Vec<Group<'c, 'a>> {
+    let mut groups = Vec::new();
+    for cells in cells.chunk_by(|a, b| (a.place, a.kind) == (b.place, b.kind)) {
+        let kind = cells.first().map(|it| it.kind).filter(|kind| *kind != 0);
+        let by_id = cells.chunk_by(|a, b| a.id == b.id);
+        if let Some(group) = Group::new(cells, kind) {
+            groups.push(group);
+        } else if kind.is_none() && by_id.clone().count() <= MAX_IDS {
+            groups.extend(by_id.filter_map(|cells| Group::new(cells, None)));
         }
-        groups.retain(Group::can_hide);
-        groups
     }
-}
-
-fn has_few_kinds(place: &[Cell<'_>]) -> bool {
-    place.chunk_by(|a, b| a.kind == b.kind).count() <= MAX_KINDS
-}
-
-fn by_shape<'c, 'a>(place: &'c [Cell<'a>]) -> Vec<Group<'c, 'a>> {
-    let shapes = place.chunk_by(|a, b| a.id == b.id);
-    match Group::new(place, None) {
-        Some(all) => vec![all],
-        None if shapes.clone().count() > MAX_SHAPES => Vec::new(),
-        None => shapes.filter_map(|it| Group::new(it, None)).collect(),
-    }
+    groups
 }
 
 impl<'c, 'a> Group<'c, 'a> {

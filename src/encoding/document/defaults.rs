@@ -2,16 +2,17 @@
 //!
 //! A field is tested by itself until the process has [`learned`] its default. After that, one decode confirms all fields that hold theirs.
 
+use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::candidates::{Candidates, Group, Order, mark};
+use super::candidates::{self, Group, mark};
 use super::learned::{self, Learned};
-use super::notes::{IS_UNORDERED, key};
-use super::records::{depth, for_each_record};
-use super::{Draft, MAX_TESTS, PANICKED, caught, from_bytes, strict_digest, writer};
+use super::notes::IS_UNORDERED;
+use super::records::{Cursor, MAX_DEPTH, depth, for_each_field};
+use super::{Draft, MAX_TESTS, PANICKED, caught};
 
 /// A field that has only been seen at its default is tested again when it first has another value, in case it is computed. That is not
 /// urgent, so these tests of one document decode at most this many bytes, or the document twice.
@@ -19,16 +20,18 @@ const RETEST_BYTES: usize = 256 << 10;
 
 impl Draft {
     /// The ids of the default fields, in ascending order.
-    pub(super) fn default_ids<T: Serialize + DeserializeOwned>(&self) -> Result<Vec<u64>, String> {
-        let mut candidates = Candidates::of(self, Order::Counts)?;
-        candidates.sort_by_kind();
-        let groups = candidates.by_kind();
+    pub(super) fn default_ids<T: Serialize + DeserializeOwned + 'static>(
+        &self,
+    ) -> Result<Vec<u64>, String> {
+        let cells = candidates::cells(self)?;
+        let mut groups = candidates::groups(&cells);
+        groups.retain(Group::can_hide);
         let mut defaults = BTreeMap::new();
         for cell in self.prove::<T>(&groups).iter().flat_map(|it| it.cells) {
             *defaults.entry(cell.id).or_insert(0_usize) += 1;
         }
         // Two places can have fields with the same id. A reader may drop them only if both hold their defaults.
-        for cell in &candidates.cells {
+        for cell in &cells {
             (defaults.entry(cell.id)).and_modify(|count| *count = count.wrapping_sub(1));
         }
         defaults.retain(|_, count| *count == 0);
@@ -36,20 +39,19 @@ impl Draft {
     }
 
     /// Returns the groups that hold their defaults.
-    fn prove<'g, 'c, 'a, T: Serialize + DeserializeOwned>(
+    fn prove<'g, 'c, 'a, T: Serialize + DeserializeOwned + 'static>(
         &self,
         groups: &'g [Group<'c, 'a>],
     ) -> Vec<&'g Group<'c, 'a>> {
-        // `T` need not be `'static`, so it has no `TypeId`. Two types share this address only if the same code decodes them.
-        let decoder = (from_bytes::<T> as *const ()).addr() as u64;
-        let key = |group: &Group<'_, '_>| Some(key(group.place, decoder, group.kind?));
+        let key = |group: &Group<'_, '_>| Some((group.place, group.kind?, TypeId::of::<T>()));
         let mut retests = (RETEST_BYTES / self.len().max(1)).max(2);
         // Hiding a field also hides the fields inside it, which proves nothing about them. So each depth of values has its own decode.
         let (mut expected, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for (group, known) in groups.iter().zip(learned::get(groups.iter().map(key))) {
             match known {
                 Some(Learned::Matched(mark) | Learned::Default(mark)) if mark == group.mark => {
-                    expected.entry(depth(group.value)).or_default().push(group);
+                    let depth = depth(&mut Cursor::new(group.value), MAX_DEPTH);
+                    expected.entry(depth).or_default().push(group);
                 }
                 Some(Learned::Matched(_)) if retests > 0 => {
                     retests -= 1;
@@ -103,7 +105,7 @@ impl Draft {
         decoded: &T,
         groups: &[&Group<'_, '_>],
     ) -> Result<bool, String> {
-        if strict_digest(decoded) != self.strict_digest {
+        if !self.has_digest_of(decoded) {
             return Ok(false);
         }
         // The digest ignores the order of lists, so a value that has one must be compared too.
@@ -125,17 +127,17 @@ impl Draft {
         decoded: &T,
         groups: &[&Group<'_, '_>],
     ) -> Result<Vec<Vec<u64>>, String> {
-        let (bytes, notes) = writer::with_notes(decoded)?;
+        let Self { body, notes, .. } = Self::new(decoded)?;
         let mut marks = vec![Vec::new(); groups.len()];
-        for_each_record(&bytes, &self.notes.names, |fields| {
+        for_each_field(&body, &self.notes.names, |field| {
+            let place = field.place();
             for (group, marks) in groups.iter().zip(&mut marks) {
-                for field in fields.iter().filter(|it| it.place == group.place) {
-                    let is_member = match group.kind {
-                        Some(kind) => kind == notes.kind(field),
-                        None => group.cells.iter().any(|cell| cell.id == field.id),
-                    };
-                    let value = bytes.get(field.value.clone()).filter(|_| is_member);
-                    marks.extend(value.map(|it| mark(it, notes.has(field, IS_UNORDERED))));
+                let is_member = || match group.kind {
+                    Some(kind) => kind == notes.kind(field),
+                    None => group.cells.iter().any(|cell| cell.id == field.id()),
+                };
+                if place == group.place && is_member() {
+                    marks.push(mark(field.value, notes.has(field, IS_UNORDERED)));
                 }
             }
         })?;

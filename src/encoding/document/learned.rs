@@ -4,11 +4,14 @@
 //! But it proves them together, which covers a reader that drops only some of them unless one default depends on another field's absence.
 #![expect(clippy::disallowed_types, reason = "all threads share the defaults")]
 
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::any::TypeId;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::notes::ByHash;
+/// The place and the kind of a field, and the type of its document.
+type Key = (u64, u32, TypeId);
 
-/// The table is emptied when it has this many entries, which take less than 1 MiB.
+/// The table is emptied when it has this many entries, which take about 1 MiB.
 const CAPACITY: usize = 14_000;
 
 /// The result of decoding documents without one field. Values are represented by their [marks](super::candidates::mark).
@@ -40,17 +43,17 @@ impl Learned {
 }
 
 /// No code of a user's type runs under this lock.
-fn table() -> MutexGuard<'static, ByHash<Learned>> {
-    static TABLE: LazyLock<Mutex<ByHash<Learned>>> = LazyLock::new(Mutex::default);
+fn table() -> MutexGuard<'static, BTreeMap<Key, Learned>> {
+    static TABLE: Mutex<BTreeMap<Key, Learned>> = Mutex::new(BTreeMap::new());
     TABLE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) fn get(keys: impl Iterator<Item = Option<u64>>) -> Vec<Option<Learned>> {
+pub(super) fn get(keys: impl Iterator<Item = Option<Key>>) -> Vec<Option<Learned>> {
     let table = table();
     keys.map(|key| table.get(&key?).copied()).collect()
 }
 
-pub(super) fn add(key: u64, result: Learned) {
+pub(super) fn add(key: Key, result: Learned) {
     let mut table = table();
     if table.len() >= CAPACITY {
         table.clear();

@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use rmp::Marker;
 
-use super::notes::{Names, Role};
+use super::notes::Names;
 use crate::encoding::digest::pair;
+use crate::encoding::pass::TOO_DEEP;
 
 /// How deeply values can be nested.
 pub(super) const MAX_DEPTH: usize = 256;
@@ -22,23 +23,36 @@ pub(super) struct Field<'a> {
     /// Some struct in the document has a field with this name.
     pub(super) is_declared: bool,
     pub(super) key: Range<usize>,
-    pub(super) value: Range<usize>,
-    /// A hash of the name and of all names in the record, regardless of their order. Documents store it, so it must never change.
-    pub(super) id: u64,
-    /// A hash of the name and of the nearest declared name above the record. It stands for one field of one type, wherever that occurs.
-    pub(super) place: u64,
+    pub(super) value: &'a [u8],
+    /// The hashes of the name, of the nearest declared name above the record, and of all names in the record in any order.
+    pub(super) hash: u64,
+    pub(super) parent: u64,
+    pub(super) siblings: u64,
     /// How many maps and how many entries begin before this field's own, which locates its [`Notes`](super::notes::Notes).
     pub(super) map: usize,
     pub(super) entry: usize,
 }
 
 impl Field<'_> {
+    /// Stands for the field in all records with the same names. Documents store it, so it must never change.
+    pub(super) fn id(&self) -> u64 {
+        pair(self.siblings, self.hash)
+    }
+
+    /// Stands for one field of one type, wherever that occurs, and whichever other fields the type has.
+    pub(super) fn place(&self) -> u64 {
+        pair(self.parent, self.hash)
+    }
+
+    pub(super) fn value_range(&self) -> Range<usize> {
+        self.key.end..self.key.end + self.value.len()
+    }
+
     /// A hash that stands for the value. All arrays and maps with content get the same one, because their own fields may have changed.
-    pub(super) fn mark(&self, bytes: &[u8]) -> u64 {
-        let bytes = bytes.get(self.value.clone()).unwrap_or_default();
-        match (Cursor { bytes, at: 0 }).next() {
+    pub(super) fn shallow_hash(&self) -> u64 {
+        match Cursor::new(self.value).next() {
             Some(Token::Array(1..) | Token::Map(1..)) => 1,
-            _ => hash(bytes),
+            _ => hash(self.value),
         }
     }
 }
@@ -58,6 +72,10 @@ pub(super) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
+    pub(super) fn new(bytes: &'a [u8]) -> Self {
+        Self { bytes, at: 0 }
+    }
+
     #[inline]
     fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let taken = self.bytes.get(self.at..)?.get(..len)?;
@@ -70,6 +88,29 @@ impl<'a> Cursor<'a> {
     fn len(&mut self, width: usize) -> Option<usize> {
         let bytes = self.take(width)?.iter();
         Some(bytes.fold(0, |len, byte| len << 8 | usize::from(*byte)))
+    }
+
+    /// Names the type of the next value for a message.
+    pub(super) fn type_name(mut self) -> &'static str {
+        match self.next() {
+            Some(Token::Array(_)) => "a list",
+            Some(Token::Map(_)) => "a struct or a map",
+            Some(Token::Text(_)) => "a string",
+            Some(Token::Scalar(Marker::Bin8 | Marker::Bin16 | Marker::Bin32, _)) => "bytes",
+            Some(Token::Scalar(Marker::F32 | Marker::F64, _)) => "a float",
+            Some(Token::Scalar(Marker::True | Marker::False, _)) => "a boolean",
+            Some(Token::Scalar(Marker::Null, _)) | None => "null",
+            Some(Token::Scalar(..)) => "an integer",
+        }
+    }
+
+    /// The next value, if it is a string.
+    #[inline]
+    pub(super) fn peek_text(mut self) -> Option<&'a [u8]> {
+        match self.next()? {
+            Token::Text(text) => Some(text),
+            _ => None,
+        }
     }
 
     #[inline]
@@ -125,40 +166,29 @@ pub(super) fn hash(bytes: &[u8]) -> u64 {
     pair(sum, last)
 }
 
-/// How many arrays and maps enclose the innermost part of the first value. Counting stops at damaged data, and above [`MAX_DEPTH`].
-pub(super) fn depth(bytes: &[u8]) -> usize {
-    // The number of values that are still to come in the current container, and in each one around it.
-    let (mut left, mut outer) = (1_usize, Vec::new());
-    let (mut cursor, mut deepest) = (Cursor { bytes, at: 0 }, 0);
-    while let Some(token) = cursor.next().filter(|_| deepest <= MAX_DEPTH) {
-        left -= 1;
-        let parts = match token {
-            Token::Array(len) => len,
-            Token::Map(len) => len.saturating_mul(2),
-            Token::Text(_) | Token::Scalar(..) => 0,
-        };
-        if parts > 0 {
-            outer.push(std::mem::replace(&mut left, parts));
-            deepest = deepest.max(outer.len());
-        }
-        while left == 0 {
-            let Some(next) = outer.pop() else {
-                return deepest;
-            };
-            left = next;
-        }
+/// Reads one value, and returns how many arrays and maps enclose its innermost part. Fails if they are more than `limit`.
+pub(super) fn depth(cursor: &mut Cursor<'_>, limit: usize) -> Result<usize, &'static str> {
+    let parts = match cursor.next().ok_or(MALFORMED)? {
+        Token::Array(len) => len,
+        Token::Map(len) => len.saturating_mul(2),
+        Token::Text(_) | Token::Scalar(..) => 0,
+    };
+    let mut deepest = 0;
+    for _ in 0..parts {
+        let limit = limit.checked_sub(1).ok_or(TOO_DEEP)?;
+        deepest = deepest.max(1 + depth(cursor, limit)?);
     }
-    deepest
+    Ok(deepest)
 }
 
-/// Calls `visit` with the fields of each record in the first value of `bytes`, inner records first. Returns the length of that value.
-pub(super) fn for_each_record<'a>(
+/// Calls `visit` with each field in the first value of `bytes`, those of inner records first. Returns the length of that value.
+pub(super) fn for_each_field<'a>(
     bytes: &'a [u8],
     names: &Names,
-    visit: impl FnMut(&[Field<'a>]),
+    visit: impl FnMut(&Field<'a>),
 ) -> Result<usize, String> {
     let mut walk = Walk {
-        cursor: Cursor { bytes, at: 0 },
+        cursor: Cursor::new(bytes),
         names,
         fields: Vec::new(),
         maps: 0,
@@ -179,7 +209,7 @@ struct Walk<'a, 'n, F> {
     visit: F,
 }
 
-impl<'a, F: FnMut(&[Field<'a>])> Walk<'a, '_, F> {
+impl<'a, F: FnMut(&Field<'a>)> Walk<'a, '_, F> {
     /// Walks one value, and returns its text if it is a string. `parent` is the hash of the nearest declared name above it.
     #[inline]
     fn value(&mut self, parent: u64, depth: usize) -> Option<Option<&'a [u8]>> {
@@ -197,34 +227,35 @@ impl<'a, F: FnMut(&[Field<'a>])> Walk<'a, '_, F> {
     }
 
     fn map(&mut self, len: usize, parent: u64, depth: usize) -> Option<()> {
-        let (first, map) = (self.fields.len(), self.maps);
+        let (first, map, mut siblings) = (self.fields.len(), self.maps, 0_u64);
         self.maps += 1;
         for _ in 0..len {
             let (start, entry) = (self.cursor.at, self.entries);
             self.entries += 1;
             let name = self.value(parent, depth)?.filter(|_| len <= MAX_FIELDS);
-            let middle = self.cursor.at;
-            let id = name.map_or(0, hash);
-            let role = name.and_then(|name| self.names.role(id, name));
-            self.value(role.map_or(parent, |_| id), depth)?;
-            self.fields.extend(name.map(|name| Field {
+            let key = start..self.cursor.at;
+            let declared = name.and_then(|name| self.names.get(name));
+            self.value(declared.map_or(parent, |(hash, _)| hash), depth)?;
+            let Some(name) = name else { continue };
+            let (hash, is_declared) = declared.unwrap_or_else(|| (hash(name), false));
+            siblings = siblings.wrapping_add(hash);
+            self.fields.push(Field {
                 name,
-                key: start..middle,
-                value: middle..self.cursor.at,
-                is_declared: role == Some(Role::Field),
-                id,
-                place: 0,
+                is_declared,
+                value: self.cursor.bytes.get(key.end..self.cursor.at)?,
+                key,
+                hash,
+                parent,
+                siblings: 0,
                 map,
                 entry,
-            }));
+            });
         }
-        let fields = self.fields.get_mut(first..)?;
-        if fields.len() == len {
-            let shape = fields.iter().fold(0, |sum, it| it.id.wrapping_add(sum));
-            for field in &mut *fields {
-                (field.id, field.place) = (pair(shape, field.id), pair(parent, field.id));
+        if self.fields.len() == first + len {
+            for field in self.fields.get_mut(first..)? {
+                field.siblings = siblings;
+                (self.visit)(field);
             }
-            (self.visit)(fields);
         }
         self.fields.truncate(first);
         Some(())
@@ -249,38 +280,32 @@ pub(super) fn splice(bytes: &[u8], mut ranges: Vec<Range<usize>>, with: &[u8]) -
 
 /// A digest that ignores the order of elements and entries, and the declared fields that are empty. All releases must compute the same one.
 pub(super) fn fingerprint(bytes: &[u8], names: &Names) -> Result<u64, String> {
-    Ok(digest(&mut Cursor { bytes, at: 0 }, names, 0)
-        .ok_or(MALFORMED)?
-        .0)
+    Ok(digest(&mut Cursor::new(bytes), names, 0).ok_or(MALFORMED)?)
 }
 
-/// The digest of one value, which is 0 if the value is empty, and whether the value is the name of a field.
-fn digest(cursor: &mut Cursor<'_>, names: &Names, depth: usize) -> Option<(u64, bool)> {
-    let token = cursor.next().filter(|_| depth <= MAX_DEPTH)?;
-    let mut next = || digest(cursor, names, depth + 1);
-    let sum = match token {
-        Token::Text(text) => {
-            let hash = hash(text);
-            return Some((hash, names.role(hash, text) == Some(Role::Field)));
-        }
+/// The digest of one value, which is 0 if the value is empty.
+fn digest(cursor: &mut Cursor<'_>, names: &Names, depth: usize) -> Option<u64> {
+    let next = |cursor: &mut Cursor<'_>| digest(cursor, names, depth + 1);
+    Some(match cursor.next().filter(|_| depth <= MAX_DEPTH)? {
+        Token::Text(text) => hash(text),
         Token::Scalar(Marker::Null | Marker::False | Marker::FixPos(0), _) => 0,
         Token::Scalar(Marker::F32 | Marker::F64, bits) => float_digest(bits),
         Token::Scalar(marker, content) => pair(marker.to_u8().into(), hash(content)),
         Token::Array(len) => {
-            (0..len).try_fold(0, |sum, _| Some(pair(1, next()?.0).wrapping_add(sum)))?
+            (0..len).try_fold(0, |sum, _| Some(pair(1, next(cursor)?).wrapping_add(sum)))?
         }
         Token::Map(len) => {
             let (mut filled, mut empty, mut is_struct) = (0_u64, 0_u64, true);
             for _ in 0..len {
-                let ((key, is_field), (value, _)) = (next()?, next()?);
+                let declared = || names.get(cursor.peek_text()?);
+                is_struct = is_struct && declared().is_some_and(|(_, is_field)| is_field);
+                let (key, value) = (next(cursor)?, next(cursor)?);
                 let sum = if value == 0 { &mut empty } else { &mut filled };
                 *sum = sum.wrapping_add(pair(key, value));
-                is_struct &= is_field;
             }
             filled.wrapping_add(if is_struct { 0 } else { empty })
         }
-    };
-    Some((sum, false))
+    })
 }
 
 fn float_digest(bits: &[u8]) -> u64 {

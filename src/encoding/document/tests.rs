@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::*;
 
-pub(super) trait Stored: Serialize + DeserializeOwned + PartialEq + Debug {}
+pub(super) trait Stored: Serialize + DeserializeOwned + PartialEq + Debug + 'static {}
 
-impl<T: Serialize + DeserializeOwned + PartialEq + Debug> Stored for T {}
+impl<T: Serialize + DeserializeOwned + PartialEq + Debug + 'static> Stored for T {}
 
 /// Declares types that can be stored.
 macro_rules! types {

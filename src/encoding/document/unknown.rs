@@ -10,9 +10,8 @@ use std::ops::Range;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::notes::{Names, Recorder};
-use super::records::{Field, for_each_record, splice};
-use super::{MAX_TESTS, NIL, caught, fast_digest, from_bytes, printable, writer};
+use super::records::{Field, for_each_field, splice};
+use super::{Draft, MAX_TESTS, NIL, caught, from_bytes, printable};
 
 /// Replaces a field's value. A type that reads the field rejects it or yields another result: `[{"\0": true}, "\0"]`.
 const POISON: &[u8] = b"\x92\x81\xa1\0\xc3\xa1\0";
@@ -20,28 +19,20 @@ const POISON: &[u8] = b"\x92\x81\xa1\0\xc3\xa1\0";
 /// Up to this many suspects with the same id are tested one by one. They can belong to different types, of which only some know them.
 const FEW: usize = 16;
 
-/// Checks that `value` has lost nothing but default fields of `document`. `again` is the encoded `value`.
+/// Checks that `again`, which was decoded from `document`, has lost nothing but default fields.
 pub(super) fn check<T: Serialize + DeserializeOwned>(
     document: &[u8],
-    again: &[u8],
-    value: &T,
+    again: Draft,
 ) -> Result<(), String> {
-    let mut recorder = Recorder::new();
-    writer::again(value, Some(&mut recorder))?;
-    let names = recorder.notes.names;
-    // For each place, the sum of its values' marks in the document, minus the sum of those that came back.
+    // For each place, the sum of its values' hashes in the document, minus the sum of those that came back.
     let mut places: BTreeMap<u64, u64> = BTreeMap::new();
-    let end = for_each_record(document, &names, |fields| {
-        for field in fields {
-            let sum = places.entry(field.place).or_default();
-            *sum = sum.wrapping_add(field.mark(document));
-        }
+    let end = for_each_field(document, &again.notes.names, |field| {
+        let sum = places.entry(field.place()).or_default();
+        *sum = sum.wrapping_add(field.shallow_hash());
     })?;
-    for_each_record(again, &names, |fields| {
-        for field in fields {
-            places
-                .entry(field.place)
-                .and_modify(|sum| *sum = sum.wrapping_sub(field.mark(again)));
+    for_each_field(&again.body, &again.notes.names, |field| {
+        if let Some(sum) = places.get_mut(&field.place()) {
+            *sum = sum.wrapping_sub(field.shallow_hash());
         }
     })?;
     places.retain(|_, sum| *sum != 0);
@@ -53,25 +44,22 @@ pub(super) fn check<T: Serialize + DeserializeOwned>(
     let mut search = Search {
         body: body.to_vec(),
         again,
-        names,
         defaults: defaults.collect(),
-        expected: fast_digest(value),
         tests: 0,
     };
-    while let Some((place, name)) = search.first_field(|it| places.contains_key(&it.place))? {
+    while let Some((place, name)) = search.first_field(|it| places.contains_key(&it.place()))? {
         places.remove(&place);
         search.check_place::<T>(place, &name)?;
     }
     Ok(())
 }
 
-struct Search<'a> {
+struct Search {
     /// The document, without the default fields that were found to be dropped.
     body: Vec<u8>,
-    again: &'a [u8],
-    names: Names,
+    /// The decoded value, encoded again.
+    again: Draft,
     defaults: BTreeSet<u64>,
-    expected: Option<u64>,
     tests: usize,
 }
 
@@ -83,46 +71,42 @@ struct Suspects {
     is_mixed: bool,
 }
 
-impl Search<'_> {
+impl Search {
     /// The place and name of the first field that matches. A field comes before the fields inside it.
     fn first_field(
         &self,
         matches: impl Fn(&Field<'_>) -> bool,
     ) -> Result<Option<(u64, String)>, String> {
         let mut first: Option<Field<'_>> = None;
-        for_each_record(&self.body, &self.names, |fields| {
-            if let Some(field) = fields.iter().find(|field| matches(field))
-                && first
-                    .as_ref()
-                    .is_none_or(|it| field.key.start < it.key.start)
-            {
+        for_each_field(&self.body, &self.again.notes.names, |field| {
+            let is_first = (first.as_ref()).is_none_or(|it| field.key.start < it.key.start);
+            if is_first && matches(field) {
                 first = Some(field.clone());
             }
         })?;
-        Ok(first.map(|it| (it.place, printable(&String::from_utf8_lossy(it.name)))))
+        Ok(first.map(|it| (it.place(), printable(&String::from_utf8_lossy(it.name)))))
     }
 
     /// The fields at this place whose values have not all come back, by id.
     fn suspects(&self, place: u64) -> Result<BTreeMap<u64, Suspects>, String> {
+        let names = &self.again.notes.names;
         let count = |bytes: &[u8]| {
             let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
-            for_each_record(bytes, &self.names, |fields| {
-                for field in fields.iter().filter(|it| it.place == place) {
-                    *counts.entry(field.mark(bytes)).or_default() += 1;
+            for_each_field(bytes, names, |field| {
+                if field.place() == place {
+                    *counts.entry(field.shallow_hash()).or_default() += 1;
                 }
             })
             .map(|_| counts)
         };
-        let (stored, returned) = (count(&self.body)?, count(self.again)?);
+        let (stored, returned) = (count(&self.body)?, count(&self.again.body)?);
         let mut by_id: BTreeMap<u64, Suspects> = BTreeMap::new();
-        for_each_record(&self.body, &self.names, |fields| {
-            for field in fields.iter().filter(|it| it.place == place) {
-                let mark = field.mark(&self.body);
-                if stored.get(&mark) > returned.get(&mark) {
-                    let suspects = by_id.entry(field.id).or_default();
-                    suspects.values.push(field.value.clone());
-                    suspects.is_mixed |= returned.contains_key(&mark);
-                }
+        for_each_field(&self.body, names, |field| {
+            let hash = (field.place() == place).then(|| field.shallow_hash());
+            if let Some(hash) = hash.filter(|hash| stored.get(hash) > returned.get(hash)) {
+                let suspects = by_id.entry(field.id()).or_default();
+                suspects.values.push(field.value_range());
+                suspects.is_mixed |= returned.contains_key(&hash);
             }
         })?;
         Ok(by_id)
@@ -167,7 +151,6 @@ impl Search<'_> {
 
     fn are_ignored<T: Serialize + DeserializeOwned>(&self, values: &[Range<usize>]) -> bool {
         let poisoned = splice(&self.body, values.to_vec(), POISON);
-        let digest = caught(|| from_bytes::<T>(&poisoned).map(|value| fast_digest(&value)));
-        digest == Ok(self.expected)
+        caught(|| Ok(self.again.has_digest_of(&from_bytes::<T>(&poisoned)?))) == Ok(true)
     }
 }

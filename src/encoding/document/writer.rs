@@ -1,317 +1,221 @@
 //! Encodes a value exactly as `rmp_serde` does, with named fields. It also limits the nesting, reports the path to an error, and takes
 //! [`Notes`] in the same pass.
 
-mod serializer;
-
 use std::any::type_name;
-use std::fmt;
-use std::ops::Range;
+use std::collections::{HashMap, HashSet};
 
-use rmp::encode::{write_array_len, write_map_len};
-use serde::ser::{self, Serialize, Serializer};
+use rmp::encode::{write_array_len, write_map_len, write_str};
+use serde::Serialize;
+use serde::de::Error as _;
+use serde::de::value::Error;
 
-use super::explain::{self, Path};
-use super::notes::{IS_FIELD, IS_UNORDERED, Notes, Recorder, Role, TYPES};
+use super::Draft;
+use super::difference::Path;
+use super::explain::without_values;
+use super::notes::{DIGEST, IS_FIELD, IS_UNORDERED, Notes};
 use super::records::{MAX_DEPTH, hash};
-use crate::encoding::digest::MAX_LEVELS;
+use crate::encoding::digest::{Mode, fast_hash};
+use crate::encoding::pass::{Form, Name, Observer, Pass, Step, TOO_DEEP};
 
-/// Encodes a value without checking that it can be decoded.
-pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
-    write(value, None, MAX_LEVELS)
-}
-
-pub(super) fn with_notes<T: Serialize>(value: &T) -> Result<(Vec<u8>, Notes), String> {
-    let mut recorder = Recorder::new();
-    let bytes = write(value, Some(&mut recorder), MAX_LEVELS)?;
-    Ok((bytes, recorder.notes))
-}
-
-/// Encodes a value that has just been decoded, so the stack has room for it. Release 0.1.4 stores values with more than [`MAX_LEVELS`]
-/// options and newtypes, and a node that refused one would stop.
-pub(super) fn again<T: Serialize>(
+/// The draft lacks its digest if the value has two forms, because a digest covers the one that is not human-readable.
+pub(super) fn write<T: Serialize>(
     value: &T,
-    recorder: Option<&mut Recorder>,
-) -> Result<Vec<u8>, String> {
-    write(value, recorder, usize::MAX)
-}
-
-fn write<T: Serialize>(
-    value: &T,
-    recorder: Option<&mut Recorder>,
+    mode: Mode,
     max_levels: usize,
-) -> Result<Vec<u8>, String> {
-    let mut writer = Writer {
-        bytes: Vec::with_capacity(128),
-        recorder,
-        max_levels,
-        ..Writer::default()
+) -> Result<Draft, String> {
+    let mut pass = Pass::new(Writer::default(), mode, max_levels);
+    pass.observer.bytes.reserve(128);
+    let digest = pass.value(value).ok();
+    let draft = Draft {
+        body: pass.observer.bytes,
+        notes: pass.observer.notes,
+        mode,
+        digest: digest.filter(|_| !pass.has_two_forms.get()),
     };
-    writer.value(value).map_err(|error| error.to_string())?;
-    Ok(writer.bytes)
-}
-
-#[derive(Debug)]
-struct Error(Box<(Path, String)>);
-
-type Written = Result<(), Error>;
-
-impl ser::Error for Error {
-    fn custom<T: fmt::Display>(reason: T) -> Self {
-        let reason = explain::without_values(&reason.to_string());
-        Self(Box::new((Path::default(), reason)))
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (path, reason) = &*self.0;
-        write!(f, "the value at `{path}` cannot be encoded: {reason}")
-    }
-}
-
-impl std::error::Error for Error {}
-
-impl Error {
-    #[cold]
-    fn inside(mut self, key: Option<&[u8]>, index: usize) -> Self {
-        self.0.0.prepend(key, index);
-        self
-    }
+    pass.observer.failure.map_or(Ok(draft), Err)
 }
 
 #[derive(Default)]
-struct Writer<'r> {
+struct Writer {
     bytes: Vec<u8>,
-    recorder: Option<&'r mut Recorder>,
-    /// The number of open arrays and maps.
-    depth: usize,
-    /// The number of open values, including each `Some` and each newtype.
-    levels: usize,
-    max_levels: usize,
-    /// The Rust type of the value that began last.
-    rust_type: &'static str,
-    /// The running sum behind [`TYPES`].
-    types: u16,
+    notes: Notes,
+    /// The arrays and maps around the current value.
+    open: Vec<Open>,
     /// The number of finished collections whose order can mean something.
     ordered: usize,
+    /// The first error, even if the value's `Serialize` ignores it.
+    failure: Option<String>,
 }
 
-/// An entry of a map whose value has not ended yet.
-#[derive(Default)]
-struct Entry {
-    index: usize,
-    key: Range<usize>,
-    is_field: bool,
-    /// The writer's counters before the entry.
-    types: u16,
-    ordered: usize,
-}
-
-/// Derived code passes names and tags as `str`, which is unsized. A collection can hold only sized keys and values.
-const fn is_literal<T: ?Sized>() -> bool {
-    size_of::<&T>() > size_of::<usize>()
-}
-
-impl<'r> Writer<'r> {
-    #[inline]
-    fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
-        if self.depth > MAX_DEPTH || self.levels > self.max_levels {
-            return Err(ser::Error::custom(explain::TOO_DEEP));
-        }
-        self.rust_type = type_name::<T>();
-        self.levels += 1;
-        value.serialize(&mut *self)?;
-        self.levels -= 1;
-        Ok(())
-    }
-
-    #[inline]
-    fn plain(&mut self) -> rmp_serde::Serializer<&mut Vec<u8>> {
-        rmp_serde::Serializer::new(&mut self.bytes)
-    }
-
-    /// Adds the name of a type to the checksum of the open entries.
-    #[inline]
-    fn saw(&mut self, name: &'static str) {
-        if let Some(recorder) = &mut self.recorder {
-            let hash = recorder.name(name, Role::Unwritten);
-            self.types = self.types.wrapping_add(hash as u16);
-        }
-    }
-
-    #[inline]
-    fn begin_entry(&mut self, is_field: bool) -> Entry {
-        let mut index = 0;
-        if let Some(recorder) = &mut self.recorder {
-            index = recorder.notes.entries.len();
-            recorder.notes.entries.push(0);
-        }
-        Entry {
-            index,
-            key: self.bytes.len()..self.bytes.len(),
-            is_field,
-            types: self.types,
-            ordered: self.ordered,
-        }
-    }
-
-    #[inline]
-    fn end_entry(&mut self, entry: &Entry) {
-        let notes = self.recorder.as_mut().map(|it| &mut it.notes);
-        if let Some(note) = notes.and_then(|it| it.entries.get_mut(entry.index)) {
-            *note = self.types.wrapping_sub(entry.types) & TYPES
-                | if entry.is_field { IS_FIELD } else { 0 }
-                | if self.ordered == entry.ordered {
-                    IS_UNORDERED
-                } else {
-                    0
-                };
-        }
-    }
-
-    /// Begins the map with one entry that encloses the content of a variant.
-    fn begin_variant(&mut self, variant: &'static str) -> Result<Entry, Error> {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.notes.kinds.push(0);
-            recorder.name(variant, Role::Variant);
-        }
-        header(&mut self.bytes, true, 1)?;
-        self.depth += 1;
-        let mut entry = self.begin_entry(false);
-        (self.plain().serialize_str(variant)).map_err(ser::Error::custom)?;
-        entry.key.end = self.bytes.len();
-        Ok(entry)
-    }
-
-    fn end_variant(&mut self, variant: &Entry) {
-        self.end_entry(variant);
-        self.depth -= 1;
-    }
-
-    #[inline]
-    fn begin(
-        &mut self,
-        name: &'static str,
-        is_map: bool,
-        len: Option<usize>,
-    ) -> Result<Parts<'_, 'r>, Error> {
-        self.saw(name);
-        let mut map = 0;
-        if let Some(recorder) = self.recorder.as_mut().filter(|_| is_map) {
-            let [name, rust_type] =
-                [name, self.rust_type].map(|it| recorder.name(it, Role::Unwritten));
-            map = recorder.notes.kinds.len();
-            recorder
-                .notes
-                .kinds
-                .push((name ^ rust_type.rotate_left(1)) as u32);
-        }
-        let missing_header = len.is_none().then_some(self.bytes.len());
-        if let Some(len) = len {
-            header(&mut self.bytes, is_map, len)?;
-        }
-        self.depth += 1;
-        Ok(Parts {
-            to: self,
-            missing_header,
-            count: 0,
-            map,
-            has_order: true,
-            entry: Entry::default(),
-            variant: None,
-        })
-    }
-}
-
-#[inline]
-fn header(to: &mut Vec<u8>, is_map: bool, len: usize) -> Written {
-    let len = u32::try_from(len).map_err(ser::Error::custom)?;
-    let written = if is_map {
-        write_map_len(to, len)
-    } else {
-        write_array_len(to, len)
-    };
-    written.map(drop).map_err(ser::Error::custom)
-}
-
-/// An open array or map.
-struct Parts<'w, 'r> {
-    to: &'w mut Writer<'r>,
+struct Open {
+    form: Form,
     /// The offset for the header, if the length is known only at the end.
     missing_header: Option<usize>,
     count: usize,
-    /// The index of the map's kind in the notes.
+    /// Of a map: the index of its kind in the notes.
     map: usize,
-    has_order: bool,
     entry: Entry,
-    variant: Option<Entry>,
+    /// The last step into a part, until that part ends.
+    step: Option<Step<'static>>,
 }
 
-impl Parts<'_, '_> {
-    #[cold]
-    fn locate(&self, error: Error, key: Option<Range<usize>>) -> Error {
-        let text = |key| self.to.bytes.get(key);
-        let error = error.inside(key.and_then(text), self.count);
-        match &self.variant {
-            Some(variant) => error.inside(text(variant.key.clone()), 0),
-            None => error,
-        }
+/// The latest entry of a map.
+#[derive(Default)]
+struct Entry {
+    /// Its index in the notes, and the offset of its key.
+    index: usize,
+    start: usize,
+    is_field: bool,
+    key_digest: u64,
+    /// The writer's counter before the entry.
+    ordered: usize,
+}
+
+/// Only the name of its type tells a hash set from a list. If that fails, its order counts, so fewer fields pass for defaults.
+fn is_hashed(collection: &str) -> bool {
+    let standard = [type_name::<&HashSet<()>>(), type_name::<&HashMap<(), ()>>()];
+    let mut generics = standard.iter().filter_map(|it| it.get(..=it.find('<')?));
+    generics.any(|it| collection.starts_with(it))
+}
+
+#[inline]
+fn header(to: &mut Vec<u8>, form: Form, len: usize) -> Result<(), Error> {
+    let len = u32::try_from(len).map_err(Error::custom)?;
+    let written = match form {
+        Form::Struct | Form::Map => write_map_len(to, len),
+        Form::Tuple | Form::List => write_array_len(to, len),
+    };
+    written.map(drop).map_err(Error::custom)
+}
+
+impl Observer for Writer {
+    /// Serde always decodes in the human-readable form below `flatten`, `tag` and `untagged`, so only that form works everywhere.
+    const IS_HUMAN_READABLE: bool = true;
+
+    #[inline]
+    fn output(&mut self) -> Option<&mut Vec<u8>> {
+        Some(&mut self.bytes)
     }
 
     #[inline]
-    fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
-        self.to.value(value).map_err(|it| self.locate(it, None))?;
-        self.count += 1;
+    fn open(&mut self, form: Form, len: Option<usize>, types: &[Name]) -> Result<(), Error> {
+        let map = self.notes.kinds.len();
+        if matches!(form, Form::Struct | Form::Map) {
+            self.notes.kinds.push(0);
+            for name in types {
+                self.notes.describe(map, fast_hash(name.as_bytes()));
+            }
+        }
+        self.open.push(Open {
+            form,
+            missing_header: len.is_none().then_some(self.bytes.len()),
+            count: 0,
+            map,
+            entry: Entry::default(),
+            step: None,
+        });
+        len.map_or(Ok(()), |len| header(&mut self.bytes, form, len))
+    }
+
+    #[inline(always)]
+    fn enter(&mut self, step: Step<'static>, _: Option<Name>) -> Result<(), Error> {
+        if let Step::Variant(..) = step {
+            // A map with one entry encloses the content of a variant.
+            self.open(Form::Map, Some(1), &[])?;
+        }
+        let Some(open) = self.open.last_mut().filter(|_| step != Step::Some) else {
+            return Ok(());
+        };
+        open.step = Some(step);
+        if let Step::Key | Step::Field(_) | Step::Variant(..) = step {
+            open.entry = Entry {
+                index: self.notes.entries.len(),
+                start: self.bytes.len(),
+                is_field: matches!(step, Step::Field(_)),
+                key_digest: 0,
+                ordered: self.ordered,
+            };
+            self.notes.entries.push(0);
+        }
+        if let Step::Field(name) | Step::Variant(_, name) = step {
+            write_str(&mut self.bytes, name).map_err(Error::custom)?;
+            let hash = self.notes.names.declare(name, open.entry.is_field);
+            if open.entry.is_field {
+                self.notes.describe(open.map, hash);
+            }
+        }
+        if self.open.len() > MAX_DEPTH {
+            self.fail(Error::custom(TOO_DEEP))?;
+        }
         Ok(())
     }
 
-    #[inline]
-    fn describe(&mut self, name: &'static str, role: Role) {
-        if let Some(recorder) = &mut self.to.recorder {
-            let hash = recorder.name(name, role);
-            recorder.describe(self.map, hash);
+    #[inline(always)]
+    fn leave(&mut self, step: Step<'static>, digest: u64, is_literal: bool) {
+        let Some(open) = self.open.last_mut().filter(|_| step != Step::Some) else {
+            return;
+        };
+        let entry = &mut open.entry;
+        open.step = None;
+        if step == Step::Key {
+            (entry.is_field, entry.key_digest) = (is_literal, digest);
+        } else {
+            open.count += 1;
+        }
+        // The name of a flattened field, or the tag of an enum.
+        if is_literal && entry.is_field {
+            self.notes.describe(open.map, digest);
+        }
+        if let Step::Value | Step::Field(_) | Step::Variant(..) = step
+            && let Some(note) = self.notes.entries.get_mut(entry.index)
+        {
+            let flag = |flag, is_set| if is_set { flag } else { 0 };
+            *note = (entry.key_digest >> 1 ^ digest) as u16 & DIGEST
+                | flag(IS_FIELD, entry.is_field)
+                | flag(IS_UNORDERED, self.ordered == entry.ordered);
+        }
+        if let Step::Variant(..) = step {
+            self.open.pop();
         }
     }
 
-    /// Adds the name or the tag that was written from `start` on to the map's kind.
-    fn describe_literal(&mut self, start: usize) {
-        if let (Some(recorder), Some(text)) = (&mut self.to.recorder, self.to.bytes.get(start..)) {
-            recorder.describe(self.map, hash(text));
+    fn skip(&mut self, field: Name) {
+        if let Some(open) = self.open.last() {
+            self.notes.describe(open.map, hash(field.as_bytes()));
         }
     }
 
     #[inline]
-    fn name(&mut self, name: &'static str) -> Written {
-        self.describe(name, Role::Field);
-        self.entry = self.to.begin_entry(true);
-        (self.to.plain().serialize_str(name)).map_err(ser::Error::custom)
-    }
-
-    #[inline]
-    fn entry_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
-        let start = self.to.bytes.len();
-        let written = self.to.value(value);
-        written.map_err(|it| self.locate(it, Some(self.entry.key.start..start)))?;
-        if is_literal::<T>() && self.entry.is_field {
-            self.describe_literal(start);
+    fn close(&mut self, collection: Option<Name>) -> Result<(), Error> {
+        let Some(open) = self.open.pop() else {
+            return Ok(());
+        };
+        if open.form != Form::Struct && open.count > 1 && !collection.is_some_and(is_hashed) {
+            self.ordered += 1;
         }
-        self.to.end_entry(&self.entry);
-        self.count += 1;
-        Ok(())
-    }
-
-    #[inline]
-    fn close(self, is_map: bool) -> Written {
-        if let Some(at) = self.missing_header {
+        if let Some(at) = open.missing_header {
             let mut bytes = Vec::new();
-            header(&mut bytes, is_map, self.count)?;
-            self.to.bytes.splice(at..at, bytes);
-        }
-        self.to.depth -= 1;
-        self.to.ordered += usize::from(self.has_order && self.count > 1);
-        if let Some(variant) = &self.variant {
-            self.to.end_variant(variant);
+            header(&mut bytes, open.form, open.count)?;
+            self.bytes.splice(at..at, bytes);
         }
         Ok(())
+    }
+
+    #[cold]
+    fn fail(&mut self, error: Error) -> Result<u64, Error> {
+        self.failure.get_or_insert_with(|| {
+            let mut path = Path::default();
+            for open in &self.open {
+                let key = match open.step {
+                    None => continue,
+                    Some(Step::Key | Step::Element | Step::Item { .. }) => None,
+                    Some(_) => self.bytes.get(open.entry.start..),
+                };
+                path.push(key, open.count);
+            }
+            let reason = without_values(&error.to_string());
+            format!("the value at `{path}` cannot be encoded: {reason}")
+        });
+        Err(error)
     }
 }

@@ -193,7 +193,7 @@ impl<T: StateMachine> RemoteClient<T> {
 
 /// Only a call that has a lane encodes its request. A burst of callers would otherwise occupy the runtime's threads for seconds, and
 /// those may also send the heartbeats of an election.
-async fn encode<V: Serialize + DeserializeOwned>(
+async fn encode<V: Serialize + DeserializeOwned + 'static>(
     what: &str,
     value: V,
 ) -> Result<Bytes, RequestError> {

@@ -6,6 +6,7 @@
 mod encoding {
     pub(crate) mod digest;
     pub(crate) mod document;
+    mod pass;
 
     /// Stands in for the mixer of the library's module. Any good mixer works here.
     fn mix(number: u64) -> u64 {
@@ -66,7 +67,7 @@ enum Chain {
     L(Box<Chain>),
 }
 
-fn check<T: Serialize + DeserializeOwned>(data: &[u8]) {
+fn check<T: Serialize + DeserializeOwned + 'static>(data: &[u8]) {
     let value = match decode::<T>(data) {
         Ok(value) => value,
         Err(error) => {

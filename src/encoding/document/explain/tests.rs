@@ -17,7 +17,7 @@ types! {
     struct Wrapped(Option<Box<Wrapped>>);
 }
 
-fn error<T: Serialize + serde::de::DeserializeOwned>(
+fn error<T: Serialize + serde::de::DeserializeOwned + 'static>(
     key: &str,
     odd: T,
     usual: fn() -> T,

@@ -4,12 +4,14 @@
     benches/etcd/typed.py [--rounds 3] [--seconds 6] [--megabytes 10] [--folder DIR] [--etcd PATH]
     benches/etcd/typed.py --sizes [1 10 100] [--folder DIR]
 
-The typed API runs twice: with a `HashMap`, and with an `imbl::HashMap` and `StateMachine::cheap_copy`.
+The typed API runs twice: with a `HashMap`, and with an `imbl::HashMap` and `StateMachine::cheap_copy`. `--kinds plain` or
+`--kinds copy` selects one of them. With `--baseline PATH`, another build of `typed_node` takes its turns in the same run.
 
 **Beside etcd.** All rows have 64 callers, each of which waits for its answer. Over HTTP and gRPC, they are spread evenly over all
 three nodes, and send the same keys and the same JSON. The typed nodes parse it, and etcd stores it as it is. Over gRPC, the callers
 have a connection each, or share eight. All sides sync before they acknowledge. A typed cluster runs only during its own turn, because
-its snapshots and comparisons would take CPU time from etcd. Rates and percentiles are the medians of the rounds.
+its snapshots and comparisons would take CPU time from etcd. Rates and percentiles are the medians of the rounds. CPU time
+is that of all three servers in all rounds, including the snapshots that a load has begun.
 
 **Sizes.** For each size, one caller overwrites the whole state in commands of 100 kB, which causes a snapshot. The pause is the longest
 write of a second caller in that time. Memory is the peak of any node, disk is the largest data directory afterwards, and a restart
@@ -30,8 +32,9 @@ import sys
 import tempfile
 import urllib.request
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 from clusters import ROOT, Cluster, Etcds, Member, build, find_etcd, now
@@ -41,13 +44,11 @@ CALLERS = 64
 USERS_PER_MEGABYTE = 4_500  # as MessagePack, with their keys
 KINDS = {"plain": "typed", "copy": "typed with `cheap_copy`"}
 TARGETS = ["--package=streamraft-benches", "--package=example-kv", "--example=typed_node", "--example=kv_bench"]
-RATIOS = [
-    *((f"{ours}, HTTP, writes", f"etcd, {api}, writes") for ours in KINDS.values() for api in ("gRPC", "gRPC, shared", "HTTP")),
-    *((f"{ours}, HTTP, reads", "etcd, gRPC, reads") for ours in KINDS.values()),
-]
+RATIOS = [*(("HTTP, writes", f"etcd, {api}, writes") for api in ("gRPC", "gRPC, shared", "HTTP")), ("HTTP, reads", "etcd, gRPC, reads")]
 
 Figures = dict[str, float]
 Rows = Iterator[tuple[str, Figures]]
+Builds = dict[str, str]  # the program, by the prefix of its rows
 
 
 class Nodes(Kvs):
@@ -136,32 +137,44 @@ class Users(Side):
         return said["gets" if reads else "puts"]
 
 
-def typed_turn(nodes: Nodes, bench: str, seconds: float) -> Rows:
+def cpu_seconds(members: list[Member]) -> float:
+    fields = (Path(f"/proc/{it.process.pid}/stat").read_text().rpartition(")")[2].split() for it in members)
+    return sum(int(it[11]) + int(it[12]) for it in fields) / os.sysconf("SC_CLK_TCK")
+
+
+def with_cpu(cluster: Cluster, load: Callable[[], Figures]) -> Figures:
+    """Adds the number of requests, and the CPU time that they have cost the servers."""
+    before, began = cpu_seconds(cluster.members), now()
+    figures = load()
+    count = figures.get("count", figures["per_second"] * (now() - began))
+    if isinstance(cluster, Nodes):
+        cluster.settle()
+    return {**figures, "count": count, "cpu": cpu_seconds(cluster.members) - before}
+
+
+def typed_turn(name: str, nodes: Nodes, bench: str, seconds: float) -> Rows:
     nodes.start()
     nodes.settle()
-    name = KINDS[nodes.kind]
     http = Users(nodes.users, f"{name}, HTTP", nodes, bench, "at")
     loads = {
         "HTTP, writes": partial(http.measure, 0, seconds),
         "HTTP, reads": partial(http.measure, 100, seconds / 4),
-        "in the leader's process, writes": partial(nodes.burst, 0, seconds / 2),
+        "in the leader's process, writes": partial(nodes.burst, 0, seconds),
         "in a follower's process, writes": partial(nodes.burst, 1, seconds / 2),
     }
     for row, load in loads.items():
-        before, figures = nodes.captures(), load()
+        before, figures = nodes.captures(), with_cpu(nodes, load)
         yield f"{name}, {row}", {**figures, "captures": nodes.captures() - before}
     nodes.end()
 
 
 def etcd_turn(sides: list[Users], seconds: float) -> Rows:
     grpc, shared, http = sides
-    yield f"{grpc.name}, writes", grpc.measure(0, seconds)
-    yield f"{shared.name}, writes", shared.measure(0, seconds)
-    yield f"{http.name}, writes", http.measure(0, seconds / 2)
-    yield f"{grpc.name}, reads", grpc.measure(100, seconds / 4)
+    for side, reads, share in [(grpc, 0, 1), (shared, 0, 1), (http, 0, 0.5), (grpc, 100, 0.25)]:
+        yield f"{side.name}, {'reads' if reads else 'writes'}", with_cpu(side.cluster, partial(side.measure, reads, seconds * share))
 
 
-def compare(options: argparse.Namespace, node: str, folder: Path) -> None:
+def compare(options: argparse.Namespace, builds: Builds, folder: Path) -> None:
     bench = options.bench or build("kv_bench", *TARGETS)
     grpc = options.grpc or build("etcd-grpc", "--locked", "--target-dir", ROOT / "target/etcd", folder=ROOT / "benches/etcd/grpc")
     etcds = Etcds(options.etcd or find_etcd(folder / "etcd-package"), folder / "etcds")
@@ -173,12 +186,12 @@ def compare(options: argparse.Namespace, node: str, folder: Path) -> None:
         Users(users, "etcd, HTTP", etcds, bench, "etcd"),
     ]
     turns = []
-    for kind in KINDS:
-        nodes = Nodes(node, folder / kind, kind, options.megabytes)
+    for (prefix, node), kind in product(builds.items(), options.kinds):
+        nodes = Nodes(node, folder / f"typed-{len(turns)}", kind, options.megabytes)
         nodes.start()
         nodes.overwrite(users)
         nodes.end()
-        turns.append(partial(typed_turn, nodes, bench, options.seconds))
+        turns.append(partial(typed_turn, prefix + KINDS[kind], nodes, bench, options.seconds))
     etcds.start()
     sides[0].run("--users", "--requests=1")  # writes each key once
     turns.append(partial(etcd_turn, sides, options.seconds))
@@ -193,14 +206,16 @@ def compare(options: argparse.Namespace, node: str, folder: Path) -> None:
 
 
 def print_comparison(found: dict[str, list[Figures]]) -> None:
-    print(f"\n| {CALLERS} callers | per second | 99th percentile, ms | longest, ms | snapshots and comparisons per node |")
-    print("|---|---|---|---|---|")
+    print(f"\n| {CALLERS} callers | per second | 99th percentile, ms | longest, ms | CPU per request, µs | snapshots and comparisons per node |")
+    print("|---|---|---|---|---|---|")
     for name, rounds in sorted(found.items()):
         rate, p99 = (statistics.median(it[key] for it in rounds) for key in ("per_second", "p99_ms"))
         captures = f"{sum(it['captures'] for it in rounds):.0f}" if "captures" in rounds[0] else ""
-        print(f"| {name} | {rate:,.0f} | {p99:,.1f} | {max(it['max_ms'] for it in rounds):,.0f} | {captures} |")
+        cpu = 1e6 * sum(it["cpu"] for it in rounds) / sum(it["count"] for it in rounds)
+        print(f"| {name} | {rate:,.0f} | {p99:,.1f} | {max(it['max_ms'] for it in rounds):,.0f} | {cpu:,.0f} | {captures} |")
     print("\n| row | relative to | median (range) |\n|---|---|---|")
-    for name, other in RATIOS:
+    pairs = [(name, other) for name in sorted(found) for row, other in RATIOS if name.endswith(row) and not name.startswith("etcd")]
+    for name, other in pairs:
         ratios = [ours["per_second"] / theirs["per_second"] for ours, theirs in zip(found[name], found[other])]
         print(f"| {name} | {other} | {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}) |")
 
@@ -226,19 +241,18 @@ def measure_size(nodes: Nodes) -> list[str]:
     began = now()
     nodes.spawn(follower)
     nodes.await_read(follower)
-    restart = now() - began
+    restart, cpu = now() - began, cpu_seconds([follower])
     nodes.end()
-    return [f"{pause:,.0f} ms", f"{memory / 1e6:,.0f} MB", f"{on_disk / 1e6:,.0f} MB", f"{restart:.1f} s"]
+    return [f"{pause:,.0f} ms", f"{memory / 1e6:,.0f} MB", f"{on_disk / 1e6:,.0f} MB", f"{restart:.1f} s", f"{cpu:.1f} s"]
 
 
-def print_sizes(sizes: list[float], node: str, folder: Path) -> None:
+def print_sizes(sizes: list[float], kinds: list[str], builds: Builds, folder: Path) -> None:
     print(f"{os.cpu_count()} cores, load {load_average()}; {disk(folder):,.0f} synced writes of 4 KiB per second")
-    print("\n| encoded state | `cheap_copy` | pause | memory | disk | restart |\n|---|---|---|---|---|---|")
-    for size in sizes:
-        for kind, has_copy in zip(KINDS, ("no", "yes")):
-            nodes = Nodes(node, folder / kind, kind, size)
-            print(f"| {size:g} MB | {has_copy} | {' | '.join(measure_size(nodes))} |", flush=True)
-            shutil.rmtree(nodes.folder)
+    print("\n| encoded state | `cheap_copy` | pause | memory | disk | restart | its CPU time |\n|---|---|---|---|---|---|---|")
+    for size, kind, (prefix, node) in product(sizes, kinds, builds.items()):
+        nodes = Nodes(node, folder / kind, kind, size)
+        print(f"| {prefix}{size:g} MB | {'yes' if kind == 'copy' else 'no'} | {' | '.join(measure_size(nodes))} |", flush=True)
+        shutil.rmtree(nodes.folder)
 
 
 def main() -> None:
@@ -247,6 +261,8 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=6, help="how long one measurement of the main rows takes")
     parser.add_argument("--megabytes", type=float, default=10, help="the size of the state")
     parser.add_argument("--sizes", type=float, nargs="*", metavar="MB", help="measure these sizes instead, by default 1, 10 and 100")
+    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS), help="which maps hold the state")
+    parser.add_argument("--baseline", type=os.path.abspath, help="another build of typed_node, to compare with")
     parser.add_argument("--folder", type=os.path.abspath, help="a directory on the disk to measure")
     parser.add_argument("--node", type=os.path.abspath, help="the example typed_node, built already")
     parser.add_argument("--bench", type=os.path.abspath, help="the example kv_bench, built already")
@@ -254,13 +270,14 @@ def main() -> None:
     parser.add_argument("--etcd", type=os.path.abspath, help="an etcd server, 3.4 or newer")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that `finally` runs
-    node = options.node or build("typed_node", *TARGETS)
+    builds = {"baseline: ": options.baseline} if options.baseline else {}
+    builds[""] = options.node or build("typed_node", *TARGETS)
     folder = Path(tempfile.mkdtemp(prefix="streamraft-typed-", dir=options.folder))
     try:
         if options.sizes is None:
-            compare(options, node, folder)
+            compare(options, builds, folder)
         else:
-            print_sizes(options.sizes or [1, 10, 100], node, folder)
+            print_sizes(options.sizes or [1, 10, 100], options.kinds, builds, folder)
     finally:
         for cluster in Cluster.all:
             cluster.end()

@@ -38,10 +38,11 @@ impl Mode {
 
     #[inline]
     pub(super) fn hash(self, bytes: &[u8]) -> u64 {
-        match self {
-            Self::Stable => stable_hash(bytes),
-            Self::Fast | Self::Strict => fast_hash(bytes),
+        // `crc32fast` is slow for a short input, which it reads byte by byte.
+        if self == Self::Stable || bytes.len() >= 256 {
+            return pair(bytes.len() as u64, crc32fast::hash(bytes).into());
         }
+        fast_hash(bytes)
     }
 
     /// Adds the name of a type or a field to a digest, in the strict mode.
@@ -80,21 +81,13 @@ pub(super) fn pair(first: u64, second: u64) -> u64 {
 /// A hash that must not leave the process.
 #[inline]
 pub(super) fn fast_hash(bytes: &[u8]) -> u64 {
-    // `crc32fast` is slow for a short input, which it reads byte by byte.
-    if bytes.len() >= 256 {
-        return stable_hash(bytes);
-    }
     let last = match bytes.last_chunk() {
         Some(last) => u64::from_le_bytes(*last),
         None => (bytes.iter()).fold(0, |word, byte| word << 8 | u64::from(*byte)),
     };
     let add = |sum, word: &[u8; 8]| mix(sum ^ u64::from_le_bytes(*word));
-    let words = bytes.as_chunks().0.iter();
-    words.fold(pair(bytes.len() as u64, last), add)
-}
-
-fn stable_hash(bytes: &[u8]) -> u64 {
-    pair(bytes.len() as u64, crc32fast::hash(bytes).into())
+    let len = (bytes.len() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    mix(bytes.as_chunks().0.iter().fold(len, add) ^ last)
 }
 
 #[cfg(test)]

@@ -68,7 +68,7 @@ pub(crate) fn caught<R>(run: impl FnOnce() -> Result<R, String>) -> Result<R, St
 
 /// Encodes a value without checking that it can be decoded.
 pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
-    writer::write(value, Mode::Fast, MAX_LEVELS).map(|draft| draft.body)
+    writer::plain(value, MAX_LEVELS)
 }
 
 /// Equal for two values only if serde sees no difference between them, apart from the order of elements.
@@ -93,13 +93,7 @@ pub(crate) struct Draft {
 
 impl Draft {
     pub(crate) fn new<T: Serialize>(value: &T) -> Result<Self, String> {
-        caught(|| Ok(writer::write(value, Mode::Strict, MAX_LEVELS)?.with_digest(value)))
-    }
-
-    /// Adds the digest of `value`, if the writer could not.
-    fn with_digest<T: Serialize>(mut self, value: &T) -> Self {
-        self.digest = self.digest.or_else(|| self.mode.digest(value));
-        self
+        caught(|| writer::draft(value, Mode::Strict, MAX_LEVELS))
     }
 
     fn has_digest_of<T: Serialize>(&self, value: &T) -> bool {
@@ -141,7 +135,7 @@ pub(crate) struct Specimen(Draft);
 
 impl Specimen {
     pub(crate) fn new<T: Serialize>(value: &T) -> Result<Self, String> {
-        caught(|| Ok(writer::write(value, Mode::Fast, MAX_LEVELS)?.with_digest(value))).map(Self)
+        caught(|| writer::draft(value, Mode::Fast, MAX_LEVELS)).map(Self)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -177,7 +171,7 @@ impl Specimen {
 pub(crate) fn decode<T: Serialize + DeserializeOwned>(document: &[u8]) -> Result<T, String> {
     // The limit of `rmp_serde` does not count enums, so a client could overflow the stack with a recursive one.
     if document.len() > MAX_DEPTH {
-        records::depth(&mut Cursor::new(document), MAX_DEPTH)?;
+        records::depth(&mut Cursor::new(document), 1, MAX_DEPTH)?;
     }
     let value = from_bytes::<T>(document)?;
     check_fields(document, &value)?;
@@ -188,13 +182,14 @@ pub(crate) fn decode<T: Serialize + DeserializeOwned>(document: &[u8]) -> Result
 fn check_fields<T: Serialize + DeserializeOwned>(document: &[u8], value: &T) -> Result<(), String> {
     // The value has just been decoded, so the stack has room for it. Release 0.1.4 stores values with more than `MAX_LEVELS` options
     // and newtypes, and a node that refused one would stop.
-    let again = writer::write(value, Mode::Fast, usize::MAX)?;
+    let again = writer::plain(value, usize::MAX)?;
     // A `MessagePack` value is no prefix of another one, so the body is the same. Or it differs only in the order of its hash maps.
-    let is_reordered = || summary(&again.body).is_some_and(|it| summary(document) == Some(it));
-    if document.starts_with(&again.body) || is_reordered() {
+    let is_reordered = || summary(&again).is_some_and(|it| summary(document) == Some(it));
+    if document.starts_with(&again) || is_reordered() {
         return Ok(());
     }
-    unknown::check::<T>(document, again.with_digest(value))
+    drop(again);
+    unknown::check::<T>(document, writer::draft(value, Mode::Fast, usize::MAX)?)
 }
 
 /// The number of keys and values in an encoded value.
@@ -207,10 +202,6 @@ pub(crate) fn count(bytes: &[u8]) -> usize {
 pub(crate) fn variant(document: &[u8]) -> Option<String> {
     let name = Cursor::new(document.strip_prefix(ONE_ENTRY).unwrap_or(document)).peek_text()?;
     let name = String::from_utf8_lossy(name);
-    Some(
-        name.chars()
-            .take(MAX_KEY)
-            .flat_map(char::escape_debug)
-            .collect(),
-    )
+    let short = name.chars().take(MAX_KEY);
+    Some(short.flat_map(char::escape_debug).collect())
 }

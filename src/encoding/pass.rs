@@ -51,6 +51,8 @@ pub(super) enum Form {
 /// Sees the parts of a value in order. After an error, it may miss the `leave` and `close` of the values around the error.
 pub(super) trait Observer {
     const IS_HUMAN_READABLE: bool = false;
+    /// Otherwise the digests mean nothing, and cost almost nothing.
+    const NEEDS_DIGESTS: bool = true;
 
     /// Where to write the values without parts, as `MessagePack`.
     fn output(&mut self) -> Option<&mut Vec<u8>> {
@@ -127,7 +129,7 @@ impl<O: Observer> Pass<O> {
         digest.or_else(|error| self.observer.fail(error))
     }
 
-    #[inline]
+    #[inline(always)]
     fn part<T: Serialize + ?Sized>(
         &mut self,
         step: Step<'static>,
@@ -173,7 +175,7 @@ macro_rules! scalars {
                 rmp_serde::Serializer::new(output).$method($($argument),*).map_err(ser::Error::custom)?;
             }
             $this.observer.scalar($content, None $(.or(Some($step)))?);
-            Ok($this.mode.named($name, $digest))
+            Ok(if O::NEEDS_DIGESTS { $this.mode.named($name, $digest) } else { 0 })
         }
     )*};
 }
@@ -319,10 +321,11 @@ pub(super) struct Parts<'a, O> {
 }
 
 impl<O: Observer> Parts<'_, O> {
-    #[inline]
+    #[inline(always)]
     fn add<T: Serialize + ?Sized>(&mut self, step: Step<'static>, value: &T) -> Result<(), Error> {
         let part = self.pass.part(step, value)?;
         match step {
+            _ if !O::NEEDS_DIGESTS => {}
             Step::Key => self.key = part,
             Step::Value => self.sum = self.sum.wrapping_add(mix(pair(self.key, part))),
             Step::Element => self.sum = self.sum.wrapping_add(mix(part)),

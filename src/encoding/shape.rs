@@ -89,6 +89,8 @@ impl Tree {
 }
 
 impl Observer for Tree {
+    const NEEDS_DIGESTS: bool = false;
+
     fn scalar(&mut self, content: Content, variant: Option<Step<'static>>) {
         self.content = content;
         if let Some(step) = variant {

@@ -17,14 +17,13 @@
 //! the id of a default field that does not occur.
 
 use std::any::type_name;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::compare::{Edits, compare};
 use super::digest::digest;
-use super::document::{self, Draft};
+use super::document::{self, Draft, caught};
 use super::shape::Shape;
 use super::trace::Trace;
 
@@ -71,12 +70,13 @@ where
     T: Serialize + DeserializeOwned,
 {
     let (shape, skipped) = Shape::of(state);
-    let by_position = match attempt(|| encode_by_position(state, sessions, shape, &skipped)) {
+    // A type can panic on a format that does not suit it, and still work with the other format.
+    let by_position = match caught(|| encode_by_position(state, sessions, shape, &skipped)) {
         Ok(Positional::Same(snapshot)) => return Ok(snapshot),
         Ok(Positional::Changed(snapshot)) => Ok(snapshot),
         Err(reason) => Err(reason),
     };
-    let named = match attempt(|| encode_with_names(state, sessions)) {
+    let named = match caught(|| encode_with_names(state, sessions)) {
         Ok(snapshot) => return Ok(snapshot),
         Err(reason) => reason,
     };
@@ -95,11 +95,6 @@ where
             type_name::<T>()
         )
     })
-}
-
-/// A type can panic on a format that does not suit it, and still work with the other format.
-fn attempt<T>(encode: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(encode)).unwrap_or_else(|_| Err("its type panics".to_owned()))
 }
 
 /// A snapshot by position that can be decoded.

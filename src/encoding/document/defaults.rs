@@ -50,7 +50,7 @@ impl Draft {
         for (group, known) in groups.iter().zip(learned::get(groups.iter().map(key))) {
             match known {
                 Some(Learned::Matched(mark) | Learned::Default(mark)) if mark == group.mark => {
-                    let depth = depth(&mut Cursor::new(group.value), MAX_DEPTH);
+                    let depth = depth(&mut Cursor::new(group.value), 1, MAX_DEPTH);
                     expected.entry(depth).or_default().push(group);
                 }
                 Some(Learned::Matched(_)) if retests > 0 => {

@@ -6,6 +6,7 @@ use std::fmt;
 use super::notes::DIGEST;
 use super::records::{Cursor, Token};
 use crate::encoding::digest::{fast_hash, pair};
+use crate::encoding::mix;
 
 /// A path shows this many characters of a key, and this many steps at each of its ends.
 pub(super) const MAX_KEY: usize = 40;
@@ -86,7 +87,7 @@ pub(super) struct Part<'a> {
 
 /// A hash of the first value in `bytes` that ignores the order of its parts. For a value without parts, it is the [`fast_hash`].
 pub(super) fn summary(bytes: &[u8]) -> Option<u64> {
-    Reader::new(bytes, &[]).summary()
+    Reader::new(bytes, &[]).summary(false)
 }
 
 impl<'a> Reader<'a> {
@@ -95,31 +96,37 @@ impl<'a> Reader<'a> {
         Self { cursor, notes }
     }
 
-    /// Reads one value, and returns its [`summary`]. With notes, that also covers the types of the value's parts.
-    fn summary(&mut self) -> Option<u64> {
+    /// Reads one value, and returns its [`summary`]. With notes, that also covers the types of the value's parts. Within a key, the
+    /// order counts.
+    #[inline(always)]
+    fn summary(&mut self, is_key: bool) -> Option<u64> {
         let start = self.cursor.at;
-        let (len, is_map) = match self.cursor.next()? {
-            Token::Array(len @ 1..) => (len, false),
-            Token::Map(len @ 1..) => (len, true),
-            _ => return self.cursor.bytes.get(start..self.cursor.at).map(fast_hash),
-        };
-        let add = |sum: u64, index| Some(sum.wrapping_add(self.part(index, is_map)?.summary));
-        (0..len).try_fold(is_map.into(), add)
+        match self.cursor.next()? {
+            Token::Array(len @ 1..) => self.sum(len, false, is_key),
+            Token::Map(len @ 1..) => self.sum(len, true, is_key),
+            _ => self.cursor.bytes.get(start..self.cursor.at).map(fast_hash),
+        }
     }
 
-    #[inline]
-    fn part(&mut self, index: usize, is_map: bool) -> Option<Part<'a>> {
-        let (start, mut types, mut key) = (self.cursor.at, 0, None);
+    fn sum(&mut self, len: usize, is_map: bool, is_key: bool) -> Option<u64> {
+        (0..len).try_fold(is_map.into(), |sum, index| {
+            let part = self.part(index, is_map, is_key)?.summary;
+            Some(part.wrapping_add(if is_key { mix(sum) } else { sum }))
+        })
+    }
+
+    #[inline(always)]
+    fn part(&mut self, index: usize, is_map: bool, is_key: bool) -> Option<Part<'a>> {
+        let (start, mut label) = (self.cursor.at, 0);
         if is_map {
-            types = self.notes.split_off_first().map_or(0, |it| it & DIGEST);
-            self.summary()?;
-            key = self.cursor.bytes.get(start..self.cursor.at);
+            let types = self.notes.split_off_first().map_or(0, |it| it & DIGEST);
+            label = self.summary(true)? ^ u64::from(types);
         }
         let value = *self;
-        let summary = pair(key.map_or(0, fast_hash) ^ u64::from(types), self.summary()?);
+        let summary = pair(label, self.summary(is_key)?);
         Some(Part {
             index,
-            key,
+            key: (self.cursor.bytes.get(start..value.cursor.at)).filter(|_| is_map),
             value,
             bytes: self.cursor.bytes.get(value.cursor.at..self.cursor.at)?,
             summary,
@@ -133,7 +140,9 @@ impl<'a> Reader<'a> {
             Token::Map(len) => (len, true),
             _ => return None,
         };
-        (0..len).map(|index| self.part(index, is_map)).collect()
+        (0..len)
+            .map(|index| self.part(index, is_map, false))
+            .collect()
     }
 }
 

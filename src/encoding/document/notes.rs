@@ -5,24 +5,7 @@ use super::table::Table;
 
 /// The names of fields and variants that a value declares, each with its [`hash`] and whether some field has it. In the encoded value,
 /// they look like the keys of any other map.
-#[derive(Debug, Default)]
-pub(super) struct Names(Table<&'static [u8], (u64, bool)>);
-
-impl Names {
-    /// Returns the hash of the name.
-    #[inline]
-    pub(super) fn declare(&mut self, name: &'static str, is_field: bool) -> u64 {
-        let name = name.as_bytes();
-        let known = self.0.get_or_add(name, || (hash(name), is_field));
-        known.1 |= is_field;
-        known.0
-    }
-
-    #[inline]
-    pub(super) fn get(&self, key: &[u8]) -> Option<(u64, bool)> {
-        self.0.get(key).copied()
-    }
-}
+pub(super) type Names<'a> = Table<&'a [u8], (u64, bool)>;
 
 /// The key of the entry is a field's name, and not data. The keys of a flattened struct count, but not those of a flattened map.
 pub(super) const IS_FIELD: u16 = 1 << 15;
@@ -35,7 +18,7 @@ pub(super) const DIGEST: u16 = IS_UNORDERED - 1;
 
 #[derive(Debug, Default)]
 pub(super) struct Notes {
-    pub(super) names: Names,
+    pub(super) names: Names<'static>,
     /// For each map, a hash of its Rust type, its variant or tag, and its declared fields. Maps of one *kind* have the same defaults.
     pub(super) kinds: Vec<u32>,
     /// For each entry of a map, [`IS_FIELD`], [`IS_UNORDERED`] and [`DIGEST`].
@@ -43,6 +26,18 @@ pub(super) struct Notes {
 }
 
 impl Notes {
+    /// Adds the name of a variant, or of a field of the given map.
+    #[inline]
+    pub(super) fn declare(&mut self, name: &'static str, map: Option<usize>) {
+        let name = name.as_bytes();
+        let (hash, is_field) = self.names.get_or_add(name, || (hash(name), false));
+        if let Some(map) = map {
+            *is_field = true;
+            let hash = *hash;
+            self.describe(map, hash);
+        }
+    }
+
     /// Adds the hash of a name or a tag to the kind of a map.
     #[inline]
     pub(super) fn describe(&mut self, map: usize, hash: u64) {

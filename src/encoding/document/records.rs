@@ -113,9 +113,16 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn next(&mut self) -> Option<Token<'a>> {
-        let marker = Marker::from_u8(*self.take(1)?.first()?);
+        match Marker::from_u8(*self.take(1)?.first()?) {
+            // Two thirds of all tokens in typical records.
+            Marker::FixStr(len) => self.take(len.into()).map(Token::Text),
+            marker => self.after(marker),
+        }
+    }
+
+    fn after(&mut self, marker: Marker) -> Option<Token<'a>> {
         let len = match marker {
             Marker::FixArray(len) => return Some(Token::Array(len.into())),
             Marker::Array16 => return self.len(2).map(Token::Array),
@@ -166,17 +173,21 @@ pub(super) fn hash(bytes: &[u8]) -> u64 {
     pair(sum, last)
 }
 
-/// Reads one value, and returns how many arrays and maps enclose its innermost part. Fails if they are more than `limit`.
-pub(super) fn depth(cursor: &mut Cursor<'_>, limit: usize) -> Result<usize, &'static str> {
-    let parts = match cursor.next().ok_or(MALFORMED)? {
-        Token::Array(len) => len,
-        Token::Map(len) => len.saturating_mul(2),
-        Token::Text(_) | Token::Scalar(..) => 0,
-    };
+/// Reads `count` values, and returns how many arrays and maps enclose their innermost part. Fails if they are more than `limit`.
+pub(super) fn depth(
+    cursor: &mut Cursor<'_>,
+    count: usize,
+    limit: usize,
+) -> Result<usize, &'static str> {
     let mut deepest = 0;
-    for _ in 0..parts {
+    for _ in 0..count {
+        let parts = match cursor.next().ok_or(MALFORMED)? {
+            Token::Array(len @ 1..) => len,
+            Token::Map(len @ 1..) => len.saturating_mul(2),
+            _ => continue,
+        };
         let limit = limit.checked_sub(1).ok_or(TOO_DEEP)?;
-        deepest = deepest.max(1 + depth(cursor, limit)?);
+        deepest = deepest.max(1 + depth(cursor, parts, limit)?);
     }
     Ok(deepest)
 }
@@ -184,13 +195,13 @@ pub(super) fn depth(cursor: &mut Cursor<'_>, limit: usize) -> Result<usize, &'st
 /// Calls `visit` with each field in the first value of `bytes`, those of inner records first. Returns the length of that value.
 pub(super) fn for_each_field<'a>(
     bytes: &'a [u8],
-    names: &Names,
+    names: &'a Names<'a>,
     visit: impl FnMut(&Field<'a>),
 ) -> Result<usize, String> {
     let mut walk = Walk {
         cursor: Cursor::new(bytes),
         names,
-        fields: Vec::new(),
+        fields: Vec::with_capacity(16),
         maps: 0,
         entries: 0,
         visit,
@@ -199,9 +210,9 @@ pub(super) fn for_each_field<'a>(
     Ok(walk.cursor.at)
 }
 
-struct Walk<'a, 'n, F> {
+struct Walk<'a, F> {
     cursor: Cursor<'a>,
-    names: &'n Names,
+    names: &'a Names<'a>,
     /// The fields of the records that the cursor is in.
     fields: Vec<Field<'a>>,
     maps: usize,
@@ -209,9 +220,9 @@ struct Walk<'a, 'n, F> {
     visit: F,
 }
 
-impl<'a, F: FnMut(&Field<'a>)> Walk<'a, '_, F> {
+impl<'a, F: FnMut(&Field<'a>)> Walk<'a, F> {
     /// Walks one value, and returns its text if it is a string. `parent` is the hash of the nearest declared name above it.
-    #[inline]
+    #[inline(always)]
     fn value(&mut self, parent: u64, depth: usize) -> Option<Option<&'a [u8]>> {
         match self.cursor.next().filter(|_| depth <= MAX_DEPTH)? {
             Token::Text(text) => return Some(Some(text)),
@@ -234,7 +245,7 @@ impl<'a, F: FnMut(&Field<'a>)> Walk<'a, '_, F> {
             self.entries += 1;
             let name = self.value(parent, depth)?.filter(|_| len <= MAX_FIELDS);
             let key = start..self.cursor.at;
-            let declared = name.and_then(|name| self.names.get(name));
+            let declared = name.and_then(|name| self.names.get(name).copied());
             self.value(declared.map_or(parent, |(hash, _)| hash), depth)?;
             let Some(name) = name else { continue };
             let (hash, is_declared) = declared.unwrap_or_else(|| (hash(name), false));
@@ -279,12 +290,12 @@ pub(super) fn splice(bytes: &[u8], mut ranges: Vec<Range<usize>>, with: &[u8]) -
 }
 
 /// A digest that ignores the order of elements and entries, and the declared fields that are empty. All releases must compute the same one.
-pub(super) fn fingerprint(bytes: &[u8], names: &Names) -> Result<u64, String> {
+pub(super) fn fingerprint(bytes: &[u8], names: &Names<'_>) -> Result<u64, String> {
     Ok(digest(&mut Cursor::new(bytes), names, 0).ok_or(MALFORMED)?)
 }
 
 /// The digest of one value, which is 0 if the value is empty.
-fn digest(cursor: &mut Cursor<'_>, names: &Names, depth: usize) -> Option<u64> {
+fn digest(cursor: &mut Cursor<'_>, names: &Names<'_>, depth: usize) -> Option<u64> {
     let next = |cursor: &mut Cursor<'_>| digest(cursor, names, depth + 1);
     Some(match cursor.next().filter(|_| depth <= MAX_DEPTH)? {
         Token::Text(text) => hash(text),
@@ -298,7 +309,7 @@ fn digest(cursor: &mut Cursor<'_>, names: &Names, depth: usize) -> Option<u64> {
             let (mut filled, mut empty, mut is_struct) = (0_u64, 0_u64, true);
             for _ in 0..len {
                 let declared = || names.get(cursor.peek_text()?);
-                is_struct = is_struct && declared().is_some_and(|(_, is_field)| is_field);
+                is_struct = is_struct && declared().is_some_and(|(_, is_field)| *is_field);
                 let (key, value) = (next(cursor)?, next(cursor)?);
                 let sum = if value == 0 { &mut empty } else { &mut filled };
                 *sum = sum.wrapping_add(pair(key, value));

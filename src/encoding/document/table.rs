@@ -3,6 +3,9 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+/// This many rows are searched without an index, because most commands have fewer fields.
+const FEW: usize = 24;
+
 /// A lookup first tries the row after the one that was found last. MEASURE
 #[derive(Debug)]
 pub(super) struct Table<K, V> {
@@ -23,10 +26,15 @@ impl<K: Copy + Ord, V> Table<K, V> {
     fn position(&self, key: K) -> Option<usize> {
         let at = match self.rows.get(self.next.get()) {
             Some(row) if row.0 == key => self.next.get(),
-            _ => *self.index.get(&key)?,
+            _ => self.search(key)?,
         };
         self.next.set(at + 1);
         Some(at)
+    }
+
+    fn search(&self, key: K) -> Option<usize> {
+        let found = self.rows.iter().take(FEW).position(|row| row.0 == key);
+        found.or_else(|| self.index.get(&key).copied())
     }
 
     #[inline]
@@ -38,9 +46,11 @@ impl<K: Copy + Ord, V> Table<K, V> {
     #[expect(clippy::indexing_slicing, reason = "a table never removes a row")]
     pub(super) fn get_or_add(&mut self, key: K, value: impl FnOnce() -> V) -> &mut V {
         let at = self.position(key).unwrap_or_else(|| {
-            self.index.insert(key, self.rows.len());
+            let at = self.rows.len();
+            self.index.extend((at >= FEW).then_some((key, at)));
+            self.rows.reserve(FEW.saturating_sub(at));
             self.rows.push((key, value()));
-            self.rows.len() - 1
+            at
         });
         &mut self.rows[at].1
     }

@@ -17,26 +17,37 @@ use super::records::{MAX_DEPTH, hash};
 use crate::encoding::digest::{Mode, fast_hash};
 use crate::encoding::pass::{Form, Name, Observer, Pass, Step, TOO_DEEP};
 
-/// The draft lacks its digest if the value has two forms, because a digest covers the one that is not human-readable.
-pub(super) fn write<T: Serialize>(
+/// Returns only the bytes, which takes less than half of the time of a [`draft`].
+pub(super) fn plain<T: Serialize>(value: &T, max_levels: usize) -> Result<Vec<u8>, String> {
+    let mut pass = Pass::new(Writer::<false>::default(), Mode::Fast, max_levels);
+    pass.observer.bytes.reserve(128);
+    let _ = pass.value(value);
+    pass.observer.failure.map_or(Ok(pass.observer.bytes), Err)
+}
+
+pub(super) fn draft<T: Serialize>(
     value: &T,
     mode: Mode,
     max_levels: usize,
 ) -> Result<Draft, String> {
-    let mut pass = Pass::new(Writer::default(), mode, max_levels);
+    let mut pass = Pass::new(Writer::<true>::default(), mode, max_levels);
     pass.observer.bytes.reserve(128);
-    let digest = pass.value(value).ok();
-    let draft = Draft {
+    let mut digest = pass.value(value).ok();
+    pass.observer.failure.map_or(Ok(()), Err)?;
+    // A digest covers the form that is not human-readable, which the writer has not seen.
+    if pass.has_two_forms.get() {
+        digest = mode.digest(value);
+    }
+    Ok(Draft {
         body: pass.observer.bytes,
         notes: pass.observer.notes,
         mode,
-        digest: digest.filter(|_| !pass.has_two_forms.get()),
-    };
-    pass.observer.failure.map_or(Ok(draft), Err)
+        digest,
+    })
 }
 
 #[derive(Default)]
-struct Writer {
+struct Writer<const TAKES_NOTES: bool> {
     bytes: Vec<u8>,
     notes: Notes,
     /// The arrays and maps around the current value.
@@ -88,9 +99,10 @@ fn header(to: &mut Vec<u8>, form: Form, len: usize) -> Result<(), Error> {
     written.map(drop).map_err(Error::custom)
 }
 
-impl Observer for Writer {
+impl<const TAKES_NOTES: bool> Observer for Writer<TAKES_NOTES> {
     /// Serde always decodes in the human-readable form below `flatten`, `tag` and `untagged`, so only that form works everywhere.
     const IS_HUMAN_READABLE: bool = true;
+    const NEEDS_DIGESTS: bool = TAKES_NOTES;
 
     #[inline]
     fn output(&mut self) -> Option<&mut Vec<u8>> {
@@ -100,7 +112,7 @@ impl Observer for Writer {
     #[inline]
     fn open(&mut self, form: Form, len: Option<usize>, types: &[Name]) -> Result<(), Error> {
         let map = self.notes.kinds.len();
-        if matches!(form, Form::Struct | Form::Map) {
+        if TAKES_NOTES && matches!(form, Form::Struct | Form::Map) {
             self.notes.kinds.push(0);
             for name in types {
                 self.notes.describe(map, fast_hash(name.as_bytes()));
@@ -123,7 +135,7 @@ impl Observer for Writer {
             // A map with one entry encloses the content of a variant.
             self.open(Form::Map, Some(1), &[])?;
         }
-        let Some(open) = self.open.last_mut().filter(|_| step != Step::Some) else {
+        let Some(open) = self.open.last_mut().filter(|_| !matches!(step, Step::Some)) else {
             return Ok(());
         };
         open.step = Some(step);
@@ -135,13 +147,15 @@ impl Observer for Writer {
                 key_digest: 0,
                 ordered: self.ordered,
             };
-            self.notes.entries.push(0);
+            if TAKES_NOTES {
+                self.notes.entries.push(0);
+            }
         }
         if let Step::Field(name) | Step::Variant(_, name) = step {
             write_str(&mut self.bytes, name).map_err(Error::custom)?;
-            let hash = self.notes.names.declare(name, open.entry.is_field);
-            if open.entry.is_field {
-                self.notes.describe(open.map, hash);
+            if TAKES_NOTES {
+                self.notes
+                    .declare(name, open.entry.is_field.then_some(open.map));
             }
         }
         if self.open.len() > MAX_DEPTH {
@@ -152,25 +166,25 @@ impl Observer for Writer {
 
     #[inline(always)]
     fn leave(&mut self, step: Step<'static>, digest: u64, is_literal: bool) {
-        let Some(open) = self.open.last_mut().filter(|_| step != Step::Some) else {
+        let Some(open) = self.open.last_mut().filter(|_| !matches!(step, Step::Some)) else {
             return;
         };
         let entry = &mut open.entry;
         open.step = None;
-        if step == Step::Key {
+        if let Step::Key = step {
             (entry.is_field, entry.key_digest) = (is_literal, digest);
         } else {
             open.count += 1;
         }
         // The name of a flattened field, or the tag of an enum.
-        if is_literal && entry.is_field {
+        if TAKES_NOTES && is_literal && entry.is_field {
             self.notes.describe(open.map, digest);
         }
         if let Step::Value | Step::Field(_) | Step::Variant(..) = step
             && let Some(note) = self.notes.entries.get_mut(entry.index)
         {
             let flag = |flag, is_set| if is_set { flag } else { 0 };
-            *note = (entry.key_digest >> 1 ^ digest) as u16 & DIGEST
+            *note = ((entry.key_digest >> 1) ^ digest) as u16 & DIGEST
                 | flag(IS_FIELD, entry.is_field)
                 | flag(IS_UNORDERED, self.ordered == entry.ordered);
         }
@@ -190,7 +204,8 @@ impl Observer for Writer {
         let Some(open) = self.open.pop() else {
             return Ok(());
         };
-        if open.form != Form::Struct && open.count > 1 && !collection.is_some_and(is_hashed) {
+        let has_order = TAKES_NOTES && open.form != Form::Struct && open.count > 1;
+        if has_order && !collection.is_some_and(is_hashed) {
             self.ordered += 1;
         }
         if let Some(at) = open.missing_header {

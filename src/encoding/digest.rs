@@ -13,6 +13,10 @@ use super::pass::{Observer, Pass};
 pub(crate) const MAX_LEVELS: usize = 1_024;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
+#[cfg_attr(
+    not(feature = "codec"),
+    expect(dead_code, reason = "only documents use the other modes")
+)]
 pub(crate) enum Mode {
     /// The mode of [`digest`]. The results of the other modes must not leave the process.
     Stable,

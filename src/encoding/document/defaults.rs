@@ -145,7 +145,10 @@ impl Draft {
     }
 }
 
-/// Decides whether an error would recur for every value of the field. If serde rewords one of these errors, fields are tested more often.
+/// Decides whether an error would recur for every value of the field. Serde's errors are only text, so this reads their wording.
+///
+/// Otherwise each required field would be tested again whenever its value changes, which nearly triples the instructions to encode a
+/// command with a user record. The result only selects later tests, so a reworded error costs time, and never data.
 fn failure(group: &Group<'_, '_>, error: &str) -> Learned {
     let name = group.cells.first().map(|it| it.name).unwrap_or_default();
     let is_missing = error == format!("missing field `{}`", String::from_utf8_lossy(name));

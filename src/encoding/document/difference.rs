@@ -18,7 +18,7 @@ pub(crate) struct Path(Vec<String>);
 
 impl Path {
     fn named(root: &str) -> Self {
-        Self([root.to_owned()].into())
+        Self(vec![root.to_owned()])
     }
 
     /// `key` begins with the encoded key, for an entry of a map.

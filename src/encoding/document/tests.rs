@@ -332,6 +332,44 @@ fn a_value_that_would_come_back_changed_is_refused() {
 }
 
 #[test]
+fn a_value_is_refused_even_if_its_type_ignores_the_error_of_a_part() {
+    #[derive(Deserialize)]
+    struct Careless(Vec<std::time::SystemTime>);
+    impl Serialize for Careless {
+        fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            use serde::ser::SerializeSeq;
+            let mut list = to.serialize_seq(None)?;
+            (self.0.iter()).for_each(|time| drop(list.serialize_element(time)));
+            list.end()
+        }
+    }
+    let early = std::time::UNIX_EPOCH - std::time::Duration::from_secs(1);
+    let error = encode(&Careless(vec![early])).unwrap_err();
+    assert!(error.contains("`[0]`"), "{error}");
+}
+
+#[test]
+fn a_reordered_list_is_found_by_its_path_unless_it_is_a_known_set() {
+    use std::collections::BTreeSet;
+    let value = |roles: [u8; 2], keys: [(u8, u8); 2]| {
+        let maps = keys.map(|key| BTreeMap::from([(key, 0)]));
+        to_bytes(&(BTreeMap::from([("Ann Lee", roles)]), maps)).unwrap()
+    };
+    let (left, right) = (
+        value([1, 2], [(1, 2), (2, 1)]),
+        value([2, 1], [(2, 1), (1, 2)]),
+    );
+    let found = difference::reordered(&left, &right, "state", &BTreeSet::new());
+    let paths = BTreeSet::from_iter(found.values().map(ToString::to_string));
+    assert_eq!(
+        Vec::from_iter(paths),
+        [r#"state[0]["Ann Lee"]"#, "state[1]"]
+    );
+    let sets = found.into_keys().collect();
+    assert!(difference::reordered(&left, &right, "state", &sets).is_empty());
+}
+
+#[test]
 fn the_fingerprint_ignores_compatible_edits_and_sees_other_data() {
     let old = fingerprint(&OLD);
     assert_eq!(

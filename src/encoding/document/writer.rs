@@ -17,7 +17,7 @@ use super::records::{MAX_DEPTH, hash};
 use crate::encoding::digest::{Mode, fast_hash};
 use crate::encoding::pass::{Form, Name, Observer, Pass, Step, TOO_DEEP};
 
-/// Returns only the bytes, which takes less than half of the time of a [`draft`].
+/// Returns only the bytes. With the notes and the digest of a [`draft`], decoding a small command takes about twice the instructions.
 pub(super) fn plain<T: Serialize>(value: &T, max_levels: usize) -> Result<Vec<u8>, String> {
     let mut pass = Pass::new(Writer::<false>::default(), Mode::Fast, max_levels);
     pass.observer.bytes.reserve(128);

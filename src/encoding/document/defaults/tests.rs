@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashSet};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::encoding::digest::{digest, pair};
-use crate::encoding::document::tests::{fingerprint, read, types};
+use crate::encoding::document::tests::{Stored, fingerprint, read, types};
 use crate::encoding::document::{Specimen, encode};
 use values::Any;
 use values::source::Source;
@@ -54,6 +54,25 @@ fn a_document_is_decoded_twice_once_the_defaults_are_known() {
             .unwrap(),
         [2, 2]
     );
+}
+
+/// Fails if serde rewords one of the errors by which a field is known to have no default.
+#[test]
+fn a_field_that_serde_refuses_to_miss_is_tested_only_once() {
+    types! {
+        struct Required { #[serde(deserialize_with = "counted")] id: u64, a: u64 }
+        #[serde(deny_unknown_fields)] struct Closed { #[serde(deserialize_with = "counted")] id: u64, #[serde(default)] a: u64 }
+        #[serde(untagged)] enum Untagged { Only(Required) }
+    }
+    fn decodes<T: Stored>(value: fn(u64) -> T) -> usize {
+        encode(&value(1)).unwrap();
+        DECODES.set(0);
+        encode(&value(2)).unwrap();
+        DECODES.get()
+    }
+    assert_eq!(decodes(|id| Required { id, a: id }), 1);
+    assert_eq!(decodes(|id| Closed { id, a: id }), 1);
+    assert_eq!(decodes(|id| Untagged::Only(Required { id, a: id })), 1);
 }
 
 #[test]

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::*;
 
-pub(super) trait Stored: Serialize + DeserializeOwned + PartialEq + Debug {}
+pub(super) trait Stored: Serialize + DeserializeOwned + PartialEq + Debug + 'static {}
 
-impl<T: Serialize + DeserializeOwned + PartialEq + Debug> Stored for T {}
+impl<T: Serialize + DeserializeOwned + PartialEq + Debug + 'static> Stored for T {}
 
 /// Declares types that can be stored.
 macro_rules! types {
@@ -329,6 +329,44 @@ fn a_value_that_would_come_back_changed_is_refused() {
     );
     let deep = (0..MAX_DEPTH + 1).fold(json!(1), |inner, _| json!([inner]));
     assert!(encode(&deep).unwrap_err().contains("too deeply"));
+}
+
+#[test]
+fn a_value_is_refused_even_if_its_type_ignores_the_error_of_a_part() {
+    #[derive(Deserialize)]
+    struct Careless(Vec<std::time::SystemTime>);
+    impl Serialize for Careless {
+        fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            use serde::ser::SerializeSeq;
+            let mut list = to.serialize_seq(None)?;
+            (self.0.iter()).for_each(|time| drop(list.serialize_element(time)));
+            list.end()
+        }
+    }
+    let early = std::time::UNIX_EPOCH - std::time::Duration::from_secs(1);
+    let error = encode(&Careless(vec![early])).unwrap_err();
+    assert!(error.contains("`[0]`"), "{error}");
+}
+
+#[test]
+fn a_reordered_list_is_found_by_its_path_unless_it_is_a_known_set() {
+    use std::collections::BTreeSet;
+    let value = |roles: [u8; 2], keys: [(u8, u8); 2]| {
+        let maps = keys.map(|key| BTreeMap::from([(key, 0)]));
+        to_bytes(&(BTreeMap::from([("Ann Lee", roles)]), maps)).unwrap()
+    };
+    let (left, right) = (
+        value([1, 2], [(1, 2), (2, 1)]),
+        value([2, 1], [(2, 1), (1, 2)]),
+    );
+    let found = difference::reordered(&left, &right, "state", &BTreeSet::new());
+    let paths = BTreeSet::from_iter(found.values().map(ToString::to_string));
+    assert_eq!(
+        Vec::from_iter(paths),
+        [r#"state[0]["Ann Lee"]"#, "state[1]"]
+    );
+    let sets = found.into_keys().collect();
+    assert!(difference::reordered(&left, &right, "state", &sets).is_empty());
 }
 
 #[test]

@@ -238,7 +238,11 @@ impl<I: Id> Election<I> {
     /// Whether this leader is to leave, and a voter that stays could take over at once.
     fn can_leave_now(&self) -> bool {
         let is_ready = |peer: &Peer<I>| {
-            peer.may_succeed() && !peer.is_far_behind() && peer.membership == Delivery::Confirmed
+            // An unfit voter is better than none. It answers like one that never leads, so it gets only one attempt.
+            let is_untried = peer.is_live_voter() && peer.extra().transfer_attempts == 0;
+            (peer.may_succeed() || is_untried)
+                && !peer.is_far_behind()
+                && peer.membership == Delivery::Confirmed
         };
         !self.has_say(&self.settings.me)
             && (self.peers.iter()).any(|peer| self.has_say(&peer.id) && is_ready(peer))

@@ -26,7 +26,7 @@ use crate::raft::{DiskLog, LogStore, Snapshot, SnapshotPart};
 use crate::replica::{ReplicaConfig, ReplicaError};
 use crate::runtime::blocking;
 use crate::runtime::clock::{now, seed, seeded};
-use crate::store::files::{sync_directory, with_suffix};
+use crate::store::files::{open_patiently, sync_directory, with_suffix};
 use crate::types::message::LogPosition;
 
 const MAGIC: [u8; 8] = *b"SRBACKP1";
@@ -44,7 +44,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// is then unchanged.
     pub async fn backup(&self, file: impl AsRef<Path>) -> io::Result<()> {
         let stored = self.confirmed_state().await.map_err(io::Error::other)?;
-        save(stored, file.as_ref()).await
+        save(stored, file.as_ref(), true).await
     }
 
     /// Writes a [backup](Self::backup) of a state that [may be stale](Self::read_stale), for a node that has lost its majority. A warning
@@ -53,11 +53,12 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// Prefer [a recovery](crate::guide::replicated_cluster#recover-from-a-lost-majority), which keeps the node's whole log.
     ///
     /// # Errors
-    /// Fails like [`read_stale`](Self::read_stale), if the state cannot be stored, or if the file cannot be written.
+    /// Fails like [`read_stale`](Self::read_stale), if the state cannot be stored, or if the file cannot be written. It also
+    /// fails if the file exists, because that may be a newer backup.
     pub async fn backup_stale(&self, file: impl AsRef<Path>) -> io::Result<()> {
         let stored = self.local_state().await.map_err(io::Error::other)?;
         let (entry, file) = (stored.position.index, file.as_ref());
-        save(stored, file).await?;
+        save(stored, file, false).await?;
         tracing::warn!(
             ?file,
             "wrote a backup that lacks all writes after entry {entry}, even acknowledged ones"
@@ -66,14 +67,18 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     }
 }
 
-async fn save<T: StateMachine>(stored: StateGuard<T>, file: &Path) -> io::Result<()> {
+async fn save<T: StateMachine>(
+    stored: StateGuard<T>,
+    file: &Path,
+    may_replace: bool,
+) -> io::Result<()> {
     let file = file.to_owned();
     let written = blocking::run("state-backup", move || {
         let (position, capture) = (stored.position, stored.capture());
         drop(stored);
         let snapshot = capture.finish_blocking().result;
         let snapshot = snapshot.map_err(|cause| io::Error::other(unstorable(&cause)))?;
-        write_backup(&file, position, &snapshot).map_err(|error| {
+        write_backup(&file, position, &snapshot, may_replace).map_err(|error| {
             let message = format!("cannot write the backup {}: {error}", file.display());
             io::Error::new(error.kind(), message)
         })
@@ -82,7 +87,16 @@ async fn save<T: StateMachine>(stored: StateGuard<T>, file: &Path) -> io::Result
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
-fn write_backup(file: &Path, position: LogPosition, snapshot: &[u8]) -> io::Result<()> {
+fn write_backup(
+    file: &Path,
+    position: LogPosition,
+    snapshot: &[u8],
+    may_replace: bool,
+) -> io::Result<()> {
+    if !may_replace && fs::exists(file)? {
+        let problem = "the file exists, and may be newer than a stale backup: choose another name";
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, problem));
+    }
     let header = [
         MAGIC,
         position.term.to_le_bytes(),
@@ -97,7 +111,8 @@ fn write_backup(file: &Path, position: LogPosition, snapshot: &[u8]) -> io::Resu
     let mut options = File::options();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut to = options.write(true).create_new(true).open(&partial)?;
+    options.write(true).create_new(true);
+    let mut to = open_patiently(&partial, |path| options.open(path))?;
     let parts = [&header, snapshot, &checksum.finalize().to_le_bytes()];
     let written = parts.into_iter().try_for_each(|part| to.write_all(part));
     let written = written.and_then(|()| to.sync_all());

@@ -129,7 +129,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// Calls `read` with this node's state as it is, without asking the leader. It works on a node that has lost its majority.
     ///
     /// **The state can lack acknowledged writes.** A node that was restarted without a leader has only its last snapshot, because it
-    /// does not know which of its later entries are committed.
+    /// does not know which of its later entries are committed. That is the empty state if it has logged less than 1 MiB of commands.
     ///
     /// # Errors
     /// Fails if the node has not loaded any state in time, as when its disk is empty, or if a command has panicked.

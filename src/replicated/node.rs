@@ -105,7 +105,8 @@ impl<T: StateMachine> Replicated<T> {
         let raft = Raft::new(parts.election.clone(), LogLimits::default(), log);
         let mut raft = raft.map_err(|error| ReplicaError::Log(error.into()))?;
         let (handle, applying) = raft.replicate();
-        if !raft.state().hard_state().membership().is_founded() || raft.log().last().index == 0 {
+        // A node that was restored from a backup has a state, and may found a cluster with it.
+        if raft.log().last().index == 0 {
             raft.forbid_founding(parts.founding_ban()?);
         }
         let (leadership, drain_timeout) =

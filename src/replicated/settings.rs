@@ -191,7 +191,9 @@ impl NodeParts {
             let is_listed = listed.iter().chain([me]).any(|it| it.as_str() == id);
             // A log that cannot be read may be one of this service.
             let is_ours = || DiskLog::is_owned_by(&path, id, self.cluster()).unwrap_or(true);
-            (!is_listed && path.join("log").exists() && is_ours())
+            // A node takes its first snapshot as soon as it has a cluster. Without one, the log may come from a mistyped peer list.
+            let was_used = || listed.len() <= 1 || id == LOCAL_ID || DiskLog::has_snapshot(&path);
+            (!is_listed && path.join("log").exists() && was_used() && is_ours())
                 .then(|| (id.to_owned(), path.clone()))
         };
         let entries = self.directory.parent().and_then(|it| fs::read_dir(it).ok());

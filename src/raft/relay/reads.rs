@@ -15,7 +15,8 @@ use crate::raft::replication::{ReadIndex, Replication};
 use crate::runtime::request_queue::Receiver;
 use crate::types::id::Id;
 
-/// How many rounds can wait for the leader or for the state machine. Further reads queue up, and then share a round.
+/// How many rounds can wait for the leader or for the state machine. Further reads queue up, and then share a round. Rounds
+/// without a caller take at most half of them.
 const MAX_ROUNDS: usize = 8;
 
 /// The longest time between two rounds, as far as the node is polled.
@@ -158,8 +159,17 @@ impl<I: Id> Reads<I> {
     }
 
     fn begin_round(&mut self, now: Instant, log: &Replication<I>, cx: &Context<'_>) {
-        let callers = self.queue.take_admitted(cx);
-        if !callers.is_empty() || self.last_began.is_none_or(|at| now >= at + PROBE_INTERVAL) {
+        let mut callers = self.queue.take_admitted(cx);
+        let is_due = self.last_began.is_none_or(|at| now >= at + PROBE_INTERVAL);
+        if !callers.is_empty() || (is_due && self.rounds.len() < MAX_ROUNDS / 2) {
+            // A round that no leader has been asked about joins the new one, so a node without a leader never runs out of rounds.
+            let is_unsent = |it: &mut Round| matches!(it.stage, Stage::Asking(None));
+            let waiting = self.rounds.pop_if(is_unsent).into_iter();
+            callers.extend(
+                waiting
+                    .flat_map(|it| it.callers)
+                    .filter(|it| !it.is_closed()),
+            );
             self.last_began = Some(now);
             self.last_id = self.last_id.wrapping_add(1);
             self.rounds.push(Round {

@@ -72,6 +72,13 @@ fn replace_leader(cluster: &mut Cluster<LogNode<u64>>) -> (u64, Vec<u64>) {
 fn a_leader_that_cannot_reach_its_replacement_hands_over() {
     for seed in seeds(8) {
         let mut cluster = Cluster::logs(1..=3_u64).joiners([4]).build(seed).unwrap();
+        let leader = cluster.settle(LIMIT).unwrap();
+        // An unfit successor is better than none.
+        for id in (1..=3).filter(|id| *id != leader && seed % 2 == 1) {
+            let unfit = LogInput::Command(Command::SetFit(false));
+            cluster.ask(&id, unfit).unwrap();
+        }
+        cluster.run(Duration::from_secs(1)).unwrap();
         let (_, target) = replace_leader(&mut cluster);
         let is_done = |it: &World<_>| it.state(&4).is_some_and(|it| it.voters() == target);
         let took = cluster.run_until(LIMIT, is_done).unwrap();
@@ -80,7 +87,7 @@ fn a_leader_that_cannot_reach_its_replacement_hands_over() {
 }
 
 #[test]
-fn a_leader_that_waits_for_its_replacement_does_not_hand_over_to_nodes_that_never_lead() {
+fn a_leader_that_waits_for_its_replacement_gives_up_on_successors_that_never_lead() {
     let only_one_leads = |config: Config<u64>| {
         let can_lead = *config.node_id() == 1;
         config.can_lead(can_lead)
@@ -88,6 +95,7 @@ fn a_leader_that_waits_for_its_replacement_does_not_hand_over_to_nodes_that_neve
     let nodes = Cluster::logs(1..=3_u64).joiners([4]).config(only_one_leads);
     let mut cluster = nodes.build(0).unwrap();
     let (leader, _) = replace_leader(&mut cluster);
+    cluster.run(LIMIT).unwrap();
     let is_disturbed = |it: &World<_>| it.lease_holders().all(|(id, _)| *id != leader);
     assert_eq!(cluster.run_until(LIMIT, is_disturbed).unwrap(), None);
 }

@@ -198,6 +198,8 @@ async fn a_restarted_survivor_has_its_last_snapshot_and_never_an_earlier_state()
             (Folder::new(), support::traces::listen(tracing::Level::WARN));
         bank.backup_stale(folder.join("backup")).await.unwrap();
         assert_eq!(log.count("lacks all writes after entry"), 1);
+        let error = bank.backup_stale(folder.join("backup")).await.unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists);
     }
 }
 

@@ -210,3 +210,30 @@ async fn a_rolling_restart_fails_an_accepted_write_only_after_the_stop_timeout()
     assert!(answers.is_sorted_by(|a, b| a < b), "{answers:?}");
     stop_all(nodes).await;
 }
+
+#[tokio::test]
+async fn an_unused_log_and_a_restore_do_not_keep_a_cluster_from_forming() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    let folder = Folder::new();
+    let ((configs, _ports), file) = (cluster(&folder), folder.join("backup"));
+    let ports = [(); 2].map(|()| ReservedPort::new().unwrap());
+    let peers = |ids: [&str; 2]| [0, 1].map(|at| format!("{}={}", ids[at], ports[at].address()));
+    let pair = |ids| ReplicaConfig::new("bank", peers(ids), &*folder).peers_secret(PEERS_SECRET);
+    drop(Replicated::<Bank>::new(pair(["typo", "b"]).id("typo")).unwrap());
+    let nodes = configs.each_ref().map(Running::start);
+    nodes[0].bank.write(deposit(5)).await.unwrap();
+    nodes[0].bank.backup(&file).await.unwrap();
+    stop_all(nodes).await;
+
+    let renamed = ["x", "y"].map(|id| pair(["x", "y"]).id(id));
+    for config in &renamed {
+        Replicated::<Bank>::restore(config.clone(), &file)
+            .await
+            .unwrap();
+    }
+    let nodes = renamed.each_ref().map(Running::start);
+    assert_eq!(nodes[0].bank.write(deposit(1)).await, Ok(6));
+    stop_all(nodes).await;
+}

@@ -166,3 +166,23 @@ async fn a_slow_state_machine_makes_a_follower_unready_but_not_the_leader() {
         assert!(error.to_string().contains("more slowly than"), "{error}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_a_leader_stops_at_once_after_its_reads_have_timed_out() {
+    let (mut group, [_, id, _], [_, bank, _]) = three::<Bank>(LogLimits::default()).await;
+    group.nodes.retain(|it, _| *it == id);
+    for _ in 0..10 {
+        let error = group
+            .until(bank.with_timeout(ms(3_000)).read(Bank::total))
+            .await
+            .unwrap_err();
+        assert!(
+            error.to_string().contains("cannot reach a majority"),
+            "{error}"
+        );
+    }
+    let began = tokio::time::Instant::now();
+    group.nodes.get_mut(&id).unwrap().stop();
+    group.until(bank.ended()).await;
+    assert_eq!(began.elapsed(), ms(0));
+}

@@ -1,6 +1,6 @@
 //! Recognizes the log of another node without opening it. Opening takes its lock and can change its files, and that node may be running.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
@@ -10,6 +10,12 @@ use super::tables::VERSION;
 const CHUNK: u64 = 1 << 20;
 
 impl DiskLog {
+    #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
+    pub(crate) fn has_snapshot(folder: &Path) -> bool {
+        let mut files = fs::read_dir(folder).into_iter().flatten().flatten();
+        files.any(|it| it.file_name().to_string_lossy().starts_with("snapshot-"))
+    }
+
     /// Whether the directory holds a log of this node of this cluster. It searches the database for the record of its owner.
     #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
     pub(crate) fn is_owned_by(folder: &Path, node_id: &str, cluster: &str) -> io::Result<bool> {

@@ -38,7 +38,7 @@ async fn serve<E, S: Stream<Item = Result<Packet, E>> + Sink<Packet>>(
         tokio::select! {
             item = node.try_next() => match item? {
                 Some(ToNode(peer, message)) => writers.send(ToNode(peer, Packet::Election(message))).await?,
-                Some(_state) => {}
+                Some(_) => {}
                 None => return Ok(writers.close().await?), // sends the handover
             },
             Some((peer, socket)) = connections.next() => {

@@ -87,9 +87,6 @@ impl<I: Id> Election<I> {
         index: usize,
         message: &Message<I>,
     ) -> Result<(), Rejection> {
-        if self.has_failed {
-            self.note_running_peer(now, index);
-        }
         let (term, membership_version) = (message.term, message.membership_version);
         match message.kind {
             MessageKind::PreVoteRequest {
@@ -104,6 +101,7 @@ impl<I: Id> Election<I> {
                     position,
                     priority,
                 };
+                self.note_running_peer(now, index);
                 self.on_pre_vote_request(now, index, request);
                 Ok(())
             }
@@ -111,7 +109,10 @@ impl<I: Id> Election<I> {
                 round,
                 granted,
                 ref leader,
-            } => self.on_pre_vote_response(now, index, term, round, granted, leader.clone()),
+            } => {
+                self.note_running_peer(now, index);
+                self.on_pre_vote_response(now, index, term, round, granted, leader.clone())
+            }
             MessageKind::VoteRequest { position, transfer } => {
                 self.on_vote_request(now, index, term, membership_version, position, transfer);
                 Ok(())

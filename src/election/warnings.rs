@@ -57,11 +57,16 @@ impl<I: Id> Election<I> {
     }
 
     /// Remembers a peer for two campaigns, because each ballot starts with no answers and would call a slow voter unreachable.
-    #[cold]
+    #[inline]
     pub(super) fn note_running_peer(&mut self, now: Timestamp, index: usize) {
-        if self.leads() {
-            return;
+        if self.has_failed && !self.leads() {
+            self.remember_running_peer(now, index);
         }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn remember_running_peer(&mut self, now: Timestamp, index: usize) {
         let until = now + (self.settings.election_timeout + self.patience()) * 2;
         let trouble = self.warnings.0.get_or_insert_default();
         trouble.running_peers.insert(index, until);

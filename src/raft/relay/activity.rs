@@ -91,6 +91,8 @@ impl Activity {
         let cause = if has_ignored_request || self.due_at.is_some_and(is_overdue) {
             "its node is not being polled: check that the program runs it, and that no arm of the `select!` loop that polls it awaits a \
              request or blocks"
+        } else if self.is_removed {
+            "this node is not a member of the cluster: it was removed, or has not joined yet"
         } else if self.stuck.is_some_and(|(_, since)| is_overdue(since)) {
             "this node's state machine is not applying commands: look for a slow command or read, and poll the future from \
              `Raft::replicate` if you use that"

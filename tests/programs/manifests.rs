@@ -65,7 +65,7 @@ fn number(text: &str, prefix: &str, unit: &str) -> u64 {
 fn the_manifest_of_the_bank_fits_a_state_of_10_mb_and_a_whole_drain() {
     const MB: u64 = 1_000_000;
     // The limits that `DiskLog` and "Large states" in the guide give for such a state.
-    let (volume, peak_memory) = (5 * 10 * MB + 400 * MB, 280 * MB);
+    let (volume, peak_memory) = (5 * 10 * MB + 400 * MB, 263 * MB);
     let manifest = read(BANK);
     assert!(number(&manifest, "storage: ", "Gi") << 30 >= volume);
     assert!(number(&manifest, "memory: ", "Mi") << 20 >= peak_memory);

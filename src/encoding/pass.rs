@@ -28,7 +28,7 @@ pub(super) enum Step<'a> {
     Variant(u32, &'a str),
 }
 
-/// What postcard writes for a value. If the values at a node of a shape differ, the highest variant counts.
+/// The postcard encoding of a value. If the values at a node of a shape differ, the highest variant counts.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Content {
     /// The value takes no bytes, so its position does not matter.

@@ -1,4 +1,4 @@
-//! What the vote file, the log and backups need from the file system. All of it blocks.
+//! Blocking file system helpers for the vote file, the log and backups.
 #![expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
 
 use std::fs::{File, TryLockError};
@@ -43,8 +43,8 @@ impl Drop for FileLock {
     }
 }
 
-/// Opens a file, and waits for as long as there is no free file descriptor, as during a burst of connections. To the node, that looks
-/// like a stalled disk, so it acknowledges nothing meanwhile. A failed open has changed nothing, so it is safe to repeat, unlike a sync.
+/// Opens a file, retrying while the process is out of file descriptors. The node treats the wait as a stalled disk, and acknowledges
+/// nothing until it ends. Unlike a failed sync, a failed open has no side effects, so it is safe to retry.
 pub(crate) fn open_patiently<'a>(
     path: &'a Path,
     open: impl Fn(&'a Path) -> io::Result<File>,

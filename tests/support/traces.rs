@@ -21,7 +21,7 @@ static SECOND: LazyLock<Dispatch> = LazyLock::new(|| {
 pub struct Log(Arc<Mutex<Vec<u8>>>, Arc<Notify>);
 
 impl Log {
-    /// Resolves as soon as there is a new line since the last call. Only one task may wait.
+    /// Waits until a line has been logged after the previous call. Only one task may wait.
     pub async fn written(&self) {
         self.1.notified().await;
     }

@@ -16,7 +16,7 @@ use super::super::Command;
 use super::super::nodes::PATIENCE;
 use super::site::{Kind, Site};
 
-/// What the users of the cluster have seen.
+/// The results that the cluster's clients have observed.
 #[derive(Default)]
 pub(super) struct Ledger {
     writes: u64,

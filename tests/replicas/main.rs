@@ -15,6 +15,8 @@ mod released_0d6ee5b;
 mod released_3335a9c;
 #[path = "../released/591148c.rs"]
 mod released_591148c;
+#[path = "../released/6d02ae6.rs"]
+mod released_6d02ae6;
 #[path = "../released/aa73668.rs"]
 mod released_aa73668;
 #[path = "../released/c45527e.rs"]

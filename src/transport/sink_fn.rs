@@ -70,8 +70,7 @@ pub struct SinkFn<T, F, Fut, E> {
     f: F,
     /// Boxed, so that a transport needs no `pin!`. All calls reuse the allocation.
     call: Pin<Box<Option<Fut>>>,
-    /// Waits for the next flush or item. An error from `poll_ready` would mean that the whole sink is broken, and the caller would
-    /// discard its queued messages. A peer for which every call fails would then silence the peers that are queued after it.
+    /// Waits for the next flush or item, because `send` and `feed` would drop their own item after an error from `poll_ready`.
     error: Option<E>,
     // These two pointers replace bounds on the `Sink` implementation. With the bounds, rustc cannot prove that an `async` block
     // that forwards into this sink is `Send` if `Fut` or `E` contains a lifetime, as a borrowed client or a `Box<dyn Error>` does.

@@ -176,6 +176,12 @@ impl<I: Id, M: Payload, T: Sink<(I, M)>> Link<I, M, T> {
         this.outgoing.offer(this.transport, cx, item)
     }
 
+    /// Sends these messages instead of the queued ones, without waiting, because the driver is being dropped.
+    pub(super) fn send_last(self: Pin<&mut Self>, items: Vec<(I, M)>) {
+        let this = self.project();
+        this.outgoing.send_last(this.transport, items);
+    }
+
     /// No more messages follow. From now on, `poll_send` always flushes, and gives up after a time.
     pub(super) fn drain(self: Pin<&mut Self>) {
         if self.progress == Progress::Open {
@@ -185,7 +191,7 @@ impl<I: Id, M: Payload, T: Sink<(I, M)>> Link<I, M, T> {
 
     /// Moves the queued messages into the transport, and flushes it if `flushes` is set. Ready: nothing is left to do.
     ///
-    /// This cannot fail forever, because each error discards at least one message.
+    /// This cannot fail forever, because the number of errors is limited by the number of messages.
     pub(super) fn poll_send(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -1,7 +1,12 @@
 //! The queue for one transport that carries messages to many peers.
+//!
+//! An error of `poll_ready` or `poll_flush` is ambiguous. The whole transport may be down, or it may be reporting that an earlier
+//! message to one peer has failed, as `with`, `buffer` and `split` do. So each message that was sent accounts for one error. Only a
+//! transport that returns more errors than that counts as down.
 
+use std::mem;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use futures_sink::Sink;
@@ -10,6 +15,9 @@ use crate::transport::keyed_queue::KeyedQueue;
 use crate::transport::queue::Queue;
 use crate::types::id::Id;
 use crate::types::message::Payload;
+
+/// How many messages can still account for an error after a successful flush. A client may learn only later that they have failed.
+const MAX_LATE_ERRORS: u16 = 32;
 
 /// Messages that wait for a transport, in one queue per peer. The peers take turns, so a long queue does not delay the others.
 pub(super) struct Outgoing<I, M: Payload> {
@@ -20,6 +28,10 @@ pub(super) struct Outgoing<I, M: Payload> {
     /// When the transport first refused the message that leaves next.
     blocked_since: Option<Instant>,
     needs_flush: bool,
+    /// How many more errors the messages that were sent can account for.
+    error_budget: u16,
+    /// An error was returned, and neither a send nor a flush has succeeded since.
+    is_retrying: bool,
 }
 
 impl<I: Id, M: Payload> Outgoing<I, M> {
@@ -29,6 +41,8 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
             spare: Vec::new(),
             blocked_since: None,
             needs_flush: false,
+            error_budget: 0,
+            is_retrying: false,
         }
     }
 
@@ -62,12 +76,29 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
         cx: &mut Context<'_>,
         item: (I, M),
     ) -> Result<(), T::Error> {
-        if self.waiting.is_empty() && self.check(transport.as_mut().poll_ready(cx))?.is_ready() {
-            self.needs_flush = true;
-            return transport.start_send(item);
+        let mut polled = Poll::Pending;
+        if self.waiting.is_empty() {
+            polled = transport.as_mut().poll_ready(cx);
+        }
+        if let Poll::Ready(Ok(())) = polled {
+            return self.start_send(transport, item);
         }
         self.put(item);
-        Ok(())
+        match polled {
+            Poll::Ready(Err(error)) => self.on_error(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// An error concerns only one message, so the queues stay as they are.
+    fn start_send<T: Sink<(I, M)>>(
+        &mut self,
+        transport: Pin<&mut T>,
+        item: (I, M),
+    ) -> Result<(), T::Error> {
+        (self.needs_flush, self.is_retrying) = (true, false);
+        self.error_budget = self.error_budget.saturating_add(1);
+        transport.start_send(item)
     }
 
     /// Moves everything that waits into the transport, then flushes it if `flushes` is set. Ready: nothing is left to do.
@@ -80,27 +111,51 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
         flushes: bool,
     ) -> Poll<Result<(), T::Error>> {
         while !self.waiting.is_empty() {
-            ready!(self.check(transport.as_mut().poll_ready(cx)))?;
-            // Taken only now: until the transport is ready, a newer message can still replace this one.
-            if let Some(item) = self.take() {
-                self.needs_flush = true;
-                // This error concerns only the message that was sent.
-                transport.as_mut().start_send(item)?;
+            if let Err(error) = ready!(transport.as_mut().poll_ready(cx)) {
+                self.on_error(error)?;
+            } else if let Some(item) = self.take() {
+                // Taken only now: until the transport is ready, a newer message can still replace this one.
+                self.start_send(transport.as_mut(), item)?;
             }
         }
-        if self.needs_flush && flushes {
-            ready!(self.check(transport.poll_flush(cx)))?;
-            self.needs_flush = false;
+        // A flush that fails can leave messages to other peers in the transport's buffer.
+        while self.needs_flush && flushes {
+            if let Err(error) = ready!(transport.as_mut().poll_flush(cx)) {
+                self.on_error(error)?;
+            } else {
+                (self.needs_flush, self.is_retrying) = (false, false);
+                self.error_budget = self.error_budget.min(MAX_LATE_ERRORS);
+            }
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Discards everything if the transport is broken, because it would be stale when the transport works again.
-    fn check<E>(&mut self, polled: Poll<Result<(), E>>) -> Poll<Result<(), E>> {
-        polled.map_err(|error| {
-            *self = Self::new();
-            error
-        })
+    /// Handles an error of `poll_ready` or `poll_flush`. Returns only the first of consecutive errors, so that the retries do not
+    /// flood the owner.
+    #[cold]
+    fn on_error<E>(&mut self, error: E) -> Result<(), E> {
+        let is_repeat = mem::replace(&mut self.is_retrying, true);
+        match self.error_budget.checked_sub(1) {
+            Some(left) => self.error_budget = left,
+            // The transport is down. Its messages would be stale by the time it works again.
+            None => *self = Self::new(),
+        }
+        if is_repeat { Ok(()) } else { Err(error) }
+    }
+
+    /// Discards what waits, and sends as many of these messages as the transport accepts right now.
+    pub(super) fn send_last<T: Sink<(I, M)>>(
+        &mut self,
+        mut transport: Pin<&mut T>,
+        items: Vec<(I, M)>,
+    ) {
+        let cx = &mut Context::from_waker(Waker::noop());
+        self.waiting = KeyedQueue::default();
+        items.into_iter().for_each(|item| self.put(item));
+        while let Poll::Ready(Err(_)) = self.poll_send(transport.as_mut(), cx, false) {}
+        // Messages that have not fitted must not hold up the flush of the others.
+        self.waiting = KeyedQueue::default();
+        while let Poll::Ready(Err(_)) = self.poll_send(transport.as_mut(), cx, true) {}
     }
 
     /// Records that the transport is full, and returns for how long it has refused the next message.

@@ -207,7 +207,6 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
     /// state. `TimeoutNow` does not: the leader's own vote was saved before the others elected it.
     fn hand_over(self: Pin<&mut Self>) {
         let mut this = self.project();
-        let mut transport = this.link.transport_pin_mut();
         let cx = &mut Context::from_waker(Waker::noop());
         // After the second close, a leader does not wait for its owner's work.
         for _ in 0..2 {
@@ -215,17 +214,16 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
         }
         // A node that has shown no state leads nothing. It may never have been inside a runtime, which its store needs.
         let may_lead = this.shown.is_some();
-        let mut has_sent = false;
+        let mut handovers = Vec::new();
         while may_lead && let Poll::Ready(Some(Ok(output))) = this.node.as_mut().poll_output(cx) {
             if let MsgRouter::ToNode(to, message) = output
                 && message.is_timeout_now()
-                && let Poll::Ready(Ok(())) = transport.as_mut().poll_ready(cx)
             {
-                has_sent |= transport.as_mut().start_send((to, message)).is_ok();
+                handovers.push((to, message));
             }
         }
-        if has_sent {
-            let _ = transport.poll_flush(cx);
+        if !handovers.is_empty() {
+            this.link.send_last(handovers);
         }
     }
 }
@@ -495,7 +493,7 @@ pub enum OverError<F, R, W = R> {
     Node(F),
     /// The transport's stream returned an error. The stream of [`Over`] continues.
     Receive(R),
-    /// The transport failed to send. This discards the queued messages, or only the one that the transport rejected. The node
+    /// The transport failed to send. Messages to other peers are [kept](crate::transport#errors-of-a-transport), the node
     /// retransmits what still matters, and the stream continues.
     Send(W),
     /// The transport's stream has ended. The node is stopped, and the stream of [`Over`] ends.

@@ -1,5 +1,6 @@
 //! The kinds of nodes, as the checklist sees them.
 
+use std::array;
 use std::convert::Infallible;
 use std::fmt::{Debug, Display};
 use std::time::Duration;
@@ -58,8 +59,13 @@ pub(super) trait Kind: Sized + 'static {
     /// An id that no node has, and that contains `STRANGER`.
     fn stranger(of: &Id<Self>, number: u64) -> Id<Self>;
 
-    /// The three nodes of a new cluster.
-    fn cluster() -> [(Id<Self>, Self::Node); 3];
+    /// The nodes of a new cluster.
+    fn nodes<const N: usize>() -> [(Id<Self>, Self::Node); N];
+
+    /// The nodes of a new cluster of the usual size.
+    fn cluster() -> [(Id<Self>, Self::Node); 3] {
+        Self::nodes()
+    }
 
     /// What a user writes before `forward`: `Ok` for a node that cannot fail, and otherwise nothing.
     fn output(item: <Self::Node as Stream>::Item) -> Output<Self>;
@@ -76,9 +82,10 @@ pub(super) trait Kind: Sized + 'static {
     fn token(state: &State<Self>) -> Option<u64>;
 }
 
-fn three<N>(node: impl Fn(Config<u64>) -> N) -> [(u64, N); 3] {
-    let config = |id| Config::with_id(id, [1, 2, 3]).unwrap().seed(id);
-    [1, 2, 3].map(|id| (id, node(config(id).drain_timeout(DRAIN_TIMEOUT))))
+fn voters<T, const N: usize>(node: impl Fn(Config<u64>) -> T) -> [(u64, T); N] {
+    let ids: [u64; N] = array::from_fn(|index| index as u64 + 1);
+    let config = |id| Config::with_id(id, ids).unwrap().seed(id);
+    ids.map(|id| (id, node(config(id).drain_timeout(DRAIN_TIMEOUT))))
 }
 
 fn commands<I>() -> [Command<I>; 2] {
@@ -99,8 +106,8 @@ impl Kind for Plain {
         STRANGER * 1_000_000 + number
     }
 
-    fn cluster() -> [(u64, Self::Node); 3] {
-        three(|config| TinyRaft::new(config).unwrap())
+    fn nodes<const N: usize>() -> [(u64, Self::Node); N] {
+        voters(|config| TinyRaft::new(config).unwrap())
     }
 
     fn output(item: MsgRouter<u64>) -> Result<MsgRouter<u64>, Infallible> {
@@ -134,8 +141,8 @@ impl Kind for WithStore {
         STRANGER * 1_000_000 + number
     }
 
-    fn cluster() -> [(u64, Self::Node); 3] {
-        three(|config| {
+    fn nodes<const N: usize>() -> [(u64, Self::Node); N] {
+        voters(|config| {
             let node = TinyRaft::new(config.restore(None)).unwrap();
             node.durable(MemoryStore::new())
         })
@@ -206,9 +213,10 @@ impl Kind for WithRegister {
         stranger
     }
 
-    fn cluster() -> [(ReplicaId, RegisterNode); 3] {
+    fn nodes<const N: usize>() -> [(ReplicaId, RegisterNode); N] {
         let register = LastValue(Row::new(Vec::new()));
-        ["a", "b", "c"].map(|name| {
+        array::from_fn(|index| {
+            let name = &"abcdefg"[index..=index];
             let config = ReplicaConfig::named("orders").id(name).address(name);
             let config = config.drain_timeout(DRAIN_TIMEOUT);
             let node = RegisterNode::new(&config, register.clone()).unwrap();
@@ -249,8 +257,8 @@ impl Kind for Grouped {
         STRANGER * 1_000_000 + number
     }
 
-    fn cluster() -> [(u64, Self::Node); 3] {
-        three(|config| {
+    fn nodes<const N: usize>() -> [(u64, Self::Node); N] {
+        voters(|config| {
             let config = config.drain_timeout(Self::DRAIN_TIMEOUT);
             let mut groups = Groups::new(&config).unwrap();
             groups.insert(7, config).unwrap();
@@ -291,8 +299,8 @@ impl Kind for WithLog {
         STRANGER * 1_000_000 + number
     }
 
-    fn cluster() -> [(u64, Self::Node); 3] {
-        three(|config| Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap())
+    fn nodes<const N: usize>() -> [(u64, Self::Node); N] {
+        voters(|config| Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap())
     }
 
     fn output(item: Output<Self>) -> Output<Self> {

@@ -9,6 +9,7 @@ mod dropping;
 mod faults;
 mod kinds;
 mod network;
+mod sinks;
 mod stopping;
 
 /// Runs a check on virtual time.
@@ -50,7 +51,7 @@ macro_rules! checklist {
         mod $module {
             use super::drivers::Driver;
             use super::kinds::$kind;
-            use super::{alone, driven, dropping, faults, run};
+            use super::{alone, driven, dropping, faults, run, sinks};
 
             $(#[test]
             fn $alone() {
@@ -69,6 +70,13 @@ macro_rules! checklist {
             fn a_faulty_transport_is_survived_and_explained_in_a_short_log() {
                 for seed in support::seeds::seeds(faults::CASES) {
                     run(faults::survives_and_explains::<$kind>(seed, $number));
+                }
+            }
+
+            #[test]
+            fn a_healthy_majority_keeps_its_leader_over_any_sink() {
+                for seed in support::seeds::seeds(sinks::CASES) {
+                    run(sinks::a_healthy_majority_keeps_its_leader::<$kind>(seed, $number));
                 }
             }
 

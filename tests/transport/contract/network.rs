@@ -98,7 +98,7 @@ impl<I: Clone, M> Clone for Port<I, M> {
 }
 
 impl<I: Ord + Clone, M> Port<I, M> {
-    pub(super) fn connect(ids: [I; 3]) -> [Self; 3] {
+    pub(super) fn connect<const N: usize>(ids: [I; N]) -> [Self; N] {
         let line = || Line {
             is_full: false,
             failures: (0, 0),

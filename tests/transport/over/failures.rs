@@ -63,6 +63,42 @@ fn a_failed_send_loses_no_other_message() {
 }
 
 #[test]
+fn a_late_error_of_a_send_loses_no_other_message() {
+    for step in [Step::Ready, Step::Flush] {
+        let (mut over, script, wire) = over([], ENDLESS);
+        assert_eq!(poll(&mut over), shows(0));
+        say(&script, [to(2, heartbeat(1))]);
+        assert_eq!(poll(&mut over), Poll::Pending);
+        wire.set(|line| line.broken = Some(step));
+        say(&script, [to(3, heartbeat(1))]);
+        assert_eq!(poll(&mut over), fails(OverError::Send(Broken(step))));
+        wire.set(|line| line.broken = None);
+        assert_eq!(poll(&mut over), Poll::Pending);
+        assert_eq!(wire.taken(), [(2, heartbeat(1)), (3, heartbeat(1))]);
+        assert_eq!(wire.flushed().0, 2, "{step:?}");
+    }
+}
+
+#[test]
+fn a_transport_that_breaks_after_many_sends_yields_one_error_per_message() {
+    let (mut over, script, wire) = over([], ENDLESS);
+    assert_eq!(poll(&mut over), shows(0));
+    for term in 1..=100 {
+        say(&script, [to(2, heartbeat(term))]);
+        assert_eq!(poll(&mut over), Poll::Pending);
+    }
+    wire.set(|line| line.broken = Some(Step::Ready));
+    for term in 101..=110 {
+        say(&script, [to(2, heartbeat(term))]);
+        assert_eq!(poll(&mut over), fails(OverError::Send(Broken(Step::Ready))));
+        assert_eq!(poll(&mut over), Poll::Pending);
+    }
+    wire.set(|line| line.broken = None);
+    assert_eq!(poll(&mut over), Poll::Pending);
+    assert_eq!(wire.taken().len(), 100, "stale messages were kept");
+}
+
+#[test]
 fn errors_say_where_they_come_from() {
     let error: OverError<Infallible, std::io::Error> = OverError::Ended;
     assert!(error.to_string().contains("the transport has ended"));

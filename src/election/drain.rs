@@ -109,7 +109,7 @@ impl<I: Id> Election<I> {
         self.outbox.state_changed = true;
         match then {
             Then::Transfer => {
-                if self.successor().is_some_and(Peer::is_far_behind) {
+                if self.is_successor_unready() {
                     self.cancel_transfer();
                 }
                 let successor = self.state.transferring_to().cloned();

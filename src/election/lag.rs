@@ -1,12 +1,10 @@
-//! A leader with a log waits for a node that is far behind, instead of handing over to it.
+//! A leader waits for a successor that is silent, or whose log is far behind, instead of handing over to it.
 //!
-//! A handover stops all writes until the successor has the complete log. If that takes an election timeout, the handover fails, and
-//! the clients have waited in vain. So the leader keeps its lease and accepts writes until the successor is close.
-
-#[cfg(feature = "raft")]
-use std::time::Instant;
+//! A handover ends the lease, and stops all writes until the successor has the complete log. If that takes an election timeout, the
+//! handover fails, and the clients have waited in vain. So the leader keeps its lease and accepts writes until the successor is ready.
 
 use super::peer::Peer;
+use super::timestamp::Timestamp;
 use super::{Election, Role};
 use crate::types::id::Id;
 use crate::types::membership::Step;
@@ -51,16 +49,23 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Continues a transfer that has waited for its successor, if that node is no longer far behind.
-    #[cfg(feature = "raft")]
-    pub(crate) fn resume_transfer(&mut self, now: Instant) {
-        let is_ready = |peer: &&Peer<I>| peer.may_succeed() && !peer.is_far_behind();
+    /// Whether the receiver of the running transfer is silent or far behind.
+    pub(super) fn is_successor_unready(&self) -> bool {
+        self.successor().is_some_and(|peer| {
+            !peer.progress.live || self.is_overdue(peer) || peer.is_far_behind()
+        })
+    }
+
+    /// Continues a transfer that has waited for its successor, if that node is now ready.
+    #[inline]
+    pub(super) fn resume_transfer(&mut self, now: Timestamp) {
         if self.awaits_successor()
-            && let Some(peer) = self.successor().filter(is_ready)
+            && !self.is_successor_unready()
+            && let Some(peer) = self.successor().filter(|peer| peer.may_succeed())
         {
             let to = peer.id.clone();
             self.state.set_transferring_to(None);
-            self.start_transfer(self.timestamp(now), to);
+            self.start_transfer(now, to);
         }
     }
 
@@ -69,7 +74,7 @@ impl<I: Id> Election<I> {
         matches!(&self.role, Role::Leader(lead) if lead.is_handing_over)
     }
 
-    /// Whether a transfer waits until its successor is no longer far behind.
+    /// Whether a transfer waits until its successor is ready.
     pub(super) fn awaits_successor(&self) -> bool {
         self.state.transferring_to().is_some() && !self.is_handing_over() && !self.is_draining()
     }
@@ -80,7 +85,7 @@ impl<I: Id> Election<I> {
         self.peers.get(index)
     }
 
-    /// Ends a transfer whose successor has not come close.
+    /// Ends a transfer whose successor has not become ready.
     pub(super) fn cancel_transfer(&mut self) {
         if let Some(to) = self.state.transferring_to() {
             tracing::warn!(

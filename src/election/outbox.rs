@@ -207,21 +207,30 @@ impl<I: Id> Election<I> {
         index: usize,
         kind: &MessageKind<I>,
     ) -> Option<SharedMembership<I>> {
-        let membership = &self.state.hard_state.membership;
-        let peer = self.peers.get_mut(index)?;
-        if peer.membership != Delivery::Confirmed {
-            peer.membership = Delivery::Sent;
-            return Some(Arc::clone(membership));
+        if matches!(kind, MessageKind::HeartbeatResponse { .. })
+            && let Some(request) = self.open_request()
+            && self.has_membership(index)
+        {
+            // A follower passes on a request for other voters: it sends the common membership with another target.
+            return Some(Arc::new(Membership {
+                target: request.nodes.clone(),
+                edition: request.edition,
+                ..(**self.membership()).clone()
+            }));
         }
-        // A follower passes on a request for other voters: it sends the common membership with another target.
-        if !matches!(kind, MessageKind::HeartbeatResponse { .. }) {
+        let peer = self.peers.get_mut(index)?;
+        if peer.membership == Delivery::Confirmed {
             return None;
         }
-        let request = self.open_request()?;
-        Some(Arc::new(Membership {
-            target: request.nodes.clone(),
-            edition: request.edition,
-            ..(**self.membership()).clone()
-        }))
+        peer.membership = Delivery::Sent;
+        Some(Arc::clone(self.membership()))
+    }
+
+    /// Whether the peer has confirmed this node's membership, or is the leader that has created it.
+    #[cold]
+    fn has_membership(&self, index: usize) -> bool {
+        let is_of_this_term = self.is_settled() && self.membership_version().term == self.term();
+        let delivery = self.peers.get(index).map(|peer| peer.membership);
+        delivery == Some(Delivery::Confirmed) || is_of_this_term && self.is_leader(index)
     }
 }

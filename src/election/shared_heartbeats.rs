@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::peer::{Delivery, Request};
+use super::peer::Delivery;
 use super::timer::Timer;
 use super::timestamp::nanos;
 use super::{Cause, Election, Role};
@@ -58,6 +58,7 @@ impl<I: Id> Election<I> {
                     && !self.is_alone()
                     && !lead.ranks_stale
                     && lead.drain.is_none()
+                    && self.state.transferring_to().is_none()
                     && self.state.lease.is_some()
                     && self.membership().is_at_target()
             }
@@ -152,14 +153,6 @@ impl<I: Id> Election<I> {
     /// Whether this node may campaign when its next timer is due.
     pub(crate) fn may_campaign(&self) -> bool {
         !matches!(&self.role, Role::Leader(lead) if !lead.has_lost_lease)
-    }
-
-    /// Sends a heartbeat to one member, if this node leads.
-    pub(crate) fn probe(&mut self, id: &I) {
-        let index = self.index_of(id).filter(|_| self.leads());
-        if let Some(peer) = index.and_then(|index| self.peers.get_mut(index)) {
-            self.outbox.request(peer, Request::Heartbeat);
-        }
     }
 
     /// The other members. A leader knows which of them are alive.

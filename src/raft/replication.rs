@@ -265,7 +265,6 @@ impl<I: Id> Replication<I> {
     pub fn handle_timeout(&mut self, now: Instant) {
         self.report_lags();
         self.election.handle_timeout(now);
-        self.election.resume_transfer(now);
         self.follow_election();
         // Checked after the election's timeouts: a process that was suspended has already stepped down by now, so its
         // store is not blamed for the delay.

@@ -43,7 +43,7 @@ const NEVER: [(&str, &str); 15] = [
 type IsIdle = fn(&Writer<'_>) -> bool;
 
 /// Fields that, in some states, no rule reads before they are set again.
-const IDLE: [(&str, &str, IsIdle); 8] = [
+const IDLE: [(&str, &str, IsIdle); 9] = [
     // Only candidates read votes. Every campaign resets them.
     ("Peer", "vote", |it| it.campaign.is_none()),
     ("Peer", "answered_pre_vote", |it| {
@@ -61,21 +61,24 @@ const IDLE: [(&str, &str, IsIdle); 8] = [
     ("Extra", "priority", |it| !it.leads),
     ("Extra", "preferred_since", |it| !it.leads),
     ("Extra", "lag", |it| !it.leads),
+    // Every election restarts a probation, and no run lasts until one ends.
+    ("Extra", "probation", |it| !it.leads),
 ];
 
 /// Fields of which several values are equivalent.
-const SIMPLIFIED: [(&str, &str, Show); 5] = [
+const SIMPLIFIED: [(&str, &str, Show); 6] = [
     ("Election", "withhold_until", Show::Window),
     ("Election", "restored_until", Show::Deadline),
     ("NodeState", "lease", Show::Deadline),
     ("Progress", "last_heard", Show::Since),
+    ("Extra", "resigned_at", Show::Presence),
     ("Peer", "extra", Show::Extra),
 ];
 
 /// The `Debug` text of a default `Extra`. A peer without an `Extra` is equivalent.
 const NO_EXTRA: &str = "Extra { withheld: None, deferred_to: None, position: LogPosition { term: 0, index: 0 }, \
     priority: Some(0), preferred_since: None, transfer_attempts: 0, short_leaderships: 0, leads_since: None, \
-    lost_disk: None, has_resigned: false, granted: 0, bound_until: None, is_untold: false, lag: None }";
+    lost_disk: None, resigned_at: None, probation: None, granted: 0, bound_until: None, is_untold: false, lag: None }";
 
 /// One value in a `Debug` text.
 #[derive(Debug)]
@@ -172,6 +175,8 @@ enum Show {
     Window,
     /// An instant in the past. Only the last election timeout matters.
     Since,
+    /// An instant in the past whose effect outlasts every run.
+    Presence,
     /// `None` is equivalent to a default `Extra`.
     Extra,
 }
@@ -252,6 +257,7 @@ impl Writer<'_> {
             }
             Show::Deadline => ticks().map(|ticks| ticks.max(0)),
             Show::Window => ticks().filter(|ticks| *ticks > 0),
+            Show::Presence => ticks().map(|_| 0),
             Show::Since => ticks().map(|ticks| ticks.max(-self.timeout)),
         };
         let _ = write!(out, "{ticks:?}");

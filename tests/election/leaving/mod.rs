@@ -1,6 +1,7 @@
 //! A leader that transfers, resigns or stops finishes its work and hands over.
 
 mod drain;
+mod old_handovers;
 mod resign;
 mod step_down;
 mod timeout_now;

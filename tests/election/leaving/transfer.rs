@@ -3,7 +3,7 @@
 use streamraft::{Command, LogPosition, MessageKind, MsgRouter, NodeType};
 
 use crate::cluster::{
-    Failed, delay, holder, ms, nodes, order, set_position, settled, state, watched,
+    Failed, delay, holder, ms, nodes, order, set_position, settled, state, tuned, watched,
 };
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, MOMENT, One, ask_pre_vote, ask_vote, ask_vote_marked, granted,
@@ -11,6 +11,8 @@ use crate::one::{
     vote,
 };
 use support::seeds::seeds;
+use support::traces::listen;
+use tracing::Level;
 
 /// "a leader would need to expire its lease before transferring leadership" (6.4.1). So the owner is told first. An owner that
 /// takes one item at a time has stopped leading before `TimeoutNow` leaves.
@@ -130,7 +132,7 @@ fn a_leader_is_reelected_if_the_target_ignores_timeout_now() {
     assert_eq!(target.state().leader(), Some(&1));
 }
 
-/// The target is dead. The cluster has no lease for one election timeout, and no longer.
+/// The target has only just died. The cluster has no lease for one election timeout, and no longer.
 #[test]
 fn a_transfer_to_a_dead_node_costs_one_election_timeout() -> Result<(), Failed> {
     for seed in seeds(5) {
@@ -151,6 +153,55 @@ fn a_transfer_to_a_dead_node_costs_one_election_timeout() -> Result<(), Failed> 
         assert_eq!(holder(cluster.world()), Some(leader));
     }
     Ok(())
+}
+
+#[test]
+fn a_transfer_to_a_long_silent_voter_costs_no_lease_and_fails_with_a_warning() -> Result<(), Failed>
+{
+    for drain in [ms(0), ms(500)] {
+        let nodes = tuned(1..=3, move |config| config.drain_timeout(drain));
+        let mut cluster = nodes.conditions(delay(1, 5)).build(1)?;
+        let leader = cluster.settle(ms(5_000))?;
+        let dead = leader % 3 + 1;
+        cluster.lose_power(&dead)?;
+        cluster.run(ms(2_000))?;
+        let (log, _guard) = listen(Level::WARN);
+        order(&mut cluster, leader, Command::Transfer(dead))?;
+        assert_eq!(state(&cluster, leader).transferring_to(), Some(&dead));
+
+        let lost = cluster.run_until(ms(3_000), |world| holder(world) != Some(leader))?;
+
+        assert_eq!(lost, None);
+        assert_eq!(state(&cluster, leader).transferring_to(), None);
+        assert_eq!(log.count("transfer cancelled"), 1, "{:?}", log.lines());
+    }
+    Ok(())
+}
+
+/// A script restarts a node and hands over to it, before the leader has heard from that node again.
+#[test]
+fn a_transfer_to_a_voter_that_has_just_returned_waits_for_no_heartbeat() -> Result<(), Failed> {
+    for seed in seeds(5) {
+        let mut cluster = nodes(1..=3).conditions(delay(1, 2)).build(seed)?;
+        let leader = cluster.settle(ms(5_000))?;
+        let to = leader % 3 + 1;
+        cluster.lose_power(&to)?;
+        cluster.run(ms(2_010))?;
+        cluster.start(&to)?;
+        order(&mut cluster, leader, Command::Transfer(to))?;
+        let took = cluster.run_until(ms(20), |world| holder(world) == Some(to))?;
+        assert!(took.is_some(), "{}", cluster.chart());
+    }
+    Ok(())
+}
+
+#[test]
+fn a_leader_that_stops_while_it_waits_for_a_silent_voter_hands_over_to_another() {
+    let mut node = One::leader_with_lease(3);
+    node.wait_answered(ELECTION_TIMEOUT * 2, &[3]);
+    node.command(Command::Transfer(2)).expect("it leads");
+    let out = node.command(Command::Stop).expect("it runs");
+    assert_eq!(out.receivers(is_timeout_now), [3]);
 }
 
 /// A leader without a quorum does not wait for its transfer to end: check-quorum makes it step down.

@@ -1,6 +1,8 @@
 //! `set_nodes`: which lists are accepted, and which of several requests wins.
 
 use streamraft::{Command, Error, Membership};
+use support::traces::listen;
+use tracing::Level;
 
 use crate::cluster::{Failed, ms, refusal, state};
 use crate::membership::{await_voters, led, wish};
@@ -182,6 +184,37 @@ fn set_nodes_on_a_follower_overrides_a_running_membership_change() -> Result<(),
         let follower = (1..=3).find(|id| *id != leader).expect("three nodes");
         wish(&mut cluster, follower, &[1, 2, 3, 6])?;
         await_voters(&mut cluster, &[1, 2, 3, 6], ms(2_000))?;
+    }
+    Ok(())
+}
+
+/// A script calls an admin endpoint behind a load balancer, several times within one heartbeat interval.
+#[test]
+fn the_last_of_several_quick_requests_on_different_followers_wins() -> Result<(), Failed> {
+    for phase in 0..10 {
+        let (mut cluster, leader) = led(&[1, 2, 3], &[])?;
+        cluster.run(ms(500 + 10 * phase))?;
+        let (log, _guard) = listen(Level::WARN);
+        let followers = (1..=3).filter(|id| *id != leader).cycle();
+        for (new, follower) in (4..8).zip(followers) {
+            wish(&mut cluster, follower, &[1, 2, 3, new])?;
+            cluster.run(ms(20))?;
+            assert_eq!(state(&cluster, leader).target(), [1, 2, 3, new]);
+        }
+        assert_eq!(log.lines(), [""; 0]);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_request_that_loses_against_a_different_one_is_logged() -> Result<(), Failed> {
+    for (rival, warnings) in [(4, 0), (5, 1)] {
+        let (mut cluster, leader) = led(&[1, 2, 3], &[4, 5])?;
+        let (log, _guard) = listen(Level::WARN);
+        wish(&mut cluster, leader % 3 + 1, &[1, 2, 3, 4])?;
+        wish(&mut cluster, leader, &[1, 2, 3, rival])?;
+        await_voters(&mut cluster, &[1, 2, 3, rival], ms(1_000))?;
+        assert_eq!(log.count("requested=[1, 2, 3, 4]"), warnings);
     }
     Ok(())
 }

@@ -33,10 +33,6 @@ pub(crate) fn shape(me: u8, state: &NodeState<u8>) {
         "who leads knows it, and nobody else: {state:?}"
     );
     assert!(
-        state.transferring_to().is_none() || state.lease().is_none(),
-        "a lease is given up first: {state:?}"
-    );
-    assert!(
         !leads || state.hard_state().voted_for() == Some(&me),
         "a leader has its own vote: {state:?}"
     );
@@ -204,6 +200,27 @@ pub(crate) fn trusted(watch: &Watch, deed: &Deed<'_>) {
         assert!(
             deed.now < trusted + watch.leadership_timeout,
             "it leads on and nobody answers"
+        );
+    }
+}
+
+/// A leader gives up its lease for a successor that responds, and keeps it while the successor is silent.
+pub(crate) fn transfers(watch: &Watch, deed: &Deed<'_>) {
+    let (before, after) = (deed.before, deed.after);
+    let Some(to) = after.transferring_to() else {
+        return;
+    };
+    let is_order = |it: Message<u8>| it.kind == MessageKind::TimeoutNow && it.term == after.term();
+    let is_new = before.transferring_to().is_none() && watch.is_clock_sane;
+    let is_follower = after.followers().contains(to);
+    let is_recent = |sent: &Instant| deed.now <= *sent + watch.election_timeout;
+    let responds = is_follower && watch.answered.get(to).is_some_and(is_recent);
+    if watch.asked(*to).is_some_and(is_order) || is_new && responds {
+        assert_eq!(after.lease(), None, "a lease is given up first: {deed:?}");
+    } else if is_new && !is_follower && before.lease().is_some_and(|end| deed.now < end) {
+        assert!(
+            after.lease().is_some(),
+            "a lease is given up in vain: {deed:?}"
         );
     }
 }

@@ -214,6 +214,7 @@ impl Watch {
         rules::order(&deed);
         rules::elected(self, &deed);
         rules::trusted(self, &deed);
+        rules::transfers(self, &deed);
         rules::withheld(self, &deed);
         self.note_leader(&deed, before.stats() == after.stats());
     }

@@ -1,0 +1,99 @@
+//! What a leader remembers of earlier handovers delays the next one only for a limited time.
+
+use streamraft::Command;
+use streamraft::sim::Failure;
+
+use crate::cluster::{Cluster, Failed, delay, holder, ms, order, tuned};
+
+/// Two workers and a tie-breaker that never leads. Returns the cluster, its leader, and the other worker.
+fn two_workers() -> Result<(Cluster, u64, u64), Failure> {
+    let nodes = tuned(1..=3, |config| {
+        let can_lead = *config.node_id() != 3;
+        config.can_lead(can_lead)
+    });
+    let mut cluster = nodes.conditions(delay(0, 2)).build(1)?;
+    let leader = cluster.settle(ms(10_000))?;
+    cluster.run(ms(1_000))?;
+    Ok((cluster, leader, 3 - leader))
+}
+
+/// Checks that an unfit leader is replaced as quickly as in a new cluster.
+fn assert_replaced_soon(cluster: &mut Cluster, leader: u64) -> Result<(), Failed> {
+    assert_eq!(holder(cluster.world()), Some(leader));
+    order(cluster, leader, Command::SetFit(false))?;
+    let took = cluster.run_until(ms(100_000), |world| holder(world) == Some(3 - leader))?;
+    assert!(took.is_some_and(|took| took <= ms(1_300)), "{took:?}");
+    Ok(())
+}
+
+/// Five times, `node` gets leadership by a transfer and crashes soon afterwards.
+fn crash_after_transfers(cluster: &mut Cluster, leader: u64, node: u64) -> Result<(), Failure> {
+    for _ in 0..5 {
+        order(cluster, leader, Command::Transfer(node))?;
+        cluster.run(ms(1_000))?;
+        cluster.lose_power(&node)?;
+        cluster.run(ms(10_000))?;
+        cluster.start(&node)?;
+        cluster.run(ms(1_000))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn an_old_resignation_does_not_keep_an_unfit_leader() -> Result<(), Failed> {
+    let (mut cluster, first, second) = two_workers()?;
+    order(&mut cluster, first, Command::Resign)?;
+    cluster.run(ms(40_000))?;
+    assert_replaced_soon(&mut cluster, second)
+}
+
+#[test]
+fn old_failed_transfers_do_not_keep_an_unfit_leader() -> Result<(), Failed> {
+    let (mut cluster, leader, other) = two_workers()?;
+    for _ in 0..5 {
+        cluster.cut(&leader, &other);
+        cluster.mute(&other);
+        order(&mut cluster, leader, Command::Transfer(other))?;
+        cluster.run(ms(2_000))?;
+        cluster.heal();
+        cluster.run(ms(1_000))?;
+    }
+    cluster.run(ms(40_000))?;
+    assert_replaced_soon(&mut cluster, leader)
+}
+
+#[test]
+fn old_crashes_do_not_keep_an_unfit_leader() -> Result<(), Failed> {
+    let (mut cluster, leader, other) = two_workers()?;
+    crash_after_transfers(&mut cluster, leader, other)?;
+    cluster.run(ms(40_000))?;
+    assert_replaced_soon(&mut cluster, leader)
+}
+
+#[test]
+fn a_node_that_returns_from_a_long_repair_starts_without_a_backoff() -> Result<(), Failed> {
+    let (mut cluster, leader, other) = two_workers()?;
+    crash_after_transfers(&mut cluster, leader, other)?;
+    cluster.lose_power(&other)?;
+    cluster.run(ms(3_700_000))?;
+    cluster.start(&other)?;
+    assert_replaced_soon(&mut cluster, leader)
+}
+
+#[test]
+fn an_old_resignation_only_decides_between_successors_of_equal_priority() -> Result<(), Failed> {
+    for (third_priority, successor) in [(0, 1), (1, 3)] {
+        let nodes = tuned(1..=3, move |config| {
+            let is_third = *config.node_id() == 3;
+            config.leader_priority(if is_third { third_priority } else { 1 })
+        });
+        let mut cluster = nodes.conditions(delay(0, 2)).build(1)?;
+        cluster.run(ms(10_000))?;
+        order(&mut cluster, 1, Command::Transfer(2))?;
+        cluster.run(ms(40_000))?;
+        order(&mut cluster, 2, Command::Resign)?;
+        cluster.run(ms(100))?;
+        assert_eq!(holder(cluster.world()), Some(successor));
+    }
+    Ok(())
+}

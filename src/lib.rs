@@ -30,6 +30,9 @@
 //! # }
 //! ```
 //!
+//! This node has no store, so its terms, which serve as fencing tokens, can decrease as soon as a majority of the nodes restarts.
+//! [Add a store](guide::compose#add-a-job-a-store-and-commands) before you rely on them.
+//!
 //! # A replica has everything set up
 //!
 //! A [`Replica`] bundles a node with its connections, storage and [settings](ReplicaConfig), which name a [register](guide::registers) or a
@@ -205,6 +208,7 @@ pub use types::message::{
     ClusterTag, Command, Inbound, LogPosition, Message, MessageKind, MsgRouter,
 };
 // The names of earlier releases. A type alias would break `use MemberError::Setting`.
+pub use node::stop_on::{NodeHandle, StopOn};
 #[cfg(all(feature = "tcp", feature = "file"))]
 #[doc(hidden)]
 pub use replica::{
@@ -212,7 +216,6 @@ pub use replica::{
     ReplicaHandle as MemberHandle,
 };
 // Not part of the public interface: what `src/bin/streamraft` needs of the crate's internals.
-pub use node::stop_on::{NodeHandle, StopOn};
 #[cfg(all(feature = "tcp", feature = "file"))]
 #[doc(hidden)]
 pub use replica::for_cli as __cli;

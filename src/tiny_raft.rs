@@ -179,7 +179,11 @@ impl<I: Id> TinyRaft<I> {
     }
 
     /// Requests a new list of voters, in any order. The leader changes one voter at a time, and any other voter
-    /// forwards the request to the leader. The latest request to reach the leader wins.
+    /// forwards the request to the leader at once. A request supersedes those that its node has heard of. Of two requests on
+    /// different nodes within one round trip, the first to reach the leader wins, and the other node logs a warning.
+    ///
+    /// A change needs a majority of the current voters, so remove nodes before you stop them. [`force_nodes`](Self::force_nodes)
+    /// recovers from a majority that is lost for good.
     ///
     /// `Ok` means that the request was accepted, not that it is complete. [`NodeState::voters`], [`target`](NodeState::target)
     /// and [`waiting_for`](NodeState::waiting_for) show the progress.
@@ -246,6 +250,9 @@ impl<I: Id> TinyRaft<I> {
     /// The leader lets its work finish (see [`drain_timeout`](Config::drain_timeout)) and gives up its lease. If no
     /// node has taken over one election timeout later, this node campaigns again in a higher term. Has no effect if the
     /// leader is already draining because of [`resign`](Self::resign) or [`stop`](Self::stop).
+    ///
+    /// If the voter has been silent for an election timeout, the leader keeps its lease and waits for it. After another election
+    /// timeout, it cancels the transfer with a warning.
     ///
     /// # Errors
     /// Fails if this node is not the leader or has stopped, if the target is this node, a non-voter or unfit, or if

@@ -4,6 +4,7 @@
 //!
 //! | you have | transport |
 //! |---|---|
+//! | one connected socket | [`Router::from_connections`](crate::guide::transports#one-framed-socket) (feature `codec`) with a single connection |
 //! | the addresses of the peers | `Mesh` (feature `tcp`) listens, dials, and replaces connections that break |
 //! | your own handshake or codec | `Acceptor` and `Dialer` (feature `tcp`) are streams of connections, which `Router::from_connections` (feature `codec`) takes |
 //! | a stream and a sink, such as a subscriber and a publisher | [`Both`] joins them |
@@ -28,6 +29,10 @@
 //! | `sink_map_err`, `sink_err_into` | at the second error | convert the error inside the function of `sink_fn` |
 //!
 //! The sink of a single peer in a [`Router`] may be any of these, because a router drops a sink at its first error.
+//!
+//! A failed send to one peer costs no message to another, whether `poll_ready`, `start_send` or `poll_flush` reports it. The driver
+//! polls the sink again, and reports only the first of consecutive errors. A sink counts as down when it has returned more errors than it
+//! was given messages, of which at most 32 count after a successful flush. The queued messages are then discarded.
 //!
 //! An [`Adapter`] and [`Over::run`](crate::Over::run) log the first error at `WARN`. Later lines count the repeats, and a last line
 //! follows a minute after the last error. A stream that yields nothing but errors is read with pauses of up to 128 ms.

@@ -103,6 +103,9 @@ impl<K: Id, I: Id> Groups<K, I> {
 
     /// Adds a group. Its election timeout starts now.
     ///
+    /// A new group with a store, which you insert with [`restore(None)`](Config::restore), waits for all of its nodes before its first
+    /// election. To create such a group while a node is down, add [`bootstrap`](Config::bootstrap), but only if the group has never run.
+    ///
     /// # Errors
     /// Returns an error if a setting is invalid or differs from the shared one, if the key is already in use, or if the
     /// node was stopped. The group is then not added.

@@ -17,6 +17,9 @@ use crate::types::message::{Message, MsgRouter, Payload};
 
 /// A sink that never applies backpressure: while the inner sink is full, newer messages replace older ones.
 ///
+/// This is only the sending half of a connection. To run a node over a socket, start with
+/// [one framed socket](crate::guide::transports#one-framed-socket), which needs no error conversions.
+///
 /// Forward a node that has a single peer into this sink. All of the node's messages ([`MsgRouter::ToNode`]) go to
 /// the inner sink, regardless of their recipient. For more than two nodes, use a
 /// [`Router`](crate::transport::Router).

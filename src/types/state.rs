@@ -365,6 +365,10 @@ impl<I: Id> NodeState<I> {
     }
 
     /// Returns `true` if the node is the elected leader and its lease is valid at `now`.
+    ///
+    /// **Do not call this on a state that you have kept.** A state is a snapshot, and renewals of the lease emit no
+    /// [`ToSelf`](crate::MsgRouter::ToSelf), so the last state of a healthy leader soon returns `false`. To ask whether the node leads
+    /// now, use [`Leadership::is_leader`](crate::Leadership::is_leader), from [`node.leadership()`](crate::TinyRaft::leadership).
     #[must_use]
     pub fn is_leader_at(&self, now: Instant) -> bool {
         self.node_type == NodeType::Leader && self.lease.is_some_and(|end| now < end)

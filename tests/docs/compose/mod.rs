@@ -93,6 +93,8 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     let example = read("examples/own_protocol.rs");
     let is_its_part = |it: &String| it.contains("async fn serve") && example.contains(it);
     assert!(guide.iter().any(is_its_part));
+    let first = &snippets("src/guide/transports.md", "rust")[0];
+    assert!(read("examples/framed.rs").contains(first));
     assert!(snippets("README.md", "rust").contains(&program("readme")));
 }
 

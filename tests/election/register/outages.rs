@@ -90,3 +90,17 @@ fn a_preferred_replica_does_not_ask_to_lead_while_it_cannot_reach_the_register()
     replica.at(PROMISE + 100);
     assert_eq!(replica.hears(&old).map(merit), Some((true, 5)));
 }
+
+/// Quick retries outlast a rate limit. They must not add to the load of a long outage.
+#[test]
+fn a_leader_retries_quickly_only_at_the_start_of_an_outage() {
+    let mut world = world::World::with_lifetime(1, 0, Duration::from_secs(3_600));
+    world.is_away = true;
+    world.tell(1, Input::RaiseMark("hourly".into(), 1));
+    let requests = [1_000, 9_000, 50_000, 240_000].map(|time| {
+        world.forget();
+        world.run(time);
+        world.requests
+    });
+    assert_eq!(requests, [10, 20, 60, 286]);
+}

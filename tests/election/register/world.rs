@@ -43,6 +43,7 @@ pub(crate) struct World {
     versions: u64,
     /// The replicas of 0.1.1, which know no secrets and connect only with each other.
     pub(crate) legacy: BTreeSet<u8>,
+    pub(crate) requests: usize,
     pub(crate) reads: usize,
     /// The successful writes, and the replicas that have tried to write.
     pub(crate) writes: usize,
@@ -127,6 +128,7 @@ impl World {
             value: Some(Arc::new(VersionedRecord { version, record })),
             versions: 0,
             legacy: BTreeSet::new(),
+            requests: 0,
             reads: 0,
             writes: 0,
             writers: BTreeSet::new(),
@@ -314,6 +316,7 @@ impl World {
     }
 
     fn operate(&mut self, id: u8, action: Action<u8>) -> Outcome<u8> {
+        self.requests += 1;
         let (is_cut_off, is_original) =
             (self.cut_off.contains(&id), !self.copies.contains_key(&id));
         let value = self.copies.get_mut(&id).unwrap_or(&mut self.value);
@@ -481,6 +484,7 @@ impl World {
         (self.reads, self.moves, self.longest_gap) = (0, 0, Duration::ZERO);
         (self.counted, self.most_free) = ((0, Duration::ZERO), 0);
         (self.writes, self.longest_without_leader) = (0, Duration::ZERO);
+        self.requests = 0;
         self.writers.clear();
         self.starts.clear();
     }

@@ -48,6 +48,11 @@ impl Admission {
             .insert(FIELD.to_owned(), record.token.to_string());
     }
 
+    /// Whether the leader of this record writes on request.
+    pub(super) fn is_advertised<I: Id>(record: &Record<I>) -> bool {
+        record.more.get(FIELD) == Some(&record.token.to_string())
+    }
+
     pub(super) fn on_heartbeat(&mut self, rank: Rank) {
         if self.step == Step::AwaitsWrite && self.first.is_some_and(|first| first < rank) {
             self.step = Step::MustRead;
@@ -64,7 +69,7 @@ impl Admission {
     /// Returns whether this read is the first to show that the register is not the leader's.
     pub(super) fn on_read<I: Id>(&mut self, me: &I, record: &Record<I>) -> bool {
         if self.first.is_none() {
-            self.is_provisional = record.more.get(FIELD) != Some(&record.token.to_string());
+            self.is_provisional = !Self::is_advertised(record);
         }
         let first = *self.first.get_or_insert(record.rank());
         // Ids are new at each start, so a record that lists this replica is newer than any copy.

@@ -32,6 +32,7 @@ use super::record::{MAX_DURATION, Record};
 use super::register_state::RegisterState;
 use super::secrets::Secrets;
 use super::settings::Settings;
+use super::share_fitness::ShareFitness;
 use super::shares::ShareState;
 use super::shares::owners::Owners;
 use super::shutdown::Shutdown;
@@ -67,6 +68,7 @@ pub struct Election<I> {
     job_fields: JobFields,
     /// `None`: the work is not divided.
     shares: Option<ShareState<I>>,
+    share_fitness: ShareFitness,
     owners: Owners<I>,
     linger: Linger,
     /// Goes into the records in which this replica leads, so that others on its host can prove that it has exited.
@@ -125,6 +127,7 @@ impl<I: Id> Election<I> {
             watermarks: Watermarks::default(),
             job_fields: JobFields::default(),
             shares: (settings.shares > 0).then(|| ShareState::new(settings.shares, start)),
+            share_fitness: ShareFitness::default(),
             owners: Owners::new(),
             linger: Linger::default(),
             exit_proof: None,
@@ -147,7 +150,7 @@ impl<I: Id> Election<I> {
             (Input::Done(number, outcome), _) if number == self.register.operation_number() => {
                 self.finish_operation(now, outcome);
             }
-            (Input::SetFit(is_fit), _) => self.fitness.is_fit = is_fit,
+            (Input::SetFit(is_fit), _) => self.set_fit(now, is_fit),
             (Input::SetJobFit(is_fit), _) => self.fitness.is_job_fit = is_fit,
             (Input::SetPriority(priority), _) => self.fitness.priority = priority,
             (Input::Resign, _) => self.resign(now),

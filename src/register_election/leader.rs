@@ -16,12 +16,23 @@ pub(super) struct Leader {
     token_wanted_at: Option<Timestamp>,
     /// A new replica waits for the next write (case 21).
     is_write_requested: bool,
+    /// An unfit follower waits for the next write before it gives up its shares.
+    is_evidence_requested: bool,
 }
 
 impl Leader {
     pub(super) fn on_write_confirmed(&mut self, first_sent_at: Timestamp) {
         self.renewed_at = Some(first_sent_at);
         self.is_write_requested = false;
+        self.is_evidence_requested = false;
+    }
+
+    pub(super) fn request_evidence(&mut self) {
+        self.is_evidence_requested = true;
+    }
+
+    pub(super) fn is_evidence_requested(&self) -> bool {
+        self.is_evidence_requested
     }
 
     pub(super) fn request_write(&mut self) {

@@ -52,6 +52,12 @@ impl<I: Id> Election<I> {
             .unwrap_or_default()
     }
 
+    pub(super) fn set_fit(&mut self, now: Timestamp, is_fit: bool) {
+        self.fitness.is_fit = is_fit;
+        self.share_fitness
+            .report(now, is_fit, self.has_shares_to_settle());
+    }
+
     pub(super) fn on_assignment(&mut self, now: Timestamp, from: &I, assignment: &Assignment) {
         let Some(shares) = &mut self.shares else {
             return;
@@ -91,7 +97,8 @@ impl<I: Id> Election<I> {
         if !self.leads() && self.follower.is_leader_silent() {
             shares.await_leader();
         }
-        let is_able = self.fitness.is_fit && self.is_available() && !self.is_stuck();
+        let is_able =
+            self.share_fitness.may_own_shares() && self.is_available() && !self.is_stuck();
         let is_blocked = self.handover.needs_write_since().is_some() && self.register.is_failing();
         let stays = is_blocked || self.handover.phase() == Phase::Serving;
         // Without a lease, a leader may already have been replaced, so it must not extend the leases of shares (case 17).

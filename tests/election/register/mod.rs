@@ -20,6 +20,7 @@ mod rules;
 mod shares;
 mod slow_register;
 mod throttling;
+mod unfit_owners;
 mod watermarks;
 pub(crate) mod world;
 

@@ -235,6 +235,11 @@ fn work_that_does_not_end_loses_its_share_after_the_drain_timeout() {
     world.is_endless = true;
     let unfit = world.another();
     world.tell(unfit, Input::SetFit(false));
+    let has_begun = (0..32).any(|_| {
+        world.run(10);
+        world.replicas[&unfit].shares().all(|it| it.3)
+    });
+    assert!(has_begun);
     world.run(2_900);
     assert_eq!(world.loads()[&unfit], 2);
     world.run(200);

@@ -41,6 +41,8 @@ pub(super) struct AdaptiveLease<I> {
     is_suspended: bool,
     /// The promise that the last heartbeat from another leader asked for.
     heard: Option<Nanos>,
+    /// When that promise last became shorter, as it does with each heartbeat once the leader no longer needs it.
+    shortened_at: Option<Timestamp>,
     /// How many stalls were too long for the longest promise that suits shares, since the promise was last that short.
     long_stalls: u8,
     /// The round-trip time to the farthest current or future standby.
@@ -61,6 +63,7 @@ impl<I: Id> AdaptiveLease<I> {
             delays: DelayHistory::Stable,
             is_suspended: false,
             heard: None,
+            shortened_at: None,
             long_stalls: 0,
             max_rtt: 0,
             asked_until: now,
@@ -205,6 +208,9 @@ impl<I: Id> AdaptiveLease<I> {
 
     /// The leader asks for `promise`. A jump means that it has seen a delay, whereas round-trip times change the promise in small steps.
     pub(super) fn on_heartbeat(&mut self, now: Timestamp, settings: &Settings, promise: Nanos) {
+        if self.heard > Some(promise) {
+            self.shortened_at = Some(now);
+        }
         if self
             .heard
             .replace(promise)
@@ -224,7 +230,10 @@ impl<I: Id> AdaptiveLease<I> {
         heard_at: Timestamp,
     ) {
         self.heard = None;
-        if self.bounded(settings, promise) > self.min_promise(settings) {
+        // A replica that has started after a delay would otherwise take the rest of that delay's promise for a new delay.
+        let is_over = self.delays == DelayHistory::Stable
+            && (self.shortened_at).is_some_and(|at| heard_at < at + settings.heartbeat());
+        if !is_over && self.bounded(settings, promise) > self.min_promise(settings) {
             self.delays
                 .on_longer_lease(now, now.since(heard_at), settings.promise());
             self.is_suspended = self.delays.has_single_ended(now, settings.promise());

@@ -346,7 +346,7 @@ impl RegisterNode {
     /// Spaces the writes to a simulated register, which cannot report its limit as an object store does.
     #[cfg(feature = "sim")]
     pub(super) fn set_write_interval(&mut self, interval: Duration) {
-        self.election.set_write_interval(interval);
+        self.client.set_write_interval(interval);
     }
 
     /// Connects the node to a transport, and returns a stream of the node's states.

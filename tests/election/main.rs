@@ -6,6 +6,7 @@ mod campaign;
 mod cluster;
 mod config;
 mod founding;
+mod grid;
 mod groups;
 mod invariants;
 mod leadership;

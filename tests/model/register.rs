@@ -368,6 +368,22 @@ fn a_leader_whose_job_fails_hands_over_safely_and_not_into_an_outage() {
     });
 }
 
+/// The first health check can fail at every step of a write, which the watermark causes.
+#[test]
+fn an_unfit_replica_gives_up_its_shares_safely_and_not_in_an_outage() {
+    check(Bounds {
+        name: "register-unfit-owner",
+        first: 420 * MS,
+        next: if is_large() { LONG } else { LONG / 6 },
+        lifetime: 30,
+        rates: &[100],
+        begins: &[Fault::FailHealthInOutage, Fault::FailHealth],
+        has_watermark: true,
+        shares: 2,
+        ..two()
+    });
+}
+
 /// The second fault can hit every step around the standby's abstention, or around the release to the newcomer.
 #[test]
 #[ignore = "takes long: `tests/evidence` runs it"]

@@ -48,6 +48,10 @@ pub(super) enum Fault {
     FailInOutage,
     /// The leader's job keeps failing, so the leader hands over.
     FailJob,
+    /// The replica's health check fails.
+    FailHealth,
+    /// The same, because the register has just gone down for everybody.
+    FailHealthInOutage,
     /// The leader loses the register, a standby is told to stop, and time passes until that standby is about to abstain.
     StopUnremoved,
     /// The leader loses the register, its standby crashes, a newcomer starts, and time passes until the leader is about to release.
@@ -97,6 +101,10 @@ pub(super) struct World {
     is_deleted: bool,
     /// No fault so far is a reason for the leader to lose its lease.
     must_keep_lease: bool,
+    /// Nor for any share to stop or move.
+    must_keep_shares: bool,
+    /// When each replica's health check has failed.
+    unfit_since: BTreeMap<usize, u64>,
     /// The replicas that have said that they will never take over.
     abstained: Vec<usize>,
     /// The replicas that have heard of a finished run.
@@ -166,6 +174,8 @@ impl World {
             watermarks: bounds.has_watermark.then(BTreeMap::new),
             is_deleted: false,
             must_keep_lease: false,
+            must_keep_shares: false,
+            unfit_since: BTreeMap::new(),
             abstained: Vec::new(),
             informed: Vec::new(),
             broken: None,
@@ -413,6 +423,27 @@ impl World {
                 }
             }
         }
+        if self.must_keep_shares && owned.len() < self.owners.len() {
+            self.broken = Some(format!("a share has stopped at {}", self.now));
+        }
+        let is_overdue = |id| {
+            self.unfit_since
+                .get(id)
+                .is_some_and(|at| at + LONG < self.now)
+        };
+        if owned.values().any(is_overdue) && self.has_only(&[Fault::FailHealth, Fault::EndLease]) {
+            self.broken = Some(format!("an unfit replica owns a share at {}", self.now));
+        }
+    }
+
+    fn has_only(&self, faults: &[Fault]) -> bool {
+        self.history.iter().all(|(_, it)| faults.contains(it))
+    }
+
+    fn fail_health(&mut self, id: usize, is_outage: bool) {
+        self.is_register_down |= is_outage;
+        self.unfit_since.entry(id).or_insert(self.now);
+        self.call(id, Some(Input::SetFit(false)));
     }
 
     /// The faults that this event can suffer.
@@ -510,7 +541,11 @@ impl World {
                 .is_some_and(|it| it.members.iter().all(|it| usize::from(*it) != id));
         self.must_keep_lease &=
             id != leader && (fault == Fault::Stop || fault == Fault::Crash && is_spare);
+        self.must_keep_shares = self.history[0].1 == Fault::FailHealthInOutage
+            && self.has_only(&[Fault::FailHealthInOutage, Fault::FailHealth, Fault::Lose]);
         match fault {
+            Fault::FailHealth => self.fail_health(id, false),
+            Fault::FailHealthInOutage => self.fail_health(id, true),
             Fault::Lose => self.remove(&event),
             Fault::Delay(time) => {
                 self.remove(&event);

@@ -348,8 +348,8 @@ impl ReplicaConfig {
     /// Sets how long the job may take to finish before another replica takes over. Defaults to 20 s; the maximum is 1
     /// day. See [`Config::drain_timeout`](crate::Config::drain_timeout).
     ///
-    /// Keep it below the grace period after which your platform kills the process, which is 30 s by default in
-    /// Kubernetes.
+    /// Keep it 10 s below the grace period after which your platform kills the process, which is 30 s by default in
+    /// Kubernetes. The handover can need that time before and after the drain.
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
         self.drain_timeout = timeout;
         self

@@ -44,9 +44,9 @@ impl ReplicaConfig {
     ///   leader for more than a second. The limit for a register applies instead once the leader has stalled for more
     ///   than 1 s, or has lost its lease at that cap.
     ///
-    /// An extended promise normally does not delay a planned handover. The exception is a replica that gives up
-    /// leadership but keeps its shares, as it does when the leader-only job keeps failing. The extension also lengthened
-    /// the leases on those shares, so the handover waits up to 5.4 s for it to expire.
+    /// An extended promise normally does not delay a planned handover. The exception is a leader that still owns
+    /// shares, because they drain slowly or because only its leader-only job is failing. The extension also lengthened
+    /// the leases on those shares, so the handover waits up to 6 s for it to expire.
     pub fn promise(mut self, promise: Duration) -> Self {
         self.promise = Some(promise);
         self

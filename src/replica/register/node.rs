@@ -47,8 +47,9 @@ type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
 /// One node of an election through a [`Register`]: a `Stream` of [`MsgRouter`] and a `Sink` of [`Inbound`], like a
 /// [`TinyRaft`](crate::TinyRaft).
 ///
-/// The node reads and writes the register while its stream is polled. It spawns no tasks, and leaves connections to
-/// other nodes to a transport. A [`Replica`](crate::Replica) is this node running [over](Self::over) its
+/// The node reads and writes the register while its stream is polled. It spawns no tasks, although the HTTP client of a
+/// Kubernetes or object store register does. It leaves connections to other nodes to a transport.
+/// A [`Replica`](crate::Replica) is this node running [over](Self::over) its
 /// [mesh](Self::with_mesh). The [guide](crate::guide::compose#the-register-node) shows how to drive it with `forward`.
 /// You can also run it [over your own sockets](#over-your-own-sockets).
 ///
@@ -324,7 +325,7 @@ impl RegisterNode {
     }
 
     /// Reports whether this node is healthy enough to do its work. An unfit node hands its leadership and shares over
-    /// to a fit node, if there is one.
+    /// to a fit node, if there is one. During an outage of the register, it keeps both.
     pub fn set_fit(&mut self, is_fit: bool) {
         self.handle(Input::SetFit(is_fit));
     }

@@ -23,13 +23,13 @@ pub(crate) const HOLD: Duration = ms(2_000);
 pub(crate) const OUTAGE_TOLERANCE: Duration = ms(16_900);
 
 /// The longest failover, after the leader and all standbys were lost (`registers.md`).
-const LIFETIME: Duration = ms(30_000);
+pub(crate) const LIFETIME: Duration = ms(30_000);
 
 /// How often a replica that hears no leader reads the register (`registers.md`).
 pub(crate) const POLL: Duration = ms(5_000);
 
 /// How often a replica that is neither the leader nor a standby retries in an outage, at least (`registers.md`).
-const RETRY: Duration = ms(10_000);
+pub(crate) const RETRY: Duration = ms(10_000);
 
 /// How long a replica waits at most for an answer of the register (`registers.md`).
 pub(crate) const OPERATION_TIMEOUT: Duration = ms(8_400);
@@ -45,7 +45,9 @@ pub(crate) struct Judge<'a> {
 impl Judge<'_> {
     /// A planned handover takes a few round trips, and a write to the register (`failover.md`, `registers.md`).
     pub(crate) fn handover(&self) -> Duration {
-        ms(250) + self.plan.latency * 20 + self.plan.register_latency * 6 + self.write_interval()
+        let access = self.plan.access;
+        let requests = access.login + (self.plan.register_latency + access.max_distance()) * 6;
+        ms(250) + self.plan.latency * 20 + requests + self.write_interval()
     }
 
     pub(crate) fn write_interval(&self) -> Duration {
@@ -93,7 +95,7 @@ impl Judge<'_> {
         }
         if key.is_some() {
             allowed.extend(self.pauses_between_leaders(key));
-            allowed.extend(self.pauses_without_fit_replica());
+            allowed.extend(self.pauses_without_fit_replica(key));
         }
         if key.is_some() && self.plan.changes_share_count() {
             allowed.extend(self.pauses_for_another_count());
@@ -102,17 +104,36 @@ impl Judge<'_> {
     }
 
     /// Work on all shares stops if every replica that the leader can reach reports itself unfit (`shares.md`).
-    fn pauses_without_fit_replica(&self) -> Vec<Span> {
+    fn pauses_without_fit_replica(&self, key: Key) -> Vec<Span> {
         let lives = &self.timeline.lives;
         let fit = lives.iter().flat_map(|(pid, life)| {
             let unadmitted = self.waits_for_admission(*pid);
             let away = self.separations(*pid, |(_, lease)| Some(lease.span.0));
-            let unable = [&life.unfit[..], &away, &unadmitted].concat();
+            let unfit = life
+                .unfit
+                .iter()
+                .filter_map(|it| self.time_without_share(*pid, key, *it));
+            let unable = [unfit.collect(), away, unadmitted].concat();
             let available = self.available(*pid).into_iter();
             available.flat_map(move |it| it.without(unable.iter().copied()))
         });
         let pauses = self.timeline.service.without(fit).into_iter();
         pauses.map(|it| it.extended(SETTLING)).collect()
+    }
+
+    /// An unfit replica gets no share. But it keeps one whose work succeeds until a write shows that the register is up (`shares.md`).
+    fn time_without_share(&self, process: Pid, key: Key, unfit: Span) -> Option<Span> {
+        let has_failed = |it: &Done| {
+            it.outcome == Outcome::Failed && matches!(it.subject, Subject::ShareJob | Subject::Load)
+        };
+        let keeps_share = self.timeline.leases_of(key).any(|(id, it)| {
+            id.0 == process && it.open().meets(Span::at(unfit.0)) && !it.work.iter().any(has_failed)
+        });
+        if !keeps_share {
+            return Some(unfit);
+        }
+        let write = self.timeline.records.iter().find(|it| it.at >= unfit.0)?;
+        Span(write.at, Duration::MAX).within(unfit)
     }
 
     /// A new replica can work only after a write of the leader, so it waits while that leader has lost the register (`replica.md`).
@@ -157,7 +178,7 @@ impl Judge<'_> {
         allowed
     }
 
-    fn is_standby(&self, process: Pid, at: Duration) -> bool {
+    pub(crate) fn is_standby(&self, process: Pid, at: Duration) -> bool {
         let record = self.timeline.records.iter().rfind(|it| it.at <= at);
         record.is_some_and(|it| it.standbys.contains(&process))
     }
@@ -315,7 +336,7 @@ impl Judge<'_> {
     }
 
     /// The times in which this process could take work: it has joined, is not stopping, and no partition separates it from a stopping leader.
-    fn available(&self, process: Pid) -> Vec<Span> {
+    pub(crate) fn available(&self, process: Pid) -> Vec<Span> {
         let timeline = self.timeline;
         let running = timeline.lives[&process].running();
         let joined = Span(

@@ -379,7 +379,8 @@ impl App {
         check_lease(&unit);
         let is_down = world.plan.features.shares_database && self.process.register.is_down();
         let is_faulty = work == Work::Broken || work == Work::Failing && is_hit;
-        let has_failed = has_given_up || is_down || is_faulty && is_troubled;
+        let is_broken = unit.subject == Subject::Job && self.process.is_job_broken.get();
+        let has_failed = has_given_up || is_down || is_broken || is_faulty && is_troubled;
         entry.finish(!has_failed);
         if has_failed {
             return Err("the database refuses".into());

@@ -20,12 +20,19 @@ const FIRST_READ: Duration = ms(17_000);
 /// How long a replica waits for that read if it has been assigned a share, unless a stall has lengthened the promise (`replica.md`).
 const READ_TIMEOUT: Duration = ms(1_000);
 
+/// The slowest takeover that the leases of the shares outlast (`replica.md`).
+const SHARES_OUTLAST: Duration = ms(1_500);
+
+/// How long a handover pauses the job if the register limits its writes without saying so (`replica.md`).
+const THROTTLED_HANDOVER: Duration = ms(3_000);
+
 impl Judge<'_> {
     pub(crate) fn pauses_after_coincidence(&self, fault: &Fault, key: Key) -> Vec<Span> {
         if !fault.hits_only_register() {
             return self.repeated_failovers(fault, key);
         }
         let mut allowed = self.waits_for_write(fault, key);
+        allowed.extend(self.slow_handovers(fault, key));
         allowed.extend(self.longer_outages(fault, key));
         allowed.extend(self.waits_for_read(fault, key));
         allowed.extend(self.waits_before_call_off(fault).filter(|_| key.is_none()));
@@ -147,26 +154,63 @@ impl Judge<'_> {
         Some(Span(span.0, named.last()?.1))
     }
 
-    /// The handovers for failing work, health or priority that this fault may delay. A leader that could stay drains only after a write has
-    /// succeeded, and stays if it learns of an outage before the drain ends. A register that is only slow delays any handover.
+    /// A leader that could stay drains only after a write has succeeded, and stays if it learns of an outage before the drain ends. These
+    /// are the releases that came too soon for that (`replica.md`).
     fn handovers_into(&self, fault: &Fault) -> Vec<Span> {
-        let is_down = fault.event.outage_length().is_some();
+        let releases = self
+            .releases()
+            .filter(|_| fault.event.outage_length().is_some());
+        let cleared = releases.filter(|(leader, it)| self.was_cleared(*leader, it, fault));
+        cleared.map(|(_, it)| Span::at(it.span.1)).collect()
+    }
+
+    /// A slow or throttled register lengthens a handover by its requests, however long that fault lasts (`replica.md`).
+    fn slow_handovers(&self, fault: &Fault, key: Key) -> Vec<Span> {
+        let pause = |(leader, lease): (Pid, &Lease)| {
+            let (finished, released) = (
+                Span::at(self.in_use(leader, lease).1),
+                Span::at(lease.span.1),
+            );
+            match (fault.event, key) {
+                // A write in flight, the result of the last run, and the takeover.
+                (Event::SlowRegister(latency, _), None) => Some(finished.extended(latency * 3)),
+                (Event::SlowRegister(latency, _), Some(_)) if latency > SHARES_OUTLAST => {
+                    Some(released.extended(latency + HOLD))
+                }
+                (Event::Outage(Outage::Throttles, _), None) => {
+                    Some(finished.extended(THROTTLED_HANDOVER))
+                }
+                (Event::SlowRegister(..) | Event::Outage(Outage::Throttles, _), Some(_)) => {
+                    self.wait_for_successor(released, key)
+                }
+                _ => None,
+            }
+        };
+        let pauses = self.drains().chain(self.releases()).filter_map(pause);
+        pauses.filter(|it| it.meets(fault.span)).collect()
+    }
+
+    /// A share that moves while the leader changes waits for the next leader (`replica.md`). So soon after the release, it has not expired.
+    fn wait_for_successor(&self, released: Span, key: Key) -> Option<Span> {
+        let mut ends = self.timeline.leases_of(key).map(|(_, it)| it.span.1);
+        let end = ends.find(|at| released.extended(SHARES_OUTLAST).meets(Span::at(*at)))?;
+        let starts = self.timeline.leases_of(None).map(|(_, it)| it.span.0);
+        let next = starts.filter(|at| *at >= released.0).min()?;
+        (end < next).then_some(Span(end, next))
+    }
+
+    /// The leases that may have ended in a handover for failing work, health or priority.
+    fn releases(&self) -> impl Iterator<Item = (Pid, &Lease)> {
         // If the successor could not write, the same leader may be the next one. Without running work, nothing else shows that handover.
         let leases = self.timeline.leases_of(None).map(|(id, it)| (id.0, it));
         let unseen = leases.filter(|(_, it)| it.drained_at.is_none());
-        let drains = self.drains().chain(unseen).filter(|(leader, drained)| {
+        self.drains().chain(unseen).filter(|(leader, drained)| {
             // The retry of a job drains, too, but its leader continues at once under the next token.
             let mut leases = self.timeline.leases_of(None);
             !leases.any(|(id, it)| {
                 id.0 == *leader && (drained.span.1..drained.span.1 + ms(50)).contains(&it.span.0)
             })
-        });
-        let drains = drains.filter(|(leader, it)| {
-            !is_down && it.drained_at.is_some() || self.was_cleared(*leader, it, fault)
-        });
-        // A slow register also delays the write with which the leader stores the result of its last run.
-        let begin = |it: &Lease| if is_down { it.span.1 } else { it.open().1 };
-        drains.map(|(_, it)| Span(begin(it), it.span.1)).collect()
+        })
     }
 
     /// Whether the last write that the leader knew of gave it reason to expect that its successor could write.
@@ -186,11 +230,7 @@ impl Judge<'_> {
                 && it.hits_only_register()
                 && it.span.meets(Span::at(write.at))
         });
-        let timeout = match fault.event {
-            Event::Outage(Outage::Hangs, _) | Event::SlowRegister(..) => OPERATION_TIMEOUT,
-            _ => self.handover(),
-        };
-        released_at <= write.at + RENEWAL + timeout || relies_on_standby
+        released_at <= write.at + RENEWAL + self.handover() || relies_on_standby
     }
 
     /// The leases of the leadership that were drained although their replica was not stopping. Without running work, a drain is too short

@@ -4,6 +4,7 @@ use crate::check;
 use crate::plan::{Event, Features, Plan, Target, Work};
 use crate::register::Outage;
 use crate::scenarios::{QUICK, SECOND, SLOW, plan};
+use crate::timeline::Span;
 
 const OUTAGE: Event = Event::Outage(Outage::Refuses, SECOND.saturating_mul(12));
 
@@ -50,6 +51,20 @@ fn a_leader_does_not_hand_over_to_a_higher_priority_in_an_outage() {
         ..service()
     };
     check_without_loss(&plan(features, &[(3, OUTAGE), (1, Event::Prefer(0))]));
+}
+
+/// The health checks query the register's database, and fail one after another.
+#[test]
+fn an_outage_that_fails_all_health_checks_moves_no_share() {
+    let features = Features {
+        checks_health: true,
+        ..service()
+    };
+    let ledger = check(&plan(features, &[(3, OUTAGE)]));
+    let timeline = ledger.timeline();
+    let outage = Span::at(timeline.faults[0].span.0).extended(OUTAGE.outage_length().unwrap());
+    let mut ends = timeline.leases.values().map(|it| Span::at(it.open().1));
+    assert!(!ends.any(|it| it.meets(outage)), "{}", ledger.history());
 }
 
 /// The handover waits for a scheduled run, whose result the leader then fails to store.
@@ -103,6 +118,6 @@ fn a_failing_job_does_not_use_up_the_last_token_in_an_outage() {
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn a_moving_share_does_not_cost_the_successor_its_turn_to_write() {
-    assert!(Plan::random(7270).has_write_limit);
-    check(&Plan::random(7270));
+    assert!(Plan::with_common_causes(7270).has_write_limit);
+    check(&Plan::with_common_causes(7270));
 }

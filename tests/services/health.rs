@@ -45,7 +45,14 @@ pub(crate) fn prefer_follower(world: &World, index: usize) -> Option<()> {
     let mut followers = world.running();
     followers.retain(|it| it.is_bare && !it.leadership.is_leader());
     let follower = &followers[index.checked_rem(followers.len())?];
-    let priority = world.ledger.now().as_millis() as u64;
+    let now = world.ledger.now();
+    world
+        .ledger
+        .timeline()
+        .life(follower.pid)
+        .preferred_at
+        .push(now);
+    let priority = now.as_millis() as u64;
     report(world, follower, Report::Priority(priority));
     Some(())
 }

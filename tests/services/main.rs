@@ -6,16 +6,19 @@ mod allowances;
 mod application;
 mod coincidences;
 mod common_causes;
+mod departures;
 mod executor;
 mod expiry;
 mod handovers;
 mod health;
+mod lasting_causes;
 mod ledger;
 mod losses;
 mod network;
 mod node;
 mod pauses;
 mod plan;
+mod progress;
 mod register;
 mod requests;
 mod scenarios;
@@ -47,7 +50,7 @@ fn check(plan: &Plan) -> Ledger {
 }
 
 /// The fewest quick seeds that contain each kind of fault and work. After a change to `Plan::random`, `choose_default_seeds` finds new ones.
-const DEFAULT_SEEDS: [u64; 6] = [7, 112, 394, 820, 11691, 40701];
+const DEFAULT_SEEDS: [u64; 7] = [7, 9, 198, 2827, 6872, 34688, 39694];
 
 #[test]
 fn random_services_are_safe_live_and_honest() {
@@ -72,7 +75,7 @@ fn kinds_of(seeds: impl IntoIterator<Item = u64>) -> BTreeSet<String> {
 #[test]
 fn the_default_seeds_contain_each_kind_of_fault_and_work() {
     let all = kinds_of(0..1_000);
-    assert!(all.len() >= 41, "the plans lack a kind: {all:?}");
+    assert!(all.len() >= 45, "the plans lack a kind: {all:?}");
     assert_eq!(kinds_of(DEFAULT_SEEDS), all);
 }
 

@@ -45,6 +45,9 @@ impl Judge<'_> {
         found.extend(failed.map(|it| ("failed request", format!("{it:?}"))));
         found.extend(self.find_slow_exit());
         found.extend(self.find_missing_standby());
+        found.extend(self.find_stuck_handover());
+        found.extend(self.find_kept_share());
+        found.extend(self.find_restart_loop());
         found
     }
 

@@ -7,8 +7,8 @@ use rand::rngs::Xoshiro256PlusPlus as Rng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use crate::common_causes;
-use crate::register::Outage;
+use crate::register::{Access, Outage};
+use crate::{common_causes, lasting_causes};
 
 /// The keys of the service. Slow work of the shares affects only the share of key 0.
 pub(crate) const KEYS: u8 = 8;
@@ -128,6 +128,8 @@ pub(crate) enum Event {
     SlowRegister(Duration, Duration),
     /// A replica reports itself unfit.
     Unfit(Target, Duration),
+    /// The leader's job fails on this replica, and on no other.
+    BreakJob(Target, Duration),
     /// A follower gets the highest priority. The number is an index, as in [`Target::Any`].
     Prefer(usize),
 }
@@ -136,7 +138,12 @@ impl Event {
     fn is_fault(&self) -> bool {
         !matches!(
             self,
-            Self::Restart(_) | Self::Stop(_) | Self::Update(..) | Self::Unfit(..) | Self::Prefer(_)
+            Self::Restart(_)
+                | Self::Stop(_)
+                | Self::Update(..)
+                | Self::Unfit(..)
+                | Self::BreakJob(..)
+                | Self::Prefer(_)
         )
     }
 
@@ -159,6 +166,7 @@ pub(crate) struct Plan {
     pub(crate) register_latency: Duration,
     /// The register always accepts only one write per second, and the replicas know that, as with an object store.
     pub(crate) has_write_limit: bool,
+    pub(crate) access: Access,
     /// Of the schedule, in seconds.
     pub(crate) period: u64,
     pub(crate) settings: Settings,
@@ -169,6 +177,10 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn random(seed: u64) -> Self {
+        lasting_causes::add(Self::with_common_causes(seed))
+    }
+
+    pub(crate) fn with_common_causes(seed: u64) -> Self {
         common_causes::add(Self::with_independent_faults(seed))
     }
 
@@ -185,6 +197,7 @@ impl Plan {
             latency: millis(rng, 1, 5),
             register_latency: millis(rng, 1, 30),
             has_write_limit: rng.random_bool(0.15),
+            access: Access::default(),
             period: if is_slow { 20 } else { rng.random_range(2..=5) },
             settings,
             features,
@@ -216,6 +229,7 @@ impl Plan {
                     | Event::LoseRegister(..)
                     | Event::SlowRegister(..)
                     | Event::Unfit(..)
+                    | Event::BreakJob(..)
                     | Event::Prefer(_)
             )
         };
@@ -238,6 +252,9 @@ impl Plan {
             ("one replica", self.replicas == 1),
             ("five replicas", self.replicas == 5),
             ("write limit", self.has_write_limit),
+            ("login", !self.access.login.is_zero()),
+            ("latency per replica", !self.access.max_distance().is_zero()),
+            ("one lock", self.access.has_one_lock),
             (
                 "another number of shares",
                 features.has_shares() && self.changes_share_count(),
@@ -306,6 +323,7 @@ impl Plan {
             Event::Kill(_, time)
             | Event::Stall(_, time)
             | Event::Unfit(_, time)
+            | Event::BreakJob(_, time)
             | Event::Partition(_, time, _)
             | Event::Outage(_, time)
             | Event::LoseRegister(_, _, time)

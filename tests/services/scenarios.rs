@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::check;
 use crate::plan::{Event, Features, Plan, Settings, Target, Work};
-use crate::register::Outage;
+use crate::register::{Access, Outage};
 use crate::timeline::{Span, ms};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -27,6 +27,7 @@ pub(crate) fn plan(features: Features, events: &[(u32, Event)]) -> Plan {
         latency: Duration::from_millis(1),
         register_latency: Duration::from_millis(5),
         has_write_limit: false,
+        access: Access::default(),
         period: 2,
         settings: SETTINGS,
         features,
@@ -262,7 +263,7 @@ fn a_handover_saves_the_last_change_of_each_job() {
     check(&Plan { period: 20, ..plan });
 }
 
-fn quick_job() -> Features {
+pub(crate) fn quick_job() -> Features {
     Features {
         job: QUICK,
         ..Features::default()
@@ -332,6 +333,30 @@ fn failover_is_fast_15_seconds_after_one_stall_and_slow_after_two() {
         let took = ledger.job_starts_after("is killed")[0].as_millis();
         assert!(expected.contains(&took), "{took} ms\n{}", ledger.history());
     }
+}
+
+/// Case 10. The last leader has started after the stall, and takes over while the lengthened promise runs down.
+#[test]
+fn a_rolling_update_does_not_renew_the_long_promise_of_a_single_stall() {
+    let stall = Event::Stall(Target::Leader, 2 * SECOND);
+    let kill = Event::Kill(Target::Leader, SECOND);
+    let events = [(1, stall), (8, Event::Update(SETTINGS, true)), (7, kill)];
+    let ledger = check(&plan(quick_job(), &events));
+    let took = ledger.job_starts_after("is killed")[0];
+    assert!(took < SECOND, "{took:?}\n{}", ledger.history());
+}
+
+/// A new replica that tested the register only after its takeover would be silent for a second, and a standby could replace it.
+#[test]
+fn a_write_limit_does_not_delay_the_lease_of_a_replica_that_has_just_started() {
+    let ledger = check(&Plan {
+        has_write_limit: true,
+        ..plan(quick_job(), &[])
+    });
+    let timeline = ledger.timeline();
+    let (_, lease) = timeline.leases_of(None).next().unwrap();
+    let delay = lease.span.0 - timeline.records[0].at;
+    assert!(delay < ms(100), "{delay:?}\n{}", ledger.history());
 }
 
 /// Case 20. The outage spares the replica that replaces the standby.

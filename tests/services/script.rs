@@ -56,6 +56,7 @@ pub(crate) async fn run(world: Rc<World>) {
     join_all(faults).await;
     world.is_troubled.set(false);
     world.ledger.note(None, "the last fault has ended");
+    await_best_leader(&world).await;
     // Twice, so that work from before the last fault does not count as progress.
     await_progress(&world, 2).await;
 
@@ -66,6 +67,21 @@ pub(crate) async fn run(world: Rc<World>) {
     world.ledger.timeline().records = world.register.history(world.ledger.origin);
     world.ledger.close(&world.plan, &world.database);
     world.executor.finish();
+}
+
+/// Keeps the service running while a handover is wanted, so that `progress.rs` sees how long it takes.
+async fn await_best_leader(world: &World) {
+    let is_outranked = |leader: &Process| {
+        let (timeline, now) = (world.ledger.timeline(), Span::at(world.ledger.now()));
+        let others = timeline.lives.keys();
+        let mut times = others.flat_map(|it| timeline.times_outranked(leader.pid, *it));
+        times.any(|it| it.meets(now))
+    };
+    let is_best = |it: &Rc<Process>| it.leadership.is_leader() && !is_outranked(it);
+    let end = world.ledger.now() + RECOVERY;
+    while !world.running().iter().any(is_best) && world.ledger.now() < end {
+        sleep(Duration::from_millis(250)).await;
+    }
 }
 
 /// Waits until everything has succeeded this many times.
@@ -199,6 +215,12 @@ async fn apply(world: &Rc<World>, event: Event) -> Option<()> {
         }
         Event::Unfit(target, time) => {
             health::be_unfit(world, &*pick(world, target)?, sleep(time)).await;
+        }
+        Event::BreakJob(target, time) => {
+            let process = pick(world, target)?;
+            process.is_job_broken.set(true);
+            sleep(time).await;
+            process.is_job_broken.set(false);
         }
         Event::Prefer(index) => health::prefer_follower(world, index)?,
         Event::SlowRegister(latency, time) => {

@@ -117,6 +117,8 @@ pub(crate) struct Life {
     pub(crate) is_killed: bool,
     /// When it reported itself unfit.
     pub(crate) unfit: Vec<Span>,
+    /// When it got the highest priority so far.
+    pub(crate) preferred_at: Vec<Duration>,
 }
 
 impl Life {
@@ -154,6 +156,7 @@ pub(crate) struct Stored {
     pub(crate) at: Duration,
     /// `None`: the record is free.
     pub(crate) leader: Option<Pid>,
+    pub(crate) token: u64,
     pub(crate) standbys: Vec<Pid>,
     /// Its writer has learned that the write succeeded.
     pub(crate) is_answered: bool,

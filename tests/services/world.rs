@@ -44,6 +44,7 @@ pub(crate) struct Process {
     /// Each request in progress holds a clone.
     pub(crate) requests: Rc<()>,
     pub(crate) is_killed: Cell<bool>,
+    pub(crate) is_job_broken: Cell<bool>,
     /// The number of partitions that cut it off.
     pub(crate) cuts: Cell<u32>,
 }
@@ -141,7 +142,8 @@ impl World {
             .address(network::address(pid))
             .service(network::address(pid))
             .drain_timeout(settings.drain_timeout);
-        let (register, (listener, incoming)) = (self.register.another(), network::listen());
+        let register = self.register.another(self.plan.access, pid);
+        let (listener, incoming) = network::listen();
         let dial = network::dialer(self, pid);
         let interval = WRITE_INTERVAL * u32::from(self.plan.has_write_limit);
         let (features, own) = (&self.plan.features, register.clone());
@@ -166,6 +168,7 @@ impl World {
             stop: RefCell::new(Some(stop)),
             requests: Rc::default(),
             is_killed: Cell::new(false),
+            is_job_broken: Cell::new(false),
             cuts: Cell::new(0),
         });
         self.processes.borrow_mut().insert(pid, Rc::clone(&process));

@@ -12,11 +12,14 @@ use crate::raft::{Client, Entry};
 use crate::replicated::StateMachine;
 use crate::replicated::capture::Finished;
 use crate::replicated::stored::{Stored, unstorable};
-use crate::runtime::clock::now;
+use crate::runtime::clock::{now, seed};
 use crate::types::id::Id;
 
-/// A snapshot is taken when the entries after the last one take this many bytes, or as many as that snapshot.
+/// The least size of the entries between two snapshots.
 const MIN_BYTES: usize = 1 << 20;
+
+/// By how much those entries may exceed the size of the snapshot. Volumes are sized for a log that is about as large as the state.
+const MAX_EXTRA: usize = 32 << 20;
 
 /// How many bytes an entry counts for in addition to its data.
 const OVERHEAD: usize = 64;
@@ -26,6 +29,16 @@ const OVERHEAD: usize = 64;
 const PAUSES: u32 = 50;
 const MIN_PAUSE: Duration = Duration::from_secs(10);
 
+/// After how many bytes of entries the snapshot that follows one of `len` bytes is due: 3 to 5 times `len`, within the limits above.
+///
+/// All nodes apply the same entries, so without randomness they would all pause at once. The range stays wide at the upper limit too.
+fn interval(len: usize, random: u64) -> usize {
+    let least = len.saturating_mul(2).min(MAX_EXTRA / 4 * 3);
+    let most = len.saturating_mul(4).min(MAX_EXTRA);
+    let offset = usize::try_from(random % (most - least + 1) as u64).unwrap_or(0);
+    len.saturating_add(least + offset).max(MIN_BYTES)
+}
+
 pub(super) struct Snapshots<I> {
     client: Client<I>,
     /// Knows the name of the service.
@@ -33,8 +46,8 @@ pub(super) struct Snapshots<I> {
     leadership: Leadership<I>,
     /// The size of the entries after the last snapshot.
     new_bytes: usize,
-    /// The size of the last snapshot. `None` until there is one.
-    len: Option<usize>,
+    /// The size of those entries at which the next snapshot is due.
+    due_bytes: usize,
     /// The snapshot that is being taken, and when it began.
     running: Option<(Task<Finished<()>>, Instant)>,
     /// How many attempts in a row have failed.
@@ -50,7 +63,8 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
             client,
             leadership,
             new_bytes: 0,
-            len: None,
+            // The first snapshot is taken at once. Otherwise a later release with another `Default` would replay the log onto another state.
+            due_bytes: 0,
             running: None,
             failures: 0,
             retry_at: None,
@@ -65,14 +79,13 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
 
     /// A snapshot of `len` bytes has replaced the state.
     pub(super) fn on_restored(&mut self, len: usize) {
-        (self.new_bytes, self.len) = (0, Some(len));
+        (self.new_bytes, self.due_bytes) = (0, interval(len, seed()));
         self.on_success();
     }
 
     /// Returns whether to [`begin`](Self::begin) a snapshot now. It uses up the request of a node whose disk is nearly full.
     pub(super) fn take_due(&mut self) -> bool {
-        // The first snapshot is taken at once. Otherwise a later release with another `Default` would replay the log onto another state.
-        let has_grown = (self.len).is_none_or(|len| self.new_bytes >= len.max(MIN_BYTES));
+        let has_grown = self.new_bytes >= self.due_bytes;
         let is_due = has_grown || self.retry_at.is_some_and(|at| at <= now());
         self.running.is_none() && (is_due || self.client.wants_snapshot())
     }
@@ -105,7 +118,7 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
             return;
         };
         let began = *began;
-        (self.running, self.len) = (None, Some(len));
+        (self.running, self.due_bytes) = (None, interval(len, seed()));
         match result {
             Ok(()) => self.on_success(),
             Err(reason) => self.on_failure(&reason, began),
@@ -145,5 +158,28 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
             let labels = vec![metrics::Label::new("service", service)];
             metrics::gauge!("streamraft_log_snapshot_failures", labels).set(self.failures);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_interval_is_three_to_five_snapshots_and_adds_at_most_32_mib() {
+        for (len, least, most) in [
+            (0, 1, 1),
+            (1, 3, 5),
+            (8, 24, 40),
+            (10, 30, 42),
+            (100, 124, 132),
+        ] {
+            let all = (0..64).map(|random| interval(len << 20, random << 20));
+            assert_eq!(
+                (all.clone().min(), all.max()),
+                (Some(least << 20), Some(most << 20))
+            );
+        }
+        assert_eq!(interval(usize::MAX, u64::MAX), usize::MAX);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! The setting can stay on every node forever, so a position must be valid only once. Its check digits cover the disk and the version of
 //! the membership. A recovery stores a higher version, and versions never decrease. So the write that stores the new voters also uses up
-//! the position, and the stored state needs no field that an earlier release could not read. If the majority turns out to be there, the node
-//! uses up its position by advancing its log.
+//! the position, and the stored state needs no field that an earlier release could not read. A node that does not apply a valid setting
+//! uses up its position by advancing its log, as soon as it has a leader.
 //!
 //! Absent here: the clock, the log lines, and the change of the voters.
 
@@ -85,7 +85,7 @@ pub(super) enum Verdict {
     Needless(String),
     /// The setting is wrong. It stays without effect until the next start, or a later partition would trigger it.
     Refused(String),
-    /// The position is valid, but the majority is not lost. It must be used up, or a restart during a partition would trigger it.
+    /// The position is valid, but the majority is not lost.
     Refuted(String),
     Waiting(String),
     Applies,
@@ -134,10 +134,15 @@ impl Recovery {
         }
     }
 
+    /// Whether the setting names this node at its present position.
+    pub(super) fn is_valid(&self, me: &NodeId, own: Option<Position>) -> bool {
+        self.node == *me && own == Some(self.position)
+    }
+
     pub(super) fn judge(&self, now: &Situation<'_>) -> Verdict {
         let Self { node, position, .. } = self;
         let own = Position::of(now.me, now.state, now.last);
-        let is_valid = node == now.me && own == Some(*position);
+        let is_valid = self.is_valid(now.me, own);
         if let Some(leader) = now.leader {
             let reason =
                 format!("{leader:?} leads, so the majority is not lost: remove the setting");

@@ -55,8 +55,8 @@ pub(super) struct Supervisor {
     hold_ticks_left: u32,
     /// The position that was logged during the current outage.
     logged: Option<Position>,
-    /// The position in a setting that has met a healthy cluster, until the log on the disk has moved on.
-    refuted: Option<Position>,
+    /// The position in a valid setting that was not applied, until the log on the disk has moved on.
+    unused: Option<Position>,
     notices: Notices,
 }
 
@@ -72,7 +72,7 @@ impl Supervisor {
             lone_ticks: 0,
             hold_ticks_left: HOLD_TICKS,
             logged: None,
-            refuted: None,
+            unused: None,
             notices: Notices::default(),
         }
     }
@@ -81,6 +81,7 @@ impl Supervisor {
     pub(super) fn poll(&mut self, node: &mut LogNode, cx: &mut Context<'_>) {
         while !node.get_ref().is_stopping() {
             match self.next_tick {
+                Some(_) if self.has_found_leader(node.get_ref()) => {}
                 Some(at) if now() < at => match self.alarm.poll(at, cx).is_ready() {
                     true => continue,
                     false => return,
@@ -102,6 +103,13 @@ impl Supervisor {
             }
             self.probe(node, cx);
         }
+    }
+
+    /// Whether a node with a position to use up has found a leader since the last tick. The leader could be gone by the next one.
+    fn has_found_leader(&self, raft: &Raft<DiskLog>) -> bool {
+        self.leaderless_ticks > 0
+            && (self.unused.is_some() || self.settings.recovery.is_some())
+            && raft.state().leader().is_some()
     }
 
     fn log_start(&self, raft: &Raft<DiskLog>) {
@@ -132,7 +140,7 @@ impl Supervisor {
         } else if let Some(setting) = &self.settings.cluster_setting {
             tracing::warn!(
                 "{setting} is set, but {peers} is not, so this node runs as a cluster of its own: if it is meant to join other nodes, \
-                 stop it, empty its data directory and set {peers}; otherwise list only this node"
+                 stop it, move its log aside and set {peers}; otherwise list only this node"
             );
         }
     }
@@ -276,7 +284,6 @@ impl Supervisor {
                 tracing::warn!(
                     "{name} is not applied, and this node is using up its position: {reason}"
                 );
-                self.refuted = position(raft);
             }
             Verdict::Waiting(reason) => {
                 let detail = format_args!("{name} is waiting: {reason}");
@@ -298,14 +305,16 @@ impl Supervisor {
                 self.leaderless_ticks = 0;
             }
         }
+        // Whatever has kept the setting from applying may be gone at the next start, for example in another partition.
+        self.unused = position(raft).filter(|it| recovery.is_valid(raft.node_id(), Some(*it)));
         self.settings.recovery = None;
     }
 
     fn use_up_position(&mut self, raft: &mut Raft<DiskLog>) {
-        if (self.refuted.take_if(|it| Some(*it) != position(raft))).is_some() {
+        if (self.unused.take_if(|it| Some(*it) != position(raft))).is_some() {
             let name = &self.settings.recover_from;
             tracing::info!("{name} is ignored from now on: its position is used up");
-        } else if self.refuted.is_some() {
+        } else if self.unused.is_some() {
             raft.advance_log();
         }
     }

@@ -56,9 +56,9 @@ pub use message::{
     AppendEntries, AppendEntriesResponse, Conflict, Forward, InstallSnapshot,
     InstallSnapshotResponse, LogHeader, ReadIndexResponse, Report,
 };
-#[cfg(feature = "replicated")]
-pub(crate) use node::Origin;
 pub use node::Raft;
+#[cfg(feature = "replicated")]
+pub(crate) use node::{Origin, ReplayHandle};
 #[doc(hidden)]
 pub use replication::Read;
 pub use replication::{LogStats, ReadIndex, Replication};
@@ -67,4 +67,6 @@ pub use session::{Session, SessionError, SessionLimits, SessionRequest, Sessions
 pub use store::Write;
 #[cfg(feature = "raft-redb")]
 pub use store::{DiskLog, DiskLogError};
-pub use store::{LogStore, LogStoreError, MemoryLog, Recovered, Snapshot, SnapshotPart};
+pub use store::{
+    LogStore, LogStoreError, MemoryLog, Recovered, SavedCommit, Snapshot, SnapshotPart,
+};

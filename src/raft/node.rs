@@ -5,6 +5,7 @@ mod flusher;
 mod inputs;
 mod oversight;
 mod relaying;
+mod replay;
 mod work;
 
 use std::fmt;
@@ -26,7 +27,7 @@ use super::message::RaftMessage;
 use super::pending::PendingRequests;
 use super::replication::Replication;
 use super::rules::Surveyor;
-use super::store::{LogStore, LogStoreError};
+use super::store::{LogStore, LogStoreError, SavedCommit};
 use super::watchdog::Watchdog;
 use crate::config::Config;
 use crate::diagnostics::status_log::StatusLog;
@@ -46,6 +47,8 @@ use flusher::Flusher;
 #[cfg(feature = "replicated")]
 pub(crate) use oversight::Origin;
 use relaying::Relaying;
+#[cfg(feature = "replicated")]
+pub(crate) use replay::ReplayHandle;
 
 #[cfg(feature = "tcp")]
 type OverMesh<S, I> = Over<Raft<S, I>, Mesh<I, RaftMessage<I>>>;
@@ -104,6 +107,9 @@ pub struct Raft<S, I = NodeId> {
     feeder: Option<Feeder>,
     surveyor: Option<Box<Surveyor<I>>>,
     relaying: Option<Box<Relaying<I>>>,
+    /// The commit index in the store, and when a newer one replaces it.
+    saved_commit: SavedCommit,
+    commit_due: Option<Instant>,
     /// The last entry that the state machine has applied, until this node knows whether its cluster has committed it.
     unproven: Option<u64>,
     /// Resolves if the future of [`state_machine`](Self::state_machine) ends before the node.
@@ -125,7 +131,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Returns an error if a setting or a limit is invalid, or if the store is damaged.
     pub fn new(config: Config<I>, limits: LogLimits, mut store: S) -> Result<Self, StartError> {
         let config = seeded(config).restore(None);
-        let core = Replication::new(config, limits, store.recovered(), now())?;
+        let recovered = store.recovered();
+        let saved_commit = recovered.commit.unwrap_or_default();
+        let core = Replication::new(config, limits, recovered, now())?;
         let (client, requests) = Client::new(limits.get_uncommitted(), limits.get_proposal());
         Ok(Self {
             publisher: {
@@ -143,6 +151,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             feeder: None,
             surveyor: None,
             relaying: None,
+            saved_commit,
+            commit_due: None,
             unproven: None,
             state_machine: None,
             sink: SinkState::default(),
@@ -181,7 +191,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.pending.ready_term = None;
         self.client.require_sessions(false);
         self.surveyor = None;
-        self.relaying = None;
+        (self.relaying, self.commit_due) = (None, None);
         self.unproven = Some(after).filter(|after| *after > self.core.commit());
         let (feeder, stream) = Feeder::new(after, self.applied.reporter(after));
         self.feeder = Some(feeder);
@@ -299,7 +309,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// When the stream must be polled again without any input.
     fn deadline(&self) -> Option<Instant> {
         let retry = self.flusher.retry_at();
-        let deadlines = [self.core.poll_timeout(), self.pending.deadline(), retry];
+        let deadlines = [
+            self.core.poll_timeout(),
+            self.pending.deadline(),
+            retry,
+            self.commit_due,
+        ];
         deadlines.into_iter().flatten().min()
     }
 
@@ -334,6 +349,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.feeder = None;
         self.requests.end();
         self.pending.clear();
+        self.save_commit();
         self.end_relay();
     }
 }
@@ -364,7 +380,7 @@ impl<S: LogStore<I> + Unpin, I: Id> Stream for Raft<S, I> {
             }
             let election = this.core.election();
             let explain = || oversight::explain_no_leader(election);
-            let is_safe = this.core.is_saved() && election.is_membership_shared();
+            let is_safe = this.core.is_membership_safe();
             this.waiting
                 .poll(election.state(), election.node_id(), is_safe, cx, explain);
             match this.deadline() {

@@ -84,6 +84,7 @@ pub(super) struct Relay<I> {
     forwarded: Forwarded<I>,
     reports: mpsc::Receiver<Report>,
     applied: u64,
+    is_removed: bool,
     activity: watch::Sender<Activity>,
     /// The node takes no more requests, and stops at this instant at the latest.
     closes_at: Option<Instant>,
@@ -104,6 +105,7 @@ impl<I: Id> Relay<I> {
             forwarded: Forwarded::new(),
             reports: queued_reports,
             applied: 0,
+            is_removed: false,
             activity: watch::Sender::default(),
             closes_at: None,
             outbox: Outbox::new(),
@@ -142,17 +144,21 @@ impl<I: Id> Relay<I> {
         }
     }
 
-    /// Answers the writes that the state machine has applied, and passes new requests on.
+    /// Answers the writes that the state machine has applied.
+    pub(super) fn poll_reports(&mut self, now: Instant, cx: &mut Context<'_>) {
+        while let Poll::Ready(Some(report)) = self.reports.poll_recv(cx) {
+            self.applied = report.applied;
+            self.writes.on_report(now, report);
+        }
+    }
+
+    /// Passes new writes on.
     pub(super) fn poll_requests(
         &mut self,
         now: Instant,
         log: &mut Replication<I>,
         cx: &mut Context<'_>,
     ) {
-        while let Poll::Ready(Some(report)) = self.reports.poll_recv(cx) {
-            self.applied = report.applied;
-            self.writes.on_report(now, report);
-        }
         self.writes
             .poll(now, log, self.applied, &mut self.outbox, cx);
     }
@@ -165,15 +171,31 @@ impl<I: Id> Relay<I> {
         &mut self,
         now: Instant,
         log: &mut Replication<I>,
+        is_holding: bool,
         cx: &mut Context<'_>,
     ) -> Result<(), &'static str> {
-        self.reads
-            .poll(now, log, self.applied, &mut self.outbox, cx)
+        // A node that holds requests may be a second cluster, so it completes no read.
+        let applied = if is_holding { 0 } else { self.applied };
+        self.reads.poll(now, log, applied, &mut self.outbox, cx)
+    }
+
+    /// Ends the requests of a removed node, once it has answered those that it knows to be committed. No further entry will reach it.
+    /// A node that has never caught up may be about to join.
+    pub(super) fn end_requests_if_removed(&mut self, log: &Replication<I>, cx: &Context<'_>) {
+        if self.is_removed && self.reads.has_caught_up() && self.applied >= log.commit() {
+            let (writes, reads) = (self.writes.abandon(cx), self.reads.abandon(cx));
+            if writes + reads > 0 {
+                tracing::warn!(
+                    node = ?log.election().node_id(), writes, reads,
+                    "this node was removed before it could answer all requests: their callers get an error"
+                );
+            }
+        }
     }
 
     /// Notes that the node is being polled, and how far its state machine has got.
     pub(super) fn record_activity(
-        &self,
+        &mut self,
         now: Instant,
         log: &Replication<I>,
         applied: u64,
@@ -184,6 +206,7 @@ impl<I: Id> Relay<I> {
         self.activity.send_if_modified(|activity| {
             activity.record(now, log, applied, is_listening);
             (activity.lag, activity.unflushed_since) = (self.reads.lag(), unflushed_since);
+            (activity.applied, self.is_removed) = (self.applied, activity.is_removed);
             // Nobody waits for a change.
             false
         });
@@ -213,7 +236,6 @@ impl<I: Id> Relay<I> {
         self.writes.open_count()
     }
 
-    #[cfg(feature = "metrics")]
     pub(super) fn applied(&self) -> u64 {
         self.applied
     }

@@ -114,6 +114,27 @@ pub trait LogStore<I = NodeId> {
     fn room_left(&self) -> Option<u64> {
         None
     }
+
+    /// Replaces the stored commit index, which [`Recovered::commit`] returns after a restart. The default implementation does nothing.
+    ///
+    /// Only a node with a typed state calls this, a few times per second and when it stops. The call must not block, and no flush
+    /// follows it. The store may lose the value or return an earlier one, which only makes stale reads older until there is a leader.
+    fn save_commit(&mut self, commit: SavedCommit) {
+        let _ = commit;
+    }
+}
+
+/// A committed entry, with the identity of the log that holds it. A node ignores a value that does not match its log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct SavedCommit {
+    /// The last entry that was both committed and durable on this node.
+    pub position: LogPosition,
+    /// The [id of the cluster](crate::Membership::cluster_id).
+    pub cluster_id: u32,
+    /// The [id of this node's disk](HardState::disk).
+    pub disk: u32,
 }
 
 /// An error from a [`LogStore`]. The cause names the file and the problem.
@@ -160,6 +181,8 @@ pub struct Recovered<I = NodeId> {
     pub terms: Vec<LogPosition>,
     /// The index of the last entry, or `purged.index` if there are no entries.
     pub last: u64,
+    /// The last [saved commit index](LogStore::save_commit), if the store keeps it.
+    pub commit: Option<SavedCommit>,
 }
 
 impl<I> Default for Recovered<I> {
@@ -171,6 +194,7 @@ impl<I> Default for Recovered<I> {
             purged: LogPosition::default(),
             terms: Vec::new(),
             last: 0,
+            commit: None,
         }
     }
 }

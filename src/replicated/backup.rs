@@ -48,7 +48,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     }
 
     /// Writes a [backup](Self::backup) of a state that [may be stale](Self::read_stale), for a node that has lost its majority. A warning
-    /// names the last entry that it contains.
+    /// names the last entry that it contains, and how many later entries this node's log has.
     ///
     /// Prefer [a recovery](crate::guide::replicated_cluster#recover-from-a-lost-majority), which keeps the node's whole log.
     ///
@@ -58,10 +58,16 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     pub async fn backup_stale(&self, file: impl AsRef<Path>) -> io::Result<()> {
         let stored = self.local_state().await.map_err(io::Error::other)?;
         let (entry, file) = (stored.position.index, file.as_ref());
+        let rest = match self.shared.activity.borrow().entries_after(entry) {
+            0 => String::new(),
+            count => format!(
+                ": this node's log has {count} more entries, which a recovery would keep, so do not delete its directory"
+            ),
+        };
         save(stored, file, false).await?;
         tracing::warn!(
             ?file,
-            "wrote a backup that lacks all writes after entry {entry}, even acknowledged ones"
+            "wrote a backup that lacks all writes after entry {entry}, even acknowledged ones{rest}"
         );
         Ok(())
     }

@@ -92,6 +92,7 @@ impl<S: LogStore<I>, I: Id + Send + Sync + 'static> Raft<S, I> {
             activity: ports.activity,
             changed,
             max_command: max_proposal.saturating_sub(SessionRequest::OVERHEAD),
+            replay: self.prepare_replay(),
             restored_index: self.log().snapshot().map_or(0, |it| it.position.index),
         });
         let machine = Machine {

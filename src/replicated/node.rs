@@ -94,7 +94,7 @@ impl<T: StateMachine> Replicated<T> {
     ///
     /// # Errors
     /// Fails if a setting is invalid or names a register, if the data directory or its log is unusable, or if the listener cannot be
-    /// bound. A node that would found a cluster [beside an abandoned log](super#a-log-that-no-node-uses) fails here or in
+    /// bound. A node that would found a cluster [beside another node's log](super#a-log-that-no-node-uses) fails here or in
     /// [`run`](Self::run).
     pub fn new(config: ReplicaConfig) -> Result<Self, ReplicaError> {
         let _span = service::span(config.service_name()).entered();

@@ -4,9 +4,13 @@ use super::{ReplicatedHandle, RequestError, StateMachine};
 use crate::runtime::clock::now;
 
 impl<T: StateMachine> ReplicatedHandle<T> {
-    /// Returns `true` if requests to this node can succeed. Use it for a readiness probe.
+    /// Returns `true` if requests to this node can succeed, and the next node may be restarted or replaced. Use it for a readiness
+    /// probe.
     ///
-    /// A node is ready if it has [caught up](Self::is_caught_up), unless it has been without a leader, has not been polled, or has been
+    /// A node is ready if it has [caught up](Self::is_caught_up) and is a voter. A new node, or one with a new disk, therefore becomes ready
+    /// when `<id> is now a voter` is logged.
+    ///
+    /// A node stops being ready if it has been without a leader, has not been polled, or has been
     /// stuck at one command for 4 s. So it stays ready during an ordinary failover, but not in a partition. A follower is also not
     /// ready while it has not applied what was committed 4 s ago, because its disk is full, its link is slow or its `apply` lags. To find
     /// that out, it asks the leader once a second, so it can notice up to a second late.
@@ -15,7 +19,10 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// `publishNotReadyAddresses` on the Service through which the nodes find each other.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.is_caught_up() && !self.shared.activity.borrow().is_stalled(now())
+        self.is_caught_up() && {
+            let activity = self.shared.activity.borrow();
+            activity.is_voter && !activity.is_stalled(now())
+        }
     }
 
     /// Returns `true` if this node has applied everything that was committed when it started, and takes requests.

@@ -178,27 +178,29 @@ impl NodeParts {
         self.election.get_cluster()
     }
 
-    /// Returns why this node may join a cluster but must not found one: the state of its service is in a log beside its own, which no
-    /// listed node will open. It blocks while it reads such logs.
+    /// Returns why this node may join a cluster but must not found one: the state of its service is in a log beside its own. That
+    /// log's node may be listed, and yet run on another volume. It blocks while it reads such logs.
     ///
     /// # Errors
     /// Fails with that reason if the node has no peers, or if the log is that of a single node, which is missing from its first list.
     #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
     pub(super) fn founding_ban(&self) -> Result<Option<String>, ReplicaError> {
         let (listed, me) = (&self.supervision.listed, self.election.node_id());
-        let abandoned = |path: PathBuf| {
+        let is_unlisted_local =
+            |id: &str| id == LOCAL_ID && !listed.iter().any(|it| it.as_str() == id);
+        let used_log = |path: PathBuf| {
             let id = path.file_name()?.to_str()?.strip_suffix(".node")?;
-            let is_listed = listed.iter().chain([me]).any(|it| it.as_str() == id);
             // A log that cannot be read may be one of this service.
             let is_ours = || DiskLog::is_owned_by(&path, id, self.cluster()).unwrap_or(true);
-            // A node takes its first snapshot as soon as it has a cluster. Without one, the log may come from a mistyped peer list.
-            let was_used = || listed.len() <= 1 || id == LOCAL_ID || DiskLog::has_snapshot(&path);
-            (!is_listed && path.join("log").exists() && was_used() && is_ours())
+            // An unused log may come from a mistyped peer list, or from another founder that shares this directory.
+            let was_used =
+                || listed.len() <= 1 || is_unlisted_local(id) || DiskLog::was_used(&path);
+            (id != me.as_str() && path.join("log").exists() && was_used() && is_ours())
                 .then(|| (id.to_owned(), path.clone()))
         };
         let entries = self.directory.parent().and_then(|it| fs::read_dir(it).ok());
         let entries = entries.into_iter().flatten().flatten();
-        let logs: BTreeMap<_, _> = entries.filter_map(|it| abandoned(it.path())).collect();
+        let logs: BTreeMap<_, _> = entries.filter_map(|it| used_log(it.path())).collect();
         if logs.is_empty() {
             return Ok(None);
         }
@@ -208,12 +210,12 @@ impl NodeParts {
             .map(|(id, path)| format!("{} holds the log of the node {id:?}", path.display()))
             .collect();
         let problem = format!(
-            "{}, but this node is {:?} and would found an empty cluster. To keep the data, give every node its old id: set {id}, and \
-             write OLD_ID=HOST:PORT in {peers}. To discard the data, move that log out of the data directory",
+            "{}, but this node is {:?} and would found an empty cluster. To keep the data, give every node its own volume and its \
+             old id: set {id}, and write OLD_ID=HOST:PORT in {peers}. To discard the data, move that log out of the data directory",
             found.join(", and "),
             me.as_str()
         );
-        if listed.len() > 1 && !logs.contains_key(LOCAL_ID) {
+        if listed.len() > 1 && !logs.keys().any(|id| is_unlisted_local(id)) {
             return Ok(Some(problem));
         }
         // This removes only an empty directory.

@@ -32,6 +32,10 @@ pub(super) struct Oversight<I> {
     origins: BTreeMap<I, Origin>,
     is_refusing: bool,
     founding_ban: Option<String>,
+    /// The term and the candidate of this node's last vote that the ban allows.
+    allowed_vote: Option<(u64, I)>,
+    /// The term and the sender of the last vote request from a node with a log.
+    restored_founder: Option<(u64, I)>,
     pub(super) holds_requests: bool,
 }
 
@@ -41,6 +45,8 @@ impl<I> Oversight<I> {
             origins: BTreeMap::new(),
             is_refusing: false,
             founding_ban: None,
+            allowed_vote: None,
+            restored_founder: None,
             holds_requests: false,
         }
     }
@@ -97,10 +103,15 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         }
     }
 
-    /// Lets this node join a cluster, but ends it with this reason if it is about to found one.
+    /// Lets this node join a cluster, but ends it with this reason if it is about to found an empty one.
     pub(crate) fn forbid_founding(&mut self, reason: Option<String>) {
         if let Some(relaying) = &mut self.relaying {
             relaying.oversight.founding_ban = reason;
+            // A founder that has crashed after its vote can find the logs of the cluster that this very vote has founded.
+            let hard_state = self.core.state().hard_state();
+            relaying.oversight.allowed_vote = hard_state
+                .voted_for()
+                .map(|id| (hard_state.term(), id.clone()));
         }
     }
 
@@ -108,11 +119,18 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     pub(super) fn check_founding(&mut self) {
         let hard_state = self.core.state().hard_state();
         if !hard_state.membership().is_founded()
-            && hard_state.voted_for().is_some()
+            && let Some(candidate) = hard_state.voted_for()
             && let Some(relaying) = &mut self.relaying
-            && let Some(reason) = relaying.oversight.founding_ban.take()
         {
-            self.fail_state_machine(reason);
+            let (oversight, vote) = (
+                &mut relaying.oversight,
+                Some((hard_state.term(), candidate.clone())),
+            );
+            if vote == oversight.allowed_vote || vote == oversight.restored_founder {
+                oversight.allowed_vote = vote;
+            } else if let Some(reason) = oversight.founding_ban.take() {
+                self.fail_state_machine(reason);
+            }
         }
     }
 
@@ -124,6 +142,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     pub(super) fn screen(&mut self, from: &I, message: &RaftMessage<I>) -> bool {
         let (header, positions) = match message {
             RaftMessage::Election(message) => {
+                // A founder with a log was restored from a backup, so its cluster is not empty.
+                if matches!(message.kind, MessageKind::VoteRequest { position, .. } if position.index > 0)
+                    && let Some(relaying) = &mut self.relaying
+                {
+                    relaying.oversight.restored_founder = Some((message.term, from.clone()));
+                }
                 let origin = self
                     .relaying
                     .as_mut()
@@ -161,7 +185,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             && self.core.is_from_member(from, header);
         // With the new membership on its disk, this node can never elect a leader together with other old members.
         if is_forked && self.core.is_saved() && !self.has_ended {
-            self.fail_state_machine(FORKED.to_owned());
+            self.fail_as_forked(FORKED);
         }
         !is_forked
     }

@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use super::Raft;
 use super::oversight::Oversight;
+use super::replay::Replay;
 use crate::raft::client::ClientRequest;
 use crate::raft::message::RaftMessage;
 use crate::raft::relay::{Relay, RelayPorts};
@@ -20,12 +21,15 @@ use crate::types::id::Id;
 use crate::types::message::Command;
 
 const RESTORED_ALONE: &str = "this node was restored from a backup, but its peers belong to a running cluster: stop all nodes and \
-    restore each of them into an empty data directory, or empty this node's data directory so that it joins that cluster";
+    restore each of them into an empty data directory, or move this node's log aside so that the node joins that cluster";
 
 #[derive(Debug)]
 pub(super) struct Relaying<I> {
     pub(super) relay: Relay<I>,
     pub(super) oversight: Oversight<I>,
+    pub(super) replay: Option<Replay>,
+    /// The node has committed entries that its leader lacks.
+    pub(super) is_forked: bool,
     /// The node was told to stop, and the election does not know it yet.
     is_stop_deferred: bool,
     /// A new cluster holds proposals back until its members have agreed on the rules.
@@ -57,6 +61,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.relaying = Some(Box::new(Relaying {
             relay,
             oversight: Oversight::new(),
+            replay: None,
+            is_forked: false,
             is_stop_deferred: false,
             is_holding: false,
             is_restored: !is_founded && self.core.snapshot().is_some(),
@@ -103,6 +109,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     pub(super) fn relay_writes(&mut self, now: Instant, must_wait: bool, cx: &mut Context<'_>) {
         if let Some(relaying) = &mut self.relaying {
             relaying.is_holding = must_wait || relaying.oversight.holds_requests;
+            relaying.relay.poll_reports(now, cx);
             if !relaying.is_holding {
                 relaying.relay.poll_requests(now, &mut self.core, cx);
             }
@@ -114,12 +121,16 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let Some(relaying) = &mut self.relaying else {
             return;
         };
-        if let Err(reason) = relaying.relay.poll_reads(now, &mut self.core, cx) {
-            return self.fail_state_machine(reason.to_owned());
+        if let Err(reason) = relaying
+            .relay
+            .poll_reads(now, &mut self.core, relaying.is_holding, cx)
+        {
+            return self.fail_as_forked(reason);
         }
         let (applied, is_holding) = (self.applied.get(), relaying.is_holding);
         let unflushed_since = self.flusher.unflushed_since();
         (relaying.relay).record_activity(now, &self.core, applied, is_holding, unflushed_since);
+        relaying.relay.end_requests_if_removed(&self.core, cx);
         if relaying.is_stop_deferred && relaying.relay.close(now, &mut self.core) {
             relaying.is_stop_deferred = false;
             // Only a stopped node returns an error.
@@ -129,6 +140,14 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         if !self.sink.is_open() {
             self.end_drain_if_idle(now);
         }
+        self.save_commit_if_due(now);
+    }
+
+    pub(super) fn fail_as_forked(&mut self, reason: &str) {
+        if let Some(relaying) = &mut self.relaying {
+            relaying.is_forked = true;
+        }
+        self.fail_state_machine(reason.to_owned());
     }
 
     /// Returns whether a stop must wait for the relay. A job that may drain keeps the relay open, because it may still write.

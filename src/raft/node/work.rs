@@ -172,6 +172,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.check_state_machine();
         self.watchdog.watch(now, &mut self.core, &self.applied);
         self.accept_requests(now, cx);
+        self.poll_replay(cx);
         let had_room = self.pending.has_room();
         let result = self.drive_store(now, cx).and_then(|()| self.feed(cx));
         self.core.announce_commit();

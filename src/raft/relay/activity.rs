@@ -43,6 +43,11 @@ pub(crate) struct Activity {
     is_leader: bool,
     /// The node knows that it is not a member of its cluster.
     pub(crate) is_removed: bool,
+    /// The node votes from its present disk, and that fact would survive the loss of any other node.
+    pub(crate) is_voter: bool,
+    /// The last index of the log, and the last one that the state machine has reported as applied.
+    last: u64,
+    pub(super) applied: u64,
 }
 
 impl Activity {
@@ -62,7 +67,18 @@ impl Activity {
         self.has_remote_leader =
             remote_leader(log).is_some() && state.node_type() != NodeType::Candidate;
         self.is_leader = state.node_type() == NodeType::Leader;
-        self.is_removed = !state.hard_state().membership().contains(me);
+        let membership = state.hard_state().membership();
+        let has_vote =
+            log.election().is_settled() && membership.has_vote(me, state.hard_state().disk());
+        self.is_removed = !has_vote && !membership.contains(me);
+        // Each failover makes the membership unsafe for a moment, but a vote that was once safe stays so.
+        self.is_voter = has_vote && (self.is_voter || log.is_membership_safe());
+        self.last = log.last().index;
+    }
+
+    /// How many entries of the log are missing from a state whose last command is at `index`.
+    pub(crate) fn entries_after(&self, index: u64) -> u64 {
+        self.last.saturating_sub(self.applied.max(index))
     }
 
     /// Whether the node has been unpolled, stuck at one command, or behind its cluster for longer than a failover takes. A node without a

@@ -114,7 +114,7 @@ impl<I: Id> Reads<I> {
             if matches!(round.stage, Stage::Confirmed(index) if index < round.min_index) {
                 return Err(
                     "this node has applied entries that its cluster has never committed, so it was restored from a backup that the \
-                     other nodes lack: restore all nodes from the same backup, or empty this node's data directory",
+                     other nodes lack: restore all nodes from the same backup, or move this node's log aside",
                 );
             }
         }
@@ -192,6 +192,16 @@ impl<I: Id> Reads<I> {
             }
             confirmed == Ok(false)
         });
+    }
+
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.fresh_at.is_some()
+    }
+
+    /// Drops all reads that have a caller, and returns their number.
+    pub(super) fn abandon(&mut self, cx: &Context<'_>) -> usize {
+        let waiting = self.rounds.iter_mut().flat_map(|it| it.callers.drain(..));
+        waiting.chain(self.queue.take_admitted(cx)).count()
     }
 
     pub(super) fn close(&mut self) {

@@ -366,6 +366,19 @@ impl Writes {
         !matches!(self.session, OwnSession::Closing { index, until } if log.commit() < index && now < until)
     }
 
+    /// Drops all writes that have a caller, and returns their number. Each caller learns from its [`Ticket`] whether its write was sent.
+    pub(super) fn abandon(&mut self, cx: &Context<'_>) -> usize {
+        let before = self.in_flight.len();
+        self.in_flight.retain(|_, write| write.caller.is_none());
+        self.bytes = self.in_flight.values().map(|it| it.proposal.len()).sum();
+        let queued = self
+            .blocked
+            .take()
+            .into_iter()
+            .chain(self.queue.take_admitted(cx));
+        before - self.in_flight.len() + queued.count()
+    }
+
     pub(super) fn close(&mut self) {
         self.queue.close();
     }

@@ -2,7 +2,7 @@
 
 use super::{LogRole, Replication};
 use crate::raft::entry::Batch;
-use crate::raft::store::LogStoreError;
+use crate::raft::store::{LogStoreError, SavedCommit};
 use crate::types::id::Id;
 use crate::types::message::LogPosition;
 
@@ -53,6 +53,40 @@ impl<I: Id> Replication<I> {
             applied = batch.last().min(self.commit);
         }
         applied
+    }
+
+    /// Returns the value that should replace `saved` in the store, if there is a better one.
+    ///
+    /// A restarted node knows of fewer commits than its store, and must not lower the stored value. The entry must be durable,
+    /// because a crash would otherwise leave a value that matches no entry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn commit_to_save(&self, saved: SavedCommit) -> Option<SavedCommit> {
+        let index = self.commit.min(self.durable());
+        let is_better = index > saved.position.index || index > 0 && !self.holds(saved);
+        is_better.then(|| self.saved_commit_at(index))?
+    }
+
+    /// Raises the commit index to one from before a restart, unless that belongs to another log.
+    #[doc(hidden)]
+    pub fn restore_commit(&mut self, saved: SavedCommit) {
+        if self.holds(saved) {
+            self.commit = self.commit.max(saved.position.index);
+        }
+    }
+
+    /// Whether the entry is in this log. A restore changes the cluster's id, and a recovery gives the entries that it replaces a new term.
+    pub(in crate::raft) fn holds(&self, saved: SavedCommit) -> bool {
+        self.saved_commit_at(saved.position.index) == Some(saved)
+    }
+
+    fn saved_commit_at(&self, index: u64) -> Option<SavedCommit> {
+        let hard_state = self.state().hard_state();
+        Some(SavedCommit {
+            position: LogPosition::new(self.term_at(index)?, index),
+            cluster_id: hard_state.membership().cluster_id,
+            disk: hard_state.disk(),
+        })
     }
 
     /// The highest commit index that this node has heard of, even if it lacks the entries.

@@ -3,6 +3,7 @@
 //! Disks block, so threads of the store do the work (`disk/database.rs`). This module polls them.
 
 mod closer;
+mod commit_file;
 mod database;
 mod error;
 mod flush_count;
@@ -31,12 +32,13 @@ use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
 
 use closer::Closer;
+use commit_file::CommitWriter;
 use database::{LogDatabase, LogWriter, Opened};
 pub use error::DiskLogError;
 use full_disk::BlockedWrite;
 use snapshots::InstalledSnapshot;
 
-use super::{LogStore, LogStoreError, Recovered, Snapshot, SnapshotPart, Write};
+use super::{LogStore, LogStoreError, Recovered, SavedCommit, Snapshot, SnapshotPart, Write};
 use crate::raft::entry::Batch;
 use crate::runtime::blocking::{self, Answer, Worker};
 use crate::types::id::{Id, NodeId};
@@ -74,7 +76,8 @@ use crate::types::state::HardState;
 /// - **Files.** `log` is a [redb](https://www.redb.org) database. `journal` holds small flushes until a larger one
 ///   moves them into the database. `snapshot-<term>-<index>-<checksum>` is the installed snapshot, and `snapshot.part`
 ///   an incomplete one. `flushed` counts the durable flushes, `reserve` sets space aside for recovering from a full
-///   disk, and `lock` is locked while the store is in use.
+///   disk, and `lock` is locked while the store is in use. A node with a typed state also keeps its
+///   [commit index](LogStore::save_commit) in `commit`, which is ignored if it is missing or damaged.
 /// - **Corruption.** Opening the store verifies every page and every entry. It fails if a file is truncated, modified
 ///   or missing, or if the directory belongs to another node or cluster. Snapshots are verified when they are read.
 /// - **Upgrades.** A log written by an earlier release is converted to the current format, in one transaction, when it
@@ -118,8 +121,8 @@ pub struct DiskLog<I = NodeId> {
     /// The threads for flushes and for reads.
     flusher: Worker,
     reader: Worker,
-    /// The last field, so that it holds the last reference to the database.
-    _closer: Closer<Arc<LogDatabase>>,
+    /// The last field, so that it holds the last reference to the database. The directory stays locked until the commit index is written.
+    closer: Closer<(Option<CommitWriter>, Arc<LogDatabase>)>,
 }
 
 /// A flush on its thread.
@@ -170,7 +173,7 @@ impl<I> DiskLog<I> {
             flusher: start("log-flush")?,
             reader: start("log-read")?,
             installed: opened.writer.installed.clone(),
-            _closer: Closer::new(Arc::clone(&opened.database)),
+            closer: Closer::new((None, Arc::clone(&opened.database))),
             database: opened.database,
             recovered: opened.recovered,
             writes: Vec::new(),
@@ -329,6 +332,16 @@ impl<I: Id + Serialize> LogStore<I> for DiskLog<I> {
 
     fn save(&mut self, hard_state: &HardState<I>) {
         self.write(Write::Save(hard_state.clone()));
+    }
+
+    fn save_commit(&mut self, commit: SavedCommit) {
+        match self.closer.get_mut() {
+            Some((Some(writer), _)) => writer.save(commit),
+            Some((writer, database)) => {
+                *writer = CommitWriter::start(&database.folder.path, commit)
+            }
+            None => {}
+        }
     }
 
     fn append(&mut self, batch: &Batch) {

@@ -4,7 +4,7 @@ use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 
-use super::{LogStore, LogStoreError, Recovered, Snapshot, SnapshotPart};
+use super::{LogStore, LogStoreError, Recovered, SavedCommit, Snapshot, SnapshotPart};
 use crate::raft::entry::Batch;
 use crate::types::id::NodeId;
 use crate::types::message::LogPosition;
@@ -28,6 +28,7 @@ pub struct MemoryLog<I = NodeId> {
     batches: Vec<Batch>,
     /// Follows the last batch.
     joined: JoinedBatches,
+    commit: Option<SavedCommit>,
 }
 
 /// Short batches that are joined into one. Joining saves memory, and readers get more entries per call.
@@ -74,6 +75,7 @@ impl<I> Default for MemoryLog<I> {
             purged: LogPosition::default(),
             batches: Vec::new(),
             joined: JoinedBatches::default(),
+            commit: None,
         }
     }
 }
@@ -150,11 +152,16 @@ impl<I: Clone> LogStore<I> for MemoryLog<I> {
             purged: self.purged,
             terms: self.terms(),
             last: self.last(),
+            commit: self.commit,
         }
     }
 
     fn save(&mut self, hard_state: &HardState<I>) {
         self.hard_state = Some(hard_state.clone());
+    }
+
+    fn save_commit(&mut self, commit: SavedCommit) {
+        self.commit = Some(commit);
     }
 
     fn append(&mut self, batch: &Batch) {

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
 use streamraft::raft::{
     Applied, Batch, Client, ClientError, CompactError, LogLimits, LogStore, LogStoreError,
-    MemoryLog, Raft, RaftMessage, Recovered, Snapshot, SnapshotPart,
+    MemoryLog, Raft, RaftMessage, Recovered, SavedCommit, Snapshot, SnapshotPart,
 };
 use streamraft::{Config, HardState, LogPosition, Membership, MsgRouter, NodeType};
 use tokio::time::{Instant, Sleep, sleep};
@@ -42,6 +42,8 @@ pub(crate) struct Trouble {
     pub(crate) fails: Option<fn(Cause) -> LogStoreError>,
     /// The free bytes of a disk that is nearly full.
     pub(crate) room_left: Option<u64>,
+    /// Like a custom store without `save_commit`.
+    pub(crate) ignores_commit: bool,
     flushes: u64,
     /// The content that survives a crash, as it was when the last completed flush began. `None`: the test does not need it.
     pub(crate) durable: Option<MemoryLog<u64>>,
@@ -94,6 +96,17 @@ impl LogStore<u64> for Troubled {
 
     fn save(&mut self, hard_state: &HardState<u64>) {
         self.log.save(hard_state);
+    }
+
+    fn save_commit(&mut self, commit: SavedCommit) {
+        let mut trouble = self.trouble.borrow_mut();
+        if !trouble.ignores_commit {
+            self.log.save_commit(commit);
+            // The value needs no flush, so it can overtake other writes.
+            if let Some(durable) = &mut trouble.durable {
+                durable.save_commit(commit);
+            }
+        }
     }
 
     fn append(&mut self, batch: &Batch) {

@@ -172,9 +172,10 @@ async fn a_survivor_without_a_majority_writes_a_stale_backup_that_restores() {
 
 /// The node may load the snapshot itself, or apply the entries that it still has from before the snapshot.
 #[tokio::test(start_paused = true)]
-async fn a_restarted_survivor_has_its_last_snapshot_and_never_an_earlier_state() {
+async fn a_restarted_survivor_whose_store_keeps_no_commit_index_has_its_last_snapshot() {
     for limits in [LogLimits::default(), short_log()] {
         let (mut group, [_, id, _], [_, bank, _]) = three::<Bank>(limits).await;
+        group.nodes[&id].store().trouble.borrow_mut().ignores_commit = true;
         for command in (0..600)
             .map(|_| deposit(1))
             .chain([pad(600_000), pad(600_000)])
@@ -198,6 +199,7 @@ async fn a_restarted_survivor_has_its_last_snapshot_and_never_an_earlier_state()
             (Folder::new(), support::traces::listen(tracing::Level::WARN));
         bank.backup_stale(folder.join("backup")).await.unwrap();
         assert_eq!(log.count("lacks all writes after entry"), 1);
+        assert_eq!(log.count("log has 1 more entries"), 1);
         let error = bank.backup_stale(folder.join("backup")).await.unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists);
     }

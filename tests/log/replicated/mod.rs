@@ -10,6 +10,7 @@ mod forwarding;
 mod nodes;
 mod operate;
 mod readiness;
+mod restarts;
 mod samples;
 mod testing;
 mod upgrades;

@@ -237,3 +237,28 @@ async fn an_unused_log_and_a_restore_do_not_keep_a_cluster_from_forming() {
     assert_eq!(nodes[0].bank.write(deposit(1)).await, Ok(6));
     stop_all(nodes).await;
 }
+
+#[tokio::test]
+async fn nodes_that_share_a_directory_grow_and_found_a_cluster_from_one_restored_log() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    let [old, new] = [Folder::new(), Folder::new()];
+    let node = Running::start(&alone(&old));
+    node.bank.write(deposit(5)).await.unwrap();
+    node.bank.backup(old.join("backup")).await.unwrap();
+    node.stop().await;
+    let ports = ["local", "b"].map(|id| (id, ReservedPort::new().unwrap()));
+    let peers = ports
+        .each_ref()
+        .map(|(id, port)| format!("{id}={}", port.address()));
+    let config = |folder: &Path, id| ReplicaConfig::new("bank", peers.clone(), folder).id(id);
+    Replicated::<Bank>::restore(config(&new, "local"), old.join("backup"))
+        .await
+        .unwrap();
+    for folder in [&old, &new] {
+        let nodes = ["b", "local"].map(|id| Running::start(&config(folder, id)));
+        assert_eq!(nodes[0].bank.write(deposit(1)).await, Ok(6));
+        stop_all(nodes).await;
+    }
+}

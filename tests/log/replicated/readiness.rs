@@ -3,12 +3,13 @@
 use std::pin::pin;
 
 use futures::FutureExt;
+use futures::future::join_all;
 use streamraft::raft::{LogLimits, LogStoreError};
 use streamraft::replicated::{ReplicatedHandle, RequestError, StateMachine};
 
-use super::{Bank, Command, deposit, short_log, three};
+use super::{Bank, Command, deposit, restart, short_log, three};
 use crate::ms;
-use crate::node::{Group, SlowLink};
+use crate::node::{Group, SlowLink, Troubled};
 
 #[tokio::test(start_paused = true)]
 async fn a_failover_keeps_nodes_ready_but_a_partition_does_not() {
@@ -51,6 +52,67 @@ async fn a_removed_node_is_not_caught_up_and_refuses_requests() {
     let refused = Err(RequestError::Stopped);
     assert_eq!(group.until(removed.write(deposit(1))).await, refused);
     assert_eq!(group.until(removed.read(Bank::total)).await, refused);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_learns_of_its_removal_ends_its_pending_requests() {
+    let (mut group, [leader, other, id], [stays, _, removed]) =
+        three::<Bank>(LogLimits::default()).await;
+    group.until(removed.write(deposit(1))).await.unwrap();
+    // The node sends a full window of writes, and hears nothing about them. The other writes are still queued.
+    group.deaf = Some(id);
+    let writes = (0..1_100).map(|_| removed.clone());
+    let writes = join_all(writes.map(|it| tokio::spawn(async move { it.write(deposit(1)).await })));
+    let mut read = pin!(removed.read(Bank::total));
+    assert!(futures::poll!(&mut read).is_pending());
+    group.run(ms(20)).await;
+    group
+        .nodes
+        .get_mut(&leader)
+        .unwrap()
+        .set_nodes([leader, other])
+        .unwrap();
+    while group.nodes[&leader].state().voters().contains(&id) {
+        group.run(ms(10)).await;
+    }
+    group.deaf = None;
+    let began = tokio::time::Instant::now();
+    let errors = group.until(writes).await.into_iter();
+    let errors = errors.map(|it| it.unwrap().unwrap_err());
+    let unknown = errors.filter(RequestError::may_have_been_applied).count();
+    assert_eq!(group.until(read).await, Err(RequestError::Stopped));
+    assert!(began.elapsed() < ms(1_000));
+    assert_eq!(unknown, 1_024);
+
+    group
+        .nodes
+        .get_mut(&leader)
+        .unwrap()
+        .set_nodes([leader, other, id])
+        .unwrap();
+    group.run(ms(2_000)).await;
+    assert_eq!(group.until(stays.read(Bank::total)).await, Ok(1_025));
+    assert_eq!(group.until(removed.write(deposit(1))).await, Ok(1_026));
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_node_may_go_as_soon_as_a_node_with_a_new_disk_is_ready() {
+    for (flush_time, next) in [(0, 0), (0, 1), (30, 0), (30, 1)] {
+        let (mut group, ids, _banks) = three::<Bank>(LogLimits::default()).await;
+        let trouble = Troubled::default().trouble;
+        trouble.borrow_mut().flush_time = ms(flush_time);
+        let bank = restart::<Bank>(&mut group, ids[2], Troubled::after_crash(&trouble));
+        let ready = async {
+            while !bank.is_ready() {
+                tokio::time::sleep(ms(1)).await;
+            }
+        };
+        group.until(ready).await;
+        group.nodes.remove(&ids[next]);
+        // The vote must be on the disk too.
+        let bank = restart::<Bank>(&mut group, ids[2], Troubled::after_crash(&trouble));
+        assert_eq!(group.until(bank.write(deposit(1))).await, Ok(1));
+    }
 }
 
 /// Writes `len` bytes every 100 ms for `steps` steps, and returns whether `watched` was ready after each.

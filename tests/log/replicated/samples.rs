@@ -12,19 +12,20 @@ use std::fs;
 use std::future::{pending, poll_fn};
 
 use bytes::Bytes;
+use example_support::reserved_port::ReservedPort;
 use futures::FutureExt;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 use streamraft::raft::{
-    Batch, DiskLog, LogLimits, LogStore, Raft, RaftMessage, Snapshot, SnapshotPart,
+    Batch, DiskLog, LogLimits, LogStore, Raft, RaftMessage, SavedCommit, Snapshot, SnapshotPart,
 };
 use streamraft::replicated::{Replicated, ReplicatedHandle, StateMachine};
-use streamraft::{HardState, LogPosition, Membership, NodeId};
+use streamraft::{HardState, LogPosition, Membership, NodeId, ReplicaConfig};
 use support::folder::Folder;
 use support::sample::{assert_sample, sample, unpack};
 use tokio::time::timeout;
 
-use super::nodes::{PATIENCE, alone, cluster};
+use super::nodes::{PATIENCE, Running, alone, cluster};
 use super::{start, three};
 use crate::ms;
 use crate::node::{Group, Troubled, config};
@@ -269,4 +270,66 @@ async fn bank_has_all_accounts_and_takes_writes(commit: &str) {
         assert_eq!(balance, Ok(Ok(108)));
     })
     .await;
+}
+
+/// The archive of the first release has no directory of the form `ID.node`.
+#[tokio::test]
+async fn no_cluster_is_founded_beside_a_stored_log_of_the_same_service() {
+    if !support::program::in_own_process(1_024) {
+        return;
+    }
+    let check = async |commit: String, sample: &str, service: &str| {
+        let [stored, volume, empty] = [(); 3].map(|()| Folder::new());
+        unpack(&commit, &stored);
+        fs::rename(stored.join(sample).join("a.node"), volume.join("a.node")).unwrap();
+        let ports = ["a", "b"].map(|id| (id, ReservedPort::new().unwrap()));
+        let peers = ports
+            .each_ref()
+            .map(|(id, port)| format!("{id}={}", port.address()));
+        let [a, mut b] = [("a", &empty), ("b", &volume)].map(|(id, folder)| {
+            Running::start(&ReplicaConfig::new(service, peers.clone(), &**folder).id(id))
+        });
+        let caught_up = timeout(PATIENCE, b.bank.caught_up()).await.unwrap();
+        assert_eq!(
+            caught_up.is_err(),
+            sample == service,
+            "{sample} of {commit}"
+        );
+        if sample == service {
+            let error = (&mut b.task).await.unwrap().unwrap_err().to_string();
+            assert!(error.contains("would found an empty cluster"), "{error}");
+        } else {
+            b.stop().await;
+        }
+        a.stop().await;
+    };
+    for (first, sample, service) in [
+        ("c45527e", "bank", "bank"),
+        ("591148c", "settings", "settings"),
+        ("c45527e", "bank", "ban"),
+    ] {
+        let commits = support::releases::since(first).into_iter();
+        join_all(commits.map(|commit| check(commit, sample, service))).await;
+    }
+}
+
+#[test]
+fn the_stored_commit_index_keeps_its_format_and_the_last_value_survives_a_close() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    let (folder, mut commit) = (Folder::new(), SavedCommit::default());
+    let open = || DiskLog::open(&*folder, &1_u64, "bank").unwrap();
+    let mut log = open();
+    (commit.cluster_id, commit.disk) = (3, 4);
+    for index in 1..=1_000 {
+        commit.position = LogPosition::new(7, index);
+        log.save_commit(commit);
+    }
+    drop(log);
+    assert_sample(
+        "store/commit.hex",
+        &fs::read(folder.join("commit")).unwrap(),
+    );
+    assert_eq!(open().recovered().commit, Some(commit));
 }

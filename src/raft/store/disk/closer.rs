@@ -22,6 +22,10 @@ impl<T: Send + 'static> Closer<T> {
             patience: PATIENCE,
         }
     }
+
+    pub(super) fn get_mut(&mut self) -> Option<&mut T> {
+        self.value.as_mut()
+    }
 }
 
 impl<T: Send + 'static> Drop for Closer<T> {

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
+use super::commit_file;
 use super::error::DiskLogError;
 use super::flush_count::FlushCount;
 use super::folder::LogFolder;
@@ -123,7 +124,10 @@ fn create<I: Id + Serialize>(
         .close()
         .map_err(|error| DiskLogError::of_database(path, "closing the database", error))?;
     FlushCount::create(folder)?;
-    File::open(path)
+    // Windows syncs only a handle that may write.
+    File::options()
+        .write(true)
+        .open(path)
         .and_then(|file| file.sync_all())
         .map_err(|error| DiskLogError::io(path, "syncing the file", error))?;
     folder.rename(path, &folder.log)
@@ -214,11 +218,12 @@ impl LogDatabase {
             content = read()?;
         }
         let TableContent {
-            recovered,
+            mut recovered,
             range,
             installed,
             ..
         } = content;
+        recovered.commit = commit_file::read(&folder.path);
         let installed = installed.map(Arc::new);
         if let Some(installed) = &installed {
             installed.check(&folder.snapshot(&installed.snapshot))?;

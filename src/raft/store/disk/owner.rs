@@ -4,16 +4,22 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
-use super::DiskLog;
 use super::tables::VERSION;
+use super::{DiskLog, commit_file};
 
 const CHUNK: u64 = 1 << 20;
 
 impl DiskLog {
+    /// Whether the log has ever held an entry or a snapshot. A node without a cluster has neither, unless it was restored from a backup.
     #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
-    pub(crate) fn has_snapshot(folder: &Path) -> bool {
+    pub(crate) fn was_used(folder: &Path) -> bool {
         let mut files = fs::read_dir(folder).into_iter().flatten().flatten();
-        files.any(|it| it.file_name().to_string_lossy().starts_with("snapshot-"))
+        // A journal is all zeros until its first entries, and is never erased.
+        let mut start = [0; 4];
+        let read = File::open(folder.join("journal")).and_then(|mut it| it.read_exact(&mut start));
+        read.is_ok() && start != [0; 4]
+            || folder.join(commit_file::NAME).exists()
+            || files.any(|it| it.file_name().to_string_lossy().starts_with("snapshot-"))
     }
 
     /// Whether the directory holds a log of this node of this cluster. It searches the database for the record of its owner.

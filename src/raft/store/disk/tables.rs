@@ -379,6 +379,7 @@ pub(super) fn recover<I: Id + DeserializeOwned>(
         purged,
         terms,
         last: last.index,
+        commit: None,
     };
     let range = LogRange {
         flushes: get(&state, "flushes")?.unwrap_or_default(),

@@ -351,7 +351,7 @@ async fn dropping_a_store_on_a_full_disk_ends_its_thread() {
 #[test]
 fn dropping_a_store_does_not_wait_forever_for_a_disk_that_hangs() {
     let (folder, mut store, _, sync) = on_disk();
-    store._closer.patience = Duration::from_millis(1);
+    store.closer.patience = Duration::from_millis(1);
     let (hanging, (done, dropped)) = (sync.lock(), mpsc::channel());
     std::thread::spawn(move || {
         drop(store);

@@ -45,6 +45,7 @@ pub(super) enum Event {
     Crash,
     LostDisk,
     Partition,
+    Replayed,
     SnapshotInstalled,
     Transfer,
 }
@@ -65,6 +66,7 @@ impl Event {
         Self::Crash,
         Self::LostDisk,
         Self::Partition,
+        Self::Replayed,
         Self::SnapshotInstalled,
         Self::Transfer,
     ];
@@ -206,6 +208,19 @@ impl World {
         let pid = self.next_pid.replace(self.next_pid.get() + 2);
         let ((inbox, received), (outbox, sent)) = (mpsc::unbounded(), mpsc::unbounded());
         let (transport, (stop, stopped)) = (Both::new(received, outbox), oneshot::channel());
+        if self.chance(500) {
+            // A stale read makes the node apply entries on the word of its store. `Registers` compares them with those of other nodes.
+            let (world, handle) = (
+                Rc::clone(self),
+                ReplicatedHandle::<Registers>::clone(&handle),
+            );
+            self.executor.spawn(Some(pid), async move {
+                if handle.read_stale(|it| it.count > 0).await == Ok(true) && !handle.is_caught_up()
+                {
+                    world.count(Event::Replayed);
+                }
+            });
+        }
         let mut commands = None;
         if self.chance(700) {
             let node = raft.stop_on(stopped);

@@ -1,0 +1,141 @@
+//! The [`SavedCommit`], in a file of its own, which releases before 0.1.7 ignore.
+//!
+//! | bytes | content, little-endian |
+//! |---|---|
+//! | 8, 8 | the term and the index |
+//! | 4, 4 | the ids of the cluster and of the disk |
+//! | 4 | the CRC-32 (IEEE) of all earlier bytes |
+//!
+//! The file is overwritten in place, and synced only when the store is closed. A loss of power can therefore leave an earlier value.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Seek, Write};
+use std::path::Path;
+use std::sync::mpsc::{SyncSender, sync_channel};
+
+use bytes::{Buf, BufMut};
+use tokio::sync::watch;
+
+use crate::raft::SavedCommit;
+use crate::runtime::blocking;
+use crate::types::message::LogPosition;
+
+pub(super) const NAME: &str = "commit";
+const LEN: u64 = 28;
+
+const CONSEQUENCE: &str =
+    "after a restart, stale reads can lack committed writes until there is a leader";
+
+fn encode(commit: SavedCommit) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    bytes.put_u64_le(commit.position.term);
+    bytes.put_u64_le(commit.position.index);
+    bytes.put_u32_le(commit.cluster_id);
+    bytes.put_u32_le(commit.disk);
+    bytes.put_u32_le(crc32fast::hash(&bytes));
+    bytes
+}
+
+fn decode(bytes: &[u8]) -> Option<SavedCommit> {
+    let mut rest = bytes;
+    let commit = SavedCommit {
+        position: LogPosition::new(rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?),
+        cluster_id: rest.try_get_u32_le().ok()?,
+        disk: rest.try_get_u32_le().ok()?,
+    };
+    (encode(commit) == bytes).then_some(commit)
+}
+
+#[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
+pub(super) fn read(folder: &Path) -> Option<SavedCommit> {
+    let (path, mut bytes) = (folder.join(NAME), Vec::new());
+    let read = File::open(&path).and_then(|file| file.take(LEN).read_to_end(&mut bytes));
+    let commit = read.and_then(|_| decode(&bytes).ok_or_else(|| ErrorKind::InvalidData.into()));
+    if let Err(error) = &commit
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::warn!(?path, %error, "ignored the stored commit index: {CONSEQUENCE}");
+    }
+    commit.ok()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Request {
+    Write,
+    Close,
+}
+
+/// Writes the newest value on a thread of its own, so that no flush waits for it. Dropping it blocks until that thread has finished.
+#[derive(Debug)]
+pub(super) struct CommitWriter {
+    newest: watch::Sender<SavedCommit>,
+    requests: SyncSender<Request>,
+}
+
+impl CommitWriter {
+    pub(super) fn start(folder: &Path, commit: SavedCommit) -> Option<Self> {
+        let ((newest, value), (requests, queue)) = (watch::channel(commit), sync_channel(1));
+        let path = folder.join(NAME);
+        let started = blocking::run("log-commit", move || {
+            let (mut file, mut has_failed) = (None, false);
+            for request in std::iter::once(Request::Write).chain(queue) {
+                let commit = *value.borrow();
+                let error = write(&mut file, &path, commit, request).err();
+                if let Some(error) = error.as_ref().filter(|_| !has_failed) {
+                    warn_unsaved(&path, error);
+                }
+                has_failed = error.is_some();
+                if request == Request::Close {
+                    // Windows cannot move a directory with an open file, and the owner continues as soon as the queue is dropped.
+                    return drop(file);
+                }
+            }
+        });
+        started
+            .inspect_err(|error| warn_unsaved(folder, error))
+            .ok()?;
+        Some(Self { newest, requests })
+    }
+
+    pub(super) fn save(&self, commit: SavedCommit) {
+        self.newest.send_replace(commit);
+        // If the queue is full, the waiting request writes this value.
+        let _ = self.requests.try_send(Request::Write);
+    }
+}
+
+impl Drop for CommitWriter {
+    fn drop(&mut self) {
+        // Sending blocks while the queue is full, and fails once the thread has finished.
+        while self.requests.send(Request::Close).is_ok() {}
+    }
+}
+
+fn warn_unsaved(path: &Path, error: &io::Error) {
+    tracing::warn!(?path, %error, "cannot store the commit index: {CONSEQUENCE}");
+}
+
+#[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
+fn write(
+    file: &mut Option<File>,
+    path: &Path,
+    commit: SavedCommit,
+    request: Request,
+) -> io::Result<()> {
+    let file = match file {
+        Some(file) => file,
+        None => file.insert(
+            File::options()
+                .create(true)
+                .truncate(false)
+                .write(true)
+                .open(path)?,
+        ),
+    };
+    file.rewind()?;
+    file.write_all(&encode(commit))?;
+    match request {
+        Request::Write => Ok(()),
+        Request::Close => file.sync_data(),
+    }
+}

@@ -1,6 +1,7 @@
 //! Each row of the guide's "Operate a cluster", step by step through `Replicated`. The modules cover recovery, an operator's
 //! slips, and all procedures with random leaders and kills.
 
+mod habits;
 mod operator;
 mod procedures;
 mod recovery;

@@ -20,6 +20,8 @@ use super::site::{Kind, Site};
 #[derive(Default)]
 pub(super) struct Ledger {
     writes: u64,
+    /// The clients send no writes, so the log does not advance.
+    pub(super) is_idle: bool,
     /// The acknowledged writes, each with the node that took it.
     pub(super) acknowledged: Vec<(char, String)>,
     /// The tokens of the lease holders, in the order of time.
@@ -52,9 +54,9 @@ async fn use_node<B: Kind>(node: char, bank: B, leadership: Leadership, ledger: 
                 ledger.tokens.push((leadership.state().term(), node));
             }
             ledger.writes += 1;
-            ledger.writes.to_string()
+            (!ledger.is_idle).then(|| ledger.writes.to_string())
         };
-        if let Some(bank) = bank.state()
+        if let Some((bank, note)) = bank.state().zip(note)
             && bank.write(Command::Note(note.clone())).await.is_ok()
         {
             ledger.lock().unwrap().acknowledged.push((node, note));
@@ -97,7 +99,7 @@ impl<B: Kind> Operator<B> {
         .await
     }
 
-    fn shuffled(&mut self, nodes: &str) -> Vec<char> {
+    pub(super) fn shuffled(&mut self, nodes: &str) -> Vec<char> {
         let mut nodes: Vec<_> = nodes.chars().collect();
         nodes.shuffle(&mut self.rng);
         nodes
@@ -137,7 +139,7 @@ impl<B: Kind> Operator<B> {
         self.site.lose(nodes).await;
     }
 
-    fn forget(&mut self, nodes: &str) {
+    pub(super) fn forget(&mut self, nodes: &str) {
         for node in nodes.chars() {
             self.killed.remove(&node);
             self.users.remove(&node).inspect(JoinHandle::abort);
@@ -178,6 +180,17 @@ impl<B: Kind> Operator<B> {
         node
     }
 
+    /// Returns within one tick of the site's clock after the node has become ready.
+    pub(super) async fn wait_until_ready(&mut self, node: char) {
+        self.revive().await;
+        let ready = timeout(PATIENCE, async {
+            while !self.site.nodes[&node].bank.is_ready() {
+                sleep(Duration::from_millis(1)).await;
+            }
+        });
+        (ready.await).unwrap_or_else(|_| panic!("{node} does not become ready"));
+    }
+
     pub(super) async fn maybe_kill(&mut self, node: char) {
         let running = self.site.nodes.keys().copied();
         let victims: String = match self.rng.random_range(0..6) {
@@ -205,8 +218,7 @@ impl<B: Kind> Operator<B> {
                 .get(&node)
                 .is_none_or(|it| !it.bank.is_ready())
             {
-                self.revive().await;
-                until_async(PATIENCE, async || self.site.nodes[&node].bank.is_ready()).await;
+                self.wait_until_ready(node).await;
             }
         }
     }

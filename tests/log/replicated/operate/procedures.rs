@@ -17,10 +17,14 @@ use tokio::task::LocalSet;
 
 use super::super::Bank;
 use super::super::nodes::{PATIENCE, alone};
+use super::habits::{
+    back_up_after_restart, keep_refused_setting, mix_up_volumes, replace_disks_when_ready,
+    scale_up_in_order,
+};
 use super::operator::{Operator, without};
 use super::site::{Kind, OUTAGE, skip};
 
-type WithLog = Operator<ReplicatedHandle<Bank>>;
+pub(super) type WithLog = Operator<ReplicatedHandle<Bank>>;
 
 type Procedure<B> = for<'a> fn(&'a mut Operator<B>) -> LocalBoxFuture<'a, ()>;
 
@@ -48,7 +52,17 @@ fn every_procedure_of_the_guide_completes_and_loses_nothing() {
         return;
     }
     let without_log = [of_any_peer_list(), named![found_again]].concat();
-    let own: Vec<(_, Procedure<_>)> = named![grow, restore, recover, forget_list];
+    let own: Vec<(_, Procedure<_>)> = named![
+        grow,
+        restore,
+        recover,
+        forget_list,
+        replace_disks_when_ready,
+        scale_up_in_order,
+        mix_up_volumes,
+        back_up_after_restart,
+        keep_refused_setting
+    ];
     let with_log = [of_any_peer_list(), own].concat();
     for seed in seeds(1) {
         thread::scope(|scope| {

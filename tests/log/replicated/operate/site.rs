@@ -26,7 +26,7 @@ pub(super) struct Site<B = ReplicatedHandle<Bank>> {
     pub(super) total: u64,
     pub(super) log: Log,
     pub(super) folder: Folder,
-    ports: BTreeMap<char, ReservedPort>,
+    pub(super) ports: BTreeMap<char, ReservedPort>,
     /// They stay reserved, because nodes with an old list still dial them.
     old_ports: Vec<ReservedPort>,
     _listening: DefaultGuard,
@@ -73,6 +73,11 @@ pub(super) async fn skip(time: Duration) {
     for _ in 0..time.as_millis() / STEP.as_millis() {
         tokio::time::advance(STEP).await;
     }
+}
+
+pub(super) fn new_ports() -> BTreeMap<char, ReservedPort> {
+    let reserve = |node| (node, ReservedPort::new().unwrap());
+    "abcdel".chars().map(reserve).collect()
 }
 
 pub(super) fn id(node: char) -> String {
@@ -139,9 +144,6 @@ impl<B: Kind> Site<B> {
     pub(super) fn on_this_thread(list: &'static str) -> Self {
         support::clock::ignore_stalls();
         let (log, listening) = listen(Level::INFO);
-        let ports = "abcdel"
-            .chars()
-            .map(|node| (node, ReservedPort::new().unwrap()));
         Self {
             nodes: BTreeMap::new(),
             list,
@@ -149,7 +151,7 @@ impl<B: Kind> Site<B> {
             total: 0,
             log,
             folder: Folder::new(),
-            ports: ports.collect(),
+            ports: new_ports(),
             old_ports: Vec::new(),
             _listening: listening,
         }

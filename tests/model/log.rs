@@ -291,6 +291,22 @@ fn a_crash_loses_no_committed_entry() {
 
 #[test]
 #[ignore = "takes long: `tests/evidence` runs it"]
+fn a_restarted_node_replays_only_committed_entries() {
+    let replay = Bounds {
+        name: "log-replay",
+        replays: true,
+        campaigns: vec![(2, vec![3])],
+        sights: vec![Sight::Replayed, Sight::Torn, Sight::TwoTerms],
+        ..crash()
+    };
+    check(sized(replay, |replay| Bounds {
+        campaigns: Vec::new(),
+        ..replay
+    }));
+}
+
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
 fn an_older_terms_entry_is_never_committed_by_counting_replicas() {
     check(older());
     if is_large() {

@@ -44,6 +44,8 @@ pub(crate) struct Bounds {
     /// How often a tick passes in which no node does anything.
     pub(crate) ticks: u8,
     pub(crate) crashes: u8,
+    /// Whether a crash leaves the newest commit index on the disk, which the node can restore at any later time.
+    pub(crate) replays: bool,
     pub(crate) snapshots: u8,
     pub(crate) reads: u8,
     /// The number of flushes that fail.
@@ -72,6 +74,7 @@ impl Bounds {
             beats: 0,
             ticks: 0,
             crashes: 0,
+            replays: false,
             snapshots: 0,
             reads: 0,
             failures: 0,

@@ -49,6 +49,8 @@ pub(crate) enum Sight {
     Torn,
     /// A node that has crashed receives a committed entry.
     Mended,
+    /// A restarted node raises its commit index to the stored one.
+    Replayed,
     Compacted,
     /// A part of a snapshot is sent.
     Part,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use streamraft::raft::{
-    CompactError, RaftMessage, ReadIndex, Replication, Snapshot, SnapshotPart, Write,
+    CompactError, RaftMessage, ReadIndex, Replication, SavedCommit, Snapshot, SnapshotPart, Write,
 };
 use streamraft::{Command, MsgRouter, NodeType};
 
@@ -31,6 +31,8 @@ pub(crate) enum Input<'a> {
     Failed,
     /// The node is killed and starts from its disk, which has kept this many of the unflushed entries and other writes.
     Crash(u8),
+    /// The node restores the commit index that it has stored before its crash.
+    Replay,
     /// An entry with this name is proposed.
     Propose(u8),
     /// A read that must see everything up to this index.
@@ -73,6 +75,7 @@ pub(crate) struct Body {
     /// Waiting reads, each with the index that it must see.
     reads: Vec<(ReadIndex, u64)>,
     starts: u8,
+    saved_commit: SavedCommit,
 }
 
 impl std::fmt::Debug for Node {
@@ -96,6 +99,10 @@ impl Node {
         self.body.raft.is_saved()
     }
 
+    pub(crate) fn can_replay(&self) -> bool {
+        self.commit < self.body.saved_commit.position.index
+    }
+
     pub(crate) fn is_flushing(&self) -> bool {
         self.body.flushing.is_some()
     }
@@ -114,7 +121,13 @@ impl Core for Body {
     }
 
     fn view(&self, _: &Bounds) -> (String, u64) {
-        let rest = (&self.disk, &self.pending, self.flushing, &self.reads);
+        let rest = (
+            &self.disk,
+            &self.pending,
+            self.flushing,
+            &self.reads,
+            self.saved_commit.position,
+        );
         view(&self.raft, self.now, &rest)
     }
 
@@ -145,6 +158,7 @@ impl Core for Body {
             Input::Flushed => 2,
             Input::Failed => 3,
             Input::Compact => 4,
+            Input::Replay => 5,
             Input::Order(number, _) => 16 + number,
             Input::Crash(kept) => 32 + u32::from(kept),
             Input::Propose(name) => 256 + u32::from(name),
@@ -177,6 +191,13 @@ impl Core for Body {
                 Some(started) => body = started,
                 None => step.fault = Some(Fault::Damaged),
             },
+            Input::Replay => {
+                body.raft.restore_commit(body.saved_commit);
+                step.sights.add(Sight::Replayed);
+                if body.raft.commit() != body.saved_commit.position.index {
+                    step.fault = Some(Fault::CommitFell);
+                }
+            }
             // A refused proposal, read or command changes nothing.
             Input::Propose(name) => {
                 let _ = body.raft.propose(&[name]);
@@ -228,6 +249,7 @@ impl Body {
             flushing: None,
             reads: Vec::new(),
             starts,
+            saved_commit: SavedCommit::default(),
         })
     }
 
@@ -344,7 +366,14 @@ impl Body {
         if bounds.forgetful {
             disk.forget();
         }
-        Self::start(bounds, self.id(), disk, self.now, self.starts + 1)
+        let newer = self
+            .raft
+            .commit_to_save(self.saved_commit)
+            .filter(|_| bounds.replays);
+        Some(Self {
+            saved_commit: newer.unwrap_or(self.saved_commit),
+            ..Self::start(bounds, self.id(), disk, self.now, self.starts + 1)?
+        })
     }
 
     fn compact(&mut self, step: &mut Step) {

@@ -338,7 +338,7 @@ impl<I: Id + Serialize> LogStore<I> for DiskLog<I> {
         match self.closer.get_mut() {
             Some((Some(writer), _)) => writer.save(commit),
             Some((writer, database)) => {
-                *writer = CommitWriter::start(&database.folder.path, commit)
+                *writer = CommitWriter::start(&database.folder.path, commit);
             }
             None => {}
         }

@@ -1,12 +1,14 @@
 //! A connection that needs no task: its user polls it.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use futures_util::future::try_join3;
-use tokio::time::{Instant, timeout};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, try_join3};
+use tokio::time::Instant;
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{
@@ -16,12 +18,13 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::rustls::ClientConfig;
 
 use super::failure::Failure;
+use crate::register::LIMIT;
 use crate::runtime::blocking;
 
 /// After this time without a query, a connection is tested before its use. A leader writes more often.
 const STALE: Duration = Duration::from_secs(15);
 
-/// The test of an idle connection may take this much longer than its fastest query.
+/// If the test of an idle connection takes this much longer than its fastest query, a replacement is opened beside it.
 const GRACE: Duration = Duration::from_millis(50);
 
 /// - With a stricter isolation level, a statement would not see what was committed while it waited for a lock.
@@ -33,9 +36,9 @@ const BEGIN: &str = "begin isolation level read committed; set local synchronous
 /// Fails unless the server accepts writes.
 const REQUIRE_PRIMARY: &str = "do $$ begin \
     if pg_is_in_recovery() then \
-      raise 'this server is a standby, which can lose writes' using hint = 'give the address of the primary'; \
+      raise 'this server is a standby, which can lose writes' using errcode = '25006', hint = 'give the address of the primary'; \
     elsif current_setting('transaction_read_only')::bool then \
-      raise 'the database is read-only for this user' using hint = 'turn off default_transaction_read_only for the role, \
+      raise 'the database is read-only for this user' using errcode = '25006', hint = 'turn off default_transaction_read_only for the role, \
         the database or the server. A provider may set it when the disk is full'; \
     end if; end $$";
 
@@ -43,12 +46,20 @@ type Driver =
     tokio_postgres::Connection<Socket, <MakeRustlsConnect as MakeTlsConnect<Socket>>::Stream>;
 
 pub(super) struct Connection {
-    client: Client,
+    client: Arc<Client>,
     /// Carries the messages of the client.
     driver: Box<Driver>,
     used_at: Instant,
     /// The time of the fastest query, up to a limit.
     fastest: Duration,
+    activity: Activity,
+}
+
+enum Activity {
+    Idle,
+    Transacting,
+    /// The connection can be used once this statement has been answered. It outlives the operation that has sent it.
+    Awaiting(BoxFuture<'static, Result<(), Error>>),
 }
 
 impl Connection {
@@ -61,24 +72,61 @@ impl Connection {
             |error| Failure::Local(format!("cannot start a thread for connecting: {error}"));
         let (client, driver) = connected.map_err(no_thread)??;
         let mut connection = Self {
-            client,
+            client: Arc::new(client),
             driver: Box::new(driver),
             used_at: Instant::now(),
             fastest: GRACE * 5,
+            activity: Activity::Idle,
         };
         // A standby refuses any statement at the level `serializable`, with a less helpful error.
         let check = format!("set transaction isolation level read committed; {REQUIRE_PRIMARY}");
-        connection.execute(&check).await?;
+        connection.send(check);
+        connection.await_answer().await?;
         Ok(connection)
     }
 
     /// The server may have closed an idle connection. Or a NAT has forgotten it, and silently drops its packets.
+    /// Such a connection never answers. This method is cancel safe: the next call waits for the same answer.
     pub(super) async fn is_alive(&mut self) -> bool {
-        if self.used_at.elapsed() < STALE {
-            return poll_fn(|cx| Poll::Ready(self.driver.poll_message(cx).is_pending())).await;
+        if self.await_answer().await.is_err() {
+            return false;
         }
-        let answer = timeout(self.fastest + GRACE, self.execute("select")).await;
-        matches!(answer, Ok(Ok(())))
+        if self.used_at.elapsed() < STALE {
+            return drive::<()>(&mut self.driver, pending())
+                .now_or_never()
+                .is_none();
+        }
+        self.used_at = Instant::now();
+        self.send("select".to_owned());
+        self.await_answer().await.is_ok()
+    }
+
+    /// When [`is_alive`](Self::is_alive) returns at the latest, if the server is as fast as usual.
+    pub(super) fn answer_due(&self) -> Instant {
+        let asked_at = if self.awaits_answer() {
+            self.used_at
+        } else {
+            Instant::now()
+        };
+        asked_at + self.fastest + GRACE
+    }
+
+    pub(super) fn awaits_answer(&self) -> bool {
+        !matches!(self.activity, Activity::Idle)
+    }
+
+    /// Whether the server has been silent for longer than any operation waits.
+    pub(super) fn is_dead(&self) -> bool {
+        self.awaits_answer() && self.used_at.elapsed() >= LIMIT
+    }
+
+    /// Ends a transaction whose caller was cancelled. If it failed, it would otherwise occupy a connection of a pooler.
+    pub(super) fn abandon_transaction(&mut self) {
+        if matches!(self.activity, Activity::Transacting) {
+            self.send("rollback".to_owned());
+            // The first poll queues the statement, and the second one writes it. The next user notices a broken connection.
+            let _ = (0..2).find_map(|_| self.await_answer().now_or_never());
+        }
     }
 
     /// Begins a transaction and runs `sql`, which must end it, in one round trip. Returns the last row.
@@ -99,17 +147,21 @@ impl Connection {
         // All locks are taken and released within this one message, so a client that stalls cannot block the other replicas.
         let work = format!("{REQUIRE_PRIMARY}; {sql}");
         self.used_at = Instant::now();
+        self.activity = Activity::Transacting;
         let pipeline = try_join3(
             self.client.batch_execute(BEGIN),
             self.client.query_typed(&set, &values),
             self.client.simple_query(&work),
         );
-        let messages = match drive(&mut self.driver, pipeline).await {
+        let done = drive(&mut self.driver, pipeline).await;
+        self.activity = Activity::Idle;
+        let messages = match done {
             Ok((_, _, messages)) => messages,
             Err(failure) => {
                 // A pooler would have to discard a connection that is left in a failed transaction.
                 if !failure.is_disconnect() {
-                    self.execute("rollback").await?;
+                    self.send("rollback".to_owned());
+                    self.await_answer().await?;
                 }
                 return Err(failure);
             }
@@ -123,15 +175,27 @@ impl Connection {
 
     /// Says goodbye if that needs no waiting. Otherwise a server or a pooler logs an unexpected end of the connection.
     pub(super) fn close(mut self) {
-        drop(self.client);
+        drop((self.activity, self.client));
         let mut cx = Context::from_waker(Waker::noop());
         let _ = self.driver.poll_message(&mut cx);
     }
 
-    async fn execute(&mut self, sql: &str) -> Result<(), Failure> {
-        self.used_at = Instant::now();
-        drive(&mut self.driver, self.client.batch_execute(sql)).await?;
-        self.fastest = self.fastest.min(self.used_at.elapsed());
+    fn send(&mut self, sql: String) {
+        let client = Arc::clone(&self.client);
+        self.activity =
+            Activity::Awaiting(Box::pin(async move { client.batch_execute(&sql).await }));
+    }
+
+    async fn await_answer(&mut self) -> Result<(), Failure> {
+        while let Activity::Awaiting(statement) = &mut self.activity {
+            let done = drive(&mut self.driver, statement).await;
+            // That warning belongs to an abandoned transaction, whose write does not count as confirmed anyway.
+            if !matches!(done, Err(Failure::Unreplicated)) {
+                self.activity = Activity::Idle;
+                self.fastest = self.fastest.min(self.used_at.elapsed());
+                return done;
+            }
+        }
         Ok(())
     }
 }

@@ -32,16 +32,18 @@ const MIN_FREE: i64 = 10;
 
 impl Postgres {
     pub(in crate::register) async fn survey(&self) -> Result<Vec<Finding>, RegisterError> {
-        let idle = self.state().idle.take();
-        let mut session = match idle {
-            Some(session) => session,
+        let mut loan = match self.pool.borrow_prompt().await {
+            Some(loan) => loan,
             None => self.connect().await?,
         };
+        let session = loan
+            .session()
+            .map_err(|failure| self.explain(&self.hosts(), failure))?;
         let arguments = [("streamraft.name", &*self.name)];
         let row = timeout(LIMIT, session.connection.transact(&arguments, SURVEY)).await;
         let row = row.unwrap_or(Err(Failure::Silent(LIMIT)));
         let row = row.map_err(|failure| self.explain(&session.server, failure))?;
-        session.connection.close();
+        loan.close();
         let text = |index: usize| row.try_get(index).ok().flatten().unwrap_or_default();
         let number = |index| text(index).parse().unwrap_or(0);
         // With one host, replicas never move to a standby by themselves, and an asynchronous one may only serve reads.

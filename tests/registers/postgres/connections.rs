@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{env, fs, io};
 
 use example_support::reserved_port::ReservedPort;
-use streamraft::register::{check, open};
+use streamraft::register::{Opened, check, open};
 use streamraft::{Register, Replica, ReplicaConfig};
 use support::postgres::{Server, is_root};
 use support::process::Process;
@@ -17,7 +17,7 @@ use support::{PATIENCE, until_async};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::time;
-use tokio_postgres::NoTls;
+use tokio_postgres::{Client, NoTls};
 
 use super::{address, admin, assert_cure, count, run, session};
 use crate::connect;
@@ -188,6 +188,95 @@ async fn a_server_that_suddenly_becomes_slow_costs_no_lease() {
         versions.len() > 2
     })
     .await;
+}
+
+/// A register with an open connection, whose role can open no further one.
+async fn with_last_connection(admin: &Client, address: &str) -> Opened {
+    let role = "create user app; create schema authorization app";
+    run(admin, role).await;
+    let register = open(&address.replace("test@", "app@"), "orders").unwrap();
+    register.read().await.unwrap();
+    run(admin, "alter user app connection limit 0").await;
+    register
+}
+
+async fn stay_idle() {
+    time::pause();
+    time::advance(Duration::from_secs(60)).await;
+    time::resume();
+}
+
+#[tokio::test]
+async fn a_slow_and_full_server_costs_no_connection() {
+    let server = Server::require("");
+    let ((nat, address), admin) = (Nat::start(&server).await, admin(&server).await);
+    let register = with_last_connection(&admin, &address).await;
+    nat.delay.store(400, SeqCst);
+    stay_idle().await;
+    register.read().await.expect("the idle connection works");
+}
+
+#[tokio::test]
+async fn on_a_full_server_a_retry_waits_for_the_connection_of_a_cancelled_operation() {
+    let server = Server::require("");
+    let ((nat, address), admin) = (Nat::start(&server).await, admin(&server).await);
+    let register = with_last_connection(&admin, &address).await;
+    run(&admin, "begin; lock app.streamraft_registers").await;
+    let mut first = Box::pin(register.read());
+    let is_blocked = async || count(&admin, "pg_locks where not granted").await > 0;
+    tokio::select! {
+        _ = &mut first => {}
+        () = until_async(PATIENCE, is_blocked) => {}
+    }
+    let retry = async { register.read().await.expect("the connection is kept") };
+    tokio::join!(retry, async {
+        until_async(PATIENCE, async || nat.connections.load(SeqCst) > 2).await;
+        drop(first);
+        // The abandoned transaction fails, which must not affect the retry.
+        let cancel = "select pg_cancel_backend(pid) from pg_locks where not granted; commit";
+        run(&admin, cancel).await;
+    });
+}
+
+#[tokio::test]
+async fn sql_errors_cost_no_connection_unless_a_new_one_works_or_the_server_is_read_only() {
+    let server = Server::require("");
+    let ((nat, address), admin) = (Nat::start(&server).await, admin(&server).await);
+    let register = with_last_connection(&admin, &address).await;
+    let write = async || {
+        let sql = "select version from app.streamraft_registers";
+        let version = admin.query_one(sql, &[]).await.unwrap().get(0);
+        register.swap(Some(version), vec![1]).await
+    };
+    let fail_with = async |code: &str| {
+        let sql = format!(
+            "create or replace function fail() returns trigger language plpgsql as $$ begin
+               if current_setting('work_mem') <> '9MB' then raise 'planted' using errcode = '{code}'; end if; return new; end $$;
+             create or replace trigger fail before update on app.streamraft_registers for each row execute function fail()"
+        );
+        run(&admin, &sql).await;
+        for _ in 0..2 {
+            let error = write().await.unwrap_err().to_string();
+            assert!(error.contains("planted"), "{error}");
+        }
+    };
+    fail_with("lock_not_available").await;
+    assert_eq!(nat.connections.load(SeqCst), 1);
+    fail_with("disk_full").await;
+    // Only a new connection gets the settings of the role.
+    let fix = "alter user app connection limit -1; alter user app set work_mem = '9MB'";
+    run(&admin, fix).await;
+    write().await.unwrap().expect("nobody else writes");
+
+    run(
+        &admin,
+        "alter system set default_transaction_read_only = on",
+    )
+    .await;
+    run(&admin, "select pg_reload_conf()").await;
+    until_async(PATIENCE, async || register.read().await.is_err()).await;
+    let sessions = "pg_stat_activity where usename = 'app'";
+    until_async(PATIENCE, async || count(&admin, sessions).await == 0).await;
 }
 
 #[tokio::test]

@@ -46,7 +46,8 @@
 //! - **Only credentials may change:** the user, the password, `sslcert` and `sslkey`, or the keys and tokens of an
 //!   object store. Any other change makes operations fail until it is reverted, because replicas that used two
 //!   registers would have two leaders.
-//! - **While the file is missing or empty**, the last credentials stay in use.
+//! - **While the file is unreadable or empty**, the last credentials stay in use, and a warning names the error. The
+//!   same holds for certificates, CAs and the token of a Kubernetes service account.
 //! - **A new Postgres user must find the same row**, so grant its privileges first. The new user never creates a row or
 //!   a table. If the row is deleted after such a change, restart the replicas.
 //! - **For IAM tokens** and other short-lived Postgres passwords, pass an async callback to `Opened::with_password`.
@@ -77,6 +78,9 @@
 //!   leader is stopping, so a login that takes more than 250 ms delays a planned handover. An open connection sends a
 //!   TCP keepalive every 30 s (`keepalives_idle`). If the server or a NAT has dropped the connection, the next
 //!   operation replaces it.
+//! - **A slow answer or an SQL error closes no working connection**, because an overloaded server may have no other.
+//!   If an answer is late or an error repeats, the replica opens a second connection, and closes the first one only
+//!   when the second one works. It also closes a connection whose server is read-only or has not answered for 15 s.
 //! - **`pgbouncer` is supported**, including `pool_mode = transaction`, because each operation is one transaction. It
 //!   keeps one pool per database and role, so a register that uses the application's role waits behind the
 //!   application's queries. Give the register its own role.

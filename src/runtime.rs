@@ -2,6 +2,8 @@
 
 pub(crate) mod blocking;
 pub(crate) mod clock;
+#[cfg(any(feature = "file", feature = "tls"))]
+pub(crate) mod credentials;
 #[cfg(feature = "__rustls")]
 pub(crate) mod crypto;
 pub(crate) mod flag;

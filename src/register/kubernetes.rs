@@ -10,12 +10,13 @@ use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwapOption;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::{Others, Register, RegisterError, Versioned, hex, http, tls};
 use crate::runtime::clock::now;
+use crate::runtime::credentials::{self, LastGood};
 
 /// Where Kubernetes tells a pod who it is.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -32,7 +33,9 @@ const ANNOTATION: &str = "streamraft/value";
 /// A register in a Kubernetes Lease.
 pub(super) struct Kubernetes {
     /// The client, and the content of [`CA`] that it trusts.
-    client: ArcSwap<(reqwest::Client, Vec<u8>)>,
+    client: LastGood<(reqwest::Client, Vec<u8>)>,
+    /// An error only until the token has been read once.
+    token: LastGood<Result<String, String>>,
     /// The URL of all Leases of the namespace.
     leases: String,
     namespace: String,
@@ -81,7 +84,10 @@ impl Kubernetes {
         let (namespace, lease) = split(address, name);
         let namespace = match namespace {
             Some(namespace) => namespace.to_owned(),
-            None => own.map_err(no_account)?.trim().to_owned(),
+            None => own
+                .map_err(|error| unreadable(&account.join("namespace"), error))?
+                .trim()
+                .to_owned(),
         };
         Self::at(
             &format!("https://{host}:{port}"),
@@ -112,7 +118,14 @@ impl Kubernetes {
         let ca = account.map(|account| account.join(CA));
         let server = http::authority(url);
         Ok(Self {
-            client: ArcSwap::from_pointee((client(ca.as_deref(), &server)?, Vec::new())),
+            client: LastGood::new(
+                (client(ca.as_deref(), &server)?, Vec::new()),
+                "keeping the previous CAs of the API server",
+            ),
+            token: LastGood::new(
+                Err(String::new()),
+                "keeping the previous token of the service account",
+            ),
             leases: format!("{url}/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases"),
             namespace: namespace.to_owned(),
             name: name.to_owned(),
@@ -143,21 +156,30 @@ impl Kubernetes {
     }
 
     /// The client for the CAs that the account has now. Kubernetes adds a new CA to the file before the API server uses it.
-    #[expect(clippy::disallowed_methods, reason = "a small credentials file")]
     fn client(&self) -> reqwest::Client {
-        // If the file is missing or empty for a moment, the last CAs stay.
-        if let Some(path) = self.account.as_ref().map(|it| it.join(CA))
-            && let Ok(roots) = fs::read(&path)
-            && roots != self.client.load().1
-            && let Ok(client) = client(Some(&path), &self.server)
-        {
-            self.client.store(Arc::new((client, roots)));
-        }
-        self.client.load().0.clone()
+        let Some(path) = self.account.as_ref().map(|it| it.join(CA)) else {
+            return self.client.get().0;
+        };
+        let (client, _) = self.client.reload(|last| match credentials::read(&path)? {
+            roots if roots == last.1 => Ok(last),
+            roots => Ok((
+                client(Some(&path), &self.server).map_err(|it| it.detail)?,
+                roots,
+            )),
+        });
+        client
+    }
+
+    fn token(&self, account: &Path) -> Result<String, RegisterError> {
+        let path = account.join("token");
+        let token = self.token.reload(|last| match credentials::read(&path) {
+            Err(error) if last.is_ok() => Err(error),
+            read => Ok(read.map(|it| String::from_utf8_lossy(&it).trim().to_owned())),
+        });
+        token.map_err(|error| unreadable(&path, error))
     }
 
     /// Sends a request, and returns the status and the answer.
-    #[expect(clippy::disallowed_methods, reason = "a small credentials file")]
     async fn send(
         &self,
         method: Method,
@@ -177,8 +199,7 @@ impl Kubernetes {
         let failed = |error: reqwest::Error| self.explain(&http::in_full(&error), "");
         let mut request = self.client().request(method, url);
         if let Some(account) = &self.account {
-            let token = fs::read_to_string(account.join("token")).map_err(no_account)?;
-            request = request.bearer_auth(token.trim());
+            request = request.bearer_auth(self.token(account)?);
         }
         if let Some(body) = body {
             let json = "application/json";
@@ -290,11 +311,14 @@ fn split<'a>(place: &'a str, name: &'a str) -> (Option<&'a str>, &'a str) {
     (namespace, if lease.is_empty() { name } else { lease })
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn no_account(error: std::io::Error) -> RegisterError {
-    RegisterError::new(format!(
-        "kubernetes: the pod has no service account in {ACCOUNT}: remove `automountServiceAccountToken: false`: {error}"
-    ))
+/// Only a missing file shows that the pod has no service account.
+fn unreadable(file: &Path, error: impl fmt::Display) -> RegisterError {
+    RegisterError::new(match file.try_exists() {
+        Ok(false) => format!(
+            "kubernetes: the pod has no service account in {ACCOUNT}: remove `automountServiceAccountToken: false`: {error}"
+        ),
+        _ => format!("kubernetes: the files in {ACCOUNT}: {error}"),
+    })
 }
 
 impl Register for Kubernetes {
@@ -376,71 +400,4 @@ impl fmt::Debug for Kubernetes {
 }
 
 #[cfg(test)]
-mod tests {
-    use rcgen::{CertificateParams, KeyPair};
-    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-    use tokio::net::TcpListener;
-    use tokio_rustls::TlsAcceptor;
-    use tokio_rustls::rustls::ServerConfig;
-    use tokio_rustls::rustls::pki_types::PrivateKeyDer;
-
-    use super::*;
-
-    /// Refuses a request over TLS, and returns its token.
-    async fn refuse(listener: &TcpListener, tls: &TlsAcceptor) -> String {
-        let (stream, _) = listener.accept().await.unwrap();
-        let mut stream = BufReader::new(tls.accept(stream).await.unwrap());
-        let mut token = String::new();
-        loop {
-            let mut line = String::new();
-            stream.read_line(&mut line).await.unwrap();
-            if let Some(given) = line.strip_prefix("authorization: Bearer ") {
-                given.trim().clone_into(&mut token);
-            }
-            if line.trim().is_empty() {
-                break;
-            }
-        }
-        let answer = b"HTTP/1.1 401 _\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-        stream.write_all(answer).await.unwrap();
-        stream.shutdown().await.unwrap();
-        token
-    }
-
-    /// Writes a new CA into the account, and returns a server that uses it.
-    fn new_ca(account: &Path) -> TlsAcceptor {
-        let key = KeyPair::generate().unwrap();
-        let certificate = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-        let certificate = certificate.self_signed(&key).unwrap();
-        fs::write(account.join("ca.crt"), certificate.pem()).unwrap();
-        let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        let tls = ServerConfig::builder_with_provider(crate::runtime::crypto::provider())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![certificate.der().clone()], key)
-            .unwrap();
-        TlsAcceptor::from(Arc::new(tls))
-    }
-
-    #[tokio::test]
-    async fn a_pod_reads_a_new_ca_and_a_new_token() {
-        let account = example_support::folder::Folder::new();
-        let mut tls = new_ca(&account);
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("https://{}", listener.local_addr().unwrap());
-        let lease = Kubernetes::at(&url, Some(&account), "shop", "orders").unwrap();
-        for token in ["first", "new CA", "no CA"] {
-            match token {
-                "new CA" => tls = new_ca(&account),
-                "no CA" => fs::write(account.join(CA), "").unwrap(),
-                _ => {}
-            }
-            fs::write(account.join("token"), format!("{token}\n")).unwrap();
-            let (read, given) = tokio::join!(lease.read(), refuse(&listener, &tls));
-            assert_eq!(given, token);
-            let error = read.unwrap_err().to_string();
-            assert!(error.contains("check the service account"), "{error}");
-        }
-    }
-}
+mod tests;

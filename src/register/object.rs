@@ -35,7 +35,7 @@ impl Object {
     /// A register in the object at this address, or with this name if the address names only a bucket.
     pub(super) fn new(source: Arc<Source>, name: &str) -> Result<Self, RegisterError> {
         Ok(Self {
-            store: ArcSwap::from_pointee(Store::new(&source.first, name)?),
+            store: ArcSwap::from_pointee(Store::new(&source.first, name, None)?),
             name: name.to_owned(),
             source,
         })
@@ -75,7 +75,11 @@ impl Object {
         if address.is_none() && !old.has_new_cas() {
             return Ok(old);
         }
-        let new = Store::new(address.as_ref().unwrap_or(&old.address), &self.name);
+        let new = Store::new(
+            address.as_ref().unwrap_or(&old.address),
+            &self.name,
+            Some(&old),
+        );
         let new = match (new, address) {
             (Ok(new), _) if new.differs_only_in_credentials(&old) => Arc::new(new),
             (_, None) => return Ok(old),

@@ -3,10 +3,10 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::RegisterError;
 use super::mask::{mask, mask_words};
+use crate::runtime::credentials::LastGood;
 
 /// Leaves room for a cloud's service account key in the address.
 const MAX_FILE_LEN: u64 = 64 << 10;
@@ -15,8 +15,7 @@ pub(super) struct Source {
     /// The address with which the register was opened.
     pub(super) first: String,
     file: Option<PathBuf>,
-    /// The log has said that the file is unusable, and it has not been usable since.
-    has_warned: AtomicBool,
+    last: LastGood<String>,
 }
 
 impl Source {
@@ -24,12 +23,17 @@ impl Source {
         Self {
             first: tidy(address).to_owned(),
             file: None,
-            has_warned: AtomicBool::new(false),
+            last: LastGood::new(
+                tidy(address).to_owned(),
+                "keeping the register's previous credentials",
+            ),
         }
     }
 
     pub(super) fn file(path: &Path) -> Result<Self, RegisterError> {
-        let address = read(path).map_err(RegisterError::new)?;
+        let remedy = "specify a file that contains only the address of the register";
+        let address =
+            read(path).map_err(|error| RegisterError::new(format!("{error}: {remedy}")))?;
         Ok(Self {
             // A later change of the working directory has no effect.
             file: Some(std::path::absolute(path).unwrap_or_else(|_| path.to_owned())),
@@ -40,10 +44,7 @@ impl Source {
     /// The address that the file holds now. `None`: keep using the last one, because a file can be missing or empty while it is replaced.
     pub(super) fn reread(&self) -> Option<String> {
         let address = read(self.file.as_ref()?);
-        let has_warned = self.has_warned.swap(address.is_err(), Relaxed);
-        if let (Err(error), false) = (&address, has_warned) {
-            tracing::warn!("keeping the register's previous credentials: {error}");
-        }
+        self.last.reload(|_| address.clone());
         address.ok()
     }
 
@@ -73,8 +74,8 @@ impl Source {
             text = mask_words([&*self.first], &text);
         }
         match self.file.as_deref().map(read) {
-            Some(Ok(current)) => mask(&current, &text),
-            _ => text,
+            Some(current) => mask(&current.unwrap_or_else(|_| self.last.get()), &text),
+            None => text,
         }
     }
 }
@@ -89,12 +90,11 @@ fn read(path: &Path) -> Result<String, String> {
     // The address itself may have been given in place of the path.
     let shown = path.to_str().filter(|it| !it.contains(['@', '=', ':']));
     let shown = shown.unwrap_or("the file");
-    let remedy = "specify a file that contains only the address of the register";
     let mut text = String::new();
     match File::open(path).and_then(|it| it.take(MAX_FILE_LEN).read_to_string(&mut text)) {
-        Err(error) => Err(format!("cannot read {shown}: {error}: {remedy}")),
-        Ok(len) if len as u64 == MAX_FILE_LEN => Err(format!("{shown} is too long: {remedy}")),
-        Ok(_) if tidy(&text).is_empty() => Err(format!("{shown} is empty: {remedy}")),
+        Err(error) => Err(format!("cannot read {shown}: {error}")),
+        Ok(len) if len as u64 == MAX_FILE_LEN => Err(format!("{shown} is too long")),
+        Ok(_) if tidy(&text).is_empty() => Err(format!("{shown} is empty")),
         Ok(_) => Ok(tidy(&text).to_owned()),
     }
 }

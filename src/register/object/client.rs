@@ -29,10 +29,14 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(settings: &Settings, endpoint: &str) -> Result<Self, RegisterError> {
+    pub(super) fn new(
+        settings: &Settings,
+        endpoint: &str,
+        bundle: &[u8],
+    ) -> Result<Self, RegisterError> {
         let is_plain = endpoint.starts_with("http:");
         warn_of_unsupported(settings, is_plain);
-        let (tls, resolver) = (trust::config(settings, is_plain)?, Arc::default());
+        let (tls, resolver) = (trust::config(settings, bundle, is_plain)?, Arc::default());
         let http = with_options(builder(tls, Arc::clone(&resolver)), settings);
         Ok(Self {
             http: http.build().map_err(|error| wrong(in_full(&error)))?,

@@ -7,7 +7,7 @@ use super::{Object, RegisterError, Store};
 
 impl Object {
     pub(in crate::register) fn scratch(&self, suffix: &str) -> Result<Store, RegisterError> {
-        let mut store = Store::new(&self.store()?.address, &self.name)?;
+        let mut store = Store::new(&self.store()?.address, &self.name, None)?;
         let path = Path::parse(format!("{}{suffix}", store.path));
         store.path = path.map_err(|error| store.explain(&error.into()))?;
         store.place += suffix;

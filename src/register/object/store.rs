@@ -1,6 +1,5 @@
 //! The client of `object_store` for one address. It is built again when the credentials or the CAs change.
 
-use std::fs;
 use std::sync::Arc;
 
 use object_store::aws::AmazonS3Builder;
@@ -11,6 +10,7 @@ use object_store::{ObjectStore, RetryConfig};
 
 use super::client::Client;
 use super::settings::{is_url, wrong};
+use super::trust::Bundle;
 use super::{clouds, errors};
 use crate::register::{RegisterError, http};
 
@@ -26,14 +26,19 @@ pub(in crate::register) struct Store {
     pub(super) server: String,
     /// The settings that are not credentials.
     settings: Vec<(String, String)>,
-    /// The content and the path of `AWS_CA_BUNDLE`.
-    bundle: Option<(Vec<u8>, String)>,
+    bundle: Option<Arc<Bundle>>,
+    /// The content of the bundle that the client trusts.
+    cas: Vec<u8>,
 }
 
 impl Store {
     /// For the object at this address, or with this name if the address names only a bucket.
-    #[expect(clippy::disallowed_methods, reason = "a small credentials file")]
-    pub(super) fn new(address: &str, name: &str) -> Result<Self, RegisterError> {
+    /// It inherits the last good CAs of the `previous` store.
+    pub(super) fn new(
+        address: &str,
+        name: &str,
+        previous: Option<&Self>,
+    ) -> Result<Self, RegisterError> {
         let (url, query) = address.split_once('?').unwrap_or((address, ""));
         let Some((scheme, place)) = url.split_once("://") else {
             return Err(wrong("write s3://bucket/orders"));
@@ -59,9 +64,14 @@ impl Store {
             _ => clouds::azure(bucket, query)?,
         };
         settings.check_lines()?;
-        let bundle = settings.get("ca_bundle").map(|it| it.value.clone());
-        let bundle = bundle.map(|path| (fs::read(&path).unwrap_or_default(), path));
-        let client = Client::new(&settings, &endpoint)?;
+        let named = || {
+            Some(Arc::new(Bundle::new(
+                settings.get("ca_bundle")?.value.as_ref(),
+            )))
+        };
+        let bundle = previous.map_or_else(named, |it| it.bundle.clone());
+        let cas = bundle.as_deref().map(Bundle::current).unwrap_or_default();
+        let client = Client::new(&settings, &endpoint, &cas)?;
         // The user of a register repeats what has failed.
         let retry = RetryConfig {
             max_retries: 0,
@@ -95,6 +105,7 @@ impl Store {
             server: http::authority(&endpoint),
             settings: settings.without_credentials(),
             bundle,
+            cas,
         })
     }
 
@@ -102,11 +113,11 @@ impl Store {
         self.place == other.place && self.settings == other.settings
     }
 
-    /// Whether the file with the CAs has other content by now. It can be missing or empty while it is replaced.
-    #[expect(clippy::disallowed_methods, reason = "a small credentials file")]
+    /// Whether the file with the CAs has other content by now.
     pub(super) fn has_new_cas(&self) -> bool {
-        let mut bundle = self.bundle.iter();
-        bundle.any(|(old, path)| fs::read(path).is_ok_and(|new| !new.is_empty() && new != *old))
+        self.bundle
+            .as_ref()
+            .is_some_and(|it| it.current() != self.cas)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Which certificates of an object store are trusted.
 
-use std::fs;
+use std::path::{Path, PathBuf};
 
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -10,13 +10,44 @@ use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore}
 
 use super::settings::{Settings, flag};
 use crate::register::{RegisterError, tls};
+use crate::runtime::credentials::{self, LastGood};
 use crate::runtime::crypto::verifier::{Chain, Trust, verifier};
 
-/// Trusts the CAs of the system and those in the settings. An endpoint without TLS (`is_plain`) needs none.
-#[expect(clippy::disallowed_methods, reason = "a small credentials file")]
-pub(super) fn config(settings: &Settings, is_plain: bool) -> Result<ClientConfig, RegisterError> {
+/// The file that `AWS_CA_BUNDLE` names.
+pub(super) struct Bundle {
+    path: PathBuf,
+    /// Empty until the file has held a certificate.
+    pem: LastGood<Vec<u8>>,
+}
+
+impl Bundle {
+    pub(super) fn new(path: &Path) -> Self {
+        Self {
+            path: path.to_owned(),
+            pem: LastGood::new(Vec::new(), "keeping the previous CAs of the object store"),
+        }
+    }
+
+    /// The newest content that holds a certificate.
+    pub(super) fn current(&self) -> Vec<u8> {
+        self.pem.reload(|last| match credentials::read(&self.path) {
+            Ok(pem) if pem == last || certificates(&pem).is_some() => Ok(pem),
+            // `config` warns that the setting is ignored.
+            _ if last.is_empty() => Ok(last),
+            Ok(_) => Err(format!("{} contains no certificate", self.path.display())),
+            Err(error) => Err(error),
+        })
+    }
+}
+
+/// Trusts the CAs of the system, of the settings and of the `bundle`. An endpoint without TLS (`is_plain`) needs none.
+pub(super) fn config(
+    settings: &Settings,
+    bundle: &[u8],
+    is_plain: bool,
+) -> Result<ClientConfig, RegisterError> {
     let is_on = |key| settings.option(key, "write true or false", flag) == Some(true);
-    let file = |path: &str| certificates(&fs::read(path).ok()?);
+    let file = |_: &str| certificates(bundle);
     let text = |text: &str| certificates(text.as_bytes());
     let bundle = settings.option("ca_bundle", "specify a readable file in PEM format", file);
     let proxy = settings.option("proxy_ca_certificate", "write it in PEM format", text);

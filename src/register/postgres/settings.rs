@@ -12,7 +12,8 @@ use super::failure::{in_full, quoted};
 use super::forms;
 use super::hosts::{self, Host, HostOptions};
 use super::sslmode::{Check, Tls};
-use crate::register::mask::{ends_in_option, is_credential};
+use crate::register::mask::{ends_in_option, is_credential, mask};
+use crate::runtime::credentials::LastGood;
 
 /// The options that tokio-postgres reads.
 const PASSED: &str = "user password dbname options application_name sslnegotiation channel_binding \
@@ -40,7 +41,7 @@ pub(super) struct Settings {
     /// Where the address means something else to `psql`.
     pub(super) warnings: Vec<String>,
     tls: Tls,
-    first_tls: ClientConfig,
+    last_tls: LastGood<ClientConfig>,
 }
 
 impl Settings {
@@ -95,16 +96,24 @@ impl Settings {
             connect_timeout: options.connect_timeout,
             search_path: options.search_path,
             warnings: options.warnings,
-            first_tls: options.tls.client()?,
+            last_tls: LastGood::new(
+                options.tls.client()?,
+                "keeping the previous certificates for Postgres",
+            ),
             tls: options.tls,
         })
     }
 
-    /// Reads the files again, because certificates get renewed. If they are unusable now, their first content counts.
+    /// Reads the files again, because certificates get renewed. If they are unusable now, their last good content counts.
     pub(super) fn tls(&self) -> ClientConfig {
         let has_files = self.tls.roots.is_some() || self.tls.certificate.is_some();
-        let renewed = has_files.then(|| self.tls.client().ok()).flatten();
-        renewed.unwrap_or_else(|| self.first_tls.clone())
+        self.last_tls.reload(|last| match has_files {
+            true => self
+                .tls
+                .client()
+                .map_err(|error| mask(&self.address, &error)),
+            false => Ok(last),
+        })
     }
 
     /// Whether only the user, the password and the client's certificate differ.

@@ -235,5 +235,12 @@ pub(super) fn certificates_are_checked_as_the_settings_say(minio: &mut Server) {
             ca.display()
         );
         expect(&address, &renewed, result);
+        // The file is only half written when the register reads it again.
+        fs::write(&ca, "-----BEGIN CERT").unwrap();
+        let said = read(&address, &renewed);
+        assert!(
+            said.contains(result) && said.contains("previous CAs"),
+            "{said}"
+        );
     }
 }

@@ -191,4 +191,13 @@ async fn tls_checks_what_psql_checks() {
         fs::rename(file("client"), file("own_v1")).unwrap();
     }
     register.read().await.unwrap();
+
+    let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+    fs::remove_file(format!("{folder}/own_v1.key")).unwrap();
+    register.close_idle_connections();
+    register
+        .read()
+        .await
+        .expect("the renewed files still count");
+    assert_eq!(log.count("own_v1.key: No such file"), 1);
 }

@@ -9,6 +9,8 @@
 //! `?require_ssl=true` needs the features `rustls-tls` and `ring` of `mysql_async`, which panics without them. It trusts the public CAs.
 //! For a private CA, pass `SslOpts::with_root_certs` to the builder's `ssl_opts`.
 
+use std::sync::Mutex;
+
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error, Opts, OptsBuilder, Row};
 use streamraft::register::{Register, Versioned};
@@ -19,6 +21,8 @@ const READ_ONLY: &str = "the server is read-only: use the address of the primary
 pub(crate) struct MySql {
     options: Opts,
     name: String,
+    /// The connection of the last successful write. It lets the leader renew its lease while the server has no free connection.
+    spare: Mutex<Option<Conn>>,
 }
 
 impl MySql {
@@ -27,21 +31,38 @@ impl MySql {
         let options = OptsBuilder::from_opts(Opts::from_url(url)?)
             // By default, the client switches to a local socket with the server's socket path, even if another server listens there.
             .prefer_socket(false)
-            // Without autocommit, a write would be reported and then rolled back.
-            .init(vec!["set autocommit = 1, innodb_lock_wait_timeout = 3"]);
+            // Without autocommit, a write would be reported and then rolled back. `wait_timeout` closes a former leader's spare.
+            .init(vec![
+                "set autocommit = 1, innodb_lock_wait_timeout = 3, wait_timeout = 60",
+            ]);
         let (options, name) = (options.into(), name.to_owned());
-        Ok(Self { options, name })
+        Ok(Self {
+            options,
+            name,
+            spare: Mutex::default(),
+        })
     }
 
-    /// Each operation opens its own connection, because a pooled one would stay with the old primary after a failover.
-    async fn connect(&self) -> Result<Conn, Error> {
-        let mut connection = Conn::new(self.options.clone()).await?;
+    /// Each operation prefers a new connection, because a pooled one would stay with the old primary after a failover. Also returns
+    /// whether the connection is the spare.
+    async fn connect(&self) -> Result<(Conn, bool), Error> {
+        let (mut connection, is_spare) = match Conn::new(self.options.clone()).await {
+            Ok(connection) => (connection, false),
+            // The server is alive but refuses, as with "Too many connections".
+            Err(error @ Error::Server(_)) => (self.replace_spare(None).ok_or(error)?, true),
+            Err(error) => return Err(error),
+        };
         // A replica or a demoted primary returns outdated values, and may accept the writes of a privileged user.
         let sql = "show global variables where variable_name in ('read_only', 'innodb_read_only') and value <> 'OFF'";
         if connection.query_first::<Row, _>(sql).await?.is_some() {
+            self.replace_spare(None);
             return Err(Error::Other(READ_ONLY.into()));
         }
-        Ok(connection)
+        Ok((connection, is_spare))
+    }
+
+    fn replace_spare(&self, new: Option<Conn>) -> Option<Conn> {
+        std::mem::replace(&mut *self.spare.lock().ok()?, new)
     }
 }
 
@@ -52,15 +73,18 @@ impl Register for MySql {
         // A locking read never shows an uncommitted write, whatever the isolation level is.
         let sql =
             "select version, value from streamraft_registers where name = ? lock in share mode";
-        let mut connection = self.connect().await?;
-        let row = connection.exec_first(sql, (&self.name,)).await?;
-        Ok(row.map(|(version, value)| Versioned { version, value }))
+        let (mut connection, is_spare) = self.connect().await?;
+        let row = connection.exec_first(sql, (&self.name,)).await;
+        if is_spare {
+            self.replace_spare(Some(connection));
+        }
+        Ok(row?.map(|(version, value)| Versioned { version, value }))
     }
 
     async fn swap(&self, before: Option<String>, value: Vec<u8>) -> Result<Option<String>, Error> {
         // A counter would start again after the row is deleted, and a version must never repeat.
         let version = format!("{:032x}", rand::random::<u128>());
-        let mut connection = self.connect().await?;
+        let (mut connection, is_spare) = self.connect().await?;
         let written = if let Some(before) = before {
             let sql = "update streamraft_registers set version = ?, value = ? where name = ? and version = ?";
             let row = (&version, value, &self.name, before);
@@ -70,8 +94,12 @@ impl Register for MySql {
             let row = (&version, value, &self.name);
             connection.exec_drop(sql, row).await
         };
+        let is_swapped = written.is_ok() && connection.affected_rows() == 1;
+        if is_swapped || is_spare {
+            self.replace_spare(Some(connection));
+        }
         match written {
-            Ok(()) => Ok((connection.affected_rows() == 1).then_some(version)),
+            Ok(()) => Ok(is_swapped.then_some(version)),
             Err(Error::Server(error)) if error.code == DUPLICATE_KEY => Ok(None),
             // No other error is a conflict, because the write may have been carried out.
             Err(error) => Err(error),

@@ -47,7 +47,7 @@ async fn launch(folder: &Folder, port: &ReservedPort, options: &[String]) -> (Gu
     command.args(["--autocommit=0", "--transaction-isolation=READ-UNCOMMITTED"]);
     command.args(["--bind-address=127.0.0.1", "--innodb-log-file-size=8M"]);
     command.args(["--socket=socket", "--log-error=log.err"]);
-    command.args(options);
+    command.args(options).env("TMPDIR", folder.as_os_str());
     command.arg(format!("--datadir={}", folder.display()));
     command.arg(format!("--port={}", port.address().port()));
     command.args(is_root().then_some("--user=root"));
@@ -67,6 +67,8 @@ async fn launch(folder: &Folder, port: &ReservedPort, options: &[String]) -> (Gu
 async fn install(folder: &Folder, port: &ReservedPort, options: &[String]) -> (Guarded, String) {
     let mut install = Command::new("mariadb-install-db");
     install.args(["--no-defaults", "--innodb-log-file-size=8M"]);
+    // A starting server deletes the temporary tables that it finds, also those of another server.
+    install.env("TMPDIR", folder.as_os_str());
     let installed = install
         .arg(format!("--datadir={}", folder.display()))
         .output();
@@ -111,6 +113,21 @@ async fn the_example_uses_tcp_and_tls_and_leaves_a_demoted_primary() {
         .read()
         .await
         .unwrap();
+
+    let limit = "set global max_connections = 10";
+    admin.query_drop(limit).await.unwrap();
+    let (mut application, mut version) = (Vec::new(), version);
+    for _ in 0..3 {
+        while let Ok(connection) = Conn::from_url(format!("{url}?prefer_socket=false")).await {
+            application.push(connection);
+        }
+        let swapped = register.swap(version, Vec::new()).await;
+        version = swapped.expect("the writer has kept a connection");
+        assert!(version.is_some());
+    }
+    let limit = "set global max_connections = 100";
+    admin.query_drop(limit).await.unwrap();
+    drop(application);
 
     admin.query_drop("set global read_only = 1").await.unwrap();
     let error = register.read().await.unwrap_err();

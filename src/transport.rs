@@ -57,7 +57,7 @@ pub use mesh::MeshTls;
 #[cfg(feature = "tcp")]
 pub use mesh::{Acceptor, Dialer, DialerHandle, PeerSocket};
 #[cfg(feature = "replicated")]
-pub(crate) use mesh::{ClientSecret, ClientSocket, DialError};
+pub(crate) use mesh::{ClientSecret, ClientSocket, DialError, accepts_keepalives};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub(crate) use mesh::{Guard, listen_everywhere};
 #[cfg(feature = "tcp")]

@@ -156,12 +156,11 @@ impl<T: StateMachine> Replicated<T> {
                 format!("cannot listen on {address:?}: {error}"),
             )
         })?;
-        let server = Server {
-            handle: self.handle(),
-            leadership: self.leadership(),
-            node_id: self.service.backend.identity().0.clone(),
-            queries: Arc::clone(&self.queries),
-        };
+        let (id, queries) = (
+            self.service.backend.identity().0.clone(),
+            Arc::clone(&self.queries),
+        );
+        let server = Server::new(self.handle(), self.leadership(), id, queries);
         self.service.backend.serving = Some(Box::pin(server.run(acceptor, Limits::of_process())));
         self.client_addr = bound;
         Ok(())

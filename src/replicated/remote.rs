@@ -2,13 +2,18 @@
 //!
 //! A connection carries one [`Request`] at a time, and then its [`Response`]. Each is written by postcard, after its length as a
 //! big-endian `u32`. A later release can append variants and fields.
+//!
+//! While a node runs a query, it sends keepalives before the response: frames of length 0. It sends none while it waits for its peers,
+//! because another node may be able to serve the request. Clients announce in the TLS handshake that they understand keepalives.
 
 mod call;
 mod client;
 mod connections;
 mod listener;
+mod patience;
 mod scheduler;
 mod server;
+mod targets;
 
 use std::io;
 use std::time::Duration;
@@ -18,6 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use self::patience::Patience;
 use super::RequestError;
 use crate::transport::ClientSocket;
 use crate::types::id::NodeId;
@@ -38,6 +44,12 @@ const MAX_LANES: usize = 16;
 
 /// A node closes a connection that has had no request for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often a node shows that it is still running a query.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Sending this many bytes counts as progress.
+const CHUNK: usize = 64 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Request {
@@ -69,8 +81,15 @@ struct Response {
     result: Result<Option<Bytes>, RequestError>,
 }
 
-async fn send(socket: &mut ClientSocket, message: &(impl Serialize + Sync)) -> io::Result<()> {
-    send_frame(socket, &frame(message)?).await
+async fn send(
+    socket: &mut ClientSocket,
+    message: &(impl Serialize + Sync),
+    patience: &mut Patience,
+) -> io::Result<()> {
+    for chunk in frame(message)?.chunks(CHUNK) {
+        patience.wait(send_frame(socket, chunk)).await??;
+    }
+    Ok(())
 }
 
 fn frame(message: &impl Serialize) -> io::Result<Vec<u8>> {
@@ -94,6 +113,7 @@ async fn receive<M: DeserializeOwned>(
     socket: &mut ClientSocket,
     len: u32,
     max_content: usize,
+    patience: &mut Patience,
 ) -> io::Result<Option<M>> {
     let len = len as usize;
     if len > max_content + OVERHEAD {
@@ -102,7 +122,12 @@ async fn receive<M: DeserializeOwned>(
         )));
     }
     let mut frame = vec![0; len];
-    socket.read_exact(&mut frame).await?;
+    let mut missing = frame.as_mut_slice();
+    while !missing.is_empty() {
+        if patience.wait(socket.read_buf(&mut missing)).await?? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
     Ok(postcard::from_bytes(&frame).ok())
 }
 

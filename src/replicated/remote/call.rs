@@ -8,19 +8,25 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use tokio::io::AsyncReadExt;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
+use super::patience::Patience;
 use super::scheduler::Scheduler;
-use super::{IDLE_TIMEOUT, MAX_LANES, MAX_RESPONSE, Request, Response, receive, send};
+use super::targets::Targets;
+use super::{
+    IDLE_TIMEOUT, KEEPALIVE_INTERVAL, MAX_LANES, MAX_RESPONSE, Request, Response, receive, send,
+};
 use crate::raft::LeaderFinder;
 use crate::replicated::RequestError;
 use crate::replicated::handle::{PARKED, was_parked};
 use crate::transport::{ClientSecret, ClientSocket, DialError};
-use crate::types::id::NodeId;
 
-/// The shortest time that the first node gets to respond, before the request goes to the next one. The time doubles with each node that
+/// The shortest time for which the first node may be silent, before the request goes to the next one. The time doubles with each node that
 /// is silent.
 const FIRST_PATIENCE: Duration = Duration::from_secs(1);
+
+/// If a caller gives up sooner than this, its node does not count as failed.
+const MIN_SILENCE: Duration = Duration::from_millis(50);
 
 pub(super) struct Shared {
     pub(super) addresses: Vec<String>,
@@ -35,21 +41,9 @@ struct Pool {
     sessions: Vec<Session>,
     /// The sessions that must be closed, and whether a call is closing them. No write uses them again.
     retired: BTreeMap<u64, bool>,
-    /// The longest time that a recent response took.
+    /// The longest silence of a node during a recent request.
     latency: Duration,
-    /// The finder with which the next call starts. It chooses among the indices of the addresses.
-    finder: LeaderFinder<usize>,
-    /// For each address, the node that last responded there.
-    nodes: Vec<NodeAt>,
-    /// The leader that the last response named.
-    leader: Option<NodeId>,
-}
-
-#[derive(Clone, PartialEq)]
-enum NodeAt {
-    NotAsked,
-    Silent,
-    Is(NodeId),
+    targets: Targets,
 }
 
 /// The session's id, and its last serial number.
@@ -59,19 +53,6 @@ struct Connection {
     address: usize,
     socket: ClientSocket,
     used_at: Instant,
-}
-
-impl Pool {
-    /// Starts the next calls at another address than this one, which has not served a request.
-    fn avoid(&mut self, address: usize) {
-        if let Some(node @ NodeAt::NotAsked) = self.nodes.get_mut(address) {
-            *node = NodeAt::Silent;
-        }
-        if *self.finder.target() == address {
-            self.finder.unreachable();
-            self.finder.succeeded();
-        }
-    }
 }
 
 impl Shared {
@@ -85,9 +66,7 @@ impl Shared {
             sessions: Vec::new(),
             retired: BTreeMap::new(),
             latency: Duration::ZERO,
-            finder,
-            nodes: vec![NodeAt::NotAsked; addresses.len()],
-            leader: None,
+            targets: Targets::new(finder, addresses.len()),
         };
         Self {
             addresses,
@@ -114,31 +93,6 @@ impl Shared {
     fn pool(&self) -> MutexGuard<'_, Pool> {
         self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    /// Points the next requests at the leader. If its address is unknown, they try one that has not been asked yet.
-    fn follow_leader(&self, mut finder: LeaderFinder<usize>, response: &Response, took: Duration) {
-        let (mut pool, address) = (self.pool(), *finder.target());
-        pool.latency = took.max(pool.latency * 7 / 8);
-        if let Some(node) = pool.nodes.get_mut(address) {
-            *node = NodeAt::Is(response.node.clone());
-        }
-        finder.succeeded();
-        if let Some(leader) = response.leader.clone().filter(|it| *it != response.node) {
-            let find = |wanted: &NodeAt| pool.nodes.iter().position(|node| node == wanted);
-            if let Some(next) = find(&NodeAt::Is(leader)).or_else(|| find(&NodeAt::NotAsked)) {
-                finder.redirected(Some(&next));
-                finder.succeeded();
-            } else if pool.leader.as_ref() != response.leader.as_ref() {
-                // The new leader may be at an address that was silent before.
-                pool.nodes
-                    .iter_mut()
-                    .filter(|it| **it == NodeAt::Silent)
-                    .for_each(|it| *it = NodeAt::NotAsked);
-            }
-        }
-        pool.leader.clone_from(&response.leader);
-        pool.finder = finder;
-    }
 }
 
 /// One call of the client, which has a connection to itself.
@@ -154,6 +108,10 @@ pub(super) struct Call {
     may_have_run: bool,
     /// The address whose response the call is waiting for.
     waits_for: Option<usize>,
+    /// Times the current attempt.
+    patience: Patience,
+    /// The node of the current attempt has sent a keepalive, or the beginning of its response.
+    has_heard: bool,
 }
 
 impl Call {
@@ -168,6 +126,8 @@ impl Call {
             deadline,
             may_have_run: false,
             waits_for: None,
+            patience: Patience::new(FIRST_PATIENCE, Some(deadline)),
+            has_heard: false,
         }
     }
 
@@ -235,19 +195,21 @@ impl Call {
     async fn ask(&mut self, request: &Request) -> Result<Option<Bytes>, RequestError> {
         let (mut finder, latency) = {
             let pool = self.shared.pool();
-            (pool.finder.clone(), pool.latency)
+            (pool.targets.finder(), pool.latency)
         };
         // On a slow link, a fixed time would abort and repeat every large request.
         let mut patience = (latency * 2).min(self.timeout / 2).max(FIRST_PATIENCE);
         let mut refusals = 0;
         loop {
-            let (address, had_run, began) = (*finder.target(), self.may_have_run, Instant::now());
-            let until = self.deadline.min(began + patience);
-            self.waits_for = Some(address);
-            let attempt = timeout_at(until, self.exchange(address, request)).await;
+            let (address, had_run) = (*finder.target(), self.may_have_run);
+            self.patience = Patience::new(patience, Some(self.deadline));
+            (self.waits_for, self.has_heard) = (Some(address), false);
+            let attempt = self.exchange(address, request).await;
             self.waits_for = None;
+            let is_slow = self.patience.has_run_out() && self.is_node_working();
+            let has_responded = attempt.is_ok();
             let failure = match attempt {
-                Ok(Ok(response)) => {
+                Ok(response) => {
                     self.may_have_run &= had_run
                         || response
                             .result
@@ -267,22 +229,21 @@ impl Call {
                         Err(error @ RequestError::UnreadableAnswer(_)) => return Err(error),
                         Err(error) => error.cause().to_owned(),
                         Ok(_) => {
-                            // Only a parked call can overrun its attempt, and that time says nothing about the node.
-                            let took = Some(began.elapsed()).filter(|it| *it <= patience);
-                            (self.shared).follow_leader(
-                                finder,
-                                &response,
-                                took.unwrap_or_default(),
-                            );
+let mut pool = self.shared.pool();
+pool.latency = self.patience.longest_silence().max(pool.latency * 7 / 8);
+(pool.targets).follow(finder, &response.node, response.leader.as_ref());
                             return response.result;
                         }
                     }
                 }
-                Ok(Err(DialError::Refused)) => {
+                Err(DialError::Refused) => {
                     refusals += 1;
                     "the node does not accept the secret: use its client secret, and its address for clients".to_owned()
                 }
-                Ok(Err(DialError::Failed(cause))) => cause,
+                Err(DialError::Failed(cause)) if !self.patience.has_run_out() => cause,
+                Err(_) if is_slow => {
+                    "the node was still running the query or sending its response: raise the limit with `with_timeout`".to_owned()
+                }
                 Err(_) => {
                     patience = patience.saturating_mul(2).min(self.timeout);
                     "the node did not respond: it may be frozen, cut off from its peers, or not polled by its program".to_owned()
@@ -297,8 +258,16 @@ impl Call {
             if refusals >= 2 * self.shared.addresses.len() && !self.may_have_run {
                 return Err(RequestError::Invalid(format!("{name}: {failure}")));
             }
-            let next = Instant::now() + finder.unreachable();
-            self.shared.pool().avoid(address);
+            let other = {
+                let targets = &mut self.shared.pool().targets;
+                // A node that responds with an error is reachable, and may only have closed an idle connection.
+                if !is_slow && !has_responded {
+                    targets.back_off(address);
+                }
+                targets.leave(address);
+                targets.after(address)
+            };
+            let next = Instant::now() + finder.redirected(other.as_ref());
             if next >= self.deadline {
                 let timeout = self.timeout;
                 let cause = if was_parked(self.deadline) {
@@ -318,8 +287,13 @@ impl Call {
         }
     }
 
+    fn is_node_working(&self) -> bool {
+        self.has_heard && self.patience.silence() < KEEPALIVE_INTERVAL * 2
+    }
+
     /// One attempt. The connection returns to the call only after a complete response, so a cancelled attempt closes it.
     async fn exchange(&mut self, address: usize, request: &Request) -> Result<Response, DialError> {
+        let failed = |error: std::io::Error| DialError::Failed(error.to_string());
         let is_usable =
             |it: &Connection| it.address == address && it.used_at.elapsed() < IDLE_TIMEOUT / 2;
         let open = self.connection.take().filter(is_usable).map(|it| it.socket);
@@ -331,15 +305,24 @@ impl Call {
                     .addresses
                     .get(address)
                     .map_or("", String::as_str);
-                self.shared.secret.dial(name.into()).await?
+                let dial = self.shared.secret.dial(name.into());
+                self.patience.wait(dial).await.map_err(failed)??
             }
         };
-        let failed = |error: std::io::Error| DialError::Failed(error.to_string());
-        send(&mut socket, request).await.map_err(failed)?;
+        send(&mut socket, request, &mut self.patience)
+            .await
+            .map_err(failed)?;
         // A node runs a request only if it has received all of it.
         self.may_have_run |= matches!(request, Request::Write { .. });
-        let len = socket.read_u32().await.map_err(failed)?;
-        let response = (receive(&mut socket, len, MAX_RESPONSE).await).map_err(failed)?;
+        let mut len = 0;
+        // A keepalive has the length 0.
+        while len == 0 {
+            let read = self.patience.wait(socket.read_u32()).await;
+            len = read.flatten().map_err(failed)?;
+            self.has_heard = true;
+        }
+        let response = receive(&mut socket, len, MAX_RESPONSE, &mut self.patience).await;
+        let response = response.map_err(failed)?;
         let response = response.ok_or_else(|| {
             DialError::Failed("its response is unreadable: upgrade this client".to_owned())
         })?;
@@ -365,7 +348,12 @@ impl Drop for Call {
         (pool.retired).extend(self.closing.iter().map(|id| (*id, false)));
         // If every caller gives up before the first attempt does, all calls would otherwise keep going to a frozen node.
         if let Some(address) = self.waits_for {
-            pool.avoid(address);
+            if !self.is_node_working()
+                && self.patience.silence() >= MIN_SILENCE.max(pool.latency * 2)
+            {
+                pool.targets.back_off(address);
+            }
+            pool.targets.leave(address);
         }
     }
 }

@@ -1,18 +1,21 @@
 //! Answers the requests of clients in other processes, through the node's own handle.
 
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select, try_join_all};
 use tokio::io::AsyncReadExt;
-use tokio::time::timeout;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
 
+use super::patience::Patience;
 use super::{
-    IDLE_TIMEOUT, MAX_LANES, MAX_REQUEST, MAX_RESPONSE, Request, Response, check_len, receive, send,
+    IDLE_TIMEOUT, KEEPALIVE_INTERVAL, MAX_LANES, MAX_REQUEST, MAX_RESPONSE, Request, Response,
+    check_len, receive, send, send_frame,
 };
 use crate::leadership::Leadership;
 use crate::raft::SessionRequest;
@@ -20,11 +23,18 @@ use crate::raft::relay::{Proposal, WriteResult};
 use crate::replicated::{
     Queryable, ReplicatedHandle, RequestError, StateMachine, answer, document,
 };
-use crate::transport::ClientSocket;
+use crate::transport::{ClientSocket, accepts_keepalives};
 use crate::types::id::NodeId;
 
-/// How long a client may take to receive a response.
+/// How long a client may pause while it receives a response.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many queries run at once, each on a thread of its own.
+const MAX_QUERIES: usize = 8;
+
+/// How long a query keeps the state locked while it waits for a thread. Without this time, only [`MAX_QUERIES`] quick queries would run
+/// between two batches of commands. Without its end, a backlog of slow queries would hold up the commands.
+const MAX_LOCKED_WAIT: Duration = Duration::from_millis(10);
 
 /// Answers an encoded query.
 pub(in crate::replicated) type QueryFn<T> = fn(&T, &[u8]) -> Result<Vec<u8>, String>;
@@ -35,30 +45,60 @@ pub(in crate::replicated) fn answer_query<T: Queryable>(
 ) -> Result<Vec<u8>, String> {
     let query = document::decode(query)
         .map_err(|error| format!("the node cannot decode the query: {error}"))?;
-    // A query changes nothing, so its panic must not end the other connections.
-    let reply = catch_unwind(AssertUnwindSafe(|| state.query(query)));
-    let reply = reply.map_err(|_| "the query panicked".to_owned())?;
-    Ok(answer::encode(&reply))
+    Ok(answer::encode(&state.query(query)))
 }
 
 pub(in crate::replicated) struct Server<T> {
-    pub(in crate::replicated) handle: ReplicatedHandle<T>,
-    pub(in crate::replicated) leadership: Leadership,
-    pub(in crate::replicated) node_id: NodeId,
-    pub(in crate::replicated) queries: Arc<OnceLock<QueryFn<T>>>,
+    pub(super) handle: ReplicatedHandle<T>,
+    leadership: Leadership,
+    node_id: NodeId,
+    queries: Arc<OnceLock<QueryFn<T>>>,
+    query_threads: Arc<Semaphore>,
 }
 
 impl<T: StateMachine> Server<T> {
+    pub(in crate::replicated) fn new(
+        handle: ReplicatedHandle<T>,
+        leadership: Leadership,
+        node_id: NodeId,
+        queries: Arc<OnceLock<QueryFn<T>>>,
+    ) -> Self {
+        Self {
+            handle,
+            leadership,
+            node_id,
+            queries,
+            query_threads: Arc::new(Semaphore::new(MAX_QUERIES)),
+        }
+    }
+
     /// Reads the request that follows this length, and responds to it.
     pub(super) async fn serve(&self, socket: &mut ClientSocket, len: u32) -> io::Result<()> {
-        let request = timeout(IDLE_TIMEOUT, receive(socket, len, MAX_REQUEST)).await??;
-        // A client closes the connection when it gives up, and repeats the request on another one. While there is no leader, such
-        // requests would otherwise fill the node.
-        let result = match select(pin!(self.respond(request)), pin!(socket.read_u8())).await {
-            Either::Left((result, _)) => result,
-            Either::Right(_) => return Err(io::Error::other("the client has given up")),
+        let mut patience = Patience::new(IDLE_TIMEOUT, Some(Instant::now() + IDLE_TIMEOUT));
+        let request = receive(socket, len, MAX_REQUEST, &mut patience).await?;
+        let is_running = AtomicBool::new(false);
+        let mut result = pin!(self.respond(request, &is_running));
+        let result = loop {
+            match select(
+                &mut result,
+                pin!(timeout(KEEPALIVE_INTERVAL, socket.read_u8())),
+            )
+            .await
+            {
+                Either::Left((result, _)) => break result,
+                // A client closes the connection when it gives up, and repeats the request on another one. While there is no leader,
+                // such requests would otherwise fill the node.
+                Either::Right((Ok(_), _)) => {
+                    return Err(io::Error::other("the client has given up"));
+                }
+                Either::Right((Err(_), _)) => {}
+            }
+            if is_running.load(Relaxed) && accepts_keepalives(socket) {
+                timeout(SEND_TIMEOUT, send_frame(socket, &0_u32.to_be_bytes())).await??;
+            }
         };
-        timeout(SEND_TIMEOUT, send(socket, &self.response(result))).await?
+        let mut patience = Patience::new(SEND_TIMEOUT, None);
+        send(socket, &self.response(result), &mut patience).await
     }
 
     pub(super) fn response(&self, result: Result<Option<Bytes>, RequestError>) -> Response {
@@ -69,7 +109,41 @@ impl<T: StateMachine> Server<T> {
         }
     }
 
-    async fn respond(&self, request: Option<Request>) -> Result<Option<Bytes>, RequestError> {
+    /// Runs a query on another thread, so that this one keeps serving clients. Sets `is_running` when the query starts. Until then,
+    /// the client can move to another node without running it twice.
+    #[expect(clippy::disallowed_methods, reason = "the server has its own runtime")]
+    async fn run_query(
+        &self,
+        answer: QueryFn<T>,
+        query: Bytes,
+        is_running: &AtomicBool,
+    ) -> Result<Bytes, RequestError> {
+        let stored = self.handle.confirmed_state().await?;
+        let mut turn = pin!(Arc::clone(&self.query_threads).acquire_owned());
+        let (permit, stored) = match timeout(MAX_LOCKED_WAIT, &mut turn).await {
+            Ok(permit) => (permit, stored),
+            Err(_) => {
+                drop(stored);
+                (turn.await, self.handle.local_state().await?)
+            }
+        };
+        is_running.store(true, Relaxed);
+        let span = tracing::Span::current();
+        let reply = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            span.in_scope(|| answer(&stored.state, &query))
+        });
+        let reply = reply
+            .await
+            .unwrap_or_else(|_| Err("the query panicked".to_owned()));
+        check_len("reply", reply.map_err(RequestError::Invalid)?, MAX_RESPONSE)
+    }
+
+    async fn respond(
+        &self,
+        request: Option<Request>,
+        is_running: &AtomicBool,
+    ) -> Result<Option<Bytes>, RequestError> {
         let invalid = |problem: &str| RequestError::Invalid(problem.to_owned());
         let proposal = match request.ok_or_else(|| {
             invalid("the node does not know this kind of request: upgrade the node")
@@ -106,9 +180,7 @@ impl<T: StateMachine> Server<T> {
                 let answer = answer.ok_or_else(|| {
                     invalid("the node serves no queries: call `Replicated::serve_queries` on it")
                 })?;
-                let reply = self.handle.read(|state| answer(state, &query)).await?;
-                return check_len("reply", reply.map_err(RequestError::Invalid)?, MAX_RESPONSE)
-                    .map(Some);
+                return self.run_query(*answer, query, is_running).await.map(Some);
             }
         };
         match self.handle.submit(proposal, self.handle.deadline()).await? {

@@ -84,6 +84,13 @@ impl Key {
         })
     }
 
+    /// Offers and accepts this application protocol (ALPN). A side that names no protocol still connects.
+    #[cfg(feature = "replicated")]
+    pub(super) fn offer(&mut self, protocol: &[u8]) {
+        Arc::make_mut(&mut self.server).alpn_protocols = vec![protocol.to_vec()];
+        Arc::make_mut(&mut self.client).alpn_protocols = vec![protocol.to_vec()];
+    }
+
     /// Encrypts a connection that this node has dialled.
     pub(super) async fn dial(&self, io: Box<dyn Io>) -> io::Result<Encrypted> {
         let nameless = ServerName::from(Ipv4Addr::UNSPECIFIED);
@@ -138,6 +145,14 @@ pub(super) fn tls_error(error: &io::Error) -> Option<&Error> {
 /// Whether the peer has answered without TLS.
 pub(super) fn is_plain_text(error: &io::Error) -> bool {
     tls_error(error) == Some(&InvalidMessage::InvalidContentType.into())
+}
+
+/// The application protocol on which both sides of an accepted connection have agreed.
+#[cfg(feature = "replicated")]
+pub(super) fn accepted_protocol(io: &dyn Io) -> Option<&[u8]> {
+    let io: &dyn Any = io;
+    let stream = io.downcast_ref::<server::TlsStream<Box<dyn Io>>>()?;
+    stream.get_ref().1.alpn_protocol()
 }
 
 /// The connection that TLS encrypts. `None` for a connection without TLS.

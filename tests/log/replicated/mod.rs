@@ -12,6 +12,7 @@ mod operate;
 mod readiness;
 mod restarts;
 mod samples;
+mod slow_nodes;
 mod testing;
 mod upgrades;
 

@@ -12,9 +12,18 @@ use crate::transport::mesh::handshake::HandshakeError;
 use crate::transport::mesh::pending::Progress;
 use crate::transport::mesh::route::Route;
 use crate::transport::mesh::sockets::Io;
-use crate::transport::mesh::{Acceptor, MeshBuilder, PeerAddr, system};
+use crate::transport::mesh::{Acceptor, MeshBuilder, PeerAddr, key, system};
 
 pub(crate) type ClientSocket = Box<dyn Io>;
+
+/// The application protocol of clients that understand keepalives. Clients and nodes up to 0.1.6 name none. A node refuses a client
+/// that offers only unknown protocols, so later clients must keep offering this one.
+const KEEPALIVES: &[u8] = b"streamraft-client/2";
+
+/// Whether the client of an accepted connection understands keepalives.
+pub(crate) fn accepts_keepalives(socket: &ClientSocket) -> bool {
+    key::accepted_protocol(&**socket) == Some(KEEPALIVES)
+}
 
 /// The secrets that a node accepts from clients, or that a client offers.
 #[derive(Clone, Debug)]
@@ -31,7 +40,7 @@ impl ClientSecret {
     /// Reads a list of secrets as people type it. The error never quotes the text.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         match parse(text) {
-            Ok(Some(secrets)) if !secrets.allows_plain() => Ok(Self(secrets)),
+            Ok(Some(secrets)) if !secrets.allows_plain() => Ok(Self(secrets.offering(KEEPALIVES))),
             Ok(_) => Err("clients always need a secret: replace `none` by the output of `openssl rand -hex 32`".to_owned()),
             Err(bad) => Err(format!("the secret is {}: it must be {}", bad.found, bad.rule)),
         }

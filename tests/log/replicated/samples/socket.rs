@@ -71,8 +71,13 @@ impl Socket {
     }
 
     pub(crate) async fn receive(&mut self) -> Vec<u8> {
-        let len = self.0.read_u32().await.unwrap();
-        self.read(len as usize).await
+        self.try_receive().await.expect("an open connection")
+    }
+
+    /// Returns `None` if the other side has closed the connection.
+    pub(crate) async fn try_receive(&mut self) -> Option<Vec<u8>> {
+        let len = self.0.read_u32().await.ok()?;
+        Some(self.read(len as usize).await)
     }
 
     pub(crate) async fn write(&mut self, bytes: &[u8]) {

@@ -178,6 +178,15 @@ mod runtime;
 #[cfg(feature = "sim")]
 pub mod sim;
 pub mod store;
+// Included by path, because the packaged crate cannot depend on the library of the examples.
+#[cfg(all(test, any(feature = "file", feature = "raft-redb")))]
+#[expect(
+    unreachable_pub,
+    clippy::expect_used,
+    reason = "it is written for that library"
+)]
+#[path = "../examples/support/folder.rs"]
+mod test_folder;
 mod tiny_raft;
 pub mod transport;
 mod types;
@@ -190,6 +199,7 @@ pub use leadership::{Leadership, ManualLeadership, Term, Token, WhileLeader};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub use leadership::{Route, RouteError, RouteGuard, StateGuard, StateRoute, Stateful};
 pub use node::contract::Node;
+pub use node::stop_on::{NodeHandle, StopOn};
 #[cfg(all(feature = "process", target_os = "linux"))]
 pub use program::Program;
 #[cfg(feature = "file")]
@@ -208,7 +218,6 @@ pub use types::message::{
     ClusterTag, Command, Inbound, LogPosition, Message, MessageKind, MsgRouter,
 };
 // The names of earlier releases. A type alias would break `use MemberError::Setting`.
-pub use node::stop_on::{NodeHandle, StopOn};
 #[cfg(all(feature = "tcp", feature = "file"))]
 #[doc(hidden)]
 pub use replica::{

@@ -179,7 +179,7 @@ mod tests {
 
     /// Runs a test with the path of a new register. Afterwards, only the register and its lock may be left.
     fn in_a_folder(test: impl FnOnce(&Path)) {
-        let folder = example_support::folder::Folder::new();
+        let folder = crate::test_folder::Folder::new();
         test(&folder.join("orders"));
         let left: Vec<_> = folder.read_dir().unwrap().collect();
         assert_eq!(left.len(), 2, "{left:?}");

@@ -48,7 +48,7 @@ fn new_ca(account: &Path) -> TlsAcceptor {
 
 #[tokio::test]
 async fn a_pod_reads_a_new_ca_and_a_new_token_and_keeps_the_last_good_ones() {
-    let account = example_support::folder::Folder::new();
+    let account = crate::test_folder::Folder::new();
     let mut tls = new_ca(&account);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());

@@ -2,6 +2,7 @@
 
 mod conversation;
 mod ids;
+#[path = "../../../src/encoding/test_values/mod.rs"]
 pub(crate) mod values;
 mod wire;
 

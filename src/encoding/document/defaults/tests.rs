@@ -1,6 +1,6 @@
 //! Learned defaults save decodes, and change neither digests nor the edits that a type survives.
 
-#[path = "../../../../tests/log/formats/values/mod.rs"]
+#[path = "../../test_values/mod.rs"]
 mod values;
 
 use std::cell::Cell;

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use example_support::folder::Folder;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use redb::backends::InMemoryBackend;
@@ -22,6 +21,7 @@ use super::journal::Journal;
 use super::tables::{self, LogRange};
 use super::{DiskLog, Write};
 use crate::raft::{Batch, LogStore, LogStoreError, MemoryLog, Recovered, Snapshot, SnapshotPart};
+use crate::test_folder::Folder;
 use crate::types::id::NodeId;
 use crate::types::membership::Membership;
 use crate::types::message::LogPosition;

@@ -2,6 +2,8 @@
 //!
 //! The module knows nothing about this crate, so it serves every test of a place that stores or sends a user's type. Many of the values
 //! cannot survive an encoding, such as `Some(None)`. But `==` compares only what serde can see, so a check can detect each such change.
+//!
+//! Only tests compile it. It is in `src` because the unit tests of the packaged crate need it.
 
 pub(crate) mod family;
 pub(crate) mod source;

@@ -132,12 +132,13 @@ fn a_leader_with_a_long_lease_does_not_hand_over_to_a_dead_voter() {
 fn a_lease_gets_short_again_even_if_its_leader_often_takes_a_new_term() {
     let mut one = paused();
     one.receive(2, 1, heartbeat_response(440_000));
+    one.receive(3, 1, heartbeat_response(440_000));
     for term in 2..8 {
-        // Node 3 does not take over.
+        // Node 3 is alive, but does not take over.
         one.command(streamraft::Command::Transfer(3)).unwrap();
         one.wait_answered(ms(1_500), &[2]);
         one.receive(2, term, vote(true));
-        one.wait_answered(ms(12_000), &[2]);
+        one.wait_answered(ms(12_000), &[2, 3]);
     }
     assert_eq!(one.state().lease_duration(), Some(WITHHELD));
 }

@@ -204,6 +204,21 @@ fn a_leader_that_stops_while_it_waits_for_a_silent_voter_hands_over_to_another()
     assert_eq!(out.receivers(is_timeout_now), [3]);
 }
 
+#[test]
+fn a_leader_that_stops_during_the_drain_of_a_transfer_keeps_its_choice() -> Result<(), Failed> {
+    for offset in 0..2 {
+        let nodes = tuned(1..=3, |config| config.drain_timeout(ms(500)));
+        let mut cluster = nodes.conditions(delay(1, 5)).build(1)?;
+        let leader = cluster.settle(ms(5_000))?;
+        let to = (leader + offset) % 3 + 1;
+        order(&mut cluster, leader, Command::Transfer(to))?;
+        order(&mut cluster, leader, Command::Stop)?;
+        let took = cluster.run_until(ms(600), |world| holder(world) == Some(to))?;
+        assert!(took.is_some(), "{}", cluster.chart());
+    }
+    Ok(())
+}
+
 /// A leader without a quorum does not wait for its transfer to end: check-quorum makes it step down.
 #[test]
 fn a_leader_cut_off_during_a_transfer_steps_down() {

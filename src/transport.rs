@@ -32,7 +32,8 @@
 //!
 //! A failed send to one peer costs no message to another, whether `poll_ready`, `start_send` or `poll_flush` reports it. The driver
 //! polls the sink again, and reports only the first of consecutive errors. A sink counts as down when it has returned more errors than it
-//! was given messages, of which at most 32 count after a successful flush. The queued messages are then discarded.
+//! was given messages, of which at most 32 count after a successful flush, or when its very first error meets a handover, as happens during a
+//! shutdown. The queued messages are then discarded.
 //!
 //! An [`Adapter`] and [`Over::run`](crate::Over::run) log the first error at `WARN`. Later lines count the repeats, and a last line
 //! follows a minute after the last error. A stream that yields nothing but errors is read with pauses of up to 128 ms.

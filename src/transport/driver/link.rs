@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use super::closing::{CLOSE, CloseTimeout, LAST_MESSAGES};
 use super::outgoing::Outgoing;
 use crate::diagnostics::notices::Notices;
+use crate::node::contract::NodeMessage;
 use crate::runtime::clock::{OptionalAlarm, now};
 use crate::types::error::Error;
 use crate::types::id::Id;
@@ -160,10 +161,12 @@ impl<I: Id, M: Payload, T> Link<I, M, T> {
     }
 }
 
-impl<I: Id, M: Payload, T: Sink<(I, M)>> Link<I, M, T> {
+impl<I: Id, M: NodeMessage, T: Sink<(I, M)>> Link<I, M, T> {
     /// Queues a message for its peer.
     pub(super) fn put(self: Pin<&mut Self>, item: (I, M)) {
-        self.project().outgoing.put(item);
+        let outgoing = self.project().outgoing;
+        outgoing.may_be_ending = item.1.is_timeout_now();
+        outgoing.put(item);
     }
 
     /// Sends a message, or queues it if the transport is full.
@@ -173,6 +176,7 @@ impl<I: Id, M: Payload, T: Sink<(I, M)>> Link<I, M, T> {
         item: (I, M),
     ) -> Result<(), T::Error> {
         let this = self.project();
+        this.outgoing.may_be_ending = item.1.is_timeout_now();
         this.outgoing.offer(this.transport, cx, item)
     }
 

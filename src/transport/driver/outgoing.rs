@@ -32,6 +32,10 @@ pub(super) struct Outgoing<I, M: Payload> {
     error_budget: u16,
     /// An error was returned, and neither a send nor a flush has succeeded since.
     is_retrying: bool,
+    /// `poll_ready` or `poll_flush` has failed before.
+    has_failed: bool,
+    /// The newest message hands leadership over, so it may be the node's last.
+    pub(super) may_be_ending: bool,
 }
 
 impl<I: Id, M: Payload> Outgoing<I, M> {
@@ -43,6 +47,8 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
             needs_flush: false,
             error_budget: 0,
             is_retrying: false,
+            has_failed: false,
+            may_be_ending: false,
         }
     }
 
@@ -135,11 +141,14 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
     #[cold]
     fn on_error<E>(&mut self, error: E) -> Result<(), E> {
         let is_repeat = mem::replace(&mut self.is_retrying, true);
+        // A program that shuts down often closes its transport first, and some sinks panic if they are polled after an error.
+        let is_shutdown = self.may_be_ending && !self.has_failed;
         match self.error_budget.checked_sub(1) {
-            Some(left) => self.error_budget = left,
+            Some(left) if !is_shutdown => self.error_budget = left,
             // The transport is down. Its messages would be stale by the time it works again.
-            None => *self = Self::new(),
+            _ => *self = Self::new(),
         }
+        self.has_failed = true;
         if is_repeat { Ok(()) } else { Err(error) }
     }
 
@@ -151,6 +160,7 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
     ) {
         let cx = &mut Context::from_waker(Waker::noop());
         self.waiting = KeyedQueue::default();
+        self.may_be_ending = true;
         items.into_iter().for_each(|item| self.put(item));
         while let Poll::Ready(Err(_)) = self.poll_send(transport.as_mut(), cx, false) {}
         // Messages that have not fitted must not hold up the flush of the others.

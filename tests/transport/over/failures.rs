@@ -1,5 +1,8 @@
 //! Errors of the node and of the transport, the end of each, and the tasks that poll them.
 
+use futures::stream;
+use streamraft::transport::Both;
+
 use super::*;
 
 #[test]
@@ -96,6 +99,28 @@ fn a_transport_that_breaks_after_many_sends_yields_one_error_per_message() {
     wire.set(|line| line.broken = None);
     assert_eq!(poll(&mut over), Poll::Pending);
     assert_eq!(wire.taken().len(), 100, "stale messages were kept");
+}
+
+/// A program that shuts down may close its channels before it ends its node. `sink_map_err` panics at its second error.
+#[test]
+fn a_sink_whose_first_error_meets_the_handover_is_not_polled_again() {
+    for is_dropped in [true, false] {
+        let (actor, script, _) = parts([], ENDLESS);
+        let (sender, receiver) = mpsc::channel(8);
+        let silence = stream::pending::<Result<(u64, Message<u64>), Infallible>>();
+        let transport = Both::new(silence, sender.sink_map_err(|_| "closed"));
+        let mut over = Over::new(actor, transport);
+        say(&script, [to(2, heartbeat(1))]);
+        while over.next().now_or_never().is_some() {}
+        drop(receiver);
+        say(&script, [to(2, timeout_now())]);
+        if !is_dropped {
+            let error = over.next().now_or_never();
+            assert!(matches!(error, Some(Some(Err(OverError::Send("closed"))))));
+            assert!(over.next().now_or_never().is_none());
+        }
+        drop(over);
+    }
 }
 
 #[test]

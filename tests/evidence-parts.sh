@@ -3,8 +3,11 @@
 #
 #   part NAME KIND SUMMARY [PATH ..]   declares a part, whose function is part_NAME
 #
-# With `--changed`, a "shared" part always runs, because it reuses the build of `cargo test` and `tests/long`. Its bounds are medium if one of its paths
-# has changed, and otherwise quick. An "own" part needs minutes for its own build, so it runs only if one of its paths has changed.
+# The paths are the code that the part guards, and its own files. The kind decides what CI does, which passes `--changed`:
+#
+#   shared    It reuses the build of the tests, so it always runs: with medium bounds if a path has changed, and otherwise with quick ones.
+#   own       It needs minutes, so it runs only if a path has changed.
+#   release   It does not fit into CI's hour, or needs a machine of its own. CI names it as not run.
 
 names=()
 declare -A kinds summaries paths
@@ -14,7 +17,8 @@ part() { names+=("$1") && kinds[$1]=$2 && summaries[$1]=$3 && paths[$1]=${*:4}; 
 target=${CARGO_TARGET_DIR:-target}
 # The released commits, oldest first.
 mapfile -t releases < <(sed -nE 's/^## .*\(commit ([0-9a-f]+)\)$/\1/p' CHANGELOG.md | tac)
-core=('src/register_election*' 'src/config*' 'src/election*' 'src/groups*' 'src/types/membership*' 'src/types/message*' 'src/sim*' 'src/types/state*' 'src/witness*')
+library=(src Cargo.toml Cargo.lock)
+core=(tests/simulator tests/support 'src/register_election*' 'src/config*' 'src/election*' 'src/groups*' 'src/types/membership*' 'src/types/message*' 'src/sim*' 'src/types/state*' 'src/witness*')
 
 is() { [ "${level:?}" = "$1" ]; }
 
@@ -36,31 +40,33 @@ if_full() { # CARGO'S OPTION .. -- FILTER [OPTION ..]
 
 selected_releases() { if is full; then echo "${STREAMRAFT_RELEASE:-${releases[*]}}"; else echo "${releases[-1]}"; fi; }
 
-part elections shared 'elections under random faults' "${core[@]}"
+part elections shared 'elections under random faults' "${core[@]}" tests/election
 part_elections() {
   with_seeds 500 1000000 run --test election -- invariants::random --nocapture
   with_seeds 500 100000 run --test election -- founding::random --nocapture
+  with_seeds 500 100000 run --test election -- witness::random --nocapture
   with_seeds 2000 100000 run --test election -- judge:: --nocapture
 }
 
-part replicas shared 'elections through a register under random faults' "${core[@]}"
+part replicas shared 'elections through a register under random faults' "${core[@]}" tests/election
 part_replicas() { with_seeds 100 5000 run --test election -- register::random --nocapture; }
 
-part groups shared 'many elections with shared heartbeats'
+part groups shared 'many elections with shared heartbeats' "${core[@]}" tests/election
 part_groups() {
-  with_seeds 1 5000 run --test election -- groups::random::no_random leases_vary --nocapture
-  with_seeds 1 1000 run --test election -- groups::chaos
+  # It takes 108 seeds to go through all leadership timeouts.
+  with_seeds 108 5000 run --test election -- groups::random::no_random leases_vary --nocapture
+  with_seeds 20 1000 run --test election -- groups::chaos
   if_full --test election -- a_thousand_groups --ignored
 }
 
-part services shared 'whole services under random faults' 'src/leadership*' 'src/register_election*' 'src/replica*'
-part_services() { with_seeds 40 10000 run --test services -- random_services --nocapture; }
+part services shared 'whole services under random faults' "${library[@]}" tests/services tests/support
+part_services() { with_seeds 42 10000 run --test services -- random_services --nocapture; }
 
 # A compiler bug has once kept replicas from leading, but only with optimization. The cores are generic, so the test program compiles them.
-part optimized own 'whole services, compiled as for production' 'src/register_election*' src/election/timestamp.rs
+part optimized release 'whole services, compiled as for production' "${library[@]}" tests/services
 part_optimized() { STREAMRAFT_SEEDS=6 tests/run --config profile.dev.package.streamraft-tests.opt-level=3 --test services; }
 
-part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/encoding*' 'src/raft*' 'src/replicated*'
+part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/encoding*' 'src/raft*' 'src/replicated*' tests/log
 part_logs() {
   with_seeds 500 100000 run --test log -- random:: --nocapture
   with_seeds 100 10000 run --test log -- linear::simulated --nocapture
@@ -119,35 +125,35 @@ part_mutants() {
   fi
 }
 
-part day own 'routine operations on kv while clients write' 'src/raft*' examples/kv tests/programs/kv/day
+part day own 'routine operations on kv while clients write' "${library[@]}" examples/kv tests/programs/kv/day
 part_day() {
   cargo build --quiet --example kv
   may_skip tests/programs/kv/day "$target/debug/examples/kv"
 }
 
-part dashboard own 'the dashboard in a browser' src/sim examples/dashboard tests/dashboard
+part dashboard release 'the dashboard in a browser' "${core[@]}" examples/dashboard tests/dashboard
 part_dashboard() {
   cargo build --quiet --example dashboard
   may_skip tests/dashboard/run "$target/debug/examples/dashboard"
 }
 
-part upgrades own 'nodes of kv are upgraded from earlier releases, and rolled back' tests/programs/kv/day tests/released/mixed/kv
+part upgrades release 'nodes of kv are upgraded from earlier releases, and rolled back' "${library[@]}" examples/kv tests/programs/kv/day tests/released/mixed/kv
 part_upgrades() {
   local release sources
   cargo build --quiet --example kv
   for release in $(selected_releases); do
     git cat-file -e "$release" || { echo "skipped | history | commit $release is not in this clone: fetch the whole history" && continue; }
-    sources=$target/released/sources
+    sources=$target/mixed/sources
     rm -rf "$sources" && mkdir -p "$sources"
     # The files get today's date. With their own, cargo would keep the program of the release that it has built before.
     git archive "$release" | tar -xm -C "$sources"
-    cargo build --quiet --locked --manifest-path "$sources/Cargo.toml" --target-dir "$target/released" --example kv
-    may_skip tests/programs/kv/day "$target/debug/examples/kv" "$target/released/debug/examples/kv" | sed "s|updates=|release=$release &|"
+    cargo build --quiet --locked --manifest-path "$sources/Cargo.toml" --target-dir "$target/mixed" --example kv
+    may_skip tests/programs/kv/day "$target/debug/examples/kv" "$target/mixed/debug/examples/kv" | sed "s|updates=|release=$release &|"
     [ "$release" = "${releases[0]}" ] || may_skip tests/released/mixed/kv "$release"
   done
 }
 
-part mixed own 'replicas of earlier releases and of the current code in one cluster' tests/released/mixed ':!tests/released/mixed/kv'
+part mixed own 'replicas of earlier releases and of the current code in one cluster' "${library[@]}" tests/released/mixed ':!tests/released/mixed/kv'
 part_mixed() {
   local release options=() count=0
   is full || options=(--quick)
@@ -160,15 +166,16 @@ part_mixed() {
   ((count)) || echo "skipped | release | STREAMRAFT_RELEASE names no release that has registers"
 }
 
-part registers own 'the registers on real servers, beside client-go and through a long outage'
-part_registers() {
+# .ci/run runs the other tests on real servers, and this reuses its build.
+part register-outages release 'the registers on real servers, beside client-go and through a long outage' "${library[@]}" tests/registers
+part_register_outages() {
+  local program=(--package streamraft-registers --package streamraft --test registers)
   tests/registers/install
-  tests/run --package streamraft-registers
-  if_full --package streamraft-registers --test registers -- client_go --ignored
-  if_full --package streamraft-registers --test registers -- outage:: --ignored
+  if_full "${program[@]}" -- client_go --ignored
+  if_full "${program[@]}" -- outage:: --ignored
 }
 
-part clients own 'each client of a database or cloud builds alone'
+part clients release 'each client of a database or cloud builds alone' "${library[@]}"
 part_clients() {
   for feature in postgres object-store kubernetes; do
     cargo clippy --quiet --package streamraft --lib --no-default-features --features "$feature" -- -D warnings
@@ -177,13 +184,13 @@ part_clients() {
   cargo clippy --quiet --package streamraft --bins --no-default-features --features cli -- -D warnings
 }
 
-part platforms own 'the library, the command and the tests compile for Windows and macOS' tests/platforms
+part platforms release 'the tests pass under Wine, and compile for Windows and macOS' "${library[@]}" examples tests
 part_platforms() { may_skip tests/platforms; }
 
-part fuzz own 'no input causes a panic; needs a nightly toolchain'
+part fuzz release 'no input causes a panic' "${library[@]}" tests/fuzz tests/log/properties
 part_fuzz() { if is full; then may_skip tests/fuzz/run 600; else may_skip tests/fuzz/run 1; fi; }
 
-part kubernetes own 'the service, the operator and the bank in a real Kubernetes; needs a machine of its own'
+part kubernetes release 'the service, the operator and the bank in a real Kubernetes; needs a machine of its own' "${library[@]}" examples/{bank,operator,service} tests/cluster
 part_kubernetes() {
   if is full; then
     may_skip tests/cluster/run
@@ -193,11 +200,42 @@ part_kubernetes() {
   fi
 }
 
-part counts own 'instruction counts stay within their limits; needs valgrind' 'benches/peers/counts*'
+part counts own 'instruction counts stay within their limits; needs valgrind' "${library[@]}" benches/peers
 part_counts() { may_skip benches/peers/counts; }
 
-part failover own 'the failover benchmark runs' benches/failover
-part_failover() { if is full; then cargo test --bench failover -- --trials 50; else cargo test --bench failover -- --trials 1; fi; }
+part failover release 'the failover benchmark runs' "${library[@]}" benches/failover
+part_failover() {
+  local trials=1
+  if is full; then trials=50; fi
+  cargo test --package streamraft-benches --bench failover -- --trials $trials
+}
+
+part package release 'the packaged crate and its unit tests compile on their own' "${library[@]}" examples/support
+part_package() {
+  local build unpacked=${folder:?}/package
+  build=$(realpath "$target")
+  cargo package --quiet --locked --allow-dirty --no-verify --package streamraft
+  mkdir "$unpacked"
+  tar -xmf "$target/package/streamraft-$(cargo pkgid streamraft | sed 's/.*[#@]//').crate" --strip-components=1 -C "$unpacked"
+  cd "$unpacked" || return
+  cargo check --quiet --target-dir "$build" --lib --profile test
+  cargo check --quiet --target-dir "$build" --lib --profile test --all-features
+  cargo check --quiet --target-dir "$build" --all-features
+}
+
+has_tool() { command -v "$1" > /dev/null || { echo "skipped | $1 | cargo install --locked $1" && false; }; }
+
+part api release 'no program of a release breaks, and the changes of the API are listed for a review' "${library[@]}"
+part_api() {
+  .ci/interface
+  # The changelog must mention the changes that matter to users.
+  if has_tool cargo-public-api; then cargo +nightly public-api --all-features diff "${releases[-1]}..HEAD"; fi
+  # A second opinion. It counts a name as removed once it is hidden, although its programs still compile.
+  if has_tool cargo-semver-checks; then
+    cargo semver-checks --package streamraft --all-features --baseline-rev "${releases[-1]}" ||
+      echo "Release only if each finding above is a name that remains as a hidden re-export."
+  fi
+}
 
 # Cargo does not build the following packages with the workspace.
 check_package() { # FOLDER [OPTION ..]
@@ -205,14 +243,14 @@ check_package() { # FOLDER [OPTION ..]
   cargo clippy --quiet --locked --manifest-path "$1/Cargo.toml" --target-dir "$target/outside" "${@:2}" -- -D warnings
 }
 
-part check-operator own 'the operator example compiles' examples/operator
+part check-operator release 'the operator example compiles' "${library[@]}" examples/operator
 part_check_operator() { check_package examples/operator/package --all-targets --features cluster-tests; }
 
-part check-fuzz own 'the fuzz targets compile' tests/fuzz tests/log/properties src/encoding/document src/encoding/document.rs src/encoding/digest.rs
+part check-fuzz own 'the fuzz targets compile' "${library[@]}" tests/fuzz tests/log/properties
 part_check_fuzz() { check_package tests/fuzz; }
 
-part check-peers own 'the comparison with other Raft libraries compiles' benches/peers ':!benches/peers/counts*'
+part check-peers release 'the comparison with other Raft libraries compiles' "${library[@]}" benches/peers ':!benches/peers/counts*'
 part_check_peers() { check_package benches/peers; }
 
-part check-etcd own 'the load generator for etcd compiles' benches/etcd/grpc examples/kv/bench
+part check-etcd release 'the load generator for etcd compiles' benches/etcd/grpc examples/kv/bench
 part_check_etcd() { check_package benches/etcd/grpc; }

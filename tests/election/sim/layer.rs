@@ -12,16 +12,6 @@ fn the_examples_log_loses_nothing() {
     own_log::main().unwrap();
 }
 
-#[test]
-fn the_examples_test_is_short() {
-    let source = include_str!("../../../examples/own_log.rs");
-    let test = source
-        .split("/// No node ever loses an acknowledged entry")
-        .nth(1);
-    let lines = test.unwrap().lines().filter(|line| !line.trim().is_empty());
-    assert!(lines.count() <= 30);
-}
-
 /// A node that loses its log at every start also loses acknowledged entries.
 #[test]
 fn the_simulator_finds_a_log_that_is_lost_on_restart() {

@@ -51,6 +51,37 @@ fn a_drain_that_outlasts_the_lifetime_does_not_make_each_failure_count_as_the_fi
 }
 
 #[test]
+fn a_leader_without_a_successor_repeats_a_refused_write_at_once() {
+    for (input, is_free) in [(Input::Stop, true), (Input::Resign, false)] {
+        let mut world = World::new(1, 0);
+        world.run(2_000);
+        world.is_away = true;
+        world.tell(world.leader(), input);
+        world.run(400);
+        world.forget();
+        world.is_away = false;
+        world.run(300);
+        let record = &world.value.as_ref().unwrap().record;
+        assert_eq!((world.writes, record.is_free), (1, is_free));
+    }
+}
+
+#[test]
+fn a_refused_write_to_a_limited_register_gives_the_successor_no_second_turn() {
+    let mut world = World::new(2, 0);
+    world.throttle();
+    world.run(2_000);
+    let leases = world.leases.len();
+    world.cut_off.insert(world.another());
+    world.is_read_only = true;
+    world.tell(world.leader(), Input::Resign);
+    world.run(2_200);
+    world.is_read_only = false;
+    world.run(500);
+    assert_eq!(world.leases.len(), leases + 1);
+}
+
+#[test]
 fn a_handover_that_has_been_wanted_for_ten_seconds_logs_what_it_waits_for() {
     let outage: fn(&mut World) = |world| {
         world.is_away = true;

@@ -38,6 +38,11 @@ impl<I: Id> Leadership<I> {
         self.lease.is_fit() || self.scheduled_runs().oldest().is_some()
     }
 
+    /// Whether a job has asked for another replica to lead, even if a scheduled run is in progress.
+    pub(crate) fn has_failing_job(&self) -> bool {
+        !self.lease.is_fit()
+    }
+
     /// Asks for another replica to lead, because a job keeps failing on this one.
     pub(crate) fn report_unfit(&self) {
         self.lease.set_unfit_for(RECOVERY);

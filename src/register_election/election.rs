@@ -89,6 +89,8 @@ pub struct Election<I> {
 struct Fitness {
     is_fit: bool,
     is_job_fit: bool,
+    /// A job keeps failing. Unlike `is_job_fit`, this does not change during a scheduled run.
+    has_failing_job: bool,
     priority: u64,
 }
 
@@ -111,6 +113,7 @@ impl<I: Id> Election<I> {
             fitness: Fitness {
                 is_fit: true,
                 is_job_fit: true,
+                has_failing_job: false,
                 priority: 0,
             },
             register: RegisterState::new(&settings),

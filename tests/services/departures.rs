@@ -8,6 +8,7 @@ use crate::scenarios::{QUICK, SECOND, plan, quick_job};
 use crate::timeline::ms;
 
 const UNFIT: Event = Event::Unfit(Target::Leader, LASTING);
+const FAILING: Event = Event::BreakJob(Target::Leader, LASTING);
 
 fn check_move(plan: &Plan) {
     let ledger = check(plan);
@@ -30,7 +31,7 @@ fn an_unfit_leader_leaves_for_a_standby_that_must_log_in() {
 
 #[test]
 fn a_failing_leader_leaves_for_a_standby_that_must_log_in() {
-    check_move_after_login(Event::BreakJob(Target::Leader, LASTING));
+    check_move_after_login(FAILING);
 }
 
 #[test]
@@ -69,9 +70,35 @@ fn a_leader_that_writes_every_second_leaves_for_a_distant_standby() {
 /// A failing job does not move during a scheduled run, and here each write begins the next run.
 #[test]
 fn a_failing_leader_leaves_between_the_runs_of_a_schedule_that_uses_up_the_write_limit() {
-    let mut plan = frequent_writes(&[(3, Event::BreakJob(Target::Leader, LASTING))]);
-    (plan.has_write_limit, plan.features.is_at_most_once) = (true, false);
-    check_move(&plan);
+    for is_at_most_once in [false, true] {
+        let mut plan = frequent_writes(&[(3, FAILING)]);
+        (plan.has_write_limit, plan.features.is_at_most_once) = (true, is_at_most_once);
+        check_move(&plan);
+    }
+}
+
+#[test]
+fn a_failing_leader_leaves_although_each_write_takes_longer_than_the_period_of_its_schedule() {
+    let slow = Event::SlowRegister(ms(1_300), 2 * LASTING);
+    let failing = Event::BreakJob(Target::Leader, 2 * LASTING);
+    let ledger = check(&frequent_writes(&[(2, slow), (1, failing)]));
+    let timeline = ledger.timeline();
+    let (_, next) = timeline.leases_of(None).find(|it| it.0.0 != 1).unwrap();
+    let is_in_time = next.span.0 < timeline.faults[0].span.0 + 20 * SECOND;
+    assert!(is_in_time, "{}", ledger.history());
+}
+
+#[test]
+fn a_failing_leader_that_must_stay_keeps_its_schedule_and_logs_the_reason() {
+    let unfit = Event::Unfit(Target::Any(1), 25 * SECOND);
+    let mut plan = frequent_writes(&[(2, unfit), (0, FAILING)]);
+    plan.has_write_limit = true;
+    let history = check(&plan).history();
+    let (before, _) = history
+        .split_once("the handover is waiting for a replica that is fit")
+        .unwrap_or_else(|| panic!("{history}"));
+    let (_, waiting) = before.split_once("unless another replica").unwrap();
+    assert!(waiting.matches(" runs 1").count() >= 7, "{history}");
 }
 
 #[test]

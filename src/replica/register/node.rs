@@ -115,6 +115,8 @@ pub struct RegisterNode {
     leadership: Leadership,
     /// The last value that the election was given.
     is_job_fit: bool,
+    /// Keeps new scheduled runs from beginning until it is dropped.
+    run_blocker: Option<Pin<Box<dyn Future<Output = Infallible> + Send>>>,
     shares: Option<ShareViews>,
     watermarks: Watermarks,
     #[cfg(feature = "cli")]
@@ -207,6 +209,7 @@ impl RegisterNode {
             tracker,
             leadership,
             is_job_fit: true,
+            run_blocker: None,
             shares: None,
             watermarks: Watermarks::new(),
             #[cfg(feature = "cli")]

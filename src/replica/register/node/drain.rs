@@ -1,6 +1,9 @@
 //! [`Drain`]: in a planned handover, the scheduled runs finish first, while the leader's other jobs and requests go on.
 
+use std::task::Context;
 use std::time::Instant;
+
+use tokio::task::coop::unconstrained;
 
 use super::RegisterNode;
 use crate::runtime::clock::now;
@@ -23,6 +26,22 @@ enum Phase {
 }
 
 impl RegisterNode {
+    /// Blocks new scheduled runs for as long as the election asks for that. The node is woken when the last run has ended.
+    pub(super) fn hold_runs(&mut self, cx: &mut Context<'_>) {
+        if !self.election.holds_runs() {
+            self.run_blocker = None;
+            return;
+        }
+        let blocker = self.run_blocker.get_or_insert_with(|| {
+            let leadership = self.leadership.clone();
+            Box::pin(unconstrained(async move {
+                let _blocked = leadership.scheduled_runs().block().await;
+                std::future::pending().await
+            }))
+        });
+        let _ = blocker.as_mut().poll(cx);
+    }
+
     /// Returns whether all jobs and requests should finish now.
     pub(super) fn advance_drain(&mut self) -> bool {
         if !self.election.is_draining() {

@@ -57,7 +57,7 @@ impl<I: Id> Election<I> {
     }
 
     /// Continues a transfer that has waited for its successor, if that node is now ready.
-    #[inline]
+    #[inline(always)]
     pub(super) fn resume_transfer(&mut self, now: Timestamp) {
         if self.awaits_successor()
             && !self.is_successor_unready()

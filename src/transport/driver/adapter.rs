@@ -156,6 +156,7 @@ where
     T: Sink<(N::Id, N::Message), Error: fmt::Display>,
 {
     /// Moves the waiting messages into the transport, and logs its errors. Ready: none is left.
+    #[inline(always)]
     fn poll_send(self: Pin<&mut Self>, cx: &mut Context<'_>, flushes: bool) -> Poll<()> {
         let mut this = self.project();
         if let Some(item) = this.newest.take()

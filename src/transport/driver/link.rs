@@ -127,6 +127,7 @@ impl<I: Id, M: Payload, T> Link<I, M, T> {
     /// The next item of the transport's stream. `None` comes at most once, and only while the link is open.
     ///
     /// Keep calling this during a close, because a peer may not read until it can write.
+    #[inline(always)]
     pub(super) fn poll_receive<R>(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -95,11 +95,11 @@ fn count_one((work, name, nodes): &(&str, &str, u64)) -> io::Result<u64> {
         .arg(program)
         .args([*work, *name, &nodes.to_string()])
         .output()?;
-    let collected = collected(&output).filter(|count| *count > 0);
+    let collected = collected(&output).filter(|count| *count > 0 && output.status.success());
     let collected = collected.ok_or_else(|| {
         let said = String::from_utf8_lossy(&output.stderr);
         io::Error::other(format!(
-            "{work} {name} {nodes}: valgrind counted nothing: {said}"
+            "{work} {name} {nodes}: it failed, or valgrind counted nothing: {said}"
         ))
     })?;
     Ok(collected / TIMES as u64)

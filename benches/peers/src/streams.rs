@@ -1,11 +1,10 @@
-//! streamraft's nodes used through their streams and sinks, with tokio's timers and the real clock.
+//! streamraft's nodes used through their streams and sinks, with tokio's timers. The clock is real, unless the feature `paused` is on.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::hint::black_box;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::thread;
 use std::time::Duration;
 
 use allocation_counter::measure;
@@ -35,12 +34,23 @@ pub const EVENT_INTERVAL: u32 = 61;
 /// tokio's timers can fire this much late.
 const TICK: Duration = Duration::from_millis(2);
 
-/// A runtime with one thread and the real clock. It checks its timers when idle, or after `event_interval` turns of
+/// A runtime with one thread. It checks its timers when idle, or after `event_interval` turns of
 /// tasks.
 pub fn runtime(event_interval: u32) -> Runtime {
     let mut builder = Builder::new_current_thread();
     let builder = builder.enable_time().event_interval(event_interval);
+    #[cfg(feature = "paused")]
+    builder.start_paused(true);
     builder.build().expect("a runtime")
+}
+
+/// Lets time pass. The timers that become due fire only at the runtime's next turn.
+pub fn pass(runtime: &Runtime, time: Duration) {
+    let _guard = runtime.enter();
+    #[cfg(feature = "paused")]
+    futures::FutureExt::now_or_never(tokio::time::advance(time));
+    #[cfg(not(feature = "paused"))]
+    std::thread::sleep(time);
 }
 
 struct Cluster {
@@ -142,7 +152,7 @@ impl Clusters {
                 cluster.poll(at, context);
             }
         });
-        thread::sleep(FIRST_TURN);
+        pass(&self.runtime, FIRST_TURN);
     }
 
     pub fn settle(&mut self, rounds: usize) {
@@ -154,7 +164,7 @@ impl Clusters {
 
     /// Sleeps until every leader's heartbeat is due. Meanwhile the runtime and its timers stand still.
     pub fn wait(&self) {
-        thread::sleep(HEARTBEAT + TICK);
+        pass(&self.runtime, HEARTBEAT + TICK);
     }
 
     /// Lets all due timers fire, which wakes this task, and runs a round in each cluster.

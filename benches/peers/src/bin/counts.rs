@@ -34,9 +34,6 @@ const SLACK: u64 = 5;
 /// By how many percent two `forward`s may exceed `over` with the same transport.
 const FORWARD_ALLOWANCE: u64 = 10;
 
-/// How often a workload is counted again before it fails. Load on the machine adds timer work to those on the real clock, and never saves any.
-const RECOUNTS: usize = 3;
-
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -79,7 +76,7 @@ fn check(path: &str) -> io::Result<bool> {
     let counts = callgrind::count(&works)?;
     let mut all_within = true;
     let mut previous = 0;
-    for ((work, name, nodes), mut count) in works.iter().zip(counts) {
+    for ((work, name, nodes), count) in works.iter().zip(counts) {
         let key = format!("{work} {name} {nodes}");
         let limit = text.lines().find_map(|line| {
             let limit = line.strip_prefix(&key)?.trim().parse::<u64>();
@@ -90,12 +87,6 @@ fn check(path: &str) -> io::Result<bool> {
         // Each row of `forward` follows the row of `over` that it is compared with.
         if name.contains("forward") {
             limit = limit.min(previous + previous * FORWARD_ALLOWANCE / 100);
-        }
-        for _ in 0..RECOUNTS {
-            if count > limit {
-                println!("{key:<34} {count:>8} instructions, limit {limit:>8}: counting again");
-                count = count.min(callgrind::count(&[(work, name, *nodes)])?[0]);
-            }
         }
         previous = count;
         let within = count <= limit;

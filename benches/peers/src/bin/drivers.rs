@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
-use std::{env, io, thread};
+use std::{env, io};
 
 use futures::channel::mpsc;
 use futures::future::{self, LocalBoxFuture};
@@ -29,7 +29,7 @@ use tokio::task::{unconstrained, yield_now};
 
 use peers::callgrind::{TIMES, measured};
 use peers::election::core::{BenchId, configs};
-use peers::streams::{EVENT_INTERVAL, HEARTBEAT, PATIENCE, SPREAD, runtime};
+use peers::streams::{EVENT_INTERVAL, HEARTBEAT, PATIENCE, SPREAD, pass, runtime};
 
 /// Enough to connect, to elect, and to let all buffers grow.
 const ROUNDS_TO_SETTLE: usize = 6;
@@ -216,8 +216,9 @@ fn main() {
         "forward-mesh" => Cluster::new(true, nodes, meshes),
         _ => panic!("{name}: no such driver"),
     };
-    let mut clusters: Vec<_> = (0..TIMES).map(|_| cluster()).collect();
     let runtime = runtime(EVENT_INTERVAL);
+    let _guard = runtime.enter();
+    let mut clusters: Vec<_> = (0..TIMES).map(|_| cluster()).collect();
     let mut round = || {
         let mut messages = 0;
         let all = poll_fn(|_| {
@@ -230,14 +231,9 @@ fn main() {
     };
     for _ in 0..ROUNDS_TO_SETTLE {
         round();
-        thread::sleep(2 * HEARTBEAT);
+        pass(&runtime, 2 * HEARTBEAT);
     }
     let mut messages = 0;
     measured(&mut || messages = round());
-    // On a busy machine, a leader can be so slow that its next round is due already.
-    let expected = 2 * (nodes - 1) * TIMES as u64;
-    assert!(
-        (expected..=expected + expected / 50).contains(&messages),
-        "{messages} messages instead of {expected}"
-    );
+    assert_eq!(messages, 2 * (nodes - 1) * TIMES as u64);
 }

@@ -1,4 +1,4 @@
-//! streamraft's log as a program uses it, with the real clock: one task polls three `Raft`s, a `Client`, and the
+//! streamraft's log as a program uses it: one task polls three `Raft`s, a `Client`, and the
 //! streams of applied entries.
 
 use std::future::Future;
@@ -43,7 +43,9 @@ impl Nodes {
                 is_due: true,
             }
         };
+        let guard = runtime.enter();
         let mut nodes: Vec<_> = configs(nodes).into_iter().map(node).collect();
+        drop(guard);
         let client = nodes[0].raft.client();
         runtime.block_on(poll_fn(|context| {
             pump(&mut nodes, context);

@@ -46,7 +46,7 @@ pub(crate) struct Watch {
     bootstraps: bool,
     /// When the node was created. If the clock goes back further, the node uses this instant instead.
     origin: Instant,
-    election_timeout: Duration,
+    pub(crate) election_timeout: Duration,
     pub(crate) leadership_timeout: Duration,
     /// How long a lease lasts after its heartbeat was sent.
     pub(crate) lease_span: Duration,

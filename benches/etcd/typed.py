@@ -13,9 +13,9 @@ have a connection each, or share eight. All sides sync before they acknowledge. 
 its snapshots and comparisons would take CPU time from etcd. Rates and percentiles are the medians of the rounds. CPU time
 is that of all three servers in all rounds, including the snapshots that a load has begun.
 
-**Sizes.** For each size, one caller overwrites the whole state in commands of 100 kB, which causes a snapshot. The pause is the longest
+**Sizes.** For each size, one caller overwrites the whole state in commands of 100 kB, until every node has taken two snapshots. The pause is the longest
 write of a second caller in that time. Memory is the peak of any node, disk is the largest data directory afterwards, and a restart
-lasts from the start of a killed follower to its first linearizable read.
+lasts from the start of a killed follower to its first linearizable read, about halfway between two of its snapshots.
 
 It has the needs of `kv.py`, and ends only the processes that it has started.
 """
@@ -228,15 +228,31 @@ def measure_size(nodes: Nodes) -> list[str]:
     def stored(member: Member) -> int:
         return sum(it.stat().st_blocks * 512 for it in (nodes.folder / f"{member.name}.node").rglob("*"))
 
+    def snapshot(member: Member) -> int:
+        """The index of the newest snapshot, whose file is `snapshot-TERM-INDEX-CHECKSUM`."""
+        return max((int(it.name.split("-")[2]) for it in (nodes.folder / f"{member.name}.node").glob("snapshot-*")), default=0)
+
+    def write_until_snapshot(members: list[Member], step: int) -> None:
+        """A snapshot is due after a random amount of log, of up to five times the state."""
+        before, end = list(map(snapshot, members)), now() + 1800
+        while any(snapshot(member) == old for member, old in zip(members, before)):
+            if now() > end:
+                sys.exit("a node takes no snapshot")
+            nodes.overwrite(step)
+
     nodes.start()
     nodes.overwrite(nodes.users)
     leader = nodes.member()
     nodes.ask(leader, "POST", "probe")
-    # A snapshot is due when the log has grown by the size of the previous one, and by at least 1 MiB.
-    nodes.overwrite(int(1.1 * max(nodes.users, 2 * USERS_PER_MEGABYTE)))
+    # The first new snapshot may have begun before the probe, or before the state had its full size.
+    for _ in range(2):
+        write_until_snapshot(nodes.members, nodes.users)
     pause = nodes.ask(leader, "GET", "stats")["longest_ms"]
     memory, on_disk = max(map(peak, nodes.members)), max(map(stored, nodes.members))
     follower = nodes.member(1)
+    # A restart replays the log since the last snapshot, so a fixed amount makes runs comparable: half of the mean interval.
+    write_until_snapshot([follower], nodes.users // 8)
+    nodes.overwrite(min(4 * nodes.users, nodes.users + 29 * USERS_PER_MEGABYTE) // 2)
     nodes.reap(follower)
     began = now()
     nodes.spawn(follower)

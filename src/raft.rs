@@ -58,7 +58,7 @@ pub use message::{
 };
 pub use node::Raft;
 #[cfg(feature = "replicated")]
-pub(crate) use node::{Origin, ReplayHandle};
+pub(crate) use node::{Origin, ReplayHandle, Rewind};
 #[doc(hidden)]
 pub use replication::Read;
 pub use replication::{LogStats, ReadIndex, Replication};

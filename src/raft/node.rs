@@ -48,7 +48,7 @@ use flusher::Flusher;
 pub(crate) use oversight::Origin;
 use relaying::Relaying;
 #[cfg(feature = "replicated")]
-pub(crate) use replay::ReplayHandle;
+pub(crate) use replay::{ReplayHandle, Rewind};
 
 #[cfg(feature = "tcp")]
 type OverMesh<S, I> = Over<Raft<S, I>, Mesh<I, RaftMessage<I>>>;

@@ -84,7 +84,7 @@ pub(super) struct Relay<I> {
     forwarded: Forwarded<I>,
     reports: mpsc::Receiver<Report>,
     applied: u64,
-    is_removed: bool,
+    has_left: bool,
     activity: watch::Sender<Activity>,
     /// The node takes no more requests, and stops at this instant at the latest.
     closes_at: Option<Instant>,
@@ -105,7 +105,7 @@ impl<I: Id> Relay<I> {
             forwarded: Forwarded::new(),
             reports: queued_reports,
             applied: 0,
-            is_removed: false,
+            has_left: false,
             activity: watch::Sender::default(),
             closes_at: None,
             outbox: Outbox::new(),
@@ -152,6 +152,13 @@ impl<I: Id> Relay<I> {
         }
     }
 
+    /// Forgets the progress of the state machine, and returns the channel for its reports after it has started over.
+    pub(super) fn rewind(&mut self) -> mpsc::Sender<Report> {
+        let (reports, queued_reports) = mpsc::channel(MAX_REPORTS);
+        (self.reports, self.applied) = (queued_reports, 0);
+        reports
+    }
+
     /// Passes new writes on.
     pub(super) fn poll_requests(
         &mut self,
@@ -176,13 +183,14 @@ impl<I: Id> Relay<I> {
     ) -> Result<(), &'static str> {
         // A node that holds requests may be a second cluster, so it completes no read.
         let applied = if is_holding { 0 } else { self.applied };
+        // Entries that were replayed beyond the commit index may have been lost in a recovery.
+        let applied = applied.min(log.commit());
         self.reads.poll(now, log, applied, &mut self.outbox, cx)
     }
 
     /// Ends the requests of a removed node, once it has answered those that it knows to be committed. No further entry will reach it.
-    /// A node that has never caught up may be about to join.
     pub(super) fn end_requests_if_removed(&mut self, log: &Replication<I>, cx: &Context<'_>) {
-        if self.is_removed && self.reads.has_caught_up() && self.applied >= log.commit() {
+        if self.has_left && self.applied >= log.commit() {
             let (writes, reads) = (self.writes.abandon(cx), self.reads.abandon(cx));
             if writes + reads > 0 {
                 tracing::warn!(
@@ -204,9 +212,9 @@ impl<I: Id> Relay<I> {
     ) {
         let is_listening = !is_holding && self.writes.has_room() && self.reads.has_room();
         self.activity.send_if_modified(|activity| {
-            activity.record(now, log, applied, is_listening);
+            activity.record(now, log, applied, is_listening, self.reads.has_caught_up());
             (activity.lag, activity.unflushed_since) = (self.reads.lag(), unflushed_since);
-            (activity.applied, self.is_removed) = (self.applied, activity.is_removed);
+            (activity.applied, self.has_left) = (self.applied, activity.has_left);
             // Nobody waits for a change.
             false
         });

@@ -23,7 +23,7 @@ use super::stored::Stored;
 use super::{StateMachine, answer, document};
 use crate::raft::relay::{Report, apply_entry};
 use crate::raft::{
-    Applied, AppliedStream, Client, Entry, LogStore, Raft, SessionRequest, SnapshotPart,
+    Applied, AppliedStream, Client, Entry, LogStore, Raft, Rewind, SessionRequest, SnapshotPart,
 };
 use crate::runtime::clock::now;
 use crate::types::id::Id;
@@ -83,6 +83,7 @@ impl<S: LogStore<I>, I: Id + Send + Sync + 'static> Raft<S, I> {
         let (changes, changed) = watch::channel(1);
         let max_proposal = self.log().limits().get_proposal();
         let (encoder, encoding) = Encoder::new();
+        let (replay, rewinds) = self.prepare_replay();
         let handle = ReplicatedHandle::new(Shared {
             stored: Arc::clone(stored.shared()),
             encoder,
@@ -92,7 +93,7 @@ impl<S: LogStore<I>, I: Id + Send + Sync + 'static> Raft<S, I> {
             activity: ports.activity,
             changed,
             max_command: max_proposal.saturating_sub(SessionRequest::OVERHEAD),
-            replay: self.prepare_replay(),
+            replay,
             restored_index: self.log().snapshot().map_or(0, |it| it.position.index),
         });
         let machine = Machine {
@@ -100,6 +101,7 @@ impl<S: LogStore<I>, I: Id + Send + Sync + 'static> Raft<S, I> {
             digests: Digests::new(client.clone()),
             client,
             applied,
+            rewinds,
             stored,
             batch_began: None,
             report: Report::default(),
@@ -125,6 +127,7 @@ type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 struct Machine<T, I> {
     client: Client<I>,
     applied: AppliedStream,
+    rewinds: mpsc::Receiver<Rewind>,
     /// Locked from the first entry of a batch to its end.
     stored: StateWriter<Stored<T>>,
     batch_began: Option<Instant>,
@@ -153,6 +156,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
             match poll_fn(|cx| self.poll_event(cx)).await {
                 Event::Item(Applied::Entry(entry)) => {
                     if let Err(reason) = self.apply(&entry).await {
+                        self.report.applied = entry.index.saturating_sub(1);
                         // The earlier commands of the batch still get their answers.
                         let _ = self.reports.try_send(std::mem::take(&mut self.report));
                         return Err(format!("entry {}: {reason}", entry.index));
@@ -161,9 +165,25 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
                 Event::Item(Applied::Snapshot(part)) => self.receive(&part).await?,
                 Event::Item(Applied::Compare(index)) => self.compare(index).await,
                 Event::Idle => self.end_batch().await,
-                Event::End => return Ok(()),
+                Event::End => match self.rewinds.try_recv() {
+                    Ok(rewind) => self.rewind(rewind).await,
+                    Err(_) => return Ok(()),
+                },
             }
         }
+    }
+
+    /// Starts over, because the leader has replaced entries that were replayed. It must not end a batch, which could store the old state.
+    async fn rewind(&mut self, rewind: Rewind) {
+        (self.applied, self.reports) = (rewind.applied, rewind.reports);
+        (self.report, self.batch_began) = (Report::default(), None);
+        // A large snapshot takes seconds to load, and stale reads can use the old state meanwhile.
+        if !rewind.starts_with_snapshot {
+            let stored = self.stored.acquire().await;
+            *stored = Stored::new();
+            self.client.report_rules(&stored.sessions);
+        }
+        self.stored.release();
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
@@ -231,7 +251,9 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         };
         // The node may have ended, and then the applied stream ends too.
         let _ = self.reports.send(report).await;
-        if rules.is_some() && self.snapshots.take_due() {
+        // With a snapshot of writes that its cluster has lost, a node could never rejoin.
+        let is_confirmed = self.rewinds.is_closed() && self.rewinds.is_empty();
+        if rules.is_some() && is_confirmed && self.snapshots.take_due() {
             self.snapshots.begin(&*self.stored.shared().read().await);
         }
     }

@@ -35,10 +35,9 @@ impl<T: StateMachine> ReplicatedHandle<T> {
         *self.shared.caught_up.borrow() && !is_removed && !self.shared.writes.is_closed()
     }
 
-    /// Refuses a request on a removed node, where it would wait for its whole timeout. A node that has never caught up may be about to join.
+    /// Refuses a request on a removed node, where it would wait for its whole timeout.
     pub(super) fn check_member(&self) -> Result<(), RequestError> {
-        let is_removed = self.shared.activity.borrow().is_removed;
-        if is_removed && *self.shared.caught_up.borrow() {
+        if self.shared.activity.borrow().has_left {
             return Err(RequestError::Stopped);
         }
         Ok(())

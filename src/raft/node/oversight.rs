@@ -185,7 +185,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             && self.core.is_from_member(from, header);
         // With the new membership on its disk, this node can never elect a leader together with other old members.
         if is_forked && self.core.is_saved() && !self.has_ended {
-            self.fail_as_forked(FORKED);
+            self.fail_state_machine(FORKED.to_owned());
         }
         !is_forked
     }

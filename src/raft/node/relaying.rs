@@ -15,7 +15,7 @@ use crate::raft::client::ClientRequest;
 use crate::raft::message::RaftMessage;
 use crate::raft::relay::{Relay, RelayPorts};
 use crate::raft::session::SessionError;
-use crate::raft::store::LogStore;
+use crate::raft::store::{LogStore, SavedCommit};
 use crate::runtime::clock::seed;
 use crate::types::id::Id;
 use crate::types::message::Command;
@@ -28,8 +28,8 @@ pub(super) struct Relaying<I> {
     pub(super) relay: Relay<I>,
     pub(super) oversight: Oversight<I>,
     pub(super) replay: Option<Replay>,
-    /// The node has committed entries that its leader lacks.
-    pub(super) is_forked: bool,
+    /// The last entry that the state machine applied before it failed.
+    pub(super) before_failure: Option<SavedCommit>,
     /// The node was told to stop, and the election does not know it yet.
     is_stop_deferred: bool,
     /// A new cluster holds proposals back until its members have agreed on the rules.
@@ -62,7 +62,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             relay,
             oversight: Oversight::new(),
             replay: None,
-            is_forked: false,
+            before_failure: None,
             is_stop_deferred: false,
             is_holding: false,
             is_restored: !is_founded && self.core.snapshot().is_some(),
@@ -125,7 +125,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             .relay
             .poll_reads(now, &mut self.core, relaying.is_holding, cx)
         {
-            return self.fail_as_forked(reason);
+            return self.fail_state_machine(reason.to_owned());
         }
         let (applied, is_holding) = (self.applied.get(), relaying.is_holding);
         let unflushed_since = self.flusher.unflushed_since();
@@ -141,13 +141,6 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             self.end_drain_if_idle(now);
         }
         self.save_commit_if_due(now);
-    }
-
-    pub(super) fn fail_as_forked(&mut self, reason: &str) {
-        if let Some(relaying) = &mut self.relaying {
-            relaying.is_forked = true;
-        }
-        self.fail_state_machine(reason.to_owned());
     }
 
     /// Returns whether a stop must wait for the relay. A job that may drain keeps the relay open, because it may still write.

@@ -8,6 +8,7 @@ use std::time::Instant;
 #[cfg(feature = "codec")]
 use tokio::sync::oneshot;
 
+use super::replay::Replay;
 use super::{Raft, relaying};
 use crate::raft::error::ClientError;
 use crate::raft::feed::FeedError;
@@ -50,6 +51,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             return false;
         };
         self.state_machine = None;
+        if failed.is_ok() {
+            self.exclude_failed_command(cx);
+        }
         self.fail_state_machine(failed.unwrap_or_else(|_| "it panicked or was dropped".to_owned()));
         true
     }
@@ -63,11 +67,13 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
 
     fn accept_requests(&mut self, now: Instant, cx: &mut Context<'_>) {
         let must_wait = self.surveyor.as_mut().is_some_and(|surveyor| {
+            let replay = self.relaying.as_ref().and_then(|it| it.replay.as_ref());
+            let may_compare = !replay.is_some_and(Replay::is_unconfirmed);
             surveyor.update(
                 now,
                 &mut self.core,
                 self.applied.get(),
-                self.feeder.as_mut(),
+                self.feeder.as_mut().filter(|_| may_compare),
             )
         });
         self.relay_writes(now, must_wait, cx);
@@ -172,9 +178,10 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.check_state_machine();
         self.watchdog.watch(now, &mut self.core, &self.applied);
         self.accept_requests(now, cx);
-        self.poll_replay(cx);
         let had_room = self.pending.has_room();
-        let result = self.drive_store(now, cx).and_then(|()| self.feed(cx));
+        let result = self.drive_store(now, cx);
+        self.poll_replay(cx);
+        let result = result.and_then(|()| self.feed(cx));
         self.core.announce_commit();
         self.applied.poll_wakes(cx);
         self.pending.answer(&mut self.core, &self.applied);

@@ -43,6 +43,10 @@ pub(crate) struct Activity {
     is_leader: bool,
     /// The node knows that it is not a member of its cluster.
     pub(crate) is_removed: bool,
+    /// The node was a member at some time since its start.
+    was_member: bool,
+    /// The node is removed, and not about to join, so its requests cannot succeed.
+    pub(crate) has_left: bool,
     /// The node votes from its present disk, and that fact would survive the loss of any other node.
     pub(crate) is_voter: bool,
     /// The last index of the log, and the last one that the state machine has reported as applied.
@@ -57,6 +61,7 @@ impl Activity {
         log: &Replication<I>,
         applied: u64,
         is_listening: bool,
+        has_caught_up: bool,
     ) {
         (self.polled_at, self.due_at) = (Some(now), log.poll_timeout());
         (self.is_listening, self.commit) = (is_listening, log.commit());
@@ -71,6 +76,10 @@ impl Activity {
         let has_vote =
             log.election().is_settled() && membership.has_vote(me, state.hard_state().disk());
         self.is_removed = !has_vote && !membership.contains(me);
+        self.was_member |= has_vote || state.learners().contains(me);
+        // A voter with a new disk, or an old member of a recovered cluster, can pass through a removal on its way in.
+        self.has_left =
+            self.is_removed && (has_caught_up || self.was_member && !state.target().contains(me));
         // Each failover makes the membership unsafe for a moment, but a vote that was once safe stays so.
         self.is_voter = has_vote && (self.is_voter || log.is_membership_safe());
         self.last = log.last().index;

@@ -67,20 +67,14 @@ impl<I: Id> Replication<I> {
         is_better.then(|| self.saved_commit_at(index))?
     }
 
-    /// Raises the commit index to one from before a restart, unless that belongs to another log.
-    #[doc(hidden)]
-    pub fn restore_commit(&mut self, saved: SavedCommit) {
-        if self.holds(saved) {
-            self.commit = self.commit.max(saved.position.index);
-        }
-    }
-
     /// Whether the entry is in this log. A restore changes the cluster's id, and a recovery gives the entries that it replaces a new term.
-    pub(in crate::raft) fn holds(&self, saved: SavedCommit) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holds(&self, saved: SavedCommit) -> bool {
         self.saved_commit_at(saved.position.index) == Some(saved)
     }
 
-    fn saved_commit_at(&self, index: u64) -> Option<SavedCommit> {
+    pub(in crate::raft) fn saved_commit_at(&self, index: u64) -> Option<SavedCommit> {
         let hard_state = self.state().hard_state();
         Some(SavedCommit {
             position: LogPosition::new(self.term_at(index)?, index),

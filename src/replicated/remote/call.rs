@@ -229,9 +229,9 @@ impl Call {
                         Err(error @ RequestError::UnreadableAnswer(_)) => return Err(error),
                         Err(error) => error.cause().to_owned(),
                         Ok(_) => {
-let mut pool = self.shared.pool();
-pool.latency = self.patience.longest_silence().max(pool.latency * 7 / 8);
-(pool.targets).follow(finder, &response.node, response.leader.as_ref());
+                            let mut pool = self.shared.pool();
+                            pool.latency = self.patience.longest_silence().max(pool.latency * 7 / 8);
+                            (pool.targets).follow(finder, &response.node, response.leader.as_ref());
                             return response.result;
                         }
                     }

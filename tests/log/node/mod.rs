@@ -44,6 +44,8 @@ pub(crate) struct Trouble {
     pub(crate) room_left: Option<u64>,
     /// Like a custom store without `save_commit`.
     pub(crate) ignores_commit: bool,
+    /// The store keeps its old snapshot and its entries, as if the node crashed before a new snapshot was complete.
+    pub(crate) loses_snapshots: bool,
     flushes: u64,
     /// The content that survives a crash, as it was when the last completed flush began. `None`: the test does not need it.
     pub(crate) durable: Option<MemoryLog<u64>>,
@@ -119,7 +121,9 @@ impl LogStore<u64> for Troubled {
     }
 
     fn purge(&mut self, position: LogPosition) {
-        self.log.purge(position);
+        if !self.trouble.borrow().loses_snapshots {
+            self.log.purge(position);
+        }
     }
 
     fn write_snapshot(&mut self, part: &SnapshotPart) {
@@ -128,7 +132,9 @@ impl LogStore<u64> for Troubled {
     }
 
     fn install_snapshot(&mut self, snapshot: &Snapshot) {
-        self.log.install_snapshot(snapshot);
+        if !self.trouble.borrow().loses_snapshots {
+            self.log.install_snapshot(snapshot);
+        }
     }
 
     fn reset(&mut self, position: LogPosition) {
@@ -267,6 +273,8 @@ pub(crate) struct Group {
     pub(crate) stores: BTreeMap<u64, Troubled>,
     /// This node receives no messages.
     pub(crate) deaf: Option<u64>,
+    /// This node receives no `AppendEntries`.
+    pub(crate) starved: Option<u64>,
     pub(crate) slow: Option<SlowLink>,
 }
 
@@ -326,6 +334,9 @@ impl Group {
                 return Poll::Pending;
             }
             for (from, to, message) in letters {
+                if self.starved == Some(to) && matches!(message, RaftMessage::AppendEntries(_)) {
+                    continue;
+                }
                 if !goes_on(to, &message) {
                     return Poll::Ready(());
                 }

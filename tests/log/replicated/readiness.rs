@@ -96,6 +96,37 @@ async fn a_node_that_learns_of_its_removal_ends_its_pending_requests() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_is_removed_before_it_has_caught_up_ends_its_pending_requests() {
+    let (mut group, [leader, other, id], _banks) = three::<Bank>(LogLimits::default()).await;
+    let store = group.nodes.remove(&id).unwrap().into_store();
+    group
+        .nodes
+        .get_mut(&leader)
+        .unwrap()
+        .set_nodes([leader, other])
+        .unwrap();
+    group.run(ms(500)).await;
+    let removed = restart::<Bank>(&mut group, id, store);
+    let requests = futures::future::join(removed.write(deposit(1)), removed.read(Bank::total));
+    let refused = || Err(RequestError::Stopped);
+    assert_eq!(group.until(requests).await, (refused(), refused()));
+
+    // A node that starts outside the cluster may be about to join it.
+    group.run(ms(100)).await;
+    let store = group.nodes.remove(&id).unwrap().into_store();
+    let joining = restart::<Bank>(&mut group, id, store);
+    let write = tokio::spawn(async move { joining.write(deposit(1)).await });
+    group.run(ms(1_000)).await;
+    group
+        .nodes
+        .get_mut(&leader)
+        .unwrap()
+        .set_nodes([leader, other, id])
+        .unwrap();
+    assert_eq!(group.until(write).await.unwrap(), Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn another_node_may_go_as_soon_as_a_node_with_a_new_disk_is_ready() {
     for (flush_time, next) in [(0, 0), (0, 1), (30, 0), (30, 1)] {
         let (mut group, ids, _banks) = three::<Bank>(LogLimits::default()).await;

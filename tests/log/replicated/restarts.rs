@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::pin::pin;
+use std::task::Poll;
 
 use streamraft::raft::LogLimits;
 use streamraft::replicated::ReplicatedHandle;
@@ -9,9 +11,9 @@ use support::folder::Folder;
 use support::traces::listen;
 
 use super::nodes::{PATIENCE, Running, cluster, stop_all};
-use super::{Bank, Command, deposit, pad, restart, three};
+use super::{Bank, Command, deposit, pad, restart, short_log, three};
 use crate::ms;
-use crate::node::Group;
+use crate::node::{Group, Troubled};
 
 fn crash(group: &mut Group, id: u64) -> ReplicatedHandle<Bank> {
     let store = group.nodes.remove(&id).unwrap().into_store();
@@ -45,49 +47,124 @@ async fn a_survivor_replays_what_was_committed_and_nothing_else() {
     }
 }
 
+/// A cluster that was recovered with a total of 1, and the store of a deaf old member with a total of 2,000. The old member's id comes first.
+async fn recovered(
+    limits: LogLimits,
+    lost_bytes: usize,
+) -> (Group, [u64; 2], ReplicatedHandle<Bank>, Troubled) {
+    let (mut group, [old, _, survivor], [first, _, bank]) = three::<Bank>(limits).await;
+    // The first write causes a snapshot, which must not hold a lost write.
+    group.until(first.write(pad(1))).await.unwrap();
+    group.run(ms(100)).await;
+    group.deaf = Some(survivor);
+    group.nodes[&old]
+        .store()
+        .trouble
+        .borrow_mut()
+        .loses_snapshots = true;
+    for _ in 0..20 {
+        group.until(first.write(deposit(100))).await.unwrap();
+        group
+            .until(first.write(pad(lost_bytes / 20)))
+            .await
+            .unwrap();
+    }
+    group.run(ms(1_000)).await;
+    let store = group.nodes.remove(&old).unwrap().store().shared();
+    group.nodes.retain(|it, _| *it == survivor);
+    group.deaf = Some(old);
+    let node = group.nodes.get_mut(&survivor).unwrap();
+    node.force_nodes([survivor]).unwrap();
+    node.set_nodes([survivor, old]).unwrap();
+    assert_eq!(group.until(bank.write(deposit(1))).await, Ok(1));
+    (group, [old, survivor], bank, store)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_stores_no_snapshot_of_lost_writes() {
+    let (mut group, [old, _], _bank, store) = recovered(short_log(), 2 << 20).await;
+    let returned = restart::<Bank>(&mut group, old, store);
+    assert_eq!(
+        group.until(returned.read_stale(Bank::total)).await,
+        Ok(2_000)
+    );
+    group.run(ms(1_000)).await;
+    let returned = crash(&mut group, old);
+    group.deaf = None;
+    assert_eq!(group.until(returned.write(deposit(1))).await, Ok(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_linearizable_read_never_sees_replayed_writes_that_the_cluster_has_lost() {
+    let (mut group, [old, _], _bank, store) = recovered(short_log(), 0).await;
+    let returned = restart::<Bank>(&mut group, old, store);
+    let mut read = pin!(returned.read(Bank::total));
+    assert!(futures::poll!(&mut read).is_pending());
+    // The node learns the read index, but gets no entries.
+    (group.deaf, group.starved) = (None, Some(old));
+    group.run(ms(600)).await;
+    assert_eq!(
+        group.until(returned.read_stale(Bank::total)).await,
+        Ok(2_000)
+    );
+    assert_eq!(futures::poll!(&mut read), Poll::Pending);
+    group.starved = None;
+    assert_eq!(group.until(read).await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_ends_before_a_command_that_has_stopped_the_node() {
+    let (mut group, [id, ..], [bank, ..]) = three::<Bank>(LogLimits::default()).await;
+    group.until(bank.write(deposit(1))).await.unwrap();
+    let batch = [deposit(1), Command::Panic].map(|it| bank.write(it));
+    group.until(futures::future::join_all(batch)).await;
+    group.until(bank.ended()).await;
+    group.nodes.clear();
+    let store = group.stores.remove(&id).unwrap();
+    let bank = restart::<Bank>(&mut group, id, store);
+    assert_eq!(group.until(bank.read_stale(Bank::total)).await, Ok(2));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_stored_commit_index_does_not_apply_to_the_log_of_a_recovered_cluster() {
-    for reads_first in [false, true] {
-        let (mut group, [old, _, survivor], [first, _, bank]) =
-            three::<Bank>(LogLimits::default()).await;
-        // The first write causes a snapshot, which must not hold a lost write.
-        group.until(first.write(pad(1))).await.unwrap();
-        group.run(ms(100)).await;
-        group.deaf = Some(survivor);
-        for _ in 0..20 {
-            group.until(first.write(deposit(100))).await.unwrap();
+    // The new log is shorter or longer than the old one, or a snapshot has replaced it.
+    let cases = [
+        (false, 0, 0),
+        (true, 0, 0),
+        (true, 60, 0),
+        (true, 10, 200_000),
+        (true, 60, 20_000),
+    ];
+    let cases = [LogLimits::default(), short_log()].map(|limits| cases.map(|it| (limits, it)));
+    for (limits, (reads_first, writes, len)) in cases.concat() {
+        let (mut group, [old, survivor], bank, store) = recovered(limits, 0).await;
+        for _ in 0..writes {
+            group.until(bank.write(pad(len))).await.unwrap();
         }
-        group.run(ms(1_000)).await;
-        let store = group.nodes.remove(&old).unwrap().into_store();
-        group.nodes.retain(|it, _| *it == survivor);
-        group.deaf = Some(old);
-        let node = group.nodes.get_mut(&survivor).unwrap();
-        node.force_nodes([survivor]).unwrap();
-        node.set_nodes([survivor, old]).unwrap();
-        assert_eq!(group.until(bank.write(deposit(1))).await, Ok(1));
-
-        let mut returned = restart::<Bank>(&mut group, old, store);
+        let returned = restart::<Bank>(&mut group, old, store);
         if reads_first {
             assert_eq!(
                 group.until(returned.read_stale(Bank::total)).await,
                 Ok(2_000)
             );
-            group.deaf = None;
-            // Its state has the lost writes, so it exits, but only once.
-            group.until(returned.ended()).await;
-            let store = group.stores.remove(&old).unwrap();
-            returned = restart(&mut group, old, store);
-            assert!(group.until(returned.read_stale(Bank::total)).await.unwrap() <= 1);
         }
         group.deaf = None;
         assert_eq!(group.until(returned.write(deposit(1))).await, Ok(2));
         assert_eq!(group.until(returned.read_stale(Bank::total)).await, Ok(2));
 
-        // The new index replaces the old one, although it is lower.
+        let before = group.nodes[&old].log().commit();
+        for _ in 0..6 {
+            group.until(returned.write(pad(200_000))).await.unwrap();
+        }
+        group.run(ms(100)).await;
+        assert!(group.nodes[&old].log().snapshot().unwrap().position.index > before);
+        assert_eq!(group.until(returned.write(deposit(1))).await, Ok(3));
+
+        // The new index replaces the old one, even if it is lower.
         group.nodes.remove(&survivor);
         group.run(ms(1_000)).await;
         let returned = crash(&mut group, old);
-        assert_eq!(group.until(returned.read_stale(Bank::total)).await, Ok(2));
+        assert_eq!(group.until(returned.read_stale(Bank::total)).await, Ok(3));
     }
 }
 

@@ -31,7 +31,7 @@ pub(crate) enum Input<'a> {
     Failed,
     /// The node is killed and starts from its disk, which has kept this many of the unflushed entries and other writes.
     Crash(u8),
-    /// The node restores the commit index that it has stored before its crash.
+    /// The node replays its log up to the commit index that it has stored before its crash.
     Replay,
     /// An entry with this name is proposed.
     Propose(u8),
@@ -76,6 +76,8 @@ pub(crate) struct Body {
     reads: Vec<(ReadIndex, u64)>,
     starts: u8,
     saved_commit: SavedCommit,
+    /// The node has applied the entries up to this index, so they are judged as committed.
+    replayed: u64,
 }
 
 impl std::fmt::Debug for Node {
@@ -127,6 +129,7 @@ impl Core for Body {
             self.flushing,
             &self.reads,
             self.saved_commit.position,
+            self.replayed > self.raft.commit(),
         );
         view(&self.raft, self.now, &rest)
     }
@@ -138,7 +141,7 @@ impl Core for Body {
             exact,
             term: state.term(),
             leads: state.node_type() == NodeType::Leader,
-            commit: self.raft.commit(),
+            commit: self.raft.commit().max(self.replayed),
             log: self.whole().log(),
             disk: self.disk.log(),
             saved_term: hard_state.map_or(0, streamraft::HardState::term),
@@ -192,9 +195,9 @@ impl Core for Body {
                 None => step.fault = Some(Fault::Damaged),
             },
             Input::Replay => {
-                body.raft.restore_commit(body.saved_commit);
+                body.replayed = body.saved_commit.position.index;
                 step.sights.add(Sight::Replayed);
-                if body.raft.commit() != body.saved_commit.position.index {
+                if !body.raft.holds(body.saved_commit) {
                     step.fault = Some(Fault::CommitFell);
                 }
             }
@@ -250,6 +253,7 @@ impl Body {
             reads: Vec::new(),
             starts,
             saved_commit: SavedCommit::default(),
+            replayed: 0,
         })
     }
 

@@ -336,6 +336,8 @@ impl<I, M> MeshBuilder<I, M> {
     /// proves that the peer's process has exited. A reset, a truncated frame, silence or a replaced connection is not
     /// taken as proof.
     ///
+    /// - **Both nodes must run on Linux.** Other systems are not known to tell every reset from a clean close, so the
+    ///   setting has no effect there, and failover waits for the lease.
     /// - **Behind a proxy** that closes the connections of a running leader, two nodes can hold a lease at the same
     ///   time, for up to one `lease_duration`. Terms stay unique, so a resource that checks
     ///   [fencing tokens](crate::Token) stays safe.
@@ -345,7 +347,13 @@ impl<I, M> MeshBuilder<I, M> {
     /// - **If a socket is full**, the announcement cannot be sent. A TCP connection is then reset, and a Unix socket
     ///   stays open until the process exits.
     pub fn no_proxies(mut self) -> Self {
-        self.settings.hello.announces_closing = true;
+        // Without this flag, neither end takes a close as proof. That also protects a peer on Linux from a system that turns the
+        // reset of a full socket into a clean close.
+        if cfg!(any(target_os = "linux", target_os = "android")) {
+            self.settings.hello.announces_closing = true;
+        } else {
+            tracing::info!("instant failover needs Linux, so a failover waits for the lease");
+        }
         self
     }
 

@@ -319,7 +319,16 @@ impl<M: Wire> ConnectionSlot<M> {
                 connection.fail(error, cx);
                 return Poll::Pending;
             }
-            (Poll::Ready(Err(None)), _) => MeshError::Closed { peer: peer() },
+            (Poll::Ready(Err(None)), sent) => {
+                // Linux reports a reset or a timeout only once. If a write got that error, the next read looks like a clean close,
+                // although the peer may be running. After a real close, a write fails with `BrokenPipe`.
+                match sent {
+                    Ok(()) => {}
+                    Err(CodecError::Io(error)) if error.kind() == ErrorKind::BrokenPipe => {}
+                    Err(_) => connection.proof = None,
+                }
+                MeshError::Closed { peer: peer() }
+            }
             (Poll::Ready(Err(Some(source))), _) | (Poll::Pending, Err(source)) => {
                 MeshError::Broken {
                     peer: peer(),
@@ -396,6 +405,8 @@ impl<M: Wire> Sink<M> for ConnectionSlot<M> {
         let Some(connection) = &mut self.connection else {
             return Poll::Ready(Ok(()));
         };
+        // The errors below are discarded, and a later read would take a reset for a clean close.
+        connection.proof = None;
         if connection.socket.codec().agreement.announces_closing && !connection.is_closing {
             if ready!(Pin::new(&mut connection.socket).poll_ready(cx)).is_err() {
                 return Poll::Ready(Ok(()));

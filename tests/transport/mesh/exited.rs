@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::sync::Arc;
 
 use streamraft::NodeType;
@@ -14,6 +13,9 @@ use crate::mesh::net::*;
 
 /// The frame by which a sender announces that it closes the connection.
 const CLOSING: [u8; 5] = [0, 0, 0, 1, 0xff];
+
+/// On other systems, no end of a connection is a proof.
+const HAS_PROOF: bool = cfg!(target_os = "linux");
 
 /// Whether the mesh reports that node 2 has exited, after its connection has ended. Node 2 must have sent a message.
 async fn report(net: &mut Net) -> bool {
@@ -54,7 +56,7 @@ async fn only_an_unannounced_clean_close_proves_that_a_peer_exited() {
     let addr = net.0[0].addr();
     let half_a_frame = &[0, 0, 0, 9, 0x10][..];
     for (what, announces, last, is_reset, exited) in [
-        ("its process has ended", true, &[][..], false, true),
+        ("its process has ended", true, &[][..], false, HAS_PROOF),
         ("it lives", true, &CLOSING, false, false),
         ("it never says that it lives", false, &[], false, false),
         ("inside a frame", true, half_a_frame, false, false),
@@ -85,6 +87,31 @@ async fn only_an_unannounced_clean_close_proves_that_a_peer_exited() {
             .await;
     }
     assert!(!report(&mut net).await, "replaced");
+}
+
+/// The system reports a reset only once. If a write gets that error, the next read sees an ordinary end of the stream.
+#[tokio::test]
+async fn a_failed_write_neither_creates_nor_destroys_the_proof() {
+    let mut net = Net::of([builder(1).no_proxies()]);
+    net.0[0].mesh.insert_peer(2, "127.0.0.1:1");
+    for is_reset in [false, true] {
+        let mut peer = TcpStream::connect(net.0[0].addr()).await.unwrap();
+        peer.write_all(&hello(true)).await.unwrap();
+        peer.write_all(&heartbeat_bytes(1)).await.unwrap();
+        net.until("a message", |net| net.0[0].heard_round(2, 1))
+            .await;
+        read_hello(&mut net, &mut peer).await;
+        if is_reset {
+            peer.set_zero_linger().unwrap();
+        }
+        drop(peer);
+        for round in 0..3 {
+            // Lets the runtime notice that the socket is readable.
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            net.0[0].send(2, round);
+        }
+        assert_eq!(report(&mut net).await, HAS_PROOF && !is_reset);
+    }
 }
 
 #[tokio::test]
@@ -150,6 +177,7 @@ impl Proxy {
 }
 
 /// The proxies close the connections as the system does when a process is killed.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn an_exited_leader_is_replaced_before_its_lease_ends() {
     let mut net = Net::of([1, 2, 3].map(|id| builder(id).no_proxies()));
@@ -193,7 +221,10 @@ async fn terms_have_one_leader_even_if_a_proxy_drops_connections() {
         .await;
     }
     let count = leaders.borrow().len();
-    assert!(count > 5, "the proxies deposed nobody: {leaders:?}");
+    assert!(
+        count > 5 || !HAS_PROOF,
+        "the proxies deposed nobody: {leaders:?}"
+    );
 }
 
 /// A killed process does not send the closing record of TLS.
@@ -213,7 +244,7 @@ async fn tls_connections_detect_that_a_process_exited() {
         } else {
             net.0.pop();
         }
-        assert_eq!(report(&mut net).await, exits);
+        assert_eq!(report(&mut net).await, exits && HAS_PROOF);
     }
 }
 
@@ -233,7 +264,7 @@ async fn unix_sockets_detect_that_a_process_exited() {
         peer.write_all(last).await.unwrap();
         read_hello(&mut net, &mut peer).await;
         drop(peer);
-        assert_eq!(report(&mut net).await, exits);
+        assert_eq!(report(&mut net).await, exits && HAS_PROOF);
     }
 }
 
@@ -266,6 +297,7 @@ async fn a_living_process_announces_every_connection_that_it_closes() {
 
 /// The connection is full, so the announcement does not fit. A clean close would look like an exit, so the mesh must
 /// reset the connection.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn dropping_a_mesh_resets_a_full_connection() {
     let mut net = Net::of([builder(1).listener(narrow()).no_proxies()]);
@@ -283,5 +315,5 @@ async fn dropping_a_mesh_resets_a_full_connection() {
     drop(net);
     let mut all = Vec::new();
     let end = timeout(PATIENCE, slow.read_to_end(&mut all)).await.unwrap();
-    assert_eq!(end.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
 }

@@ -1,7 +1,9 @@
 //! Where a replica listens, and the address that it publishes for the other replicas.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::net::{
+    IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, TcpListener, ToSocketAddrs, UdpSocket,
+};
 
 use super::config::invalid_setting;
 use super::{ReplicaConfig, ReplicaError};
@@ -143,12 +145,13 @@ fn split_port(text: &str) -> (&str, Option<&str>) {
 
 /// Listens in the address family by which the other replicas reach this host.
 fn bind_for(host: &str, port: u16) -> io::Result<TcpListener> {
-    let any: IpAddr = match host.parse() {
-        Ok(ip @ IpAddr::V4(_)) if ip.is_loopback() => ip,
-        Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
-        _ => Ipv6Addr::UNSPECIFIED.into(),
+    let listener = match host.parse::<Ipv4Addr>() {
+        Ok(ip) if ip.is_loopback() => TcpListener::bind((ip, port)),
+        Ok(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)),
+        // A name may resolve to either family.
+        Err(_) => listen_everywhere(SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, port, 0, 0)),
     };
-    TcpListener::bind((any, port)).or_else(|_| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))
+    listener.or_else(|_| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))
 }
 
 /// The address of this host on the way to the first of these servers that has a route.
@@ -198,6 +201,13 @@ fn outwards() -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_listener_for_a_host_name_accepts_ipv4() {
+        let listener = bind_for("worker", 0).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
+    }
 
     #[test]
     fn a_mistake_is_corrected_with_a_warning() {

@@ -7,6 +7,7 @@ pub(crate) mod parse;
 pub(super) mod promise;
 mod register;
 pub(crate) mod secret;
+mod unexpanded;
 
 use std::env::VarError;
 use std::path::PathBuf;

@@ -215,3 +215,31 @@ async fn a_promise_sets_the_lease_or_is_refused_by_name() {
     let read: ReplicaConfig = serde_json::from_str(text).unwrap();
     assert_eq!(serde_json::to_value(read).unwrap()["promise"], "5s");
 }
+
+#[test]
+fn a_comment_or_a_variable_in_a_name_or_a_path_is_kept_with_one_warning() {
+    let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+    let assert_warned = |name: &str, count| {
+        let warnings = log.count(&format!("{name} seems to contain a comment"));
+        assert_eq!(warnings, count, "{name}: {:?}", log.lines());
+        log.take().concat()
+    };
+    for (value, count) in [("a # hunter2", 1), ("a${hunter2}", 1), ("a#1$", 0)] {
+        let folder = Folder::new();
+        let seen = with(&folder, &[("ORDERS_CLUSTER", value)]).unwrap();
+        assert_eq!(seen.cluster, value);
+        assert_warned("ORDERS_CLUSTER", count);
+        for field in ["ID", "SERVICE", "DATA_DIR", "TLS_DIR", "PEERS_SECRET_FILE"] {
+            let name = format!("ORDERS_{field}");
+            drop(with(&folder, &[(&name, value)]));
+            assert!(!assert_warned(&name, count).contains("hunter2"));
+        }
+        let config = ReplicaConfig::new(value, ["a=127.0.0.1:0"], &*folder);
+        drop(config.id("a").parts().unwrap());
+        assert_warned("cluster", count);
+
+        let address = format!("file:{}", folder.join(value).display());
+        drop(streamraft::Replica::new(ReplicaConfig::with_register("orders", address)).unwrap());
+        assert!(!assert_warned("register", count).contains("hunter2"));
+    }
+}

@@ -21,6 +21,7 @@ impl ReplicaConfig {
         self,
         tune: impl FnOnce(Config) -> Config,
     ) -> Result<(Durable<TinyRaft, FileStore>, Mesh), ReplicaError> {
+        self.warn_if_unexpanded();
         self.listed()?.tidied().open_tidied(tune)
     }
 
@@ -45,6 +46,7 @@ impl ReplicaConfig {
     /// Fails if a setting is invalid or the data directory is unusable.
     #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
     pub fn parts(self) -> Result<(Config, MeshBuilder, PathBuf), ReplicaError> {
+        self.warn_if_unexpanded();
         let mut this = self.listed()?.tidied();
         this.cluster = parse::tidy(&this.cluster).to_owned();
         let peers = this.parse_peers()?;

@@ -103,6 +103,7 @@ impl Inspector {
     /// Opens the register that the settings name.
     pub fn new(config: &ReplicaConfig) -> Result<Self, ReplicaError> {
         let config = config.clone().tidied();
+        config.warn_if_unexpanded();
         let register = open(&config)?.for_inspection();
         let default = match register.is_trial() {
             true => TRIAL_LIFETIME,

@@ -185,6 +185,7 @@ fn checked(config: &ReplicaConfig) -> Result<ReplicaConfig, ReplicaError> {
     }
     config.refuse_secret()?;
     config.warn_if_recovering();
+    config.warn_if_unexpanded();
     config.drain_timeout = config.limited_drain_timeout();
     Ok(config)
 }

@@ -26,6 +26,9 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// A write fails after this many attempts in a row have found the file locked. They take at least 2 s.
 const ATTEMPTS: u32 = 400;
 
+/// How often a read is repeated while the file is [in use](is_in_use).
+const READ_RETRIES: u32 = 100;
+
 /// A register in a file.
 #[derive(Debug)]
 pub(super) struct File {
@@ -62,7 +65,7 @@ impl Register for File {
 
     async fn read(&self) -> Result<Option<Versioned>, RegisterError> {
         let path = self.path.clone();
-        let found = self.reads.run(move || read(&path)).await;
+        let found = self.reads.run(move || read_patiently(&path)).await;
         found.map_err(|error| failed(&self.path, &error))
     }
 
@@ -152,6 +155,33 @@ fn failed(path: &Path, error: &io::Error) -> RegisterError {
     )
 }
 
+/// Whether Windows may have refused an operation only because another replica is reading, replacing or removing the same file.
+/// Missing permissions give one of these errors too, but they last.
+fn is_in_use(error: &io::Error) -> bool {
+    const ACCESS_DENIED: i32 = 5;
+    const SHARING_VIOLATION: i32 = 32;
+    const DELETE_PENDING: i32 = 303;
+    let code = error.raw_os_error();
+    cfg!(windows)
+        && matches!(
+            code,
+            Some(ACCESS_DENIED | SHARING_VIOLATION | DELETE_PENDING)
+        )
+}
+
+fn read_patiently(path: &Path) -> io::Result<Option<Versioned>> {
+    for _ in 0..READ_RETRIES {
+        match read(path) {
+            Err(error) if is_in_use(&error) => {
+                tracing::debug!(?path, "retrying a read of the register: {error}");
+                pause(PAUSE);
+            }
+            found => return found,
+        }
+    }
+    read(path)
+}
+
 #[expect(clippy::disallowed_methods, reason = "runs on the register's thread")]
 fn read(path: &Path) -> io::Result<Option<Versioned>> {
     let bytes = match fs::read(path) {
@@ -188,7 +218,14 @@ fn decode(bytes: &[u8]) -> Versioned {
 
 /// Makes one attempt to write. If another one is needed, pauses or gives up.
 fn attempt(path: &Path, before: Option<&str>, value: &[u8], locked: &AtomicU32) -> io::Result<End> {
-    let end = Attempt::new(path, before, value).run()?;
+    let end = match Attempt::new(path, before, value).run() {
+        // On Windows, nothing can fail after the rename, so this attempt has not changed the value.
+        Err(error) if is_in_use(&error) && locked.load(Ordering::Relaxed) < ATTEMPTS => {
+            tracing::debug!(?path, "retrying a write to the register: {error}");
+            End::Locked
+        }
+        end => end?,
+    };
     if end != End::Locked {
         locked.store(0, Ordering::Relaxed);
     } else if locked.fetch_add(1, Ordering::Relaxed) >= ATTEMPTS {
@@ -209,6 +246,40 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[tokio::test]
+    async fn racing_writers_get_no_error_and_lose_no_write() {
+        let folder = example_support::folder::Folder::new();
+        let files = [(); 3].map(|()| File::new(folder.join("orders")).unwrap());
+        files[0].swap(None, vec![0]).await.unwrap().unwrap();
+        let increment = async |file: &File| {
+            let mut written = 0;
+            while written < 20 {
+                let found = file.read().await.unwrap().unwrap();
+                let swap = file.swap(Some(found.version), vec![found.value[0] + 1]);
+                written += u8::from(swap.await.unwrap().is_some());
+            }
+        };
+        futures::future::join_all(files.iter().map(|file| increment(file))).await;
+        assert_eq!(files[0].read().await.unwrap().unwrap().value, [60]);
+    }
+
+    #[cfg(windows)]
+    #[tokio::test]
+    async fn a_file_that_stays_in_use_gives_an_error_until_it_is_closed() {
+        use std::os::windows::fs::OpenOptionsExt;
+
+        let folder = example_support::folder::Folder::new();
+        let file = File::new(folder.join("orders")).unwrap();
+        let version = file.swap(None, vec![0]).await.unwrap();
+        let mut options = fs::File::options();
+        let exclusive = options.read(true).share_mode(0).open(&file.path).unwrap();
+        file.read().await.unwrap_err();
+        let error = file.swap(version.clone(), vec![1]).await.unwrap_err();
+        assert!(error.to_string().contains("os error 32"), "{error}");
+        drop(exclusive);
+        assert!(file.swap(version, vec![1]).await.unwrap().is_some());
+    }
 
     #[tokio::test]
     async fn a_write_that_hangs_delays_no_read_and_dropped_writes_are_gone() {

@@ -20,7 +20,7 @@ pub(super) enum End {
     Conflict,
     /// Another writer has removed the draft. That writer may never finish, so this is no conflict.
     Cancelled,
-    /// A writer of an earlier release holds the lock.
+    /// A writer of an earlier release holds the lock, or Windows reports that a file is in use.
     Locked,
 }
 

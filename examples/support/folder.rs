@@ -11,7 +11,7 @@ use std::{env, fs, io, process};
 /// seconds for that. Files written by a killed process survive in either case.
 static PLACE: LazyLock<PathBuf> = LazyLock::new(|| {
     let memory = Path::new("/dev/shm");
-    if !memory.is_dir() {
+    if cfg!(not(target_os = "linux")) || !memory.is_dir() {
         return env::temp_dir();
     }
     let sizes = Command::new("df").arg("-Pk").arg(memory).output();

@@ -402,7 +402,8 @@ mod tests {
             let opened = open(address, "orders").unwrap();
             assert!(opened.is_trial() && opened.server().is_none());
             let shown = format!("{opened:?}");
-            assert!(shown.contains("\"/tmp/no/orders\""), "{address}: {shown}");
+            let path = std::path::absolute("/tmp/no/orders").unwrap();
+            assert!(shown.contains(&format!("{path:?}")), "{address}: {shown}");
         }
         let folder = std::env::temp_dir();
         let opened = open(&format!("file:{}", folder.display()), "orders").unwrap();

@@ -47,7 +47,7 @@ fn defines(file: &Path, item: &str) -> bool {
 
 #[test]
 fn every_link_of_a_page_leads_to_its_place_in_the_package() {
-    let list = package::list();
+    let Some(list) = package::list() else { return };
     let packaged = list.lines().flat_map(|it| root().join(it).canonicalize());
     let packaged: Vec<PathBuf> = packaged.collect();
     let mut dead = Vec::new();

@@ -4,8 +4,11 @@ use std::path::Path;
 
 use crate::{files, root};
 
-/// The files of the package, one per line.
-pub(crate) fn list() -> String {
+/// The files of the package, one per line. `None` if the calling test must be skipped.
+pub(crate) fn list() -> Option<String> {
+    if support::skips_under_wine("a test cannot run the host's cargo") {
+        return None;
+    }
     let output = support::program::cargo()
         .args(["package", "--list", "--offline", "--allow-dirty"])
         .args(["--exclude-lockfile", "--package", "streamraft"])
@@ -13,12 +16,12 @@ pub(crate) fn list() -> String {
         .output()
         .expect("cargo");
     assert!(output.status.success(), "{output:?}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[test]
 fn the_package_has_the_template_and_the_sources_of_all_examples() {
-    let list = list();
+    let Some(list) = list() else { return };
     for ending in [".rs", ".yaml", ".service", "Containerfile"] {
         for file in files("examples", ending) {
             let file = file.strip_prefix(root()).expect("found there");

@@ -4,7 +4,6 @@ pub(crate) use support::pages::snippets;
 
 use crate::read;
 
-#[cfg(unix)]
 mod replica {
     use std::time::Duration;
     use streamraft::{Replica, ReplicaError};
@@ -39,10 +38,15 @@ mod replica {
     const REPLICA: &str = "STREAMRAFT_TEST_REPLICA";
 
     /// Starts this test again as a replica, and passes on the tokens under which it works.
-    fn start(id: &str, peers: &str, folder: &Folder, tokens: &Sender<(String, u64)>) -> Process {
+    fn start(
+        id: &str,
+        backend: (&str, &str),
+        folder: &Folder,
+        tokens: &Sender<(String, u64)>,
+    ) -> Process {
         let mut command = own_test(module_path!(), "replicas_do_the_job_one_at_a_time");
         command
-            .envs([("ORDERS_PEERS", peers), ("ORDERS_ID", id), (REPLICA, "yes")])
+            .envs([backend, ("ORDERS_ID", id), (REPLICA, "yes")])
             .env("ORDERS_DATA_DIR", &**folder)
             .stdout(Stdio::piped());
         let mut child = Process::start(&mut command);
@@ -76,10 +80,21 @@ mod replica {
         let peers = ports
             .each_ref()
             .map(|(id, port)| format!("{id}={}", port.address()));
+        fail_over(("ORDERS_PEERS", &peers.join(",")), &Folder::new());
+    }
+
+    #[test]
+    fn replicas_with_a_file_register_do_the_job_one_at_a_time() {
         let folder = Folder::new();
+        let address = format!("file:{}", folder.join("orders").display());
+        fail_over(("ORDERS_REGISTER", &address), &folder);
+    }
+
+    /// Starts three replicas with this environment variable, and kills the one that has the job.
+    fn fail_over(backend: (&str, &str), folder: &Folder) {
         let (sender, tokens) = channel();
-        let start = |id| start(id, &peers.join(","), &folder, &sender);
-        let mut replicas: BTreeMap<_, _> = ports.iter().map(|(id, _)| (*id, start(id))).collect();
+        let start = |id| start(id, backend, folder, &sender);
+        let mut replicas = BTreeMap::from(["a", "b", "c"].map(|id| (id, start(id))));
         let (first, token) = next(&tokens, 0);
         drop(replicas.remove(&*first));
         let (second, newer) = next(&tokens, token);

@@ -1,5 +1,4 @@
 //! Whole replicas in this process, and the programs and data of earlier releases. `tests/programs` runs replicas as processes.
-#![cfg(unix)]
 
 mod expiring_state;
 mod healthy_state;

@@ -34,7 +34,7 @@ pub mod traces;
 pub mod wait;
 
 pub use example_support::{process, reserved_port};
-pub use prerequisites::{can_unshare, skip};
+pub use prerequisites::{can_unshare, skip, skips_under_wine};
 pub use wait::{until, until_async};
 
 /// The limit of every wait. Nothing takes that long, even on a busy machine.

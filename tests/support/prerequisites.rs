@@ -41,3 +41,15 @@ pub fn can_unshare(arguments: &str) -> bool {
     }
     works
 }
+
+/// Whether the test runs under Wine. If so, reports a [`skip`] with the `limit` of Wine that the test would meet.
+#[must_use]
+#[track_caller]
+pub fn skips_under_wine(limit: &str) -> bool {
+    // Wine sets this variable in each of its processes.
+    let is_wine = cfg!(windows) && env::var_os("WINECONFIGDIR").is_some();
+    if is_wine {
+        skip("windows", &format!("under Wine, {limit}"));
+    }
+    is_wine
+}

@@ -3,7 +3,8 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+
+use flate2::read::GzDecoder;
 
 /// The folder of all samples.
 pub fn folder() -> PathBuf {
@@ -66,8 +67,7 @@ pub fn assert_sample(name: &str, bytes: &[u8]) {
 
 /// Unpacks the files that programs of this commit have stored.
 pub fn unpack(commit: &str, to: &Path) {
-    let archive = folder().join(format!("store/{commit}.tar.gz"));
-    let mut tar = Command::new("tar");
-    let unpacked = tar.arg("xzf").arg(archive).arg("-C").arg(to).status();
-    assert!(unpacked.unwrap().success());
+    let bytes = sample(&format!("store/{commit}.tar.gz"));
+    let mut archive = tar::Archive::new(GzDecoder::new(&*bytes));
+    archive.unpack(to).unwrap();
 }

@@ -15,7 +15,6 @@ async fn run(me: SocketAddr, nodes: &[SocketAddr]) -> Result<(), Box<dyn Error>>
 }
 // end of the snippet
 
-#[cfg(unix)]
 #[test]
 fn two_forwards_over_a_mesh_replace_a_killed_and_a_frozen_leader() {
     let name = "two_forwards_over_a_mesh_replace_a_killed_and_a_frozen_leader";

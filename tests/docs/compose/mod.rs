@@ -3,13 +3,9 @@
 mod embed;
 mod grow;
 mod health;
-#[cfg(unix)]
 mod json;
-#[cfg_attr(not(unix), allow(dead_code, reason = "its test needs signals"))]
 mod mesh;
-#[cfg(unix)]
 mod processes;
-#[cfg(unix)]
 mod readme;
 #[cfg(unix)]
 mod register;
@@ -20,12 +16,9 @@ mod register_sockets;
 mod select;
 #[cfg(unix)]
 mod service;
-#[cfg_attr(not(unix), allow(dead_code, reason = "its test needs signals"))]
 mod sockets;
-#[cfg(unix)]
 mod udp;
 
-#[cfg(unix)]
 use std::error::Error;
 
 use streamraft::transport::Mesh;
@@ -51,7 +44,6 @@ fn three_nodes() -> [(TinyRaft, Mesh); 3] {
 }
 
 /// Runs a program under `tokio::spawn`, which requires it to be `Send`.
-#[cfg(unix)]
 fn run_in_a_task(
     program: impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send + 'static,
 ) -> Result<(), Box<dyn Error>> {

@@ -85,10 +85,14 @@ pub(super) fn fail_over(module: &str, test: &str, program: fn() -> Result<(), Bo
         processes: [0, 1, 2].map(|node| start(&harness, node)),
         harness,
     };
-    for signal in ["KILL", "STOP"] {
+    // Only Unix can freeze a process.
+    for signal in ["KILL", if cfg!(unix) { "STOP" } else { "KILL" }] {
         let victim = roles.stable_leader();
         let since = Instant::now();
-        roles.processes[victim].signal(signal);
+        match signal {
+            "KILL" => roles.processes[victim].kill().expect("the process exists"),
+            _ => roles.processes[victim].signal(signal),
+        }
         roles.wait_for(|roles| (0..3).find(|node| *node != victim && roles[*node] == Role::Leader));
         println!("{test}: {signal}: a new leader after {:?}", since.elapsed());
         if signal == "STOP" {

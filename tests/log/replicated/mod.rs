@@ -16,7 +16,6 @@ mod slow_nodes;
 mod testing;
 mod upgrades;
 
-#[cfg(unix)]
 #[rustfmt::skip] // It begins with the README's program, word for word.
 mod readme;
 

@@ -46,7 +46,8 @@ fn the_counter_of_the_readme_continues_after_a_stop_and_after_a_kill() {
     let test = "the_counter_of_the_readme_continues_after_a_stop_and_after_a_kill";
     let mut command = support::program::own_test(module_path!(), test);
     command.env("COUNTER_DATA_DIR", &*folder);
-    let (mut possible, mut signals) = (1..=1, vec!["TERM", "KILL", "TERM"]);
+    let stop = if cfg!(unix) { "TERM" } else { "KILL" };
+    let (mut possible, mut signals) = (1..=1, vec![stop, "KILL", stop]);
     for _ in 0..12 {
         let Some(&signal) = signals.last() else { break };
         let began = std::time::Instant::now();
@@ -70,7 +71,10 @@ fn the_counter_of_the_readme_continues_after_a_stop_and_after_a_kill() {
                 *possible.start()..=possible.end() + 1
             }
         };
-        process.signal(signal);
+        match signal {
+            "KILL" => process.kill().unwrap(),
+            _ => process.signal(signal),
+        }
         assert_eq!(process.finish().0.success(), signal == "TERM");
     }
     assert!(signals.is_empty(), "the requests keep timing out");

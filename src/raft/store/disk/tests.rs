@@ -17,6 +17,7 @@ use super::error::DiskLogError;
 use super::flush_count::FlushCount;
 use super::folder::LogFolder;
 use super::full_disk::{DatabaseFile, FullDiskWaiter};
+#[cfg(unix)]
 use super::journal::Journal;
 use super::tables::{self, LogRange};
 use super::{DiskLog, Write};
@@ -467,6 +468,7 @@ fn a_flush_outside_a_tokio_runtime_is_an_error() {
 }
 
 /// A loss of power could otherwise remove the file, with all the flushes in it.
+#[cfg(unix)] // Windows cannot sync a directory
 #[test]
 fn the_folder_is_synced_after_a_journal_was_created() {
     let path = Folder::new();

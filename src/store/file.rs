@@ -256,6 +256,10 @@ impl VoteFile {
         let bytes = match fs::read(&self.path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            // Windows reports a directory as "access denied", which would suggest the wrong fix.
+            Err(_) if cfg!(windows) && self.path.is_dir() => {
+                return Err(self.error("reading the file", ErrorKind::IsADirectory.into()));
+            }
             Err(error) => return Err(self.error("reading the file", error)),
         };
         // The last process may have been killed after it renamed the file and before it synced the directory. The node acts on

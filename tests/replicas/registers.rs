@@ -31,7 +31,7 @@ async fn a_file_of_an_earlier_release_opens() {
     let path = folder.join("orders");
     let sample = support::root().join("tests/data/store/register.file");
     std::fs::copy(sample, &path).unwrap();
-    let file = register::open(&path.to_string_lossy(), "orders").unwrap();
+    let file = register::open(&format!("file:{}", path.display()), "orders").unwrap();
     let found = file.read().await.unwrap().unwrap();
     assert_eq!(found.value, b"{\"format\":1}");
     let new = file
@@ -95,7 +95,8 @@ async fn a_frozen_writer_of_an_earlier_release_blocks_only_writes_and_the_error_
     }
 
     std::fs::rename(temp, path).unwrap();
-    lock.unlock().unwrap();
+    // Wine reports an error although it unlocks the file. The writes below show that the lock is gone.
+    let _ = lock.unlock();
     assert_eq!(file.swap(None, vec![2]).await.unwrap(), None);
     let swapped = file.swap(Some("old".into()), vec![2]).await;
     assert!(swapped.unwrap().is_some());

@@ -11,7 +11,7 @@ use tokio_util::{codec::Framed, sync::CancellationToken};
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 async fn run(me: u64, peer: u64, socket: TcpStream, stop: &CancellationToken) -> Result<()> {
-    let mut node = TinyRaft::new(Config::with_id(me, [me, peer])?)?;
+    let node = TinyRaft::new(Config::with_id(me, [me, peer])?)?;
     let job = node.leadership().each(async |term| {
         println!("node {me} leads, with token {}", term.token());
         stop.cancel(); // this example ends with its first leader

@@ -260,7 +260,7 @@ mod tests {
                 written += u8::from(swap.await.unwrap().is_some());
             }
         };
-        futures::future::join_all(files.iter().map(|file| increment(file))).await;
+        futures::future::join_all(files.iter().map(increment)).await;
         assert_eq!(files[0].read().await.unwrap().unwrap().value, [60]);
     }
 

@@ -14,6 +14,10 @@ const MAX_DOUBLINGS: u32 = 10;
 /// A node that has resigned does not get leadership back for this many election timeouts: it was drained, or cannot do the work.
 const RESIGNED_TIMEOUTS: Nanos = 32;
 
+/// The time before a handover was wanted counts only if the peer has been healthy for this many election timeouts. A shorter period may
+/// be part of a flapping health check.
+const STEADY_TIMEOUTS: Nanos = 32;
+
 /// A leader counts as stable once it has led for this multiple of the wait before a transfer to it.
 const STABLE_WAITS: Nanos = 60;
 
@@ -56,7 +60,11 @@ impl<I: Id> Peer<I> {
     /// Whether earlier handovers still keep the leader from handing over to this peer unasked.
     pub(super) fn is_backing_off(&self, now: Timestamp, timeout: Nanos) -> bool {
         let wait = transfer_wait(timeout, self.extra());
-        let is_unproven = |it: Probation| !it.is_healthy || now.since(it.since) < wait;
+        let preferred_since = self.extra().preferred_since;
+        let is_served = preferred_since.is_some_and(|since| now.since(since) >= wait);
+        let steady = wait.max(timeout * STEADY_TIMEOUTS);
+        let is_unproven =
+            |it: Probation| !is_served && (!it.is_healthy || now.since(it.since) < steady);
         self.has_just_resigned(now, timeout) || self.extra().probation.is_some_and(is_unproven)
     }
 

@@ -119,6 +119,7 @@ pub trait LogStore<I = NodeId> {
     ///
     /// Only a node with a typed state calls this, a few times per second and when it stops. The call must not block, and no flush
     /// follows it. The store may lose the value or return an earlier one, which only makes stale reads older until there is a leader.
+    #[doc(hidden)]
     fn save_commit(&mut self, commit: SavedCommit) {
         let _ = commit;
     }
@@ -127,6 +128,7 @@ pub trait LogStore<I = NodeId> {
 /// A committed entry, with the identity of the log that holds it. A node ignores a value that does not match its log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[doc(hidden)]
 #[non_exhaustive]
 pub struct SavedCommit {
     /// The last entry that was both committed and durable on this node.
@@ -182,6 +184,7 @@ pub struct Recovered<I = NodeId> {
     /// The index of the last entry, or `purged.index` if there are no entries.
     pub last: u64,
     /// The last [saved commit index](LogStore::save_commit), if the store keeps it.
+    #[doc(hidden)]
     pub commit: Option<SavedCommit>,
 }
 

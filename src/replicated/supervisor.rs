@@ -241,8 +241,8 @@ impl Supervisor {
         };
         tracing::error!(
             "this node refuses all requests, because {majority:?}, a majority of {peers}, belong to another cluster. That happens if a \
-             node starts on an empty disk without {peers}. To join that cluster, restart this node with an empty data directory, which \
-             discards the writes that it took alone. If the list is wrong, correct it",
+             node starts on an empty disk without {peers}. To join that cluster, stop this node, move its log aside and start it again. \
+             The cluster will not have the writes that this node took alone. If the list is wrong, correct it",
             peers = self.settings.peers
         );
         raft.refuse_requests();

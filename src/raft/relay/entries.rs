@@ -93,7 +93,7 @@ pub(crate) fn apply_entry(
     }
     match SessionProposal::parse(&entry.data)? {
         SessionProposal::Open => Err(SessionError::Invalid(
-            "this log was written through the byte-level API, which `Replicated` cannot read: start with an empty data directory, and \
+            "this log was written through the byte-level API, which `Replicated` cannot read: move it aside, and \
              copy the state with a command of your own"
                 .to_owned(),
         )),

@@ -138,7 +138,7 @@ impl<I: Id> Comparison<I> {
             tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}, and no state has a majority: fix the state machine, then restore the cluster from a backup");
         } else {
             tracing::error!(node = ?me, "the replicas {named:?} differ from {majority:?} at entry {index}: fix the state machine, then restart {named:?} \
-                with empty directories, one at a time");
+                one at a time, with their logs moved aside");
         }
     }
 

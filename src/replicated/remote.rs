@@ -11,6 +11,7 @@ mod client;
 mod connections;
 mod listener;
 mod patience;
+mod query_threads;
 mod scheduler;
 mod server;
 mod targets;

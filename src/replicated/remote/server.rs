@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{Either, select, try_join_all};
 use tokio::io::AsyncReadExt;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::patience::Patience;
+use super::query_threads::QueryThreads;
 use super::{
     IDLE_TIMEOUT, KEEPALIVE_INTERVAL, MAX_LANES, MAX_REQUEST, MAX_RESPONSE, Request, Response,
     check_len, receive, send, send_frame,
@@ -29,10 +29,7 @@ use crate::types::id::NodeId;
 /// How long a client may pause while it receives a response.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many queries run at once, each on a thread of its own.
-const MAX_QUERIES: usize = 8;
-
-/// How long a query keeps the state locked while it waits for a thread. Without this time, only [`MAX_QUERIES`] quick queries would run
+/// How long a query keeps the state locked while it waits for a thread. Without this time, only one quick query per thread would run
 /// between two batches of commands. Without its end, a backlog of slow queries would hold up the commands.
 const MAX_LOCKED_WAIT: Duration = Duration::from_millis(10);
 
@@ -53,7 +50,7 @@ pub(in crate::replicated) struct Server<T> {
     leadership: Leadership,
     node_id: NodeId,
     queries: Arc<OnceLock<QueryFn<T>>>,
-    query_threads: Arc<Semaphore>,
+    query_threads: QueryThreads,
 }
 
 impl<T: StateMachine> Server<T> {
@@ -68,7 +65,7 @@ impl<T: StateMachine> Server<T> {
             leadership,
             node_id,
             queries,
-            query_threads: Arc::new(Semaphore::new(MAX_QUERIES)),
+            query_threads: QueryThreads::new(),
         }
     }
 
@@ -111,7 +108,6 @@ impl<T: StateMachine> Server<T> {
 
     /// Runs a query on another thread, so that this one keeps serving clients. Sets `is_running` when the query starts. Until then,
     /// the client can move to another node without running it twice.
-    #[expect(clippy::disallowed_methods, reason = "the server has its own runtime")]
     async fn run_query(
         &self,
         answer: QueryFn<T>,
@@ -119,23 +115,18 @@ impl<T: StateMachine> Server<T> {
         is_running: &AtomicBool,
     ) -> Result<Bytes, RequestError> {
         let stored = self.handle.confirmed_state().await?;
-        let mut turn = pin!(Arc::clone(&self.query_threads).acquire_owned());
-        let (permit, stored) = match timeout(MAX_LOCKED_WAIT, &mut turn).await {
-            Ok(permit) => (permit, stored),
+        let mut waiting = pin!(self.query_threads.turn());
+        let (turn, stored) = match timeout(MAX_LOCKED_WAIT, &mut waiting).await {
+            Ok(turn) => (turn, stored),
             Err(_) => {
                 drop(stored);
-                (turn.await, self.handle.local_state().await?)
+                (waiting.await, self.handle.local_state().await?)
             }
         };
         is_running.store(true, Relaxed);
-        let span = tracing::Span::current();
-        let reply = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            span.in_scope(|| answer(&stored.state, &query))
-        });
-        let reply = reply
-            .await
-            .unwrap_or_else(|_| Err("the query panicked".to_owned()));
+        let query = move || answer(&stored.state, &query);
+        let reply = self.query_threads.run(turn, query).await;
+        let reply = reply.unwrap_or_else(|| Err("the query panicked".to_owned()));
         check_len("reply", reply.map_err(RequestError::Invalid)?, MAX_RESPONSE)
     }
 

@@ -127,6 +127,47 @@ async fn a_slow_query_runs_once_and_blocks_no_other_client() {
     .await;
 }
 
+/// Makes the limit of threads apply to this thread and to those that it starts. It does not apply to a privileged user.
+#[cfg(target_os = "linux")]
+fn drop_privileges() {
+    use rustix::thread::{CapabilitySet, Uid, capabilities, set_capabilities, set_thread_res_uid};
+
+    // The effective user stays, so files remain accessible. This fails if the user is not root.
+    let _ = set_thread_res_uid(Uid::from_raw(65_534), Uid::ROOT, Uid::ROOT);
+    let mut sets = capabilities(None).unwrap();
+    sets.effective -= CapabilitySet::SYS_ADMIN | CapabilitySet::SYS_RESOURCE;
+    set_capabilities(None, sets).unwrap();
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_node_that_cannot_start_a_thread_still_answers_queries() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+    if !in_own_process(256) {
+        return;
+    }
+    drop_privileges();
+    let folder = Folder::new();
+    let node = Replicated::<Report>::new(alone(&folder)).unwrap();
+    let node = node.serve_queries();
+    let node = node.serve_clients("127.0.0.1:0", CLIENT_SECRET).unwrap();
+    let client = client([node.client_addr().unwrap()]);
+    during([node], async {
+        client.write(()).await.unwrap();
+        let (limit, current) = (getrlimit(Resource::Nproc), Some(0));
+        setrlimit(Resource::Nproc, Rlimit { current, ..limit }).unwrap();
+        if std::thread::Builder::new().spawn(|| ()).is_ok() {
+            support::prerequisites::skip("nproc", "this system ignores the limit of threads");
+        }
+        let reply = client.read(1).await;
+        setrlimit(Resource::Nproc, limit).unwrap();
+        assert_eq!(reply.unwrap(), "x");
+        assert_eq!(client.read(2).await.unwrap(), "xx");
+    })
+    .await;
+}
+
 fn read_request(len: usize) -> [u8; 3] {
     [2, 1, len.try_into().unwrap()]
 }

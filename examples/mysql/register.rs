@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The server must never lose a commit. Connect to the primary, and keep `innodb_flush_log_at_trx_commit = 1`. A failover to an
-//! asynchronous replica can lose one, and so can semi-synchronous replication after its timeout.
+//! asynchronous replica can lose one, and so can semi-synchronous replication after its timeout. A failover must also stop the old
+//! primary or make it read-only.
 //! `?require_ssl=true` needs the features `rustls-tls` and `ring` of `mysql_async`, which panics without them. It trusts the public CAs.
 //! For a private CA, pass `SslOpts::with_root_certs` to the builder's `ssl_opts`.
 
@@ -16,6 +17,8 @@ use mysql_async::{Conn, Error, Opts, OptsBuilder, Row};
 use streamraft::register::{Register, Versioned};
 
 const DUPLICATE_KEY: u16 = 1062;
+/// The server, the user or the account has reached its limit of connections.
+const TOO_MANY_CONNECTIONS: [u16; 3] = [1040, 1203, 1226];
 const READ_ONLY: &str = "the server is read-only: use the address of the primary";
 
 pub(crate) struct MySql {
@@ -48,8 +51,10 @@ impl MySql {
     async fn connect(&self) -> Result<(Conn, bool), Error> {
         let (mut connection, is_spare) = match Conn::new(self.options.clone()).await {
             Ok(connection) => (connection, false),
-            // The server is alive but refuses, as with "Too many connections".
-            Err(error @ Error::Server(_)) => (self.replace_spare(None).ok_or(error)?, true),
+            // Another refusal, such as "Access denied", may come from a new primary, while the spare still leads to the old one.
+            Err(Error::Server(error)) if TOO_MANY_CONNECTIONS.contains(&error.code) => {
+                (self.replace_spare(None).ok_or(Error::Server(error))?, true)
+            }
             Err(error) => return Err(error),
         };
         // A replica or a demoted primary returns outdated values, and may accept the writes of a privileged user.

@@ -132,13 +132,20 @@ async fn the_example_uses_tcp_and_tls_and_leaves_a_demoted_primary() {
     admin.query_drop("set global read_only = 1").await.unwrap();
     let error = register.read().await.unwrap_err();
     assert!(error.to_string().contains("read-only"), "{error}");
-    register.swap(version, vec![1]).await.unwrap_err();
+    register.swap(version.clone(), vec![1]).await.unwrap_err();
     let began = Instant::now();
     let clients = "select count(*) from information_schema.processlist where db = 'shop'";
     while admin.query_first(clients).await.unwrap() != Some(1) {
         assert!(began.elapsed() < PATIENCE, "a connection stays open");
         sleep(Duration::from_millis(50)).await;
     }
+
+    // Only a full server is a reason to use the spare. Any other refusal may come from a new primary.
+    admin.query_drop("set global read_only = 0").await.unwrap();
+    assert!(register.swap(version, vec![1]).await.unwrap().is_some());
+    admin.query_drop("drop database shop").await.unwrap();
+    let error = register.read().await.unwrap_err();
+    assert!(error.to_string().contains("Unknown database"), "{error}");
 }
 
 #[tokio::test]

@@ -125,7 +125,7 @@ part_mutants() {
   fi
 }
 
-part day own 'routine operations on kv while clients write' "${library[@]}" examples/kv tests/programs/kv/day
+part day release 'routine operations on kv while clients write' "${library[@]}" examples/kv tests/programs/kv/day
 part_day() {
   cargo build --quiet --example kv
   may_skip tests/programs/kv/day "$target/debug/examples/kv"
@@ -246,7 +246,7 @@ check_package() { # FOLDER [OPTION ..]
 part check-operator release 'the operator example compiles' "${library[@]}" examples/operator
 part_check_operator() { check_package examples/operator/package --all-targets --features cluster-tests; }
 
-part check-fuzz own 'the fuzz targets compile' "${library[@]}" tests/fuzz tests/log/properties
+part check-fuzz release 'the fuzz targets compile' "${library[@]}" tests/fuzz tests/log/properties
 part_check_fuzz() { check_package tests/fuzz; }
 
 part check-peers release 'the comparison with other Raft libraries compiles' "${library[@]}" benches/peers ':!benches/peers/counts*'

@@ -249,7 +249,7 @@ mod tests {
 
     #[tokio::test]
     async fn racing_writers_get_no_error_and_lose_no_write() {
-        let folder = example_support::folder::Folder::new();
+        let folder = crate::test_folder::Folder::new();
         let files = [(); 3].map(|()| File::new(folder.join("orders")).unwrap());
         files[0].swap(None, vec![0]).await.unwrap().unwrap();
         let increment = async |file: &File| {
@@ -269,7 +269,7 @@ mod tests {
     async fn a_file_that_stays_in_use_gives_an_error_until_it_is_closed() {
         use std::os::windows::fs::OpenOptionsExt;
 
-        let folder = example_support::folder::Folder::new();
+        let folder = crate::test_folder::Folder::new();
         let file = File::new(folder.join("orders")).unwrap();
         let version = file.swap(None, vec![0]).await.unwrap();
         let mut options = fs::File::options();

@@ -62,6 +62,7 @@ async fn two_nodes_exchange_hellos_and_then_messages() {
     }
 }
 
+#[cfg(feature = "groups")]
 #[tokio::test]
 async fn peers_exchange_services_and_announce_closing_only_if_both_can() {
     for (at_1, at_2) in [(true, true), (true, false), (false, true), (false, false)] {

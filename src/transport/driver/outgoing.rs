@@ -177,6 +177,7 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
     }
 }
 
+#[cfg(feature = "groups")]
 #[cfg(test)]
 mod tests {
     use std::iter;

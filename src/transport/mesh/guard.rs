@@ -253,5 +253,6 @@ fn base62(mut bits: u128, len: usize) -> String {
     (0..len).filter_map(next).collect()
 }
 
+#[cfg(feature = "__rustls")]
 #[cfg(test)]
 mod tests;

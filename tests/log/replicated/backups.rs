@@ -90,12 +90,9 @@ async fn a_restore_overwrites_no_log_and_takes_no_damaged_file() {
     let (file, node) = (used.join("backup"), Running::start(&alone(&used)));
     node.bank.write(deposit(5)).await.unwrap();
     node.bank.backup(&file).await.unwrap();
-    let error = node
-        .bank
-        .backup(used.join("missing/backup"))
-        .await
-        .unwrap_err();
-    assert!(error.to_string().contains("missing/backup"), "{error}");
+    let missing = used.join("missing/backup");
+    let error = node.bank.backup(&missing).await.unwrap_err().to_string();
+    assert!(error.contains(missing.to_str().unwrap()), "{error}");
     node.stop().await;
     let error = Replicated::<Bank>::restore(alone(&used), &file)
         .await

@@ -24,7 +24,11 @@ async fn run(me: u64, peer: u64, socket: TcpStream, stop: &CancellationToken) ->
     let (to_node, from_node) = node.split();
     let (sending, receiving) = (from_node.forward(to_peer), from_peer.forward(to_node));
     tokio::try_join!(sending, receiving, job.map(Ok))?;
-    Ok(outcome.await?) // an error if the connection was lost
+    // Both nodes stop at once here, so the peer may close the connection first.
+    if !stop.is_cancelled() {
+        outcome.await?; // an error if the connection was lost
+    }
+    Ok(())
 }
 
 #[tokio::main]

@@ -26,21 +26,29 @@ pub fn own_test(module: &str, test: &str) -> Command {
 /// Runs the calling test again, in its own process that may open at most `files` files. Returns `true` in that process.
 ///
 /// All tests of a program share one limit, which is 256 on macOS. So a test with many sockets needs its own process.
+/// Windows has no such limit, but tests also rely on having their own statics and global subscriber.
 #[must_use]
 pub fn in_own_process(files: u32) -> bool {
     const INSIDE: &str = "STREAMRAFT_TEST_OWN_PROCESS";
-    if cfg!(not(unix)) || std::env::var_os(INSIDE).is_some() {
+    if std::env::var_os(INSIDE).is_some() {
         return true;
     }
     let thread = std::thread::current();
     let test = thread.name().expect("a test's thread has the test's name");
-    let output = Command::new("sh")
-        .args(["-c", &format!("ulimit -n {files} && exec \"$0\" \"$@\"")])
-        .arg(std::env::current_exe().expect("a test has a path"))
+    let program = std::env::current_exe().expect("a test has a path");
+    let mut command = if cfg!(unix) {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("ulimit -n {files} && exec \"$0\" \"$@\"")]);
+        shell.arg(program);
+        shell
+    } else {
+        Command::new(program)
+    };
+    let output = command
         .args(["--include-ignored", "--exact", test])
         .env(INSIDE, "1")
         .output()
-        .expect("sh starts");
+        .expect("the test's process starts");
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
     let has_passed = output.status.success() && stdout.contains("ok. 1 passed");
     assert!(has_passed, "{}\n{stdout}{stderr}", output.status);

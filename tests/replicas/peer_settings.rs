@@ -25,6 +25,8 @@ fn config_errors_name_the_variable_the_value_and_the_fix() {
     let data = folder.to_str().expect("a plain path");
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let taken = taken.local_addr().expect("an address").to_string();
+    // Each system has its own words for this error.
+    let in_use = std::net::TcpListener::bind(&taken).unwrap_err().to_string();
     let file = folder.join("file");
     std::fs::write(&file, "").expect("an empty file");
     let file = file.to_str().expect("a plain path");
@@ -88,7 +90,7 @@ fn config_errors_name_the_variable_the_value_and_the_fix() {
         ),
         (
             &[("ORDERS_DATA_DIR", data), ("ORDERS_LISTEN", &taken)],
-            &[&taken, "in use"],
+            &[&taken, &in_use],
         ),
     ];
     for (changes, parts) in cases {

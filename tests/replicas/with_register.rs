@@ -185,6 +185,8 @@ fn settings_with_a_register_are_taken_as_typed_or_refused_with_the_cure() {
     let register = ("ORDERS_REGISTER", &*register);
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let taken = taken.local_addr().expect("an address").to_string();
+    // Each system has its own words for this error.
+    let in_use = std::net::TcpListener::bind(&taken).unwrap_err().to_string();
     for (variables, parts) in [
         (
             &[register, ("ORDERS_PEERS", "a=127.0.0.1:7001")][..],
@@ -196,7 +198,7 @@ fn settings_with_a_register_are_taken_as_typed_or_refused_with_the_cure() {
         ),
         (
             &[register, ("ORDERS_LISTEN", &taken)],
-            &["ORDERS_LISTEN", &taken, "in use"],
+            &["ORDERS_LISTEN", &taken, &in_use],
         ),
         (
             &[register, ("ORDERS_TLS_DIR", "/nowhere")],

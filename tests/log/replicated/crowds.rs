@@ -63,38 +63,9 @@ async fn stored_answers(folder: &Folder, handle: &ReplicatedHandle<Counter>) -> 
     std::fs::read(file).unwrap().len() / LARGE
 }
 
-/// The requests of 0.1.4.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-enum Request {
-    Open,
-    /// The session, the serial number and the command.
-    Write(u64, u64, Vec<u8>),
-}
-
 type Outcome = Result<Option<Vec<u8>>, RequestError>;
 
 impl Socket {
-    async fn request(&mut self, request: &Request) {
-        let bytes = postcard::to_extend(request, Vec::new()).unwrap();
-        self.send(&bytes).await;
-    }
-
-    async fn outcome(&mut self) -> Outcome {
-        let response = postcard::from_bytes(&self.receive().await).unwrap();
-        let (_node, _leader, outcome): (String, Option<String>, _) = response;
-        outcome
-    }
-
-    async fn ask(&mut self, request: &Request) -> Outcome {
-        self.request(request).await;
-        self.outcome().await
-    }
-
-    async fn open_session(&mut self) -> u64 {
-        let id = self.ask(&Request::Open).await.unwrap().unwrap();
-        u64::from_le_bytes(id.try_into().unwrap())
-    }
-
     async fn respond(&mut self, outcome: Outcome) {
         let bytes = postcard::to_extend(&("a", Some("a"), outcome), Vec::new()).unwrap();
         self.send(&bytes).await;
@@ -142,6 +113,37 @@ mod limit {
 
     const KEPT: usize = 64;
     const FULL: usize = 72;
+
+    /// The requests of 0.1.4.
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Request {
+        Open,
+        /// The session, the serial number and the command.
+        Write(u64, u64, Vec<u8>),
+    }
+
+    impl Socket {
+        async fn request(&mut self, request: &Request) {
+            let bytes = postcard::to_extend(request, Vec::new()).unwrap();
+            self.send(&bytes).await;
+        }
+
+        async fn outcome(&mut self) -> Outcome {
+            let response = postcard::from_bytes(&self.receive().await).unwrap();
+            let (_node, _leader, outcome): (String, Option<String>, _) = response;
+            outcome
+        }
+
+        async fn ask(&mut self, request: &Request) -> Outcome {
+            self.request(request).await;
+            self.outcome().await
+        }
+
+        async fn open_session(&mut self) -> u64 {
+            let id = self.ask(&Request::Open).await.unwrap().unwrap();
+            u64::from_le_bytes(id.try_into().unwrap())
+        }
+    }
 
     /// A command that asks for an empty answer.
     fn write(session: u64, serial: u64) -> Request {

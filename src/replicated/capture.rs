@@ -61,6 +61,9 @@ impl<R: Send + 'static> Capture<R> {
     }
 
     /// Finishes the work, on another thread unless it is short.
+    ///
+    /// That thread keeps the usual priority. A lower one shortens the slowest writes, but the log keeps growing until the snapshot is
+    /// stored, so a busy host could fill its disk.
     pub(super) async fn finish(self) -> Finished<R> {
         if !self.is_slow {
             return self.finish_blocking();

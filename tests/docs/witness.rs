@@ -15,7 +15,7 @@ async fn a_witness_is_no_missing_connection() {
     let [a, b] = [(); 2].map(|()| ReservedPort::new().unwrap());
     let peers = format!("a={},b={}", a.address(), b.address());
     let config = ReplicaConfig::new("demo", [peers], folder.join("witness")).id("a");
-    let address = format!("file:{}/witness/register", folder.display());
+    let address = format!("file:{}", folder.join("witness/register").display());
     let register = register::open(&address, "demo").unwrap();
     let (log, _guard) = support::traces::listen(tracing::Level::WARN);
     let replica = Replica::with_witness(config.can_lead(false), register, |it| it).unwrap();
@@ -28,7 +28,7 @@ async fn a_witness_is_no_missing_connection() {
 #[test]
 fn a_register_in_the_settings_of_a_witness_is_refused_with_the_cure() {
     let folder = Folder::new();
-    let address = format!("file:{}/register", folder.display());
+    let address = format!("file:{}", folder.join("register").display());
     let register = register::open(&address, "demo").unwrap();
     let config = ReplicaConfig::with_register("demo", address);
     let error = Replica::with_witness(config, register, |it| it).unwrap_err();

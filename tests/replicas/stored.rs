@@ -97,7 +97,7 @@ async fn a_replica_leads_with_the_vote_of_a_stored_witness() {
         unpack(&commit, &folder);
         let peers = format!("a={},b={}", a.address(), b.address());
         let config = ReplicaConfig::new("demo", [peers], folder.join("witness")).id("a");
-        let address = format!("file:{}/witness/register", folder.display());
+        let address = format!("file:{}", folder.join("witness/register").display());
         let register = register::open(&address, "demo").unwrap();
         let member = Member::with_witness(config, register, |election| election);
         let replica = Replica::from(member.unwrap());

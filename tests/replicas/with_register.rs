@@ -181,7 +181,7 @@ fn settings(variables: &[(&str, &str)]) -> Result<ReplicaConfig, ReplicaError> {
 #[test]
 fn settings_with_a_register_are_taken_as_typed_or_refused_with_the_cure() {
     let folder = Folder::new();
-    let register = format!("file:{}/orders", folder.display());
+    let register = format!("file:{}", folder.join("orders").display());
     let register = ("ORDERS_REGISTER", &*register);
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let taken = taken.local_addr().expect("an address").to_string();

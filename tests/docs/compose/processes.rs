@@ -8,6 +8,7 @@ use std::time::Instant;
 use support::PATIENCE;
 use support::folder::Folder;
 use support::harness::{Child, Harness, Printed};
+use support::prerequisites::skips_under_wine;
 use support::program::own_test;
 use support::reserved_port::ReservedPort;
 
@@ -97,6 +98,8 @@ pub(super) fn fail_over(module: &str, test: &str, program: fn() -> Result<(), Bo
         println!("{test}: {signal}: a new leader after {:?}", since.elapsed());
         if signal == "STOP" {
             roles.processes[victim].signal("CONT");
+        } else if skips_under_wine("a killed process can keep its port, so it is not restarted") {
+            return;
         } else {
             roles.processes[victim].wait();
             roles.processes[victim] = start(&roles.harness, victim);

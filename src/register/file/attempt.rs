@@ -3,6 +3,9 @@
 //! A writer prepares a draft of the new file, removes the drafts of all others, compares the version, and renames its draft.
 //! Take any two writers. When the one with the younger draft compares, the older draft is gone: renamed, or removed for good.
 //! So no write comes between a comparison and a rename that succeeds, however long a writer stalls.
+//!
+//! That argument needs a rename and a removal that exclude each other. On Windows, each takes several steps through a handle, and
+//! racing writers lose writes under Wine. So writers take turns there, and a frozen one blocks the others.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write};
@@ -20,7 +23,7 @@ pub(super) enum End {
     Conflict,
     /// Another writer has removed the draft. That writer may never finish, so this is no conflict.
     Cancelled,
-    /// A writer of an earlier release holds the lock, or Windows reports that a file is in use.
+    /// Another writer holds the lock exclusively, or Windows reports that a file is in use.
     Locked,
 }
 
@@ -76,7 +79,8 @@ impl<'a> Attempt<'a> {
         self.drafts.join(&self.version)
     }
 
-    /// Keeps out the writers of earlier releases. They know no drafts, and take this lock exclusively. All others share it.
+    /// Keeps out the writers of earlier releases. They know no drafts, and take this lock exclusively. All others share it,
+    /// except on Windows.
     #[expect(clippy::disallowed_methods, reason = "runs on the register's thread")]
     fn begin(&mut self) -> Step {
         // A writer that is already too late must not cancel the others.
@@ -89,7 +93,12 @@ impl<'a> Attempt<'a> {
             .read(true)
             .write(true)
             .open(with_suffix(self.path, ".lock"))?;
-        match lock.try_lock_shared() {
+        let locked = if cfg!(windows) {
+            lock.try_lock()
+        } else {
+            lock.try_lock_shared()
+        };
+        match locked {
             Ok(()) => self.lock = Some(lock),
             Err(TryLockError::WouldBlock) => return Ok(Break(End::Locked)),
             Err(TryLockError::Error(error)) => return Err(error),
@@ -199,6 +208,7 @@ mod tests {
                         Continue(()) => continue,
                         Break(End::Written(new)) => written.push((new, writer.value.to_vec())),
                         Break(End::Conflict) => assert!(!written.is_empty(), "{order:b}"),
+                        Break(end) if cfg!(windows) => assert_eq!(end, End::Locked),
                         Break(end) => assert_eq!(end, End::Cancelled),
                     }
                     *slot = None;

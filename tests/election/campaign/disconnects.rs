@@ -145,7 +145,7 @@ fn a_killed_leader_is_replaced_within_its_lease_in_clusters_of_any_size() -> Res
         for seed in seeds(5) {
             let mut cluster = nodes(1..=size).conditions(delay(0, 1)).build(seed)?;
             let leader = cluster.settle(ms(10_000))?;
-            cluster.run(ms(1_000) + ms(seed * 7))?;
+            cluster.run(ms(1_000) + ms(seed % 200 * 7))?;
             let term = state(&cluster, leader).term();
             cluster.crash(&leader)?;
             if size == 2 {

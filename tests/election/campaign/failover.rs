@@ -143,7 +143,7 @@ fn a_minority_leader_steps_down_and_the_majority_elects_another() -> Result<(), 
     for seed in seeds(5) {
         let mut cluster = nodes(1..=5).conditions(delay(1, 5)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
-        cluster.run(ms(1_000 + seed * 17))?;
+        cluster.run(ms(1_000 + seed % 200 * 17))?;
 
         let minority = [leader, leader % 5 + 1];
         separate(&mut cluster, &minority);

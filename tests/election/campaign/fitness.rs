@@ -50,7 +50,7 @@ fn an_unfit_node_leads_only_if_no_fit_node_can() -> Result<(), Failed> {
         for unfit in &others[..3] {
             set_fit(&mut cluster, *unfit, false)?;
         }
-        cluster.run(ms(50 * seed))?;
+        cluster.run(ms(seed % 200 * 50))?;
         cluster.lose_power(&leader)?;
         let next = cluster.settle(ms(10_000))?;
         assert_eq!(next, others[3], "the only fit one");

@@ -219,7 +219,7 @@ fn time_until_the_last_of_five_leads(
         config.leader_priority(priority)
     });
     let mut cluster = nodes.conditions(delay(0, 2)).build(seed)?;
-    cluster.run(ms(10_000) + ms(seed * 7))?;
+    cluster.run(ms(10_000) + ms(seed % 200 * 7))?;
     cluster.disconnect(&3, &4);
     for dead in [2, 1] {
         kill(&mut cluster, &dead)?;

@@ -167,7 +167,7 @@ fn a_node_that_rejoins_disturbs_nobody() -> Result<(), Failed> {
         let leader = cluster.settle(ms(5_000))?;
         let alone = leader % 3 + 1;
         separate(&mut cluster, &[alone]);
-        cluster.run(ms(20_000 + 17 * seed))?;
+        cluster.run(ms(20_000 + seed % 200 * 17))?;
         assert_eq!(state(&cluster, alone).node_type(), NodeType::Candidate);
         cluster.heal();
 

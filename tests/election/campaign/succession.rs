@@ -22,7 +22,7 @@ fn the_first_successor_campaigns_alone() -> Result<(), Failed> {
         let (nodes, sent) = watched(nodes(1..=5).conditions(delay(1, 8)));
         let mut cluster = nodes.build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
-        cluster.run(ms(1_000 + seed))?;
+        cluster.run(ms(1_000 + seed % 200))?;
         cluster.lose_power(&leader)?;
         sent.clear();
 
@@ -49,7 +49,7 @@ fn the_second_successor_campaigns_one_step_later() -> Result<(), Failed> {
     for seed in seeds(5) {
         let mut cluster = nodes(1..=5).conditions(delay(1, 8)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
-        cluster.run(ms(1_000 + seed))?;
+        cluster.run(ms(1_000 + seed % 200))?;
         let mut others: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
         let first = others.remove(0);
         cluster.lose_power(&leader)?;

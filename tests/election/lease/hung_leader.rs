@@ -94,7 +94,7 @@ fn hashicorp_raft_503_a_leader_that_hangs_is_replaced() -> Result<(), Failed> {
     for seed in seeds(5) {
         let mut cluster = nodes(1..=3).conditions(delay(1, 10)).build(seed)?;
         let leader = cluster.settle(ms(5_000))?;
-        cluster.run(ms(500 + seed))?;
+        cluster.run(ms(500 + seed % 200))?;
         cluster.pause(&leader, ms(30_000));
 
         let took = cluster.run_until(ms(5_000), |world| {

@@ -153,7 +153,7 @@ fn leases_do_not_overlap_at_the_maximum_clock_drift() -> Result<(), Failed> {
         }
         cluster.settle(ms(5_000))?;
         for _ in 0..4 {
-            cluster.run(ms(300 + seed * 7))?;
+            cluster.run(ms(300 + seed % 200 * 7))?;
             let Some(leader) = holder(cluster.world()) else {
                 continue;
             };

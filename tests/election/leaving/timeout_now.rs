@@ -93,7 +93,7 @@ fn a_late_timeout_now_costs_at_most_one_extra_election() -> Result<(), Failed> {
         let to = leader % 3 + 1;
         cluster.run(ms(500))?;
         // `TimeoutNow` waits in the target's socket until the transfer has lapsed and the leader is elected again.
-        cluster.pause(&to, ms(900 + 5 * seed));
+        cluster.pause(&to, ms(900 + seed % 200 * 5));
         order(&mut cluster, leader, Command::Transfer(to))?;
         cluster.run(ms(5_000))?;
 

@@ -204,8 +204,9 @@
 //! it and named after the service.
 //!
 //! A replica that is paused or killed during a write does not block the others. Replicas of version 0.1.1 are the
-//! exception: they wait for a paused writer, and block all writers while they are paused themselves. On Windows, all replicas
-//! behave in that way.
+//! exception: they wait for a paused writer, and block all writers while they are paused themselves.
+//!
+//! On Windows, writers take turns. A replica that is paused during a write blocks the others there, but a killed one does not.
 
 mod address;
 mod check;

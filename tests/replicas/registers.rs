@@ -16,7 +16,10 @@ async fn a_file_is_a_register() {
     let path = folder.join("orders");
     let registers: Vec<_> = (0..6).map(|_| open(&path)).collect();
     let delete = async || std::fs::remove_file(&path).unwrap();
-    register::check(&registers, delete).await.unwrap();
+    // Under Wine, one check has missed a lost write more often than not.
+    for _ in 0..if cfg!(windows) { 8 } else { 1 } {
+        register::check(&registers, delete).await.unwrap();
+    }
     // A file emptied by hand counts as missing. It does not state that there is no leader.
     std::fs::write(&path, "\r\n").unwrap();
     assert_eq!(registers[0].read().await.unwrap(), None);
@@ -86,13 +89,11 @@ async fn a_frozen_writer_of_an_earlier_release_blocks_only_writes_and_the_error_
         }
     })
     .await;
-    for part in [
-        "orders.lock",
-        "an earlier release",
-        "terminate that process",
-    ] {
+    for part in ["orders.lock", "a paused replica", "terminate that process"] {
         assert!(error.contains(part), "{error}");
     }
+    // On Windows, a writer of this release takes the same lock.
+    assert_eq!(error.contains("an earlier release"), cfg!(unix), "{error}");
 
     std::fs::rename(temp, path).unwrap();
     // Wine reports an error although it unlocks the file. The writes below show that the lock is gone.

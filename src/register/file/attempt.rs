@@ -1,4 +1,4 @@
-//! Compare-and-swap on a file, without a lock that a frozen process could keep.
+//! Compare-and-swap on a file. On Unix, it needs no lock that a frozen process could keep.
 //!
 //! A writer prepares a draft of the new file, removes the drafts of all others, compares the version, and renames its draft.
 //! Take any two writers. When the one with the younger draft compares, the older draft is gone: renamed, or removed for good.
@@ -216,6 +216,23 @@ mod tests {
                 assert!(writers.iter().all(Option::is_none));
                 let found = read(path).unwrap().unwrap();
                 assert_eq!(written, [(found.version, found.value)], "{order:b}");
+            });
+        }
+    }
+
+    #[test]
+    fn a_stalled_writer_keeps_others_out_only_on_windows() {
+        for steps in 1..STEPS {
+            in_a_folder(|path| {
+                let mut stalled = Attempt::new(path, None, b"a");
+                for _ in 0..steps {
+                    assert_eq!(stalled.step().unwrap(), Continue(()));
+                }
+                let end = Attempt::new(path, None, b"b").run().unwrap();
+                assert_eq!(end == End::Locked, cfg!(windows), "{end:?}");
+                stalled.run().unwrap();
+                let winner = if cfg!(windows) { b"a" } else { b"b" };
+                assert_eq!(read(path).unwrap().unwrap().value, winner);
             });
         }
     }

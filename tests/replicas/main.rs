@@ -12,6 +12,8 @@ mod released_0c803b8;
 mod released_0d6ee5b;
 #[path = "../released/3335a9c.rs"]
 mod released_3335a9c;
+#[path = "../released/565b25b.rs"]
+mod released_565b25b;
 #[path = "../released/591148c.rs"]
 mod released_591148c;
 #[path = "../released/6d02ae6.rs"]

@@ -241,7 +241,7 @@ async fn bank_has_all_accounts_and_takes_writes(commit: &str) {
     unpack(commit, &folder);
     let last_indexes = match commit {
         "c45527e" => [24, 24, 24],
-        "0c803b8" | "6d02ae6" => [27, 24, 24],
+        "0c803b8" | "6d02ae6" | "565b25b" => [27, 24, 24],
         _ => panic!("add the last index of each log in the archive of {commit} to this table"),
     };
     // The cluster would also answer if only two of its three logs were whole.
@@ -270,6 +270,28 @@ async fn bank_has_all_accounts_and_takes_writes(commit: &str) {
         assert_eq!(balance, Ok(Ok(108)));
     })
     .await;
+}
+
+/// The snapshot in the archive is empty, so only the file `commit` tells a node without a leader which entries to apply.
+#[tokio::test]
+async fn a_stored_commit_index_lets_a_lone_node_read_all_accounts() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    for commit in support::releases::since("565b25b") {
+        let folder = Folder::new();
+        unpack(&commit, &folder);
+        let (configs, _ports) = cluster(&folder.join("bank"));
+        for config in configs {
+            let node = Replicated::<Accounts>::new(config).unwrap();
+            let bank = node.handle().with_timeout(PATIENCE);
+            during([node], async {
+                let total = bank.read_stale(|it| it.accounts.values().sum::<u64>());
+                assert_eq!(total.await, Ok((100..120).sum()), "{commit}");
+            })
+            .await;
+        }
+    }
 }
 
 /// The archive of the first release has no directory of the form `ID.node`.

@@ -180,7 +180,12 @@ impl<I: Id> TinyRaft<I> {
 
     /// Requests a new list of voters, in any order. The leader changes one voter at a time, and any other voter
     /// forwards the request to the leader at once. A request supersedes those that its node has heard of. Of two requests on
-    /// different nodes within one round trip, the first to reach the leader wins, and the other node logs a warning.
+    /// different nodes within one round trip, the first to reach the leader wins, and the other node logs a warning. A list that
+    /// equals this node's [`target`](NodeState::target) changes nothing. During a handover, a request waits for the next leader.
+    ///
+    /// Pass only complete lists, because a node cannot take back its own removal. A follower forwards a list that omits it with
+    /// its next heartbeat response, and a leader starts to hand over after one round trip. From then on, only a voter that stays can
+    /// add the node again.
     ///
     /// A change needs a majority of the current voters, so remove nodes before you stop them. [`force_nodes`](Self::force_nodes)
     /// recovers from a majority that is lost for good.
@@ -248,11 +253,11 @@ impl<I: Id> TinyRaft<I> {
     /// over.
     ///
     /// The leader lets its work finish (see [`drain_timeout`](Config::drain_timeout)) and gives up its lease. If no
-    /// node has taken over one election timeout later, this node campaigns again in a higher term. Has no effect if the
-    /// leader is already draining because of [`resign`](Self::resign) or [`stop`](Self::stop).
+    /// node has taken over one election timeout later, this node logs a warning and campaigns again in a higher term. If the
+    /// leader is already draining because of [`resign`](Self::resign) or [`stop`](Self::stop), the call only logs a warning.
     ///
-    /// If the voter has been silent for an election timeout, the leader keeps its lease and waits for it. After another election
-    /// timeout, it cancels the transfer with a warning.
+    /// If the voter has disconnected, or has been silent for an election timeout, the leader keeps its lease and waits for it. The
+    /// leader cancels the transfer with a warning after another election timeout, or if the voter is unreachable when the work has finished.
     ///
     /// # Errors
     /// Fails if this node is not the leader or has stopped, if the target is this node, a non-voter or unfit, or if

@@ -146,7 +146,6 @@ impl<I: Id> Election<I> {
     }
 
     /// Whether this node campaigns in place of the last leader, or was that leader itself. Most likely, it leads soon.
-    #[cfg(feature = "raft")]
     pub(crate) fn is_taking_over(&self) -> bool {
         matches!(&self.role, Role::Candidate(campaign) if campaign.transfer)
     }

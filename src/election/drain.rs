@@ -116,8 +116,12 @@ impl<I: Id> Election<I> {
                 self.state.set_transferring_to(None);
                 let index = successor.as_ref().and_then(|id| self.index_of(id));
                 let peer = index.and_then(|index| self.peers.get(index));
-                match successor.filter(|_| peer.is_some_and(Peer::is_live_voter)) {
-                    Some(to) => self.hand_over(now, to),
+                match successor {
+                    Some(to) if peer.is_some_and(Peer::is_live_voter) => self.hand_over(now, to),
+                    Some(to) => {
+                        self.warn_of_failed_transfer(now, &to, "that node is no longer a voter");
+                        self.take_next_term(now);
+                    }
                     None => self.take_next_term(now),
                 }
             }

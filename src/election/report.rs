@@ -90,9 +90,6 @@ impl<I: Id> Election<I> {
         let known = self.peers.get(index).map(|peer| *peer.extra());
         if let Some(known) = known.filter(|known| known.position < position) {
             self.update_position(index, position, known.priority);
-            if self.state.transferring_to() == Some(of) {
-                self.order_handover();
-            }
         }
     }
 

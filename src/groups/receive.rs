@@ -89,12 +89,15 @@ impl<K: Id, I: Id> Elections<K, I> {
         self.links.get_mut(index).ok_or(Rejection::Stranger)
     }
 
-    /// The connection with a node has ended. Reports it to every group that follows that node.
+    /// The connection with a node has ended. Reports it to every group that follows that node, or could hand over to it.
     fn on_disconnected(&mut self, now: Instant, from: &I, report: &Message<I>) {
         let groups = self.groups.iter();
-        let follows = groups.filter(|(_, group)| group.election.state().leader() == Some(from));
-        let followers: Vec<u32> = follows.map(|(index, _)| index).collect();
-        for index in &followers {
+        let affected = groups.filter(|(_, group)| {
+            let state = group.election.state();
+            state.leader() == Some(from) || state.followers().contains(from)
+        });
+        let affected: Vec<u32> = affected.map(|(index, _)| index).collect();
+        for index in &affected {
             if let Some(group) = self.groups.get_mut(*index) {
                 group.catch_up(&self.links);
             }
@@ -103,7 +106,7 @@ impl<K: Id, I: Id> Elections<K, I> {
         if let Ok(link) = self.link_index(from).and_then(|index| self.link_mut(index)) {
             link.listener.heard_at = None;
         }
-        for index in followers {
+        for index in affected {
             let input = Inbound::FromNode(from.clone(), report.clone());
             self.call(index, now, |election| election.handle(now, input));
         }

@@ -92,7 +92,10 @@ impl std::fmt::Debug for Action {
             Self::Restart(id) => write!(f, "{id} restarts"),
             Self::Exit(id) => write!(f, "{id} exits and restarts"),
             Self::Learn(leader, id) => write!(f, "{id} learns that {leader} has exited"),
-            Self::Disconnect(id) => write!(f, "{id}'s connection with its leader ends"),
+            Self::Disconnect(id) => write!(
+                f,
+                "{id}'s connection with its leader or first follower ends"
+            ),
             Self::LoseDisk(id) => write!(f, "{id} loses its disk and restarts"),
             Self::Order(id, number) => write!(f, "{id} is given order {number}"),
         }
@@ -338,7 +341,8 @@ impl Model for Cluster {
                     actions.push(Action::Exit(node.id));
                 }
             }
-            if self.bounds.disconnects && !node.leads() {
+            // A leader uses the report only to choose a successor.
+            if self.bounds.disconnects && (!node.leads() || !self.bounds.orders.is_empty()) {
                 actions.push(Action::Disconnect(node.id));
             }
             if world.losses < self.bounds.losses {

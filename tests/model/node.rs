@@ -239,8 +239,9 @@ impl Core for Body {
                 body = Self::new(bounds, id, self.now, self.boots + 1);
             }
             Input::Disconnected { exited } => {
-                if let Some(leader) = self.election.state().leader() {
-                    let report = Inbound::FromNode(*leader, Message::disconnected(exited));
+                let state = self.election.state();
+                if let Some(peer) = state.followers().first().or(state.leader()) {
+                    let report = Inbound::FromNode(*peer, Message::disconnected(exited));
                     let taken = body.election.handle(body.now, report);
                     taken.expect("a node that runs takes every report");
                 }

@@ -85,6 +85,31 @@ fn a_transfer_that_lapses_is_safe() {
     });
 }
 
+/// The leader gets a new list at any point of a transfer, which may expire, and whose successor may disconnect.
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn a_new_list_during_a_transfer_is_safe() {
+    let orders = vec![
+        vec![Command::Transfer(2)],
+        vec![Command::SetNodes(vec![1, 2])],
+    ];
+    check(Bounds {
+        name: "transfer-new-list",
+        orders: orders.clone(),
+        max_term: 2,
+        ..lapsed()
+    });
+    check(Bounds {
+        name: "transfer-disconnected",
+        orders,
+        disconnects: true,
+        ticks: 0,
+        restarts: 0,
+        max_term: 2,
+        ..small()
+    });
+}
+
 #[test]
 #[ignore = "takes long: `tests/evidence` runs it"]
 fn handing_over_is_safe() {

@@ -2,6 +2,8 @@
 
 mod drain;
 mod old_handovers;
+mod overlaps;
+mod pairs;
 mod resign;
 mod step_down;
 mod timeout_now;

@@ -81,8 +81,13 @@ fn a_node_that_returns_from_a_long_repair_starts_without_a_backoff() -> Result<(
 }
 
 #[test]
-fn an_old_resignation_only_decides_between_successors_of_equal_priority() -> Result<(), Failed> {
-    for (third_priority, successor) in [(0, 1), (1, 3)] {
+fn an_old_resignation_outweighs_priority_unless_the_leader_stops() -> Result<(), Failed> {
+    for (command, third_priority, successor) in [
+        (Command::Resign, 0, 3),
+        (Command::Resign, 1, 3),
+        (Command::Stop, 0, 1),
+        (Command::Stop, 1, 3),
+    ] {
         let nodes = tuned(1..=3, move |config| {
             let is_third = *config.node_id() == 3;
             config.leader_priority(if is_third { third_priority } else { 1 })
@@ -91,7 +96,7 @@ fn an_old_resignation_only_decides_between_successors_of_equal_priority() -> Res
         cluster.run(ms(10_000))?;
         order(&mut cluster, 1, Command::Transfer(2))?;
         cluster.run(ms(40_000))?;
-        order(&mut cluster, 2, Command::Resign)?;
+        order(&mut cluster, 2, command)?;
         cluster.run(ms(100))?;
         assert_eq!(holder(cluster.world()), Some(successor));
     }

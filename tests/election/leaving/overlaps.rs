@@ -1,0 +1,128 @@
+//! Single rules for a handover that meets a membership change or a closed connection. `pairs.rs` tries all combinations.
+
+use streamraft::sim::Failure;
+use streamraft::{Command, LogPosition, Message, MessageKind};
+use support::traces::listen;
+use tracing::Level;
+
+use crate::cluster::{Cluster, Failed, delay, hear, holder, ms, nodes, order, state};
+use crate::one::{One, heartbeat_response_at, is_timeout_now};
+
+/// A cluster that node 1 leads, halfway between two heartbeats.
+fn led(size: u64) -> Result<Cluster, Failure> {
+    let mut cluster = nodes(1..=size).conditions(delay(2, 2)).build(1)?;
+    assert_eq!(cluster.settle(ms(10_000))?, 1);
+    cluster.run(ms(1_050))?;
+    Ok(cluster)
+}
+
+#[test]
+fn a_list_during_a_transfer_waits_for_the_successor() -> Result<(), Failed> {
+    for caller in [1, 2] {
+        let mut cluster = led(3)?;
+        order(&mut cluster, 1, Command::Transfer(3))?;
+        order(&mut cluster, caller, Command::SetNodes(vec![2, 3]))?;
+        cluster.run(ms(30))?;
+        assert_eq!(holder(cluster.world()), Some(3));
+        cluster.run(ms(200))?;
+        assert_eq!(state(&cluster, 3).voters(), [2, 3]);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_follower_can_correct_a_list_that_removes_it() -> Result<(), Failed> {
+    let mut cluster = led(3)?;
+    for last in 1..=3 {
+        order(&mut cluster, 3, Command::SetNodes((1..=last).collect()))?;
+    }
+    cluster.run(ms(2_000))?;
+    assert_eq!(state(&cluster, 1).voters(), [1, 2, 3]);
+    Ok(())
+}
+
+#[test]
+fn a_stopping_node_passes_on_its_list_and_warns_once() -> Result<(), Failed> {
+    for (caller, list) in [(1, vec![2, 3, 4, 5]), (5, vec![1, 2, 3, 4])] {
+        let (mut cluster, (log, _guard)) = (led(5)?, listen(Level::WARN));
+        cluster.call(&caller, |node, now| {
+            if caller == 1 {
+                node.handle(now, Command::Transfer(2).into()).unwrap();
+            }
+            let request = Command::SetNodes(list.clone());
+            node.handle(now, request.into()).unwrap();
+            node.stop(now);
+            node.stop(now);
+        })?;
+        cluster.run(ms(30))?;
+        assert!(holder(cluster.world()).is_some());
+        assert_eq!(state(&cluster, 2).target(), list);
+        assert_eq!(log.count(&format!("requested={list:?}")), 1);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_leader_can_undo_its_removal_if_its_successor_does_not_take_over() -> Result<(), Failed> {
+    let (mut cluster, (log, _guard)) = (led(3)?, listen(Level::WARN));
+    cluster.isolate(&2);
+    order(&mut cluster, 1, Command::SetNodes(vec![2, 3]))?;
+    cluster.run(ms(20))?;
+    assert_eq!(state(&cluster, 1).transferring_to(), Some(&2));
+    order(&mut cluster, 1, Command::SetNodes(vec![1, 2, 3]))?;
+    cluster.run(ms(1_100))?;
+    assert_eq!(holder(cluster.world()), Some(1));
+    assert_eq!(state(&cluster, 3).target(), [1, 2, 3]);
+    assert_eq!(log.count("leadership transfer to 2 failed"), 1);
+    Ok(())
+}
+
+#[test]
+fn a_closed_connection_counts_against_a_successor_until_its_next_response() -> Result<(), Failed> {
+    for (wait, successor) in [(0, 3), (100, 2)] {
+        let mut cluster = led(3)?;
+        hear(&mut cluster, (2, 1), Message::disconnected(false))?;
+        cluster.run(ms(wait))?;
+        order(&mut cluster, 1, Command::Stop)?;
+        cluster.run(ms(20))?;
+        assert_eq!(holder(cluster.world()), Some(successor));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_transfer_keeps_the_lease_until_its_successor_has_reconnected() -> Result<(), Failed> {
+    let mut cluster = led(3)?;
+    hear(&mut cluster, (2, 1), Message::disconnected(false))?;
+    order(&mut cluster, 1, Command::Transfer(2))?;
+    assert_eq!(holder(cluster.world()), Some(1));
+    cluster.run(ms(100))?;
+    assert_eq!(holder(cluster.world()), Some(2));
+    Ok(())
+}
+
+#[test]
+fn a_successor_with_a_closed_connection_is_better_than_none() {
+    let mut node = One::leader_with_lease(2);
+    node.receive(2, 0, MessageKind::Disconnected { exited: false });
+    let out = node.command(Command::Stop).unwrap();
+    assert_eq!(out.receivers(is_timeout_now), [2]);
+}
+
+#[test]
+fn a_successor_gets_its_order_as_soon_as_a_heartbeat_response_shows_a_complete_log() {
+    let (mut node, position) = (One::leader(3), LogPosition::new(1, 8));
+    node.election.set_position(position);
+    let out = node.command(Command::Transfer(2)).unwrap();
+    assert_eq!(out.receivers(is_timeout_now), support::NONE);
+    let out = node.receive(2, 1, heartbeat_response_at(0, position));
+    assert_eq!(out.receivers(is_timeout_now), [2]);
+}
+
+#[test]
+fn a_leader_that_resigns_before_any_response_still_names_a_successor() {
+    let mut node = One::leader(3);
+    node.election.set_position(LogPosition::new(1, 8));
+    let out = node.command(Command::Resign).unwrap();
+    assert_eq!(out.receivers(is_timeout_now), [2]);
+}

@@ -31,7 +31,7 @@
 //! ```
 //!
 //! This node has no store, so its terms, which serve as fencing tokens, can decrease as soon as a majority of the nodes restarts.
-//! [Add a store](guide::compose#add-a-job-a-store-and-commands) before you rely on them.
+//! [Add a store](guide::compose#run-a-node-in-production) before you rely on them.
 //!
 //! # A replica has everything set up
 //!

@@ -1,20 +1,21 @@
 use futures::{Stream, ready};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use streamraft::{Over, TinyRaft, transport::Mesh};
+use streamraft::{Leadership, Over, TinyRaft, Token, transport::Mesh};
 
 /// Yields a fencing token on each tick while the node is the leader.
 #[pin_project::pin_project]
 struct Tokens {
+    leadership: Leadership, // created by `node.leadership()`
     #[pin]
     node: Over<TinyRaft, Mesh>, // created by `node.over(mesh)`
     tick: tokio::time::Interval,
 }
 
 impl Stream for Tokens {
-    type Item = u64;
+    type Item = Token;
 
-    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<u64>> {
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Token>> {
         let mut this = self.project();
         // Polling runs the election. Once it is `Pending`, a timer or the mesh wakes this task.
         while let Poll::Ready(state) = this.node.as_mut().poll_next(cx) {
@@ -26,8 +27,8 @@ impl Stream for Tokens {
         }
         loop {
             ready!(this.tick.poll_tick(cx));
-            if this.node.get_ref().is_leader() {
-                return Poll::Ready(Some(this.node.get_ref().state().term()));
+            if let Some(token) = this.leadership.token() {
+                return Poll::Ready(Some(token));
             }
         }
     }
@@ -39,6 +40,7 @@ async fn an_embedded_node_yields_tokens_and_its_successor_yields_newer_ones() {
     use futures::StreamExt;
 
     let all = super::three_nodes().map(|(node, mesh)| Tokens {
+        leadership: node.leadership(),
         node: node.over(mesh),
         tick: tokio::time::interval(std::time::Duration::from_millis(10)),
     });

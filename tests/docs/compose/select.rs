@@ -7,6 +7,7 @@ use tokio_util::sync::CancellationToken;
 type Node = Durable<TinyRaft, FileStore>;
 
 async fn serve(node: Node, mesh: Mesh, stop: CancellationToken) -> Result<(), Box<dyn Error>> {
+    let leadership = node.leadership();
     let mut node = node.stop_on(stop.cancelled());
     let mut peers = Adapter::new(&node, mesh);
     let mut tick = tokio::time::interval(Duration::from_millis(100));
@@ -21,7 +22,7 @@ async fn serve(node: Node, mesh: Mesh, stop: CancellationToken) -> Result<(), Bo
                 Some(input) => node.send(input?).await?,
                 None => node.close().await?, // the transport has ended, so stop the node
             },
-            _ = tick.tick() => if node.get_ref().is_leader() { println!("token {}", node.get_ref().state().term()) },
+            _ = tick.tick() => if let Some(token) = leadership.token() { println!("token {token}") },
         }
     }
     peers.close().await?; // sends the last messages

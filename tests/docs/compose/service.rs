@@ -1,5 +1,5 @@
 use futures::{executor::block_on, prelude::*};
-use std::{env, error::Error, io, net::SocketAddr, thread, time::Duration};
+use std::{env, error::Error, fs, io, net::SocketAddr, thread, time::Duration};
 use streamraft::transport::{Adapter, Mesh};
 use streamraft::{Command, Config, Replica, TinyRaft, store::FileStore};
 
@@ -9,6 +9,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (me, nodes): (SocketAddr, _) = (env::var("ME")?.parse()?, env::var("NODES")?);
     let nodes = nodes.split(',').map(|node| node.trim().parse());
     let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
+    let secret = fs::read_to_string(env::var("SECRET_FILE")?)?;
     let (store, saved) = FileStore::open(format!("{}.vote", me.port()), me, "orders")?;
     let config = Config::with_id(me, nodes.clone())?.cluster("orders");
     let config = config.restore(saved).drain_timeout(Duration::from_secs(20));
@@ -32,7 +33,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     });
     let peers = nodes.iter().map(|&id| (id, id));
     let mesh = Mesh::builder("orders", me).listen(me).peers(peers);
-    let (to_peers, from_peers) = Adapter::new(&node, mesh.build()?).split();
+    let (to_peers, from_peers) = Adapter::new(&node, mesh.secret(secret).build()?).split();
     let (to_node, from_node) = node.split();
     let (outgoing, incoming) = (from_node.forward(to_peers), from_peers.forward(to_node));
     tokio::try_join!(outgoing, incoming, job.map(Ok))?;
@@ -46,11 +47,29 @@ use std::time::Instant;
 
 use support::PATIENCE;
 use support::folder::Folder;
+use support::harness::Harness;
 use support::process::{Output, Process};
 use support::program::own_test;
 use support::reserved_port::ReservedPort;
 
 const TEST: &str = "three_processes_survive_rejected_commands_and_faults_and_drain_on_sigterm";
+
+/// The command that runs the program as one of three nodes. Its secret consists of `digit`, in the format of `openssl rand -hex 32`.
+fn node_command(
+    ports: &[ReservedPort; 3],
+    folder: &Folder,
+    node: usize,
+    digit: &str,
+) -> std::process::Command {
+    let file = format!("{node}.secret");
+    fs::write(folder.join(&file), digit.repeat(64) + "\n").expect("a directory");
+    let nodes = ports.each_ref().map(|port| port.address().to_string());
+    let mut command = own_test(module_path!(), TEST);
+    command.envs([("ME", &nodes[node]), ("NODES", &nodes.join(","))]);
+    command.envs([("SECRET_FILE", &*file), ("STREAMRAFT_TEST_NODE", "yes")]);
+    command.current_dir(&**folder).stdin(Stdio::piped());
+    command
+}
 
 /// The index of a process, what it has done, and the token of its job.
 type Event = (usize, &'static str, u64);
@@ -71,12 +90,8 @@ impl Cluster {
     }
 
     fn start(&self, node: usize) -> Process {
-        let mut command = own_test(module_path!(), TEST);
-        let nodes = [0, 1, 2].map(|node| self.address(node)).join(",");
-        command.envs([("ME", self.address(node)), ("NODES", nodes)]);
-        command.env("STREAMRAFT_TEST_NODE", "yes");
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = Process::start(command.current_dir(&*self.folder));
+        let mut command = node_command(&self.ports, &self.folder, node, "1");
+        let mut process = Process::start(command.stdout(Stdio::piped()));
         let sender = self.sender.clone();
         process.watch(move |output| {
             let event = match output {
@@ -164,4 +179,44 @@ fn three_processes_survive_rejected_commands_and_faults_and_drain_on_sigterm() {
         processes[stopped] = cluster.start(stopped);
         leader = cluster.next("began", |_, token| token > leader.1);
     }
+}
+
+#[test]
+fn a_node_with_another_secret_stays_outside_and_logs_why() {
+    let ports = [(); 3].map(|()| ReservedPort::new().expect("a free port"));
+    let (folder, mut harness) = (Folder::new(), Harness::default());
+    let command = |node, digit| node_command(&ports, &folder, node, digit);
+    let token = |text: &str| text.split_once("began with token ")?.1.parse::<u64>().ok();
+    let mut processes = [0, 1, 2].map(|node| harness.start(&mut command(node, "1")));
+    let (mut alive, mut leader, mut newest) = (vec![0, 1, 2], 0, 0);
+    while alive.len() > 1 {
+        (leader, newest) = harness.find("a job with a higher token", |line| {
+            let new = token(&line.text)?;
+            (alive.contains(&line.by) && new > newest).then_some((line.by, new))
+        });
+        processes[leader].kill().expect("the process exists");
+        processes[leader].wait();
+        alive.retain(|node| *node != leader);
+    }
+
+    // The node returns with its id and its vote, so only the secret keeps it from forming a majority with the survivor.
+    let mut outsider = harness.start(&mut command(leader, "2"));
+    let mut missing = vec![
+        "the peer has a different secret than this node",
+        "no leader",
+    ];
+    harness.find("the warnings", |line| {
+        if line.by == outsider.number {
+            assert_eq!(token(&line.text), None, "the outsider runs the job");
+            missing.retain(|warning| !line.text.contains(warning));
+        }
+        missing.is_empty().then_some(())
+    });
+    outsider.kill().expect("the process exists");
+    outsider.wait();
+
+    let _member = harness.start(&mut command(leader, "1"));
+    harness.find("a job, once the secret is right", |line| {
+        token(&line.text).filter(|new| *new > newest)
+    });
 }

@@ -1,6 +1,16 @@
-//! The guide to streamraft. Read [`how_it_works`] first: it states the guarantee and defines the terms that the other pages use.
+//! The guide to streamraft. Read [`how_it_works`] first: it introduces the node, states the guarantee and defines the terms that the other pages use.
 //!
 //! The code samples need `tokio` with the `full` feature, and most of them also need the `futures` crate.
+//!
+//! # Drive a node
+//!
+//! A node is a `Stream` and a `Sink`, which you connect to a transport and poll.
+//!
+//! | I want to | page |
+//! |---|---|
+//! | drive a node with `forward`, in a `select!` loop or inside my own stream | [`compose`] |
+//! | give a node a secret, a store and a job | [run a node in production](compose#run-a-node-in-production) |
+//! | connect nodes over my own sockets, QUIC or a message broker | [`transports`] |
 //!
 //! # Write the work
 //!
@@ -20,9 +30,9 @@
 //!
 //! | I want to | page |
 //! |---|---|
+//! | elect a leader with Raft, and add or remove replicas | [`peer_list`] |
 //! | elect a leader through Kubernetes, Postgres or S3 | [`registers`] |
 //! | deploy to Kubernetes, or write an operator with kube-rs | [`kubernetes`] |
-//! | elect a leader without an external store, and add or remove replicas | [`peer_list`] |
 //! | back up, restore or recover replicated state | [`replicated_cluster`] |
 //! | authenticate replicas and encrypt their connections | [`security`] |
 //! | set up health checks, rolling updates, alerts and metrics | [`operations`] |
@@ -31,12 +41,10 @@
 //! | compare measurements with the alternatives | [`performance`] |
 //! | migrate from client-go, an advisory lock, etcd, openraft or tokioraft | [`migration`] |
 //!
-//! # Build on the parts
+//! # Look up details
 //!
 //! | I want to | page |
 //! |---|---|
-//! | drive a node as a `Stream` and a `Sink` | [`compose`] |
-//! | connect nodes over your own sockets, QUIC or a message broker | [`transports`] |
 //! | change this crate, or find the test behind a guarantee | [`contributing`] |
 
 #![allow(

@@ -1,14 +1,22 @@
-//! Leader election and replicated state for tokio. The nodes elect their leader with Raft, or through a *register*, which is a small record in
-//! a store such as Kubernetes, Postgres or S3. [How it works](guide::how_it_works) states the guarantee, and the [guide] covers deployment.
+//! Leader election and replicated state for tokio. The core is a Raft node that is a `Stream` and a `Sink`, so you can `forward` it into
+//! sockets, poll it in a `select!` loop, or embed it in your own stream.
 //!
-//! Choose a **node** to drive the election in your own loop or over your own transport, a **[`Replica`]** to run a job on one replica at a
-//! time with everything set up, and **replicated state** if the replicas must also share data.
+//! Everything else is optional. A [`Replica`] sets up a node for you, and replicated state lets the nodes share data.
+//! [How it works](guide::how_it_works) states the guarantee, and the [guide] covers deployment.
 //!
 //! # A node is a stream and a sink
 //!
 //! A node, such as [`TinyRaft`] or [`RegisterNode`], is a `Stream` of outgoing messages and state changes ([`MsgRouter`]), and a `Sink` for incoming
 //! messages and commands ([`Inbound`]). A `TinyRaft` spawns no task, and owns no socket or disk. An [`Adapter`](transport::Adapter) gives a
 //! transport the matching `Sink` and `Stream`. You can also drive a node [from a `select!` loop, or inside your own `Stream`](guide::compose).
+//!
+//! ```text
+//!  ┌────────────┐                          ┌────────────┐
+//!  │     Stream ├── forward(MsgRouter) ───▶│ Sink       │
+//!  │ node       │                          │    Adapter │◀──▶ transport ◀──▶ peers
+//!  │       Sink │◀─── forward(Inbound) ────┤ Stream     │
+//!  └────────────┘                          └────────────┘
+//! ```
 //!
 //! ```
 //! # #[cfg(all(feature = "tcp", feature = "file"))] mod example {
@@ -31,12 +39,13 @@
 //! ```
 //!
 //! This node has no store, so its terms, which serve as fencing tokens, can decrease as soon as a majority of the nodes restarts.
-//! [Add a store](guide::compose#run-a-node-in-production) before you rely on them.
+//! It also trusts anyone who can reach its port. [In production](guide::compose#run-a-node-in-production), add a store and a shared secret.
 //!
 //! # A replica has everything set up
 //!
-//! A [`Replica`] bundles a node with its connections, storage and [settings](ReplicaConfig), which name a [register](guide::registers) or a
-//! [static peer list](guide::peer_list). Its [`Leadership`] runs your job on the leader, with a *fencing token* that lets a database reject a former leader:
+//! A [`Replica`] bundles a node with its connections, storage and [settings](ReplicaConfig). It elects the leader with Raft, from a
+//! [static peer list](guide::peer_list), or through a [register](guide::registers), which is a small record in Kubernetes, Postgres or S3.
+//! Its [`Leadership`] runs your job on the leader, with a *fencing token* that lets a database reject a former leader:
 //!
 //! ```no_run
 //! # #[cfg(all(feature = "tcp", feature = "file"))] mod example {
@@ -122,6 +131,9 @@
 //! | replicate a log of bytes | `raft` (feature `raft`) |
 //! | test with simulated faults | `sim` (feature `sim`) |
 //! | run the election without tokio | [`Election`] |
+//!
+//! The default features (`tcp`, `codec`, `file` and `serde`) provide TCP, a wire format, file storage and `Replica`. With `default-features = false`,
+//! you keep `TinyRaft`, the adapters for your own transport and store, `Leadership`, and the logic of the [register election](register_election).
 //!
 //! To read the source, start with the [architecture](guide::contributing::architecture), which names the file for each decision.
 #![cfg_attr(docsrs, feature(doc_cfg))]

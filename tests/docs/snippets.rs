@@ -144,11 +144,7 @@ pub(crate) fn three_nodes() -> [Parts; 3] {
 fn the_replica_program_of_the_readme_is_the_code_tested_here() {
     let here = read("tests/docs/snippets.rs");
     let readme = snippets("README.md", "rust");
-    assert_eq!(
-        readme.len(),
-        3,
-        "the first is tested in compose, and the last in tests/log/replicated"
-    );
+    assert_eq!(readme.len(), 2, "the first is tested in compose");
     let module = here.split("\nmod replica {\n").nth(1);
     let code = module.and_then(|rest| rest.split("\n    // end of the snippet").next());
     let lines = code.expect("a module of this name").lines();

@@ -16,8 +16,8 @@ mod slow_nodes;
 mod testing;
 mod upgrades;
 
-#[rustfmt::skip] // It begins with the README's program, word for word.
-mod readme;
+#[rustfmt::skip] // It begins with the guide's program, word for word.
+mod guide;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;

@@ -15,6 +15,7 @@ impl StateMachine for Counter {
 
 #[tokio::main]
 async fn main() -> Result<(), streamraft::ReplicaError> {
+    tracing_subscriber::fmt().init();
     let replica = Replicated::<Counter>::from_env("COUNTER")?;
     let counter = replica.handle(); // Clone + Send, for your request handlers
     tokio::spawn(async move {
@@ -26,16 +27,16 @@ async fn main() -> Result<(), streamraft::ReplicaError> {
 // end of the snippet
 
 #[test]
-fn the_readme_shows_this_program() {
-    let (program, _) = include_str!("readme.rs").split_once("\n// end").unwrap();
+fn the_guide_shows_this_program() {
+    let (program, _) = include_str!("guide.rs").split_once("\n// end").unwrap();
     assert_eq!(
-        support::pages::snippets("README.md", "rust")[2].trim(),
+        support::pages::snippets("src/guide/replicated_log.md", "rust")[0].trim(),
         program
     );
 }
 
 #[test]
-fn the_counter_of_the_readme_continues_after_a_stop_and_after_a_kill() {
+fn the_counter_of_the_guide_continues_after_a_stop_and_after_a_kill() {
     if std::env::var_os("COUNTER_DATA_DIR").is_some() {
         return main().unwrap();
     }
@@ -43,7 +44,7 @@ fn the_counter_of_the_readme_continues_after_a_stop_and_after_a_kill() {
         support::folder::Folder::new(),
         support::harness::Harness::default(),
     );
-    let test = "the_counter_of_the_readme_continues_after_a_stop_and_after_a_kill";
+    let test = "the_counter_of_the_guide_continues_after_a_stop_and_after_a_kill";
     let mut command = support::program::own_test(module_path!(), test);
     command.env("COUNTER_DATA_DIR", &*folder);
     let stop = if cfg!(unix) { "TERM" } else { "KILL" };

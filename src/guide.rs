@@ -45,6 +45,7 @@
 //!
 //! | I want to | page |
 //! |---|---|
+//! | know exactly what a `Replica` does in a handover or an outage | [`replica_details`] |
 //! | change this crate, or find the test behind a guarantee | [`contributing`] |
 
 #![allow(
@@ -81,6 +82,7 @@ page!(peer_list, "tcp", "file");
 page!(performance);
 page!(programs, "tcp", "file", "process");
 page!(registers, "tcp", "file");
+page!(replica_details, "tcp", "file");
 page!(replicated_cluster, "replicated");
 page!(replicated_log, "replicated");
 page!(routing, "tcp", "file");

@@ -136,7 +136,7 @@ impl Judge<'_> {
         Span(write.at, Duration::MAX).within(unfit)
     }
 
-    /// A new replica can work only after a write of the leader, so it waits while that leader has lost the register (`replica.md`).
+    /// A new replica can work only after a write of the leader, so it waits while that leader has lost the register (`replica_details.md`).
     fn waits_for_admission(&self, process: Pid) -> Vec<Span> {
         let joining = self.joining(process).extended(self.handover());
         let mut waits = Vec::new();

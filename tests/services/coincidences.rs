@@ -14,16 +14,16 @@ const YIELD: Duration = ms(8_000);
 /// How often the leader writes its record during a handover that it could call off (`registers.md`).
 const RENEWAL: Duration = ms(2_000);
 
-/// How long after a change of the leader each replica has read the register (`replica.md`).
+/// How long after a change of the leader each replica has read the register (`replica_details.md`).
 const FIRST_READ: Duration = ms(17_000);
 
-/// How long a replica waits for that read if it has been assigned a share, unless a stall has lengthened the promise (`replica.md`).
+/// How long a replica waits for that read if it has been assigned a share, unless a stall has lengthened the promise (`replica_details.md`).
 const READ_TIMEOUT: Duration = ms(1_000);
 
-/// The slowest takeover that the leases of the shares outlast (`replica.md`).
+/// The slowest takeover that the leases of the shares outlast (`replica_details.md`).
 const SHARES_OUTLAST: Duration = ms(1_500);
 
-/// How long a handover pauses the job if the register limits its writes without saying so (`replica.md`).
+/// How long a handover pauses the job if the register limits its writes without saying so (`replica_details.md`).
 const THROTTLED_HANDOVER: Duration = ms(3_000);
 
 impl Judge<'_> {
@@ -84,7 +84,7 @@ impl Judge<'_> {
         events.filter_map(pause).collect()
     }
 
-    /// A leader whose job has drained calls its handover off once its write has failed, which takes until the timeout (`replica.md`).
+    /// A leader whose job has drained calls its handover off once its write has failed, which takes until the timeout (`replica_details.md`).
     fn waits_before_call_off(&self, fault: &Fault) -> impl Iterator<Item = Span> {
         let own = self.effect(fault);
         let hangs = own != fault.span || matches!(fault.event, Event::SlowRegister(..));
@@ -92,7 +92,7 @@ impl Judge<'_> {
         call_offs.filter_map(move |at| Span(at.saturating_sub(OPERATION_TIMEOUT), *at).within(own))
     }
 
-    /// After a change of the leader, a share that moves waits until its new owner has read the register, or has given up (`replica.md`).
+    /// After a change of the leader, a share that moves waits until its new owner has read the register, or has given up (`replica_details.md`).
     fn waits_for_read(&self, fault: &Fault, key: Key) -> Vec<Span> {
         let records = &self.timeline.records;
         let changes = records.iter().zip(records.iter().skip(1));
@@ -155,7 +155,7 @@ impl Judge<'_> {
     }
 
     /// A leader that could stay drains only after a write has succeeded, and stays if it learns of an outage before the drain ends. These
-    /// are the releases that came too soon for that (`replica.md`).
+    /// are the releases that came too soon for that (`replica_details.md`).
     fn handovers_into(&self, fault: &Fault) -> Vec<Span> {
         let releases = self
             .releases()
@@ -164,7 +164,7 @@ impl Judge<'_> {
         cleared.map(|(_, it)| Span::at(it.span.1)).collect()
     }
 
-    /// A slow or throttled register lengthens a handover by its requests, however long that fault lasts (`replica.md`).
+    /// A slow or throttled register lengthens a handover by its requests, however long that fault lasts (`replica_details.md`).
     fn slow_handovers(&self, fault: &Fault, key: Key) -> Vec<Span> {
         let pause = |(leader, lease): (Pid, &Lease)| {
             let (finished, released) = (
@@ -190,7 +190,7 @@ impl Judge<'_> {
         pauses.filter(|it| it.meets(fault.span)).collect()
     }
 
-    /// A share that moves while the leader changes waits for the next leader (`replica.md`). So soon after the release, it has not expired.
+    /// A share that moves while the leader changes waits for the next leader (`replica_details.md`). So soon after the release, it has not expired.
     fn wait_for_successor(&self, released: Span, key: Key) -> Option<Span> {
         let mut ends = self.timeline.leases_of(key).map(|(_, it)| it.span.1);
         let end = ends.find(|at| released.extended(SHARES_OUTLAST).meets(Span::at(*at)))?;

@@ -8,16 +8,16 @@ use crate::ledger::Subject;
 use crate::timeline::{Outcome, Span, Stored, Timeline, Violation, ms};
 
 /// How long a wanted handover may take, beyond its requests and the application's own work. A new leader first waits 2 s for the owners
-/// of the shares and 1 s for those that move, and a failed attempt is repeated after 1 s (`replica.md`).
+/// of the shares and 1 s for those that move, and a failed attempt is repeated after 1 s (`replica_details.md`).
 const DEPARTURE: Duration = ms(4_000);
 
-/// How long a leader waits until a lengthened lease of its shares has run down (`replica.md`).
+/// How long a leader waits until a lengthened lease of its shares has run down (`replica_details.md`).
 const LONG_LEASE: Duration = ms(6_000);
 
 /// How long the failure of a job counts against its replica (`jobs.md`).
 const FAILURE_MEMORY: Duration = ms(60_000);
 
-/// How often one cause may start the job within a lifetime: after each of two attempts at a handover (`replica.md`),
+/// How often one cause may start the job within a lifetime: after each of two attempts at a handover (`replica_details.md`),
 /// and once as the late result of the previous cause.
 const MAX_STARTS: usize = 3;
 
@@ -96,7 +96,7 @@ impl Judge<'_> {
         timeline.service.without(exempt)
     }
 
-    /// After two failed attempts, the leader waits for a lifetime (`replica.md`). Only a fault may make two attempts fail.
+    /// After two failed attempts, the leader waits for a lifetime (`replica_details.md`). Only a fault may make two attempts fail.
     fn backoffs_after_faults(&self) -> Vec<Span> {
         let timeline = self.timeline;
         let is_retaken = |it: &&[Stored]| it[0].leader == it[1].leader && it[0].token < it[1].token;

@@ -132,17 +132,18 @@ class Bank(Namespace):
         self.wait_for_votes(old, "no longer", since)
         self.replicas = size
         self.apply()
-        self.delete_claims(old)
+        self.set_volumes_aside(old)
         self.wait_until_full()
         self.restart_all()
 
-    def delete_claims(self, pods: list[str]) -> None:
+    def set_volumes_aside(self, pods: list[str]) -> None:
+        """Only deletes the claims, because Kubernetes retains volumes that no provisioner has created."""
         self.kubectl(f"delete pvc --wait=false {' '.join(f'data-{pod}' for pod in pods)}")
 
     def lose_volumes(self, pods: list[str]) -> None:
         """The processes get no chance to hand over, and their successors get empty volumes."""
         victims = [it for it in self.processes() if it.pod in pods]
-        self.delete_claims(pods)
+        self.set_volumes_aside(pods)
         # The deletion comes first, or kubelet would restart the containers on their old volumes. Their `preStop` sleep delays SIGTERM.
         self.kubectl(f"delete pod --wait=false {' '.join(pods)}")
         for victim in victims:

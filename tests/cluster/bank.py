@@ -45,6 +45,7 @@ class Bank(Namespace):
         super().__init__("bank")
         self.listed = self.replicas = size
         self.recovery = ""
+        self.delays_readiness = size > 1
         self.provide_volumes()
         self.kubectl(f"label namespace {self.namespace} pod-security.kubernetes.io/enforce=restricted")
         self.kubectl(f"create secret generic bank-peers --from-literal=secret={secrets.token_hex(32)}")
@@ -80,6 +81,8 @@ class Bank(Namespace):
         """Edits the file as an operator would. With three pods, it is applied unchanged."""
         manifest = (EXAMPLES / "bank/statefulset.yaml").read_text()
         manifest = edit(manifest, f"BANK_PEERS: {peers(3)}\n", f"BANK_PEERS: {peers(self.listed)}\n{self.recovery}")
+        if not self.delays_readiness:
+            manifest = edit(manifest, "            initialDelaySeconds: 35\n", "")
         self.kubectl("apply -f -", edit(manifest, "replicas: 3\n", f"replicas: {self.replicas}\n"))
 
     def lines(self, since: float = 0) -> list[tuple[float, str, Process]]:
@@ -106,6 +109,9 @@ class Bank(Namespace):
 
     def restart_all(self) -> None:
         self.kubectl("rollout restart statefulset/bank")
+        self.wait_for_rollout()
+
+    def wait_for_rollout(self) -> None:
         self.kubectl("rollout status statefulset/bank")
         self.wait_for_pods()
 
@@ -123,6 +129,11 @@ class Bank(Namespace):
         self.replicas = size
         self.apply()
         self.wait_for_votes(new, "now", since)
+        if not self.delays_readiness:
+            self.wait_for_pods()
+            self.delays_readiness = True
+            self.apply()
+            self.wait_for_rollout()
 
     def remove_pods(self, size: int) -> None:
         since, old = time.time(), names(size, self.replicas)

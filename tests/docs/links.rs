@@ -5,8 +5,14 @@ use std::path::{Path, PathBuf};
 use crate::{files, has_word, package, read, root};
 
 fn pages() -> Vec<PathBuf> {
-    let readmes = ["README.md", "examples/README.md"].map(|path| root().join(path));
-    [files("src", ".md"), readmes.to_vec()].concat()
+    let others = [
+        "README.md",
+        "CHANGELOG.md",
+        "examples/README.md",
+        ".github/CONTRIBUTING.md",
+    ];
+    let others = others.map(|path| root().join(path));
+    [files("src", ".md"), others.to_vec()].concat()
 }
 
 fn prose(text: &str) -> String {
@@ -52,7 +58,7 @@ fn every_link_of_a_page_leads_to_its_place_in_the_package() {
     let packaged: Vec<PathBuf> = packaged.collect();
     let mut dead = Vec::new();
     for page in pages() {
-        let in_rustdoc = !page.ends_with("README.md");
+        let in_rustdoc = page.starts_with(root().join("src")) && !page.ends_with("README.md");
         let prose = prose(&read(&page));
         let pictures = prose.split('"').filter(|it| it.ends_with(".png"));
         for (text, target) in links(&prose).chain(pictures.map(|it| ("", it))) {

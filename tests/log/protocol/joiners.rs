@@ -1,53 +1,168 @@
 //! New nodes that do not catch up, or that the leader cannot reach.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use streamraft::raft::{LogLimits, MemoryLog, RaftMessage, Recovered, Replication};
+use streamraft::raft::{LogLimits, LogStore, MemoryLog, RaftMessage, Replication};
 use streamraft::sim::{Cluster, LogInput, LogNode, World};
-use streamraft::{Command, Config, MsgRouter};
+use streamraft::{Command, Config, MsgRouter, NodeType};
 use support::seeds::seeds;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Node 2 gets no entries, and its slow disk delays its first answer by `delay` steps. Returns the voters at the end.
-fn voters_after(delay: u32) -> Vec<u64> {
-    const JOIN: u32 = 300;
-    let mut now = Instant::now();
-    let mut nodes = [1_u64, 2, 3].map(|id| {
-        let config = Config::with_id(id, 1..=if id == 1 { 1 } else { 3 }).unwrap();
-        let (config, limits) = (config.restore(None), LogLimits::default());
-        let node = Replication::new(config, limits, Recovered::default(), now);
-        (id, node.unwrap(), MemoryLog::new())
-    });
-    for step in 0..JOIN + 150 {
-        now += Duration::from_millis(10);
-        if step == JOIN - 50 {
-            let grow = Command::SetNodes(vec![1, 2, 3]);
-            nodes[0].1.command(now, grow).unwrap();
+/// A sender, a receiver and their message.
+type Letter = (u64, u64, RaftMessage<u64>);
+
+/// Nodes with ids from 1, whose test decides which messages arrive.
+struct Nodes {
+    now: Instant,
+    all: BTreeMap<u64, (Replication<u64>, MemoryLog<u64>)>,
+    /// This node's disk does not flush.
+    stalled: Option<u64>,
+    starts: u64,
+}
+
+impl Nodes {
+    /// Each node lists the ids up to its number in `lists`.
+    fn new(lists: &[u64]) -> Self {
+        let mut nodes = Self {
+            now: Instant::now(),
+            all: BTreeMap::new(),
+            stalled: None,
+            starts: 0,
+        };
+        for (id, listed) in (1..).zip(lists) {
+            nodes.start(id, *listed, MemoryLog::new());
         }
-        let mut sent = Vec::new();
-        for (id, node, store) in &mut nodes {
-            node.handle_timeout(now);
-            node.write_to(store);
-            if node.wants_flush() && (*id != 2 || step >= JOIN + delay) {
-                node.begin_flush(now);
-                node.flushed_at(now);
-            }
-            while let Some(output) = node.poll_output() {
-                if let MsgRouter::ToNode(to, message) = output {
-                    sent.push((*id, to, message));
+        nodes
+    }
+
+    /// Only node 1 can lead.
+    fn start(&mut self, id: u64, listed: u64, mut store: MemoryLog<u64>) {
+        self.starts += 1;
+        let config = Config::with_id(id, 1..=listed).unwrap().can_lead(id == 1);
+        let config = config.seed(self.starts).restore(None);
+        let node = Replication::new(config, LogLimits::default(), store.recovered(), self.now);
+        self.all.insert(id, (node.unwrap(), store));
+    }
+
+    fn leader(&mut self) -> &mut Replication<u64> {
+        &mut self.all.get_mut(&1).unwrap().0
+    }
+
+    fn grow_to(&mut self, last: u64) {
+        let (now, grow) = (self.now, Command::SetNodes((1..=last).collect()));
+        self.leader().command(now, grow).unwrap();
+    }
+
+    /// Takes steps of 10 ms, and returns the messages that were held back.
+    fn run(&mut self, steps: u32, is_held: impl Fn(&Letter) -> bool) -> Vec<Letter> {
+        let mut held = Vec::new();
+        for _ in 0..steps {
+            self.now += Duration::from_millis(10);
+            let mut sent = Vec::new();
+            for (id, (node, store)) in &mut self.all {
+                node.handle_timeout(self.now);
+                node.write_to(store);
+                if node.wants_flush() && self.stalled != Some(*id) {
+                    node.begin_flush(self.now);
+                    node.flushed_at(self.now);
+                }
+                while let Some(output) = node.poll_output() {
+                    if let MsgRouter::ToNode(to, message) = output {
+                        sent.push((*id, to, message));
+                    }
                 }
             }
+            held.extend(sent.extract_if(.., |it| is_held(it)));
+            self.deliver(sent);
         }
-        for (from, to, message) in sent {
-            let is_lost = step < JOIN || to == 2 && !matches!(message, RaftMessage::Election(_));
-            if !is_lost {
-                let (_, node, _) = nodes.iter_mut().find(|it| it.0 == to).unwrap();
-                node.receive(now, &from, message);
+        held
+    }
+
+    fn deliver(&mut self, letters: Vec<Letter>) {
+        for (from, to, message) in letters {
+            if let Some((node, _)) = self.all.get_mut(&to) {
+                node.receive(self.now, &from, message);
             }
         }
     }
-    nodes[0].1.state().voters().to_vec()
+}
+
+fn is_log_for(id: u64, (_, to, message): &Letter) -> bool {
+    *to == id && !matches!(message, RaftMessage::Election(_))
+}
+
+/// Node 2 gets no entries, and its slow disk delays its first answer by `delay` steps. Returns the voters at the end.
+fn voters_after(delay: u32) -> Vec<u64> {
+    let mut nodes = Nodes::new(&[1, 3, 3]);
+    nodes.stalled = Some(2);
+    nodes.run(250, |_| true);
+    nodes.grow_to(3);
+    nodes.run(50, |_| true);
+    nodes.run(delay, |it| is_log_for(2, it));
+    nodes.stalled = None;
+    nodes.run(150 - delay, |it| is_log_for(2, it));
+    nodes.leader().state().voters().to_vec()
+}
+
+fn three_voters() -> Nodes {
+    let mut nodes = Nodes::new(&[3, 3, 3]);
+    nodes.run(300, |_| false);
+    assert_eq!(nodes.leader().commit(), 1);
+    nodes
+}
+
+#[test]
+fn a_new_disk_gets_its_log_and_vote_while_listed_nodes_have_not_started() {
+    let mut nodes = three_voters();
+    nodes.grow_to(5);
+    nodes.run(50, |_| false);
+    nodes.start(2, 5, MemoryLog::new());
+    nodes.run(200, |_| false);
+    let node = &nodes.all[&2].0;
+    assert_eq!(
+        (node.commit(), node.state().node_type()),
+        (1, NodeType::Follower)
+    );
+    assert_eq!(nodes.leader().state().waiting_for(), [4, 5]);
+}
+
+/// The log allows a step for the demotion of node 2. The answer from its old disk cancels the demotion, and completes the quorum that the
+/// next step needs.
+#[test]
+fn a_lagging_learner_is_not_promoted_in_place_of_a_cancelled_demotion() {
+    let mut nodes = three_voters();
+    let old_disk = nodes.all[&2].1.clone();
+    nodes.start(2, 3, MemoryLog::new());
+    nodes.start(4, 4, MemoryLog::new());
+    nodes.grow_to(4);
+    let is_held = |it: &Letter| it.1 == 3 || is_log_for(4, it);
+    nodes.run(8, is_held);
+    assert_ne!(nodes.leader().election().stats().other_disks, 0);
+    nodes.start(2, 3, old_disk);
+    nodes.run(100, is_held);
+    let state = nodes.leader().state();
+    assert_eq!((state.term(), state.voters()), (1, &[1, 2, 3][..]));
+    assert_eq!(state.waiting_for(), [4]);
+}
+
+#[test]
+fn a_late_acknowledgement_from_a_lost_disk_earns_the_new_disk_no_vote() {
+    for delay in 150..160 {
+        let mut nodes = three_voters();
+        nodes.leader().propose(b"x").unwrap();
+        let late = nodes.run(3, |it| it.0 == 2 && is_log_for(1, it));
+        assert!(!late.is_empty());
+        nodes.start(2, 3, MemoryLog::new());
+        nodes.run(delay, |it| is_log_for(2, it));
+        assert_eq!(nodes.leader().state().learners(), [2]);
+        nodes.deliver(late);
+        nodes.run(50, |it| is_log_for(2, it));
+        assert_eq!(nodes.leader().state().voters(), [1, 3], "{delay}");
+        nodes.run(50, |_| false);
+        assert_eq!(nodes.leader().state().voters(), [1, 2, 3], "{delay}");
+    }
 }
 
 #[test]

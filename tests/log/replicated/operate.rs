@@ -3,6 +3,7 @@
 
 mod habits;
 mod operator;
+mod overlaps;
 mod procedures;
 mod recovery;
 mod site;

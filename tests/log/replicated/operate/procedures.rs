@@ -22,6 +22,7 @@ use super::habits::{
     scale_up_in_order,
 };
 use super::operator::{Operator, without};
+use super::overlaps::{interrupt_growth, interrupt_move, interrupt_removal};
 use super::site::{Kind, OUTAGE, skip};
 
 pub(super) type WithLog = Operator<ReplicatedHandle<Bank>>;
@@ -42,7 +43,10 @@ fn of_any_peer_list<B: Kind>() -> Vec<(&'static str, Procedure<B>)> {
         replace_disks,
         move_healthy,
         change_address,
-        shrink
+        shrink,
+        interrupt_growth,
+        interrupt_move,
+        interrupt_removal
     ]
 }
 
@@ -121,7 +125,7 @@ async fn remove<B: Kind>(it: &mut Operator<B>) {
 }
 
 /// Stops a node that was removed from the list, as early as the guide allows.
-async fn retire<B: Kind>(it: &mut Operator<B>, mark: usize, old: &str) {
+pub(super) async fn retire<B: Kind>(it: &mut Operator<B>, mark: usize, old: &str) {
     let line = format!(" {old} is no longer a voter");
     it.wait_for(mark, &[&line]).await;
     it.lose(old).await;
@@ -139,14 +143,19 @@ async fn replace_dead<B: Kind>(it: &mut Operator<B>) {
 async fn replace_disks<B: Kind>(it: &mut Operator<B>) {
     let (mut next, mut left) = (it.found("abc").await, "abc");
     while let Some(first) = left.chars().next() {
-        let node = if left.contains(next) { next } else { first }.to_string();
-        left = without(left, &node);
-        it.lose(&node).await;
-        let mark = it.mark();
-        it.start(&node).await;
-        let line = format!(" {node} is now a voter");
-        next = it.wait_for(mark, &[&line]).await;
+        let node = if left.contains(next) { next } else { first };
+        left = without(left, &node.to_string());
+        next = replace_disk(it, node).await;
     }
+}
+
+/// Returns the node that has logged that the new disk has its vote.
+pub(super) async fn replace_disk<B: Kind>(it: &mut Operator<B>, node: char) -> char {
+    it.lose(&node.to_string()).await;
+    let mark = it.mark();
+    it.start(&node.to_string()).await;
+    let line = format!(" {node} is now a voter");
+    it.wait_for(mark, &[&line]).await
 }
 
 async fn move_healthy<B: Kind>(it: &mut Operator<B>) {

@@ -7,6 +7,7 @@
 //! - A leader has everything that was committed before its term, and drops nothing from its own log.
 //! - What is committed at an index is the same everywhere and forever, in entries and snapshots alike. A quorum has it on disk.
 //! - A node acknowledges nothing, and gives no vote, that is not on its disk.
+//! - A learner gets its vote only after it has caught up, on the disk that gets the vote.
 //! - Reads see everything that was committed before them.
 //!
 //! Each run must also see the events that it is for.
@@ -221,6 +222,33 @@ fn replace() -> Bounds {
     }
 }
 
+/// A voter gets a new disk while a node joins. The demotion does not wait for that node, and the old disk can return before it.
+fn new_disk() -> Bounds {
+    Bounds {
+        joiners: vec![4],
+        proposals: 0,
+        max_term: 1,
+        beats: 2,
+        hearers: vec![vec![2, 4], vec![2, 4], vec![2, 3, 4]],
+        swaps: vec![2, 2],
+        orders: vec![Command::SetNodes(vec![1, 2, 3, 4])],
+        sights: vec![Sight::Demoted, Sight::Promoted],
+        ..Bounds::three("log-new-disk")
+    }
+}
+
+/// A voter acknowledges an entry and loses its disk. The acknowledgement can arrive after the new disk has answered.
+fn late_ack() -> Bounds {
+    Bounds {
+        max_term: 1,
+        beats: 3,
+        hearers: vec![vec![2, 3]; 3],
+        swaps: vec![2],
+        sights: vec![Sight::Commit, Sight::Promoted],
+        ..Bounds::three("log-late-ack")
+    }
+}
+
 /// The leader's disk is full for a while.
 fn full() -> Bounds {
     Bounds {
@@ -381,6 +409,21 @@ fn a_new_voter_has_all_committed_entries() {
 #[ignore = "takes long: `tests/evidence` runs it"]
 fn no_committed_entry_is_lost_when_the_leader_is_replaced() {
     check(replace());
+}
+
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn no_lagging_learner_is_promoted_when_a_voter_loses_its_disk() {
+    check(sized(new_disk(), |new_disk| Bounds {
+        hearers: Vec::new(),
+        ..new_disk
+    }));
+}
+
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn a_new_disk_gets_no_vote_for_what_the_old_one_has_acknowledged() {
+    check(late_ack());
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod joiners;
 mod known_bugs;
 mod lost_disk;
 pub(crate) mod one;
+mod promotions;
 pub(crate) mod random;
 mod rules;
 mod snapshots;

@@ -9,7 +9,7 @@ use crate::log::judge::Sight;
 use crate::view::TICK;
 
 /// The highest node id. Ids start at 1.
-pub(crate) const MOST_NODES: usize = 3;
+pub(crate) const MOST_NODES: usize = 4;
 
 /// The election timeout and the leadership timeout, in ticks. Leases are a little shorter than two ticks.
 pub(crate) const TIMEOUT: u8 = 3;
@@ -41,11 +41,15 @@ pub(crate) struct Bounds {
     pub(crate) campaigns: Vec<(u8, Vec<u8>)>,
     /// The number of heartbeats, besides those with which leaders begin.
     pub(crate) beats: u8,
+    /// The nodes that hear each heartbeat or command, in order. If empty, any nodes hear them.
+    pub(crate) hearers: Vec<Vec<u8>>,
     /// How often a tick passes in which no node does anything.
     pub(crate) ticks: u8,
     pub(crate) crashes: u8,
     /// Whether a crash leaves the newest commit index on the disk, which the node can restore at any later time.
     pub(crate) replays: bool,
+    /// The nodes that restart on their other disk, in this order. That disk is empty at first, so a second swap brings the old one back.
+    pub(crate) swaps: Vec<u8>,
     pub(crate) snapshots: u8,
     pub(crate) reads: u8,
     /// The number of flushes that fail.
@@ -72,9 +76,11 @@ impl Bounds {
             max_term: 2,
             campaigns: Vec::new(),
             beats: 0,
+            hearers: Vec::new(),
             ticks: 0,
             crashes: 0,
             replays: false,
+            swaps: Vec::new(),
             snapshots: 0,
             reads: 0,
             failures: 0,
@@ -99,6 +105,12 @@ impl Bounds {
         } else {
             Config::join(node)
         };
+        // Only a node with a store gives its disk an id.
+        let config = if self.swaps.is_empty() {
+            config
+        } else {
+            config.restore(None)
+        };
         // Timeouts are slightly shorter than whole ticks, as for elections alone (`../bounds.rs`).
         config
             .election_timeout(TICK * u32::from(TIMEOUT) - Duration::from_nanos(2))
@@ -122,6 +134,6 @@ impl Bounds {
     /// Whether the voters never change.
     pub(crate) fn keeps_voters(&self) -> bool {
         let changes = |order: &Command<u8>| matches!(order, Command::SetNodes(_));
-        !self.orders.iter().any(changes)
+        self.swaps.is_empty() && !self.orders.iter().any(changes)
     }
 }

@@ -24,6 +24,8 @@ pub(crate) enum Fault {
     AppliedApart,
     /// A committed entry is not on the disks of a quorum.
     NotOnQuorum,
+    /// A learner gets its vote without an entry that was committed before it became a learner.
+    PromotedEarly,
     StaleRead,
     CommitFell,
     /// A node is wrong about the writes that it has handed over.
@@ -67,6 +69,10 @@ pub(crate) enum Sight {
     Transferred,
     /// The voters have changed.
     Changed,
+    /// A leader turns a voter into a learner, while another learner has an empty log.
+    Demoted,
+    /// A leader gives a learner its vote.
+    Promoted,
 }
 
 impl From<Sight> for u32 {
@@ -106,6 +112,7 @@ pub(crate) fn look(keeps_voters: bool, after: &mut World, was: &Node) -> Sights 
         return sights;
     };
     note_commits(after, was, node, &mut sights);
+    judge_voters(after, was, node, &mut sights);
     let nodes = || after.nodes.iter().flatten().copied();
     let leaders = || nodes().filter(|other| other.leads && other.id != node.id);
     let leads_anew = node.leads && !(was.leads && was.term == node.term);
@@ -142,7 +149,7 @@ pub(crate) fn look(keeps_voters: bool, after: &mut World, was: &Node) -> Sights 
         let has = |id: &&u8| {
             after
                 .node(**id)
-                .is_some_and(|other| other.disk.covers(one.held))
+                .is_some_and(|other| other.voting_disk(node).covers(one.held))
         };
         voters.iter().filter(has).count() <= voters.len() / 2
     };
@@ -153,6 +160,25 @@ pub(crate) fn look(keeps_voters: bool, after: &mut World, was: &Node) -> Sights 
     after.led = *led;
     after.fault = after.fault.or(fault);
     sights
+}
+
+/// Checks the voters that a leader has added. A learner may lack the newest entries, but the first one is older than every change.
+fn judge_voters(after: &mut World, was: &Node, node: &Node, sights: &mut Sights) {
+    if !(was.leads && node.leads) || was.voters == node.voters {
+        return;
+    }
+    let lags = |id: &u8| {
+        let pair = after.node(*id).zip(after.committed.first());
+        pair.is_some_and(|(it, first)| !it.voting_disk(node).covers(first.held))
+    };
+    let learners = || node.body.raft.state().learners().iter();
+    let is_demotion = learners().any(|id| was.voters.contains(id));
+    let joiner_lags = learners().any(|id| !was.voters.contains(id) && lags(id));
+    sights.add_if(Sight::Demoted, is_demotion && joiner_lags);
+    let promoted = node.voters.iter().find(|id| !was.voters.contains(id));
+    sights.add_if(Sight::Promoted, promoted.is_some());
+    let fault = promoted.is_some_and(lags).then_some(Fault::PromotedEarly);
+    after.fault = after.fault.or(fault);
 }
 
 /// Records the entries that this node is the first to know as committed.

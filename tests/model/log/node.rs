@@ -31,6 +31,8 @@ pub(crate) enum Input<'a> {
     Failed,
     /// The node is killed and starts from its disk, which has kept this many of the unflushed entries and other writes.
     Crash(u8),
+    /// The node is killed and starts from its other disk.
+    Swap,
     /// The node replays its log up to the commit index that it has stored before its crash.
     Replay,
     /// An entry with this name is proposed.
@@ -55,6 +57,8 @@ pub(crate) struct Facts {
     /// The log that the node works with, and the part of it that survives a crash.
     pub(crate) log: Log,
     pub(crate) disk: Log,
+    /// The id and the log of the disk that is not mounted, if the node has ever run on that disk.
+    unmounted: Option<(u32, Log)>,
     /// The term on the disk. The node never falls behind it.
     pub(crate) saved_term: u64,
     pub(crate) voters: Vec<u8>,
@@ -69,6 +73,7 @@ pub(crate) struct Body {
     pub(crate) now: Instant,
     /// The flushed data.
     disk: Disk,
+    unmounted: Disk,
     /// Writes that were handed over but not flushed, and how many of them the current flush covers.
     pending: Vec<Write<u8>>,
     flushing: Option<usize>,
@@ -101,6 +106,16 @@ impl Node {
         self.body.raft.is_saved()
     }
 
+    /// The flushed log on the disk to which `leader` has tied this voter's vote.
+    pub(crate) fn voting_disk(&self, leader: &Self) -> &Log {
+        let membership = leader.body.raft.state().hard_state().membership();
+        let mut votes = membership.voters.iter().zip(&membership.disks);
+        match &self.unmounted {
+            Some((disk, log)) if votes.any(|vote| vote == (&self.id, disk)) => log,
+            _ => &self.disk,
+        }
+    }
+
     pub(crate) fn can_replay(&self) -> bool {
         self.commit < self.body.saved_commit.position.index
     }
@@ -125,6 +140,7 @@ impl Core for Body {
     fn view(&self, _: &Bounds) -> (String, u64) {
         let rest = (
             &self.disk,
+            &self.unmounted,
             &self.pending,
             self.flushing,
             &self.reads,
@@ -144,6 +160,8 @@ impl Core for Body {
             commit: self.raft.commit().max(self.replayed),
             log: self.whole().log(),
             disk: self.disk.log(),
+            unmounted: (self.unmounted.hard_state.as_ref())
+                .map(|it| (it.disk(), self.unmounted.log())),
             saved_term: hard_state.map_or(0, streamraft::HardState::term),
             voters: state.voters().to_vec(),
             tears: self.tears(),
@@ -162,6 +180,7 @@ impl Core for Body {
             Input::Failed => 3,
             Input::Compact => 4,
             Input::Replay => 5,
+            Input::Swap => 6,
             Input::Order(number, _) => 16 + number,
             Input::Crash(kept) => 32 + u32::from(kept),
             Input::Propose(name) => 256 + u32::from(name),
@@ -194,6 +213,7 @@ impl Core for Body {
                 Some(started) => body = started,
                 None => step.fault = Some(Fault::Damaged),
             },
+            Input::Swap => body = body.swap(bounds),
             Input::Replay => {
                 body.replayed = body.saved_commit.position.index;
                 step.sights.add(Sight::Replayed);
@@ -248,6 +268,7 @@ impl Body {
             raft,
             now,
             disk,
+            unmounted: Disk::default(),
             pending: Vec::new(),
             flushing: None,
             reads: Vec::new(),
@@ -375,9 +396,18 @@ impl Body {
             .commit_to_save(self.saved_commit)
             .filter(|_| bounds.replays);
         Some(Self {
+            unmounted: self.unmounted.clone(),
             saved_commit: newer.unwrap_or(self.saved_commit),
             ..Self::start(bounds, self.id(), disk, self.now, self.starts + 1)?
         })
+    }
+
+    fn swap(self, bounds: &Bounds) -> Self {
+        let started = Self::start(bounds, self.id(), self.unmounted, self.now, self.starts + 1);
+        Self {
+            unmounted: self.disk,
+            ..started.expect("a flushed disk")
+        }
     }
 
     fn compact(&mut self, step: &mut Step) {
@@ -426,7 +456,7 @@ impl Body {
         if differs || self.raft.last() != log.last().position {
             return Some(Fault::StoreApart);
         }
-        if matches!(input, Input::Crash(_)) {
+        if matches!(input, Input::Crash(_) | Input::Swap) {
             return None;
         }
         let leads = |body: &Self| {

@@ -46,6 +46,7 @@ pub(crate) struct Counts {
     beats: u8,
     ticks: u8,
     crashes: u8,
+    swaps: u8,
     snapshots: u8,
     reads: u8,
     failures: u8,
@@ -68,6 +69,8 @@ pub(crate) enum Action {
     Replay(u8),
     /// The node is killed, and restarts with this many of the unflushed entries and other writes.
     Crash(u8, u8),
+    /// The node is killed, and restarts on its other disk.
+    Swap(u8),
     /// A tick passes, and no node does anything.
     Tick,
     /// An election timeout passes, and this node campaigns. The group hears it.
@@ -93,6 +96,7 @@ impl std::fmt::Debug for Action {
             Self::Read(id) => write!(f, "{id} is asked to read"),
             Self::Compact(id) => write!(f, "{id} keeps a snapshot"),
             Self::Crash(id, kept) => write!(f, "{id} starts again with {kept} unflushed things"),
+            Self::Swap(id) => write!(f, "{id} starts again on its other disk"),
             Self::Replay(id) => write!(f, "{id} restores its commit index"),
             Self::Tick => write!(f, "a tick passes"),
             Self::Elect(id, by) => write!(f, "{id} campaigns, heard by {:?}", names(*by)),
@@ -332,6 +336,10 @@ impl Logs {
                 sights.add_if(Sight::Torn, kept > 0);
                 self.pump(world, id, Input::Crash(kept), 0);
             }
+            Action::Swap(id) => {
+                world.count.swaps += 1;
+                self.pump(world, id, Input::Swap, 0);
+            }
             Action::Tick => {
                 world.count.ticks += 1;
                 self.pass(world, 1);
@@ -384,6 +392,9 @@ impl Logs {
         if count.crashes < bounds.crashes {
             actions.extend((0..=node.tears).map(|kept| Action::Crash(id, kept)));
         }
+        if bounds.swaps.get(usize::from(count.swaps)) == Some(&id) {
+            actions.push(Action::Swap(id));
+        }
         if node.can_replay() {
             actions.push(Action::Replay(id));
         }
@@ -411,6 +422,8 @@ impl Logs {
         if count.reads < bounds.reads {
             actions.push(Action::Read(id));
         }
+        let hearers = bounds.hearers.get(usize::from(count.beats + count.orders));
+        let by = || by().filter(|by| hearers.is_none_or(|it| members(*by).eq(it.iter().copied())));
         if count.beats < bounds.beats {
             actions.extend(by().map(|by| Action::Beat(id, by)));
         }

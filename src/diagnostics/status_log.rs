@@ -9,12 +9,12 @@ use crate::diagnostics::notices::Notices;
 use crate::diagnostics::outage_log::{DEFAULT_GRACE, OutageLog};
 use crate::runtime::clock::{Alarm, now};
 use crate::types::id::{Id, NodeId};
-use crate::types::membership::SharedMembership;
+use crate::types::membership::{MembershipVersion, SharedMembership};
 use crate::types::state::{NodeState, NodeType};
 
 const LOG_TARGET: &str = "streamraft::status_log";
 
-/// How long a change of the voters may take before the leader says what it waits for.
+/// How long a step of a change of the voters may take before the leader says what it waits for.
 const CHANGE_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -23,8 +23,8 @@ pub(crate) struct StatusLog<I = NodeId> {
     leader: Option<(I, u64)>,
     /// The membership whose voters were logged last.
     membership: Option<SharedMembership<I>>,
-    /// When the unfinished change of the voters is explained next.
-    change_due: Option<Instant>,
+    /// The last step of the unfinished change of the voters, and when the wait for the next one is explained.
+    change_due: Option<(MembershipVersion, Instant)>,
     notices: Notices,
     outage: OutageLog,
     alarm: Alarm,
@@ -141,12 +141,15 @@ impl<I: Id> StatusLog<I> {
         if !self.notices.is_empty() {
             self.notices.expire(now());
         }
-        if state.hard_state().membership().is_at_target() && state.waiting_for().is_empty() {
+        let membership = state.hard_state().membership();
+        if membership.is_at_target() && state.waiting_for().is_empty() {
             self.change_due = None;
             return;
         }
-        let now = now();
-        let due = self.change_due.get_or_insert(now + CHANGE_GRACE);
+        // Each step and each new leader makes a new version, which even healthy voters need a moment to store.
+        let (now, version) = (now(), membership.version);
+        self.change_due.take_if(|(step, _)| *step != version);
+        let (_, due) = self.change_due.get_or_insert((version, now + CHANGE_GRACE));
         if now >= *due && state.node_type() == NodeType::Leader {
             *due = now + CHANGE_GRACE;
             let topic = "the change of the voters is waiting";

@@ -203,6 +203,51 @@ async fn a_change_that_waits_says_why_on_the_leader_within_ten_seconds() {
     assert_eq!(traced.count(&format!("ended: {WAITING}")), 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_does_not_blame_disks_for_a_change_that_waits_for_an_absent_node() {
+    let (traced, _guard) = support::traces::listen(tracing::Level::WARN);
+    let mut group = three().await;
+    group.order(1, Command::SetNodes(vec![1, 2, 3, 4]));
+    group.run(ms(6_000)).await;
+    group.order(1, Command::Transfer(2));
+    group.run(ms(6_000)).await;
+    assert_eq!(group.leader(), Some(2));
+    assert_eq!(traced.count("check their disks"), 0);
+    assert_eq!(traced.count("no answer from [4]: start"), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn disks_are_not_blamed_for_a_step_that_has_only_just_begun() {
+    let (traced, _guard) = support::traces::listen(tracing::Level::WARN);
+    let mut group = Group::new(5, LogLimits::default());
+    group.run(ms(100)).await;
+    for node in group.nodes.values() {
+        node.store().trouble.borrow_mut().flush_time = ms(20);
+    }
+    group.order(1, Command::SetNodes(vec![1, 2, 3, 4, 5, 6]));
+    group.run(ms(4_900)).await;
+    group.order(1, Command::SetNodes(vec![1, 2]));
+    group.run(ms(1_000)).await;
+    assert_eq!(group.nodes[&1].state().voters(), [1, 2]);
+    assert_eq!(traced.count("check their disks"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_waits_for_a_majority_is_reported_after_five_seconds() {
+    const ALARM: &str = "a majority of the voters must store the last step";
+    let (traced, _guard) = support::traces::listen(tracing::Level::WARN);
+    let mut group = three().await;
+    group.starved = Some(3);
+    group.write_steadily(1).await;
+    group.order(1, Command::SetNodes(vec![1, 3]));
+    group.run(ms(500)).await;
+    group.order(1, Command::SetNodes(vec![1]));
+    group.run(ms(4_500)).await;
+    assert_eq!(traced.count(ALARM), 0);
+    group.run(ms(1_000)).await;
+    assert_eq!(traced.count(ALARM), 1, "{:#?}", traced.lines());
+}
+
 /// The operator stops a node when the line appears, and a crash must not bring that node's vote back.
 #[tokio::test(start_paused = true)]
 async fn a_removal_is_logged_only_when_it_is_on_the_disk() {

@@ -278,8 +278,8 @@ impl<I: Id> Election<I> {
             if is_worth_telling(before) {
                 tracing::warn!(
                     node = ?self.settings.me, voter = ?peer.id, before,
-                    "a voter's disk has changed, so the voter cannot vote until it has caught up: if this warning repeats, two \
-                     processes are running with the same node id"
+                    "a voter's disk has changed, so the voter cannot vote until it has caught up: if this warning repeats \
+                     after that, two processes are running with the same node id"
                 );
             }
             peer.update_extra(|extra| extra.lost_disk = Some(sent));

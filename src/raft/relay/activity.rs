@@ -49,6 +49,8 @@ pub(crate) struct Activity {
     pub(crate) has_left: bool,
     /// The node votes from its present disk, and that fact would survive the loss of any other node.
     pub(crate) is_voter: bool,
+    /// The node is listed as a voter, but with another disk, so the leader ignores its requests.
+    has_new_disk: bool,
     /// The last index of the log, and the last one that the state machine has reported as applied.
     last: u64,
     pub(super) applied: u64,
@@ -76,6 +78,7 @@ impl Activity {
         let has_vote =
             log.election().is_settled() && membership.has_vote(me, state.hard_state().disk());
         self.is_removed = !has_vote && !membership.contains(me);
+        self.has_new_disk = !has_vote && membership.is_founded() && membership.is_voter(me);
         self.was_member |= has_vote || state.learners().contains(me);
         // A voter with a new disk, or an old member of a recovered cluster, can pass through a removal on its way in.
         self.has_left =
@@ -125,6 +128,8 @@ impl Activity {
             "this node's state machine applies commands more slowly than the cluster commits them"
         } else if self.unflushed_since.is_some_and(is_overdue) {
             "this node cannot write its log: its disk is full or stalled, or the process has too many open files"
+        } else if self.has_new_disk && self.has_remote_leader {
+            "this node has a new disk, and can only rejoin once a majority of the voters is up to date without it: check the other voters"
         } else if awaited.is_some() && self.has_remote_leader {
             "this node has fallen behind its leader: its link to the leader is slow or broken, or its disk is too slow"
         } else {

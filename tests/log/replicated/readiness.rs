@@ -146,6 +146,25 @@ async fn another_node_may_go_as_soon_as_a_node_with_a_new_disk_is_ready() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_new_disk_waits_for_a_lagging_voter_but_not_for_an_absent_node_and_says_so() {
+    let (traced, _guard) = support::traces::listen(tracing::Level::WARN);
+    let (mut group, [leader, lagging, id], [bank, ..]) = three::<Bank>(LogLimits::default()).await;
+    let node = group.nodes.get_mut(&leader).unwrap();
+    node.set_nodes([1, 2, 3, 4]).unwrap();
+    group.starved = Some(lagging);
+    group.until(bank.write(deposit(1))).await.unwrap();
+    let bank = restart::<Bank>(&mut group, id, Troubled::default()).with_timeout(ms(6_000));
+    let error = group.until(bank.read(Bank::total)).await.unwrap_err();
+    assert!(error.to_string().contains("has a new disk"), "{error}");
+    assert_ne!(traced.count("repeats after that, two processes"), 0);
+
+    group.starved = None;
+    group.run(ms(1_000)).await;
+    assert!(bank.is_ready());
+    assert_eq!(group.until(bank.read(Bank::total)).await, Ok(1));
+}
+
 /// Writes `len` bytes every 100 ms for `steps` steps, and returns whether `watched` was ready after each.
 async fn readiness_under_load(
     group: &mut Group,

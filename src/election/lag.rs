@@ -111,10 +111,15 @@ impl<I: Id> Election<I> {
         if !is_held_back {
             return step;
         }
-        let learners = staying().filter(|peer| !peer.voter && !peer.keeps_up(self.position));
+        // The removal of a voter waits for neither a learner nor a lost disk.
+        let before = self.membership().voters.len();
+        let is_removal = matches!(&step, Step::Install { voters, .. } if voters.len() < before);
+        let learners =
+            staying().filter(|peer| !is_removal && !peer.voter && !peer.keeps_up(self.position));
         let mut nodes: Vec<I> = learners.map(|peer| peer.id.clone()).collect();
         if nodes.is_empty() {
-            let behind = voters().filter(|peer| peer.is_far_behind());
+            let behind =
+                voters().filter(|peer| peer.is_far_behind() && peer.extra().lost_disk.is_none());
             nodes.extend(behind.map(|peer| peer.id.clone()));
         }
         Step::Wait(nodes)

@@ -158,6 +158,8 @@ async fn a_new_disk_waits_for_a_lagging_voter_but_not_for_an_absent_node_and_say
     let error = group.until(bank.read(Bank::total)).await.unwrap_err();
     assert!(error.to_string().contains("has a new disk"), "{error}");
     assert_ne!(traced.count("repeats after that, two processes"), 0);
+    let cause = format!("[{lagging}] must catch up");
+    assert_eq!(traced.count(&cause), 1, "{:#?}", traced.lines());
 
     group.starved = None;
     group.run(ms(1_000)).await;

@@ -114,7 +114,7 @@ impl<I> Message<I> {
     }
 
     /// Creates a report that the connection to a peer has closed. A transport passes it to its node in place of a
-    /// message, so that the node replaces a lost leader sooner.
+    /// message, so that the node replaces a lost leader sooner, and avoids a handover to a lost peer.
     ///
     /// With `exited: false`, the report is only a hint, and is harmless if the peer is still alive.
     ///

@@ -51,7 +51,8 @@ impl Dropped {
             ),
             Self::OtherCluster => (
                 "dropping messages from a cluster that was founded separately",
-                "correct the address in the peer list, or delete the store of a node that is meant to join",
+                "correct the address in the peer list, or stop a node that is meant to join and move its store aside. Keep that \
+                 store, because it may hold the only copy of some writes",
             ),
             Self::OtherPeerList => (
                 "dropping messages from a node with another peer list",

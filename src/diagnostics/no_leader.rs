@@ -192,7 +192,7 @@ fn explain_no_vote(f: &mut fmt::Formatter<'_>, waits_for: Option<&str>) -> fmt::
         Some(nodes) => write!(
             f,
             "a new cluster forms once these nodes also run on empty disks: {nodes}. If they were removed, \
-             delete the store of this node"
+             delete the store of this node, which holds no entries"
         ),
         None => {
             f.write_str("set `RECOVER_FROM` or call `force_nodes` on this node to keep its log")

@@ -128,7 +128,8 @@ impl<I: Id> Election<I> {
                         node = ?self.settings.me, ?from, ours = self.membership().cluster_id, theirs = message.cluster_id,
                         before = self.stats().foreign_cluster,
                         "received a message from a node of another cluster: correct the address in the peer list of one of the \
-                         two clusters, or, if a node is meant to join this cluster, delete its store"
+                         two clusters, or, if a node is meant to join this cluster, stop it and move its store aside. Keep that store, \
+                         because it may hold the only copy of some writes"
                     );
                 }
                 Err(Rejection::ForeignCluster)

@@ -207,7 +207,7 @@ impl fmt::Display for CompactError {
             ),
             Self::Busy => f.write_str("another snapshot is in progress: try again later"),
             Self::Full => f.write_str(
-                "there is not enough disk space for the snapshot: delete data, or enlarge the volume",
+                "there is not enough disk space for the snapshot: enlarge the volume, or shrink the state with commands, but delete no file of the log",
             ),
             Self::Order => f.write_str("the snapshot part is out of order: it must start where the previous part ended"),
             Self::Checksum => f.write_str("the parts do not match the checksum of the snapshot"),

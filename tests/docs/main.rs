@@ -9,6 +9,7 @@ mod paper;
 mod proof;
 mod readme;
 mod recipes;
+mod remedies;
 mod settings;
 mod snippets;
 mod sources;

@@ -20,8 +20,8 @@ use crate::runtime::clock::seed;
 use crate::types::id::Id;
 use crate::types::message::Command;
 
-const RESTORED_ALONE: &str = "this node was restored from a backup, but its peers belong to a running cluster: stop all nodes and \
-    restore each of them into an empty data directory, or move this node's log aside so that the node joins that cluster";
+const RESTORED_ALONE: &str = "this node was restored from a backup, but its peers belong to a running cluster: stop all nodes, \
+    move their logs aside and restore each of them, or move this node's log aside so that the node joins that cluster";
 
 #[derive(Debug)]
 pub(super) struct Relaying<I> {

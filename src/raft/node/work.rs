@@ -133,7 +133,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         let room = self.store.room_left();
         match (self.core.set_room_left(room), room) {
             (None, Some(free)) => {
-                tracing::warn!(node = ?self.node_id(), free, "the disk is nearly full: delete data, or enlarge the volume");
+                tracing::warn!(node = ?self.node_id(), free, "the disk is nearly full: enlarge the volume, or shrink the state with commands, but delete no file of the log");
             }
             (Some(_), None) => {
                 tracing::warn!(node = ?self.node_id(), "the disk has enough free space again");

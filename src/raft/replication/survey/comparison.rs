@@ -135,7 +135,8 @@ impl<I: Id> Comparison<I> {
             tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}: to find out which are wrong, the members {silent:?} must also be \
                 running, with state comparison enabled");
         } else if majority.is_empty() {
-            tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}, and no state has a majority: fix the state machine, then restore the cluster from a backup");
+            tracing::error!(node = ?me, "the replicas {named:?} differ at entry {index}, and no state has a majority: fix the state machine, then back up \
+                the replica that you trust, move all logs aside, and restore the cluster from that backup");
         } else {
             tracing::error!(node = ?me, "the replicas {named:?} differ from {majority:?} at entry {index}: fix the state machine, then restart {named:?} \
                 one at a time, with their logs moved aside");

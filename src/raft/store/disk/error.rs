@@ -14,7 +14,7 @@ use crate::types::error::debug_as_display;
 ///
 /// A damaged log may have lost committed entries, or a vote that still counts. **Do not restore an older copy**,
 /// because acknowledged writes could be lost. Start the node with a new, empty directory instead. The other nodes send
-/// it all entries, and then restore its right to vote.
+/// it all entries, and then restore its right to vote. Keep the damaged directory, because it may hold the only copy of some writes.
 #[non_exhaustive]
 pub enum DiskLogError {
     /// The operating system returned an error, for example because of a missing directory, missing permissions, a full
@@ -192,7 +192,7 @@ impl From<DiskLogError> for LogStoreError {
 }
 
 const REJOIN: &str = "start this node with a new, empty directory, and the other nodes will send it all entries (do not restore an older copy, \
-    because that can undo committed entries)";
+    because that can undo committed entries). Keep the damaged directory, because it may hold the only copy of some writes";
 
 const OWN_FOLDER: &str = "give this node its own directory, or correct its settings";
 

@@ -67,6 +67,7 @@ async fn leader(State(replica): State<ReplicaHandle>) -> Response {
 }
 
 /// Takes `true` or `false`: whether this replica can do the job. Call `set_fit` from a health check of your own in the same way.
+/// Check only what can fail on one replica alone, and not a database that all replicas use.
 async fn fit(State(replica): State<ReplicaHandle>, is_fit: String) -> StatusCode {
     let Ok(is_fit) = is_fit.trim().parse() else {
         return StatusCode::BAD_REQUEST;

@@ -2,6 +2,8 @@
 //!
 //! A health check that queries the register's database fails on every replica during an outage. If they all drained their shares, no
 //! state could be saved, and nobody would take over. So an owner first waits for a write that the leader has sent after the report.
+//!
+//! That does not make such a check safe: a database without free connections fails it, while the register's open connection still works.
 
 use super::admission::Admission;
 use super::record::{Rank, Record};

@@ -232,6 +232,12 @@ impl<I: Id> ShareState<I> {
         self.assignor.active().map(Assignor::free)
     }
 
+    /// For the leader: whether any replica accepts shares, if it knows.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(super) fn has_able_replica(&self) -> Option<bool> {
+        self.assignor.active()?.has_able_replica()
+    }
+
     /// For the leader: how long each reassigned share had no owner, and whether it has moved.
     pub(super) fn take_gaps(&mut self) -> Vec<(Duration, bool)> {
         self.assignor.take_gaps()

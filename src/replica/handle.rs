@@ -59,6 +59,9 @@ impl ReplicaHandle {
 
     /// Reports whether this replica is healthy enough to run the job. The node picks up the value within one heartbeat
     /// interval. See [`TinyRaft::set_fit`](crate::TinyRaft::set_fit).
+    ///
+    /// Check only what can fail on one replica alone, and not a common database, even that of the register. If no replica is fit, all
+    /// shares stop, and state that cannot be saved then is lost.
     pub fn set_fit(&self, is_fit: bool) {
         self.shared.is_fit.store(is_fit, Ordering::Relaxed);
     }

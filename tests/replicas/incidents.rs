@@ -164,3 +164,18 @@ async fn a_program_that_keeps_exiting_with_zero_at_once_is_reported_a_few_times_
     }
     assert!((2..10).contains(&log.count("WARN")), "{:#?}", log.lines());
 }
+
+#[test]
+fn a_service_that_starts_unfit_has_time_to_warm_up_before_the_warning() {
+    Service::run(async |service| {
+        service.start_with(|mut replica, stop| {
+            replica.handle().set_fit(false);
+            let shares = replica.shares(2).unwrap();
+            replica.run(shares.each(async |_, mut term| term.ending().await), stop)
+        });
+        service.at(10_000).await;
+        service.assert_logged("WARN", 0);
+        service.at(20_000).await;
+        service.assert_logged("no replica is fit", 1);
+    });
+}

@@ -5,6 +5,7 @@ use crate::plan::{Event, Features, Plan, Target, Work};
 use crate::register::Outage;
 use crate::scenarios::{QUICK, SECOND, SLOW, plan};
 use crate::timeline::Span;
+use crate::warnings::NOBODY_FIT;
 
 const OUTAGE: Event = Event::Outage(Outage::Refuses, SECOND.saturating_mul(12));
 
@@ -65,6 +66,20 @@ fn an_outage_that_fails_all_health_checks_moves_no_share() {
     let outage = Span::at(timeline.faults[0].span.0).extended(OUTAGE.outage_length().unwrap());
     let mut ends = timeline.leases.values().map(|it| Span::at(it.open().1));
     assert!(!ends.any(|it| it.meets(outage)), "{}", ledger.history());
+}
+
+/// The database has no free connection for the health checks, while the register's open connections still work.
+#[test]
+fn the_leader_warns_once_each_time_that_no_replica_is_fit() {
+    let [first, second] = [0, 1].map(|it| Event::Unfit(Target::Any(it), 10 * SECOND));
+    let twice = [(3, first), (0, second), (13, first), (0, second)];
+    for (events, warnings) in [
+        (&twice[..], 2),
+        (&[(3, Event::Unfit(Target::Leader, 5 * SECOND))], 0),
+    ] {
+        let history = check(&plan(service(), events)).history();
+        assert_eq!(history.matches(NOBODY_FIT).count(), warnings, "{history}");
+    }
 }
 
 /// The handover waits for a scheduled run, whose result the leader then fails to store.

@@ -13,6 +13,11 @@ use crate::timeline::{Span, Timeline, Violation, ms};
 /// A save that takes this long must have a warning.
 const SLOW_SAVE: Duration = Duration::from_millis(10_100);
 
+pub(crate) const NOBODY_FIT: &str = "all shares stop, because no replica is fit";
+
+/// Within this time without a fault, the leader learns of a replica and of its health.
+const HEALTH_DELAY: Duration = Duration::from_secs(8);
+
 /// A scheduled time in seconds, and when and where its run began.
 pub(crate) type Run = (u64, Duration, Pid);
 
@@ -108,6 +113,9 @@ impl Log {
     pub(crate) fn check(&mut self, timeline: &Timeline, plan: &Plan) -> Vec<Violation> {
         self.expect_warnings_of_slow_saves(timeline);
         self.expect_warnings_of_failovers(timeline);
+        if plan.features.has_shares() {
+            self.expect_warnings_of_stopped_shares(timeline);
+        }
         let missing = self.owed.iter().filter(|it| !self.is_paid(it, timeline));
         let missing = missing.map(|it| {
             let text = format!("{}, and no line has {:?}", it.event, it.words);
@@ -153,6 +161,27 @@ impl Log {
         }
     }
 
+    fn expect_warnings_of_stopped_shares(&mut self, timeline: &Timeline) {
+        for span in timeline.service.without(fit_spans(timeline)) {
+            let led = timeline
+                .leases_of(None)
+                .filter_map(|((process, ..), lease)| {
+                    (lease.open().within(span)?).within(timeline.lives[process].running())
+                });
+            let mut stable = led.flat_map(|it| it.without(fault_spans(timeline)));
+            if stable.any(|it| it.length() > HEALTH_DELAY) {
+                self.owed.push(Owed {
+                    rule: "silent stop of all shares",
+                    event: format!("no replica was fit in {span:?}"),
+                    process: None,
+                    // The leader may have missed a brief recovery.
+                    since: span.0.saturating_sub(HEALTH_DELAY),
+                    words: words(&["WARN", NOBODY_FIT], None),
+                });
+            }
+        }
+    }
+
     /// A killed process owes nothing.
     fn is_paid(&self, owed: &Owed, timeline: &Timeline) -> bool {
         let mut lines = self.lines.iter().filter(|line| line.time >= owed.since);
@@ -178,6 +207,16 @@ impl fmt::Display for Log {
         }
         Ok(())
     }
+}
+
+/// Each time in which a process ran, and reported itself fit.
+fn fit_spans(timeline: &Timeline) -> impl Iterator<Item = Span> {
+    let lives = timeline.lives.values();
+    lives.flat_map(|it| it.running().without(it.unfit.iter().copied()))
+}
+
+fn fault_spans(timeline: &Timeline) -> impl Iterator<Item = Span> {
+    timeline.faults.iter().map(|it| it.span)
 }
 
 fn words(words: &[&str], share: Option<u32>) -> Vec<String> {
@@ -226,6 +265,16 @@ fn is_justified(line: &Line, timeline: &Timeline, plan: &Plan) -> bool {
         let recent = || faults().filter(|it| line.time <= it.span.1 + ms(10_000));
         let is_long = faults().any(|it| it.span.0 + OUTAGE_TOLERANCE <= line.time);
         return recent().any(|it| is_long || !it.hits_only_register());
+    }
+    if has(NOBODY_FIT) {
+        // A leader can overlook a replica that has just started or recovered, or that it cannot reach.
+        let recent = Span(line.time.saturating_sub(ms(2_000)), line.time);
+        let mut faults = timeline.faults.iter().filter(|it| it.victim.is_some());
+        let is_hidden = faults.any(|it| it.span.meets(recent));
+        let mut own = timeline.lives[&line.process.unwrap()].unfit.iter();
+        return features.has_shares()
+            && own.any(|it| it.meets(recent))
+            && (is_hidden || !fit_spans(timeline).any(|it| it.within(recent) == Some(recent)));
     }
     // No plan has the causes of these.
     let causes = [

@@ -162,6 +162,13 @@ impl<I: Id> Assignor<I> {
         self.shares.iter().filter(is_free).count()
     }
 
+    /// Whether any replica accepts shares. `None`: this leader is new, and may not have heard of such a replica yet.
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    pub(super) fn has_able_replica(&self) -> Option<bool> {
+        let has_one = self.workers.values().any(|it| it.is_able);
+        (has_one || self.known_at.is_none()).then_some(has_one)
+    }
+
     fn new_worker(&self, now: Timestamp, ack: &AssignmentAck) -> Worker {
         // A process that was already running before the last loss has only stalled or was unreachable. It is not in a crash loop.
         let age = ack.at.saturating_mul(MICROSECOND);

@@ -329,6 +329,9 @@ impl RegisterNode {
 
     /// Reports whether this node is healthy enough to do its work. An unfit node hands its leadership and shares over
     /// to a fit node, if there is one. During an outage of the register, it keeps both.
+    ///
+    /// Check only what can fail on one replica alone, and not a common database, even that of the register. If no replica is fit, all
+    /// shares stop, and state that cannot be saved then is lost.
     pub fn set_fit(&mut self, is_fit: bool) {
         self.handle(Input::SetFit(is_fit));
     }

@@ -42,6 +42,28 @@ struct LateRemoval {
     promise: Duration,
 }
 
+/// Decides when a leader warns that no replica is fit.
+#[derive(Default)]
+struct UnfitWarning {
+    /// This replica has been fit under a leader. Until then, the service may only be warming up.
+    was_fit: bool,
+    /// When the current occurrence began, and whether it was logged.
+    occurrence: Option<(Instant, bool)>,
+    /// A flapping health check must not use up the lines of other incidents.
+    lines: LineBudget,
+}
+
+impl UnfitWarning {
+    /// No replica is fit at this time. Returns whether to log that now.
+    fn take_due(&mut self, time: Instant) -> bool {
+        let (since, is_logged) = self.occurrence.get_or_insert((time, false));
+        let is_warm = self.was_fit || *since + NO_SHARES_GRACE <= time;
+        let is_due = !*is_logged && is_warm && self.lines.take(time).is_ok();
+        *is_logged |= is_due;
+        is_due
+    }
+}
+
 #[derive(Default)]
 pub(super) struct NodeLog {
     status: StatusLog,
@@ -54,6 +76,7 @@ pub(super) struct NodeLog {
     no_shares_at: Option<Instant>,
     /// When to repeat the warning about an outage of the register.
     outage_at: Option<Instant>,
+    unfit: UnfitWarning,
     unheard: Option<UnheardLeader>,
     /// The end of the lease at the last poll.
     lease: Option<Instant>,
@@ -97,6 +120,7 @@ impl RegisterNode {
         self.warn_of_late_removal();
         self.warn_of_failover();
         self.warn_of_deletion();
+        self.warn_if_nobody_is_fit();
         self.explain_unheard_leader();
         let (election, client) = (&self.election, &self.client);
         let explain = || Some(explain(&self.me, election, client));
@@ -156,6 +180,20 @@ impl RegisterNode {
                 false => "; this replica is stopping, so it leaves the job to the next one",
             };
             tracing::warn!("this replica has taken over from {leader}, which {cause}{only}");
+        }
+    }
+
+    fn warn_if_nobody_is_fit(&mut self) {
+        let warning = &mut self.log.unfit;
+        warning.was_fit |= self.election.is_fit() && self.state.leader.is_some();
+        match self.election.lacks_fit_replica() {
+            Some(true) if warning.take_due(now()) => tracing::warn!(
+                "all shares stop, because no replica is fit, and state that cannot be saved now is lost: the health check probably \
+                 tests something that all replicas use, such as a database. Call `set_fit(false)` only for what can fail on one \
+                 replica alone"
+            ),
+            Some(false) => warning.occurrence = None,
+            _ => {}
         }
     }
 

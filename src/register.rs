@@ -78,9 +78,10 @@
 //!   leader is stopping, so a login that takes more than 250 ms delays a planned handover. An open connection sends a
 //!   TCP keepalive every 30 s (`keepalives_idle`). If the server or a NAT has dropped the connection, the next
 //!   operation replaces it.
-//! - **A slow answer or an SQL error closes no working connection**, because an overloaded server may have no other.
-//!   If an answer is late or an error repeats, the replica opens a second connection, and closes the first one only
-//!   when the second one works. It also closes a connection whose server is read-only or has not answered for 15 s.
+//! - **A replica keeps its connection while the server is slow, contended or short of resources**, because an overloaded
+//!   server may have no other. A missing synchronous standby counts as slow. If an answer is late or a shortage persists,
+//!   the replica opens a second connection, and closes the first one only when the second one works. After any other
+//!   error, or 15 s without an answer, it closes the connection, which frees the slot for a new one.
 //! - **`pgbouncer` is supported**, including `pool_mode = transaction`, because each operation is one transaction. It
 //!   keeps one pool per database and role, so a register that uses the application's role waits behind the
 //!   application's queries. Give the register its own role.

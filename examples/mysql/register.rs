@@ -19,6 +19,10 @@ use streamraft::register::{Register, Versioned};
 const DUPLICATE_KEY: u16 = 1062;
 /// The server, the user or the account has reached its limit of connections.
 const TOO_MANY_CONNECTIONS: [u16; 3] = [1040, 1203, 1226];
+/// A lock timeout, a deadlock, an interrupted statement, and the statement timeouts of `MariaDB` and `MySQL`.
+const CONTENTION: [u16; 5] = [1205, 1213, 1317, 1969, 3024];
+/// The server lacks disk space, memory or room for a prepared statement.
+const SHORTAGE: [u16; 6] = [1021, 1037, 1038, 1041, 1114, 1461];
 const READ_ONLY: &str = "the server is read-only: use the address of the primary";
 
 pub(crate) struct MySql {
@@ -71,6 +75,17 @@ impl MySql {
     }
 }
 
+/// Whether the spare is worth keeping after this result. One that fails for another reason than load, such as outdated privileges,
+/// would occupy the slot that a new connection needs.
+fn is_usable<T>(result: &Result<T, Error>) -> bool {
+    let Err(Error::Server(error)) = result else {
+        return result.is_ok();
+    };
+    error.code == DUPLICATE_KEY
+        || CONTENTION.contains(&error.code)
+        || SHORTAGE.contains(&error.code)
+}
+
 impl Register for MySql {
     type Error = Error;
 
@@ -80,7 +95,7 @@ impl Register for MySql {
             "select version, value from streamraft_registers where name = ? lock in share mode";
         let (mut connection, is_spare) = self.connect().await?;
         let row = connection.exec_first(sql, (&self.name,)).await;
-        if is_spare {
+        if is_spare && is_usable(&row) {
             self.replace_spare(Some(connection));
         }
         Ok(row?.map(|(version, value)| Versioned { version, value }))
@@ -100,7 +115,7 @@ impl Register for MySql {
             connection.exec_drop(sql, row).await
         };
         let is_swapped = written.is_ok() && connection.affected_rows() == 1;
-        if is_swapped || is_spare {
+        if is_swapped || is_spare && is_usable(&written) {
             self.replace_spare(Some(connection));
         }
         match written {

@@ -149,6 +149,38 @@ async fn the_example_uses_tcp_and_tls_and_leaves_a_demoted_primary() {
 }
 
 #[tokio::test]
+async fn on_a_full_server_the_spare_survives_overload_and_frees_its_slot_after_other_errors() {
+    let (folder, port) = (Folder::new(), ReservedPort::new().unwrap());
+    let (_server, url) = install(&folder, &port, &[]).await;
+    let mut admin = Conn::from_url(format!("{url}?prefer_socket=false"))
+        .await
+        .unwrap();
+    let user =
+        "flush privileges; create user app with max_user_connections 1; grant all on shop.* to app";
+    admin.query_drop(user).await.unwrap();
+    let register = MySql::new(&url.replace("root@", "app@"), "orders").unwrap();
+    let version = register.swap(None, Vec::new()).await.unwrap();
+    let spare = "select id from information_schema.processlist where user = 'app'";
+    let spare: u64 = admin.query_first(spare).await.unwrap().unwrap();
+    // A lock timeout, a full disk, and a missing privilege. Each error proves that the spare has survived the previous one.
+    for code in [1205, 1021, 1142] {
+        let trigger = format!(
+            "create or replace definer = app trigger fail before update on streamraft_registers for each row
+             if connection_id() = {spare} then signal sqlstate '45000' set mysql_errno = {code}, message_text = 'planted'; end if"
+        );
+        admin.query_drop(trigger).await.unwrap();
+        let error = register.swap(version.clone(), vec![1]).await.unwrap_err();
+        assert!(error.to_string().contains("planted"), "{error}");
+    }
+    let began = Instant::now();
+    while let Err(error) = register.swap(version.clone(), vec![1]).await {
+        let is_spare = error.to_string().contains("planted");
+        assert!(!is_spare && began.elapsed() < PATIENCE, "{error}");
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test]
 async fn a_row_in_mariadb_is_a_register_and_survives_crashes_of_leader_and_server() {
     let (folder, port) = (Folder::new(), ReservedPort::new().unwrap());
     let (mut server, url) = install(&folder, &port, &[]).await;

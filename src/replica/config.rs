@@ -38,7 +38,7 @@ pub struct ReplicaConfig {
     pub(crate) address: Option<String>,
     #[serde(default)]
     pub(crate) id: Option<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "parse::read_listen")]
     pub(crate) listen: Option<String>,
     #[serde(default)]
     pub(crate) service: Option<String>,

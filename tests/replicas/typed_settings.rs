@@ -114,6 +114,27 @@ fn values_without_one_meaning_are_refused_with_an_example() {
     }
 }
 
+#[test]
+fn a_file_may_give_the_port_as_a_number() {
+    let read = |listen: &str| {
+        let text = format!(r#"{{ "cluster": "orders", "listen": {listen} }}"#);
+        serde_json::from_str::<ReplicaConfig>(&text)
+    };
+    let unset = ReplicaConfig::named("orders");
+    assert_eq!(read("null").unwrap(), unset);
+    for listen in ["7000", "0", "65535", "\"7000\"", "\"127.0.0.1:7000\""] {
+        let expected = unset.clone().listen(listen.trim_matches('"'));
+        assert_eq!(read(listen).unwrap(), expected);
+    }
+    for listen in ["65536", "-1", "70.5", "true"] {
+        let error = read(listen).unwrap_err().to_string();
+        assert!(
+            error.contains(listen) && error.contains("a port"),
+            "{error}"
+        );
+    }
+}
+
 /// Until the second release, a cluster name was used exactly as typed.
 #[test]
 fn a_vote_of_a_cluster_with_a_line_end_in_its_name_still_opens() {

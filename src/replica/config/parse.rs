@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use humantime_serde::re::humantime::parse_duration;
-use serde::de::{Deserializer, Error, Visitor};
+use serde::de::{Deserializer, Error, Unexpected, Visitor};
 
 /// The value without spaces, a byte-order mark and quotes around it.
 pub(crate) fn tidy(value: &str) -> &str {
@@ -71,6 +71,48 @@ pub(super) fn read_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Durati
     }
 
     from.deserialize_any(Typed)
+}
+
+/// Reads an optional address or port from a configuration file. The port may be a number.
+pub(super) fn read_listen<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    struct Typed;
+
+    impl<'de> Visitor<'de> for Typed {
+        type Value = Option<String>;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("a port up to 65535 for `listen`, or an address in quotes")
+        }
+
+        fn visit_none<E: Error>(self) -> Result<Self::Value, E> {
+            Ok(None)
+        }
+
+        fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
+            Ok(None)
+        }
+
+        fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
+            from.deserialize_any(self)
+        }
+
+        fn visit_str<E: Error>(self, value: &str) -> Result<Self::Value, E> {
+            Ok(Some(value.to_owned()))
+        }
+
+        fn visit_u64<E: Error>(self, value: u64) -> Result<Self::Value, E> {
+            let invalid = |_| E::invalid_value(Unexpected::Unsigned(value), &self);
+            Ok(Some(u16::try_from(value).map_err(invalid)?.to_string()))
+        }
+
+        // All integers of TOML are signed.
+        fn visit_i64<E: Error>(self, value: i64) -> Result<Self::Value, E> {
+            let invalid = |_| E::invalid_value(Unexpected::Signed(value), &self);
+            Ok(Some(u16::try_from(value).map_err(invalid)?.to_string()))
+        }
+    }
+
+    from.deserialize_option(Typed)
 }
 
 /// `7501` and `:7501` mean all addresses of the host.

@@ -79,7 +79,7 @@ async fn save<T: StateMachine>(
     may_replace: bool,
 ) -> io::Result<()> {
     let file = file.to_owned();
-    let written = blocking::run("state-backup", move || {
+    let write = blocking::with_context(move || {
         let (position, capture) = (stored.position, stored.capture());
         drop(stored);
         let snapshot = capture.finish_blocking().result;
@@ -88,7 +88,8 @@ async fn save<T: StateMachine>(
             let message = format!("cannot write the backup {}: {error}", file.display());
             io::Error::new(error.kind(), message)
         })
-    })?;
+    });
+    let written = blocking::run("state-backup", write)?;
     written.await.map_err(io::Error::other)?
 }
 

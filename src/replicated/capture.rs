@@ -42,7 +42,8 @@ impl<R: Send + 'static> Capture<R> {
         let draft = match guarded(|| Ok(state.cheap_copy())) {
             Ok(Some(copy)) => {
                 // The copy is dropped before the checks, which need memory for a decoded state.
-                let work = Box::new(move || finish(guarded(move || encode(&copy))));
+                let work = move || finish(guarded(move || encode(&copy)));
+                let work = Box::new(blocking::with_context(work));
                 let is_slow = true;
                 return Self { is_slow, work };
             }
@@ -51,7 +52,7 @@ impl<R: Send + 'static> Capture<R> {
         };
         Self {
             is_slow: draft.as_ref().is_ok_and(|draft| len(draft) >= LARGE),
-            work: Box::new(move || finish(draft)),
+            work: Box::new(blocking::with_context(move || finish(draft))),
         }
     }
 

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::yield_now;
 
+use crate::runtime::blocking::with_context;
 use crate::runtime::clock::now;
 use crate::runtime::request_queue::{self, Deposit, Receiver, Sender};
 
@@ -66,7 +67,7 @@ impl Encoder {
 
     /// Leaves a job to the future that applies the log. Keep the result while you wait for the answer.
     pub(super) fn defer(&self, job: impl FnOnce() + Send + 'static) -> Deposit<'_, Job> {
-        self.jobs.send(Box::new(job), 1)
+        self.jobs.send(Box::new(with_context(job)), 1)
     }
 
     fn nanos(&self, at: Instant) -> u64 {

@@ -12,6 +12,7 @@ mod connections;
 mod listener;
 mod patience;
 mod query_threads;
+mod reply_budget;
 mod scheduler;
 mod server;
 mod targets;
@@ -22,7 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use self::patience::Patience;
 use super::RequestError;
@@ -48,6 +49,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a node shows that it is still running a query.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long a client may pause while it receives a response.
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sending this many bytes counts as progress.
 const CHUNK: usize = 64 << 10;
@@ -103,7 +107,7 @@ fn frame(message: &impl Serialize) -> io::Result<Vec<u8>> {
     Ok(frame)
 }
 
-async fn send_frame(socket: &mut ClientSocket, frame: &[u8]) -> io::Result<()> {
+async fn send_frame(socket: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -> io::Result<()> {
     socket.write_all(frame).await?;
     socket.flush().await
 }

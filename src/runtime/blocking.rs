@@ -73,6 +73,16 @@ pub(crate) fn isolate(
     })
 }
 
+/// Makes `work` run with the caller's tokio runtime and tracing span, on whichever thread. The user's code may spawn tasks and log.
+#[cfg(feature = "replicated")]
+pub(crate) fn with_context<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    let (runtime, span) = (Handle::try_current(), tracing::Span::current());
+    move || {
+        let _runtime = runtime.as_ref().map(Handle::enter);
+        span.in_scope(work)
+    }
+}
+
 /// Lets blocking work wait. Never call it in a future.
 #[cfg(any(
     feature = "file",

@@ -12,10 +12,11 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout};
 
 use super::patience::Patience;
-use super::query_threads::QueryThreads;
+use super::query_threads::{QueryThreads, Turn};
+use super::reply_budget::{MAX_SMALL_REPLY, ReplyBudget};
 use super::{
     IDLE_TIMEOUT, KEEPALIVE_INTERVAL, MAX_LANES, MAX_REQUEST, MAX_RESPONSE, Request, Response,
-    check_len, receive, send, send_frame,
+    SEND_TIMEOUT, check_len, frame, receive, send, send_frame,
 };
 use crate::leadership::Leadership;
 use crate::raft::SessionRequest;
@@ -25,9 +26,6 @@ use crate::replicated::{
 };
 use crate::transport::{ClientSocket, accepts_keepalives};
 use crate::types::id::NodeId;
-
-/// How long a client may pause while it receives a response.
-const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a query keeps the state locked while it waits for a thread. Without this time, only one quick query per thread would run
 /// between two batches of commands. Without its end, a backlog of slow queries would hold up the commands.
@@ -51,6 +49,7 @@ pub(in crate::replicated) struct Server<T> {
     node_id: NodeId,
     queries: Arc<OnceLock<QueryFn<T>>>,
     query_threads: QueryThreads,
+    reply_budget: ReplyBudget,
 }
 
 impl<T: StateMachine> Server<T> {
@@ -66,6 +65,7 @@ impl<T: StateMachine> Server<T> {
             node_id,
             queries,
             query_threads: QueryThreads::new(),
+            reply_budget: ReplyBudget::new(),
         }
     }
 
@@ -74,8 +74,11 @@ impl<T: StateMachine> Server<T> {
         let mut patience = Patience::new(IDLE_TIMEOUT, Some(Instant::now() + IDLE_TIMEOUT));
         let request = receive(socket, len, MAX_REQUEST, &mut patience).await?;
         let is_running = AtomicBool::new(false);
-        let mut result = pin!(self.respond(request, &is_running));
-        let result = loop {
+        let mut result = pin!(async {
+            let mut turn = None;
+            (self.respond(request, &is_running, &mut turn).await, turn)
+        });
+        let (result, turn) = loop {
             match select(
                 &mut result,
                 pin!(timeout(KEEPALIVE_INTERVAL, socket.read_u8())),
@@ -94,6 +97,13 @@ impl<T: StateMachine> Server<T> {
                 timeout(SEND_TIMEOUT, send_frame(socket, &0_u32.to_be_bytes())).await??;
             }
         };
+        if let Some(turn) = turn {
+            let frame = frame(&self.response(result))?;
+            return self
+                .reply_budget
+                .send(socket, &frame, turn, &self.query_threads)
+                .await;
+        }
         let mut patience = Patience::new(SEND_TIMEOUT, None);
         send(socket, &self.response(result), &mut patience).await
     }
@@ -107,13 +117,13 @@ impl<T: StateMachine> Server<T> {
     }
 
     /// Runs a query on another thread, so that this one keeps serving clients. Sets `is_running` when the query starts. Until then,
-    /// the client can move to another node without running it twice.
+    /// the client can move to another node without running it twice. A large reply keeps the turn, for the [`ReplyBudget`].
     async fn run_query(
         &self,
         answer: QueryFn<T>,
         query: Bytes,
         is_running: &AtomicBool,
-    ) -> Result<Bytes, RequestError> {
+    ) -> Result<(Bytes, Option<Turn>), RequestError> {
         let stored = self.handle.confirmed_state().await?;
         let mut waiting = pin!(self.query_threads.turn());
         let (turn, stored) = match timeout(MAX_LOCKED_WAIT, &mut waiting).await {
@@ -124,16 +134,20 @@ impl<T: StateMachine> Server<T> {
             }
         };
         is_running.store(true, Relaxed);
-        let query = move || answer(&stored.state, &query);
+        let query = move |turn| {
+            let reply = answer(&stored.state, &query).map_err(RequestError::Invalid)?;
+            let turn = (reply.len() > MAX_SMALL_REPLY).then_some(turn);
+            Ok((check_len("reply", reply, MAX_RESPONSE)?, turn))
+        };
         let reply = self.query_threads.run(turn, query).await;
-        let reply = reply.unwrap_or_else(|| Err("the query panicked".to_owned()));
-        check_len("reply", reply.map_err(RequestError::Invalid)?, MAX_RESPONSE)
+        reply.unwrap_or_else(|| Err(RequestError::Invalid("the query panicked".to_owned())))
     }
 
     async fn respond(
         &self,
         request: Option<Request>,
         is_running: &AtomicBool,
+        kept_turn: &mut Option<Turn>,
     ) -> Result<Option<Bytes>, RequestError> {
         let invalid = |problem: &str| RequestError::Invalid(problem.to_owned());
         let proposal = match request.ok_or_else(|| {
@@ -171,7 +185,9 @@ impl<T: StateMachine> Server<T> {
                 let answer = answer.ok_or_else(|| {
                     invalid("the node serves no queries: call `Replicated::serve_queries` on it")
                 })?;
-                return self.run_query(*answer, query, is_running).await.map(Some);
+                let (reply, turn) = self.run_query(*answer, query, is_running).await?;
+                *kept_turn = turn;
+                return Ok(Some(reply));
             }
         };
         match self.handle.submit(proposal, self.handle.deadline()).await? {

@@ -3,6 +3,7 @@
 mod any_value;
 mod backups;
 mod bursts;
+mod callbacks;
 mod clients;
 mod copies;
 mod crowds;

@@ -205,6 +205,41 @@ async fn a_large_reply_on_a_slow_link_is_sent_once() {
 }
 
 #[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
+async fn clients_that_stop_reading_hold_limited_memory_and_give_way_to_others() {
+    if !in_own_process(256) {
+        return;
+    }
+    let log = support::traces::listen_everywhere(tracing::Level::DEBUG);
+    let folder = Folder::new();
+    with_node(alone(&folder), async move |node| {
+        let mut stalled = Vec::new();
+        for _ in 0..16 {
+            let mut socket = Socket::dial(node).await;
+            // Asks for 8 MiB, which is more than the kernel buffers.
+            socket.send(&[2, 5, 0xce, 0, 0x80, 0, 0]).await;
+            stalled.push(socket);
+        }
+        until(|| QUERIES.load(SeqCst) == 16).await;
+        // Eight replies fill the budget, and the other eight keep all turns.
+        assert_eq!(client([node]).read(1).await.unwrap(), "x");
+        assert!(log.count("the client has stopped reading") > 0);
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "second level: `tests/long` runs it"]
+async fn a_reply_of_the_largest_size_is_sent() {
+    let folder = Folder::new();
+    with_node(alone(&folder), async |node| {
+        let largest = (64 << 20) - 5;
+        assert_eq!(client([node]).read(largest).await.unwrap().len(), largest);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_node_without_a_majority_does_not_keep_its_clients_waiting() {
     if !in_own_process(256) {
         return;

@@ -130,7 +130,8 @@ impl<T: StateMachine> Server<T> {
             Ok(turn) => (turn, stored),
             Err(_) => {
                 drop(stored);
-                (waiting.await, self.handle.local_state().await?)
+                let turn = waiting.await;
+                (turn, self.handle.lock_state(self.handle.deadline()).await?)
             }
         };
         is_running.store(true, Relaxed);

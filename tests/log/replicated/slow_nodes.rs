@@ -127,6 +127,30 @@ async fn a_slow_query_runs_once_and_blocks_no_other_client() {
     .await;
 }
 
+#[tokio::test]
+async fn a_query_that_waits_for_its_turn_is_answered_before_the_first_write() {
+    if !in_own_process(256) {
+        return;
+    }
+    let folder = Folder::new();
+    with_node(alone(&folder), async |node| {
+        let mut sockets = Vec::new();
+        for _ in 0..9 {
+            let mut socket = Socket::dial(node).await;
+            socket.send(&read_request(SLOW)).await;
+            sockets.push(socket);
+        }
+        until(|| QUERIES.load(SeqCst) == 8).await;
+        real_pause(100).await;
+        IS_RELEASED.store(true, SeqCst);
+        for socket in &mut sockets {
+            socket.receive().await;
+        }
+        assert_eq!(QUERIES.load(SeqCst), 9);
+    })
+    .await;
+}
+
 /// Makes the limit of threads apply to this thread and to those that it starts. It does not apply to a privileged user.
 #[cfg(target_os = "linux")]
 fn drop_privileges() {

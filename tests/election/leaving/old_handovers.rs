@@ -102,3 +102,19 @@ fn an_old_resignation_outweighs_priority_unless_the_leader_stops() -> Result<(),
     }
     Ok(())
 }
+
+#[test]
+fn a_recent_resignation_outweighs_priority_even_if_the_leader_stops() -> Result<(), Failed> {
+    let nodes = tuned(1..=5, |config| {
+        let is_preferred = *config.node_id() <= 2;
+        config.leader_priority(is_preferred.into())
+    });
+    let mut cluster = nodes.conditions(delay(0, 2)).build(1)?;
+    cluster.run(ms(10_000))?;
+    order(&mut cluster, 1, Command::Resign)?;
+    cluster.run(ms(1_000))?;
+    order(&mut cluster, 2, Command::Stop)?;
+    cluster.run(ms(100))?;
+    assert_eq!(holder(cluster.world()), Some(3));
+    Ok(())
+}

@@ -5,7 +5,7 @@ use streamraft::{Command, LogPosition, Message, MessageKind};
 use support::traces::listen;
 use tracing::Level;
 
-use crate::cluster::{Cluster, Failed, delay, hear, holder, ms, nodes, order, state};
+use crate::cluster::{Cluster, Failed, delay, hear, holder, ms, nodes, order, state, tuned};
 use crate::one::{One, heartbeat_response_at, is_timeout_now};
 
 /// A cluster that node 1 leads, halfway between two heartbeats.
@@ -125,4 +125,50 @@ fn a_leader_that_resigns_before_any_response_still_names_a_successor() {
     node.election.set_position(LogPosition::new(1, 8));
     let out = node.command(Command::Resign).unwrap();
     assert_eq!(out.receivers(is_timeout_now), [2]);
+}
+
+#[test]
+fn a_group_does_not_hand_over_to_a_node_that_has_exited() -> Result<(), Failed> {
+    let mut cluster = Cluster::groups(1..=3, 1).conditions(delay(2, 2)).build(1)?;
+    assert_eq!(cluster.settle(ms(10_000))?, 1);
+    cluster.run(ms(1_000))?;
+    cluster.crash(&2)?;
+    cluster.run(ms(5))?;
+    cluster.ask(&1, (None, Some(Command::Resign)))?;
+    assert_eq!(cluster.settle(ms(20))?, 3);
+    Ok(())
+}
+
+#[test]
+fn a_leader_that_resigns_prefers_its_predecessor_to_a_node_that_is_leaving() -> Result<(), Failed> {
+    let mut cluster = led(3)?;
+    order(&mut cluster, 1, Command::Transfer(2))?;
+    cluster.run(ms(40_000))?;
+    // Node 3 stays a voter, because its replacement never starts.
+    order(&mut cluster, 2, Command::SetNodes(vec![1, 2, 4]))?;
+    cluster.run(ms(200))?;
+    let term = state(&cluster, 2).term();
+    order(&mut cluster, 2, Command::Resign)?;
+    assert_eq!(cluster.settle(ms(100))?, 1);
+    assert_eq!(state(&cluster, 1).term(), term + 1);
+    Ok(())
+}
+
+#[test]
+fn a_transfer_that_a_resignation_overrides_is_logged() -> Result<(), Failed> {
+    let (transfer, resign) = (Command::Transfer(3), Command::Resign);
+    for commands in [[&transfer, &resign], [&resign, &transfer]] {
+        let mut cluster = tuned(1..=3, |config| config.drain_timeout(ms(300))).build(1)?;
+        assert_eq!(cluster.settle(ms(10_000))?, 1);
+        cluster.run(ms(500))?;
+        let (log, _guard) = listen(Level::WARN);
+        for command in commands {
+            order(&mut cluster, 1, command.clone())?;
+        }
+        cluster.crash(&3)?;
+        cluster.run(ms(400))?;
+        assert_eq!(holder(cluster.world()), Some(2));
+        assert_eq!(log.count("leadership transfer to 3 failed"), 1);
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 """The typed API beside etcd, with user records of ten fields: three processes each, on this machine, in one interleaved run.
 
     benches/etcd/typed.py [--rounds 3] [--seconds 6] [--megabytes 10] [--folder DIR] [--etcd PATH]
-    benches/etcd/typed.py --sizes [1 10 100] [--folder DIR]
+    benches/etcd/typed.py --sizes [1 10 100] [--busy PROCESSES] [--folder DIR]
 
 The typed API runs twice: with a `HashMap`, and with an `imbl::HashMap` and `StateMachine::cheap_copy`. `--kinds plain` or
 `--kinds copy` selects one of them. With `--baseline PATH`, another build of `typed_node` takes its turns in the same run.
@@ -10,12 +10,16 @@ The typed API runs twice: with a `HashMap`, and with an `imbl::HashMap` and `Sta
 **Beside etcd.** All rows have 64 callers, each of which waits for its answer. Over HTTP and gRPC, they are spread evenly over all
 three nodes, and send the same keys and the same JSON. The typed nodes parse it, and etcd stores it as it is. Over gRPC, the callers
 have a connection each, or share eight. All sides sync before they acknowledge. A typed cluster runs only during its own turn, because
-its snapshots and comparisons would take CPU time from etcd. Rates and percentiles are the medians of the rounds. CPU time
+its snapshots and comparisons would take CPU time from etcd. Rates and latencies are the medians of the rounds. CPU time
 is that of all three servers in all rounds, including the snapshots that a load has begun.
 
 **Sizes.** For each size, one caller overwrites the whole state in commands of 100 kB, until every node has taken two snapshots. The pause is the longest
 write of a second caller in that time. Memory is the peak of any node, disk is the largest data directory afterwards, and a restart
 lasts from the start of a killed follower to its first linearizable read, about halfway between two of its snapshots.
+
+**A busy host.** With `--busy`, that many processes spin beside the nodes, while four callers overwrite the state in commands of 100 kB
+until every node has taken three snapshots. Disk and memory are the peaks of any node. The time is the longest that a background thread
+has spent on one snapshot or comparison.
 
 It has the needs of `kv.py`, and ends only the processes that it has started.
 """
@@ -28,11 +32,13 @@ import random
 import shutil
 import signal
 import statistics
+import subprocess
 import sys
 import tempfile
 import urllib.request
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -49,6 +55,20 @@ RATIOS = [*(("HTTP, writes", f"etcd, {api}, writes") for api in ("gRPC", "gRPC, 
 Figures = dict[str, float]
 Rows = Iterator[tuple[str, Figures]]
 Builds = dict[str, str]  # the program, by the prefix of its rows
+
+
+def encoding_threads(member: Member) -> list[Path]:
+    threads = []
+    for name in Path(f"/proc/{member.process.pid}/task").glob("*/comm"):
+        with contextlib.suppress(OSError):  # the thread may have ended
+            if name.read_text().startswith("state-encode"):
+                threads.append(name.parent)
+    return threads
+
+
+def peak_memory(member: Member) -> int:
+    status = Path(f"/proc/{member.process.pid}/status").read_text()
+    return int(status.split("VmHWM:")[1].split()[0]) * 1024
 
 
 class Nodes(Kvs):
@@ -95,24 +115,27 @@ class Nodes(Kvs):
 
     def settle(self) -> None:
         """Waits until all nodes have applied everything, and none encodes its state."""
-
-        def is_encoding(member: Member) -> bool:
-            for name in Path(f"/proc/{member.process.pid}/task").glob("*/comm"):
-                with contextlib.suppress(OSError):  # the thread may have ended
-                    if name.read_text().startswith("state-encode"):
-                        return True
-            return False
-
         while True:
             for member in self.members:
                 self.await_read(member)
             self.rest(0.2)
-            if not any(map(is_encoding, self.members)):
+            if not any(map(encoding_threads, self.members)):
                 return
 
     def overwrite(self, count: int) -> None:
         self.ask(self.member(), "POST", f"import/{self.users}/{count}")
         self.settle()
+
+    def stored(self, member: Member) -> int:
+        size = 0
+        for file in (self.folder / f"{member.name}.node").iterdir():
+            with contextlib.suppress(FileNotFoundError):  # a snapshot may have been replaced
+                size += file.stat().st_blocks * 512
+        return size
+
+    def snapshot(self, member: Member) -> int:
+        """The index of the newest snapshot, whose file is `snapshot-TERM-INDEX-CHECKSUM`."""
+        return max((int(it.name.split("-")[2]) for it in (self.folder / f"{member.name}.node").glob("snapshot-*")), default=0)
 
     def captures(self) -> float:
         """The number of snapshots and comparisons so far, per node."""
@@ -158,9 +181,9 @@ def typed_turn(name: str, nodes: Nodes, bench: str, seconds: float) -> Rows:
     http = Users(nodes.users, f"{name}, HTTP", nodes, bench, "at")
     loads = {
         "HTTP, writes": partial(http.measure, 0, seconds),
-        "HTTP, reads": partial(http.measure, 100, seconds / 4),
-        "in the leader's process, writes": partial(nodes.burst, 0, seconds),
-        "in a follower's process, writes": partial(nodes.burst, 1, seconds / 2),
+        "HTTP, reads": partial(http.measure, 100, seconds / 8),
+        "in the leader's process, writes": partial(nodes.burst, 0, seconds / 8),
+        "in a follower's process, writes": partial(nodes.burst, 1, seconds / 8),
     }
     for row, load in loads.items():
         before, figures = nodes.captures(), with_cpu(nodes, load)
@@ -170,7 +193,7 @@ def typed_turn(name: str, nodes: Nodes, bench: str, seconds: float) -> Rows:
 
 def etcd_turn(sides: list[Users], seconds: float) -> Rows:
     grpc, shared, http = sides
-    for side, reads, share in [(grpc, 0, 1), (shared, 0, 1), (http, 0, 0.5), (grpc, 100, 0.25)]:
+    for side, reads, share in [(grpc, 0, 1), (shared, 0, 1), (http, 0, 0.5), (grpc, 100, 0.125)]:
         yield f"{side.name}, {'reads' if reads else 'writes'}", with_cpu(side.cluster, partial(side.measure, reads, seconds * share))
 
 
@@ -206,13 +229,14 @@ def compare(options: argparse.Namespace, builds: Builds, folder: Path) -> None:
 
 
 def print_comparison(found: dict[str, list[Figures]]) -> None:
-    print(f"\n| {CALLERS} callers | per second | 99th percentile, ms | longest, ms | CPU per request, µs | snapshots and comparisons per node |")
+    print(f"\n| {CALLERS} callers | per second | 99th percentile, ms | longest (by round), ms | CPU per request, µs | snapshots and comparisons per node |")
     print("|---|---|---|---|---|---|")
     for name, rounds in sorted(found.items()):
-        rate, p99 = (statistics.median(it[key] for it in rounds) for key in ("per_second", "p99_ms"))
+        rate, p99, longest = (statistics.median(it[key] for it in rounds) for key in ("per_second", "p99_ms", "max_ms"))
+        each = ", ".join(f"{it['max_ms']:.0f}" for it in rounds)
         captures = f"{sum(it['captures'] for it in rounds):.0f}" if "captures" in rounds[0] else ""
         cpu = 1e6 * sum(it["cpu"] for it in rounds) / sum(it["count"] for it in rounds)
-        print(f"| {name} | {rate:,.0f} | {p99:,.1f} | {max(it['max_ms'] for it in rounds):,.0f} | {cpu:,.0f} | {captures} |")
+        print(f"| {name} | {rate:,.0f} | {p99:,.1f} | {longest:,.0f} ({each}) | {cpu:,.0f} | {captures} |")
     print("\n| row | relative to | median (range) |\n|---|---|---|")
     pairs = [(name, other) for name in sorted(found) for row, other in RATIOS if name.endswith(row) and not name.startswith("etcd")]
     for name, other in pairs:
@@ -221,21 +245,10 @@ def print_comparison(found: dict[str, list[Figures]]) -> None:
 
 
 def measure_size(nodes: Nodes) -> list[str]:
-    def peak(member: Member) -> int:
-        status = Path(f"/proc/{member.process.pid}/status").read_text()
-        return int(status.split("VmHWM:")[1].split()[0]) * 1024
-
-    def stored(member: Member) -> int:
-        return sum(it.stat().st_blocks * 512 for it in (nodes.folder / f"{member.name}.node").rglob("*"))
-
-    def snapshot(member: Member) -> int:
-        """The index of the newest snapshot, whose file is `snapshot-TERM-INDEX-CHECKSUM`."""
-        return max((int(it.name.split("-")[2]) for it in (nodes.folder / f"{member.name}.node").glob("snapshot-*")), default=0)
-
     def write_until_snapshot(members: list[Member], step: int) -> None:
         """A snapshot is due after a random amount of log, of up to five times the state."""
-        before, end = list(map(snapshot, members)), now() + 1800
-        while any(snapshot(member) == old for member, old in zip(members, before)):
+        before, end = list(map(nodes.snapshot, members)), now() + 1800
+        while any(nodes.snapshot(member) == old for member, old in zip(members, before)):
             if now() > end:
                 sys.exit("a node takes no snapshot")
             nodes.overwrite(step)
@@ -248,7 +261,7 @@ def measure_size(nodes: Nodes) -> list[str]:
     for _ in range(2):
         write_until_snapshot(nodes.members, nodes.users)
     pause = nodes.ask(leader, "GET", "stats")["longest_ms"]
-    memory, on_disk = max(map(peak, nodes.members)), max(map(stored, nodes.members))
+    memory, on_disk = max(map(peak_memory, nodes.members)), max(map(nodes.stored, nodes.members))
     follower = nodes.member(1)
     # A restart replays the log since the last snapshot, so a fixed amount makes runs comparable: half of the mean interval.
     write_until_snapshot([follower], nodes.users // 8)
@@ -262,12 +275,49 @@ def measure_size(nodes: Nodes) -> list[str]:
     return [f"{pause:,.0f} ms", f"{memory / 1e6:,.0f} MB", f"{on_disk / 1e6:,.0f} MB", f"{restart:.1f} s", f"{cpu:.1f} s"]
 
 
-def print_sizes(sizes: list[float], kinds: list[str], builds: Builds, folder: Path) -> None:
+def measure_busy_host(nodes: Nodes, processes: int) -> list[str]:
+    nodes.start()
+    nodes.overwrite(nodes.users)
+    leader, began = nodes.member(), now()
+    snapshots = {member.name: {nodes.snapshot(member)} for member in nodes.members}
+    threads: dict[Path, float] = {}  # when each was first seen
+    on_disk, longest = 0, 0.0
+
+    def write() -> int:
+        written = 0
+        while min(map(len, snapshots.values())) <= 3:
+            if now() > began + 900:
+                sys.exit("a node takes no snapshot")
+            nodes.ask(leader, "POST", f"import/{nodes.users}/{nodes.users}")
+            written += nodes.users
+        return written
+
+    with contextlib.ExitStack() as stack:
+        pool = stack.enter_context(ThreadPoolExecutor())
+        stack.callback(nodes.end)
+        for _ in range(processes):
+            stack.callback(stack.enter_context(subprocess.Popen([sys.executable, "-c", "while True: pass"])).kill)
+        callers = [pool.submit(write) for _ in range(4)]
+        while not all(it.done() for it in callers):
+            nodes.rest(0.1)
+            for member in nodes.members:
+                snapshots[member.name].add(nodes.snapshot(member))
+                on_disk = max(on_disk, nodes.stored(member))
+                for thread in encoding_threads(member):
+                    longest = max(longest, now() - threads.setdefault(thread, now()))
+        rate = sum(it.result() for it in callers) / USERS_PER_MEGABYTE / (now() - began)
+        memory = max(map(peak_memory, nodes.members))
+    return [f"{rate:.1f} MB/s", f"{memory / 1e6:,.0f} MB", f"{on_disk / 1e6:,.0f} MB", f"{longest:.1f} s"]
+
+
+def print_sizes(sizes: list[float], kinds: list[str], busy: int, builds: Builds, folder: Path) -> None:
     print(f"{os.cpu_count()} cores, load {load_average()}; {disk(folder):,.0f} synced writes of 4 KiB per second")
-    print("\n| encoded state | `cheap_copy` | pause | memory | disk | restart | its CPU time |\n|---|---|---|---|---|---|---|")
+    columns = ["writes", "memory", "disk", "snapshot"] if busy else ["pause", "memory", "disk", "restart", "its CPU time"]
+    print(f"\n| encoded state | `cheap_copy` | {' | '.join(columns)} |\n|---|---|{'---|' * len(columns)}")
     for size, kind, (prefix, node) in product(sizes, kinds, builds.items()):
         nodes = Nodes(node, folder / kind, kind, size)
-        print(f"| {prefix}{size:g} MB | {'yes' if kind == 'copy' else 'no'} | {' | '.join(measure_size(nodes))} |", flush=True)
+        figures = measure_busy_host(nodes, busy) if busy else measure_size(nodes)
+        print(f"| {prefix}{size:g} MB | {'yes' if kind == 'copy' else 'no'} | {' | '.join(figures)} |", flush=True)
         shutil.rmtree(nodes.folder)
 
 
@@ -277,6 +327,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=6, help="how long one measurement of the main rows takes")
     parser.add_argument("--megabytes", type=float, default=10, help="the size of the state")
     parser.add_argument("--sizes", type=float, nargs="*", metavar="MB", help="measure these sizes instead, by default 1, 10 and 100")
+    parser.add_argument("--busy", type=int, default=0, metavar="PROCESSES", help="with --sizes, measure peaks beside busy processes")
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS), help="which maps hold the state")
     parser.add_argument("--baseline", type=os.path.abspath, help="another build of typed_node, to compare with")
     parser.add_argument("--folder", type=os.path.abspath, help="a directory on the disk to measure")
@@ -293,7 +344,7 @@ def main() -> None:
         if options.sizes is None:
             compare(options, builds, folder)
         else:
-            print_sizes(options.sizes or [1, 10, 100], options.kinds, builds, folder)
+            print_sizes(options.sizes or [1, 10, 100], options.kinds, options.busy, builds, folder)
     finally:
         for cluster in Cluster.all:
             cluster.end()

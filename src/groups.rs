@@ -38,6 +38,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::{Config, ConfigError, Settings};
 use crate::diagnostics::drop_log::DropLog;
+use crate::diagnostics::notices::LineBudget;
 use crate::election::{Cause, CommonSettings, Election, Start};
 use crate::leadership::lease_extension::AnsweredRound;
 use crate::types::error::Error;
@@ -118,6 +119,8 @@ pub struct Elections<K, I> {
     stats: Stats,
     /// One log for all groups.
     drops: DropLog,
+    /// Limits the warnings of all groups about failed commands.
+    lines: LineBudget,
 }
 
 /// An output, with the key of its group.
@@ -184,6 +187,7 @@ impl<K: Id, I: Id> Elections<K, I> {
             is_stopped: false,
             stats: Stats::default(),
             drops: DropLog::default(),
+            lines: LineBudget::default(),
         })
     }
 

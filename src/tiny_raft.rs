@@ -184,8 +184,8 @@ impl<I: Id> TinyRaft<I> {
     /// equals this node's [`target`](NodeState::target) changes nothing. During a handover, a request waits for the next leader.
     ///
     /// Pass only complete lists, because a node cannot take back its own removal. A follower forwards a list that omits it with
-    /// its next heartbeat response, and a leader starts to hand over after one round trip. From then on, only a voter that stays can
-    /// add the node again.
+    /// its next heartbeat response, and a leader starts to hand over after one round trip. Until then, correct the list on the same
+    /// node. Afterwards, only a voter that stays can add the node again.
     ///
     /// A change needs a majority of the current voters, so remove nodes before you stop them. [`force_nodes`](Self::force_nodes)
     /// recovers from a majority that is lost for good.

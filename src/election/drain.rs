@@ -119,7 +119,7 @@ impl<I: Id> Election<I> {
                 match successor {
                     Some(to) if peer.is_some_and(Peer::is_live_voter) => self.hand_over(now, to),
                     Some(to) => {
-                        self.warn_of_failed_transfer(now, &to, "that node is no longer a voter");
+                        self.warn_of_failed_transfer(&to, "that node is no longer a voter");
                         self.take_next_term(now);
                     }
                     None => self.take_next_term(now),

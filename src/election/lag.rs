@@ -88,11 +88,10 @@ impl<I: Id> Election<I> {
     /// Ends a transfer whose successor has not become ready.
     pub(super) fn cancel_transfer(&mut self) {
         if let Some(to) = self.state.transferring_to() {
-            tracing::warn!(
-                node = ?self.settings.me,
+            self.warn_of_command(format!(
                 "leadership transfer cancelled because {to:?} is unreachable or too far behind: this node remains the leader; \
                  try again when {to:?} has caught up"
-            );
+            ));
         }
         self.state.set_transferring_to(None);
         self.outbox.state_changed = true;

@@ -20,6 +20,8 @@ struct Trouble {
     drops: DropLog,
     /// The reason for dropping the last message of a group. All groups share one log, which takes it from here.
     of_group: Option<Dropped>,
+    /// A group's warnings about failed commands, which that log takes too.
+    failed_commands: Vec<String>,
     /// On a bad network, a leadership can end every few seconds.
     budget: LineBudget,
     /// How many warnings the budget has refused since the last one.
@@ -51,9 +53,25 @@ impl<I: Id> Election<I> {
     /// Why this group has dropped its last message, if an operator can fix that.
     #[cfg(feature = "groups")]
     pub(crate) fn take_dropped(&mut self) -> Option<Dropped> {
-        let reason = self.warnings.0.as_mut()?.of_group.take();
+        self.warnings.0.as_mut()?.of_group.take()
+    }
+
+    /// Warns that an accepted command may not take effect. That can happen to thousands of groups at once, so they share one log.
+    pub(super) fn warn_of_command(&mut self, warning: String) {
+        if self.settings.has_groups {
+            let trouble = self.warnings.0.get_or_insert_default();
+            trouble.failed_commands.push(warning);
+        } else {
+            tracing::warn!(node = ?self.settings.me, "{warning}");
+        }
+    }
+
+    /// Ends each call of a group: returns its warnings about commands, and frees their memory.
+    #[cfg(feature = "groups")]
+    pub(crate) fn take_failed_commands(&mut self) -> Option<Vec<String>> {
+        let warnings = std::mem::take(&mut self.warnings.0.as_mut()?.failed_commands);
         self.warnings.0.take_if(|it| it.running_peers.is_empty());
-        reason
+        Some(warnings)
     }
 
     /// Remembers a peer for two campaigns, because each ballot starts with no answers and would call a slow voter unreachable.

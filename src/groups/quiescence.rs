@@ -73,6 +73,13 @@ impl<K: Id, I: Id> Elections<K, I> {
         group.catch_up(&self.links);
         let before = group.election.bond();
         let value = act(&mut group.election);
+        for warning in group.election.take_failed_commands().unwrap_or_default() {
+            let (node, group) = (&self.common.me, &group.key);
+            match self.lines.take(now) {
+                Ok(()) => tracing::warn!(?node, ?group, "{warning}"),
+                Err(_) => tracing::debug!(?node, ?group, "{warning}"),
+            }
+        }
         if group.election.bond() != before {
             // Link heartbeats count only in one term, under one leader and one membership.
             self.detach_all(index, now);

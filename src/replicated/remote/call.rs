@@ -246,7 +246,8 @@ impl Call {
                 }
                 Err(_) => {
                     patience = patience.saturating_mul(2).min(self.timeout);
-                    "the node did not respond: it may be frozen, cut off from its peers, or not polled by its program".to_owned()
+                    "the node did not respond: it may be frozen, cut off from its peers, not polled by its program, or busy with \
+                     other queries or large replies".to_owned()
                 }
             };
             let name = self

@@ -172,3 +172,51 @@ fn a_transfer_that_a_resignation_overrides_is_logged() -> Result<(), Failed> {
     }
     Ok(())
 }
+
+#[test]
+fn any_voter_can_correct_a_list_in_which_no_node_can_lead() -> Result<(), Failed> {
+    for caller in 1..=3 {
+        let nodes = tuned(1..=3, |config| {
+            let can_lead = *config.node_id() == 1;
+            config.can_lead(can_lead)
+        });
+        let mut cluster = nodes.conditions(delay(2, 2)).build(1)?;
+        cluster.settle(ms(10_000))?;
+        let (log, _guard) = listen(Level::WARN);
+        order(&mut cluster, 1, Command::SetNodes(vec![2, 3]))?;
+        cluster.run(ms(30_500))?;
+        assert_eq!(log.count("has not taken over in time"), 16);
+        order(&mut cluster, caller, Command::SetNodes(vec![1, 2, 3]))?;
+        assert_eq!(cluster.settle(ms(2_000))?, 1);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_repeated_list_does_not_override_a_later_one() -> Result<(), Failed> {
+    let mut cluster = led(5)?;
+    for _ in 0..2 {
+        order(&mut cluster, 5, Command::SetNodes(vec![1, 2, 3, 4]))?;
+    }
+    order(&mut cluster, 1, Command::SetNodes(vec![1, 2, 3, 5]))?;
+    cluster.run(ms(1_000))?;
+    assert_eq!(state(&cluster, 1).voters(), [1, 2, 3, 5]);
+    Ok(())
+}
+
+#[test]
+fn failed_transfers_of_many_groups_do_not_flood_the_log() -> Result<(), Failed> {
+    let mut cluster = Cluster::groups(1..=3, 20)
+        .conditions(delay(2, 2))
+        .build(1)?;
+    cluster.run(ms(200))?;
+    cluster.lose_power(&2)?;
+    let (log, _guard) = listen(Level::WARN);
+    assert_eq!(
+        cluster.ask(&1, (None, Some(Command::Transfer(2))))?,
+        Some(true)
+    );
+    cluster.run(ms(200))?;
+    assert_eq!(log.count("leadership transfer to 2 failed"), 16);
+    Ok(())
+}

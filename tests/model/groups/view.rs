@@ -9,7 +9,7 @@ use streamraft::groups::Elections;
 use crate::view::{self, Round, Value, nanos, ticks};
 
 /// Fields that no rule reads, or that follow from the rest.
-const NEVER: [(&str, &str); 12] = [
+const NEVER: [(&str, &str); 13] = [
     // Constant for a machine's whole life.
     ("Elections", "common"),
     ("Elections", "election_settings"),
@@ -18,6 +18,7 @@ const NEVER: [(&str, &str); 12] = [
     ("Elections", "max_links"),
     ("Elections", "stats"),
     ("Elections", "drops"),
+    ("Elections", "lines"),
     // These follow from the lists of groups and links.
     ("Elections", "group_indices"),
     ("Elections", "link_indices"),

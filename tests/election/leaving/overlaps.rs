@@ -187,6 +187,12 @@ fn any_voter_can_correct_a_list_in_which_no_node_can_lead() -> Result<(), Failed
         cluster.run(ms(30_500))?;
         assert_eq!(log.count("has not taken over in time"), 16);
         order(&mut cluster, caller, Command::SetNodes(vec![1, 2, 3]))?;
+        // The request must not wait for the moment between two handovers, which a distant follower would always miss.
+        // The successor gets orders instead of heartbeats, so it has no response to carry its request.
+        if state(&cluster, 1).transferring_to() != Some(&caller) {
+            cluster.run(ms(10))?;
+            assert_eq!(state(&cluster, 1).target(), [1, 2, 3], "{caller}");
+        }
         assert_eq!(cluster.settle(ms(2_000))?, 1);
     }
     Ok(())

@@ -42,6 +42,20 @@ async fn every_message_reaches_the_transport_in_turn_even_one_for_the_node_itsel
 }
 
 #[tokio::test]
+async fn a_new_message_does_not_overtake_a_queued_one() {
+    let (sink, mut sent) = mpsc::channel(0);
+    let received = stream::pending::<io::Result<Letter>>();
+    let mut adapter = Adapter::new(&node(), Both::new(received, sink));
+    for to in [2, 3, 4] {
+        let Ok(()) = adapter.feed(MsgRouter::ToNode(to, message())).await;
+    }
+    for to in [2, 3, 4] {
+        assert_eq!(sent.next().await, Some((to, message())));
+        let Ok(()) = adapter.flush().await;
+    }
+}
+
+#[tokio::test]
 async fn errors_of_the_transport_are_logged() {
     let (log, _guard) = listen(Level::WARN);
     let received = stream::iter([Err("no way in"), Ok((2, message()))]);

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod failures;
+mod late_errors;
 mod mesh;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -168,6 +169,12 @@ enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Broken(Step);
 
+impl std::fmt::Display for Broken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{self:?}")
+    }
+}
+
 /// The state of a transport, for the test to read and set.
 #[derive(Default)]
 struct Line {
@@ -175,6 +182,8 @@ struct Line {
     room: usize,
     flush_stuck: bool,
     broken: Option<Step>,
+    /// How many more times `poll_ready` fails.
+    late_errors: usize,
     taken: Vec<(u64, Message<u64>)>,
     flushed: usize,
     flushes: usize,
@@ -250,7 +259,8 @@ impl Sink<(u64, Message<u64>)> for Socket {
     fn poll_ready(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Broken>> {
         let mut line = self.0.line();
         assert_ne!(line.broken, Some(Step::Panic));
-        if line.broken == Some(Step::Ready) {
+        if line.broken == Some(Step::Ready) || line.late_errors > 0 {
+            line.late_errors = line.late_errors.saturating_sub(1);
             return Poll::Ready(Err(Broken(Step::Ready)));
         }
         line.promised = line.room > 0;

@@ -336,3 +336,26 @@ fn drop_sends_only_the_leadership_transfer() {
     assert_eq!(wire.taken(), [(3, timeout_now())]);
     assert_eq!(wire.flushed().0, 1);
 }
+
+/// A node with groups has one handover for each group that it leads.
+#[test]
+fn drop_flushes_the_handovers_that_fit() {
+    let (mut over, script, wire) = over([], 1);
+    assert_eq!(poll(&mut over), shows(0));
+    say(&script, [to(2, timeout_now()), to(3, timeout_now())]);
+    drop(over);
+    assert_eq!(wire.flushed(), (1, 1));
+}
+
+/// An owner may give up at the first error, and some sinks panic if they are polled after one.
+#[test]
+fn drop_without_a_handover_does_not_poll_the_transport() {
+    let (mut over, script, wire) = over([], ENDLESS);
+    assert_eq!(poll(&mut over), shows(0));
+    wire.set(|line| line.broken = Some(Step::Flush));
+    say(&script, [to(2, heartbeat(1))]);
+    assert_eq!(poll(&mut over), fails(OverError::Send(Broken(Step::Flush))));
+    wire.set(|line| line.broken = None);
+    drop(over);
+    assert_eq!(wire.flushed(), (0, 0));
+}

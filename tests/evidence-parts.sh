@@ -46,6 +46,7 @@ part_elections() {
   with_seeds 500 100000 run --test election -- founding::random --nocapture
   with_seeds 500 100000 run --test election -- witness::random --nocapture
   with_seeds 2000 100000 run --test election -- judge:: --nocapture
+  with_seeds 2000 1000000 run --test election -- pairs::a_sample --nocapture
 }
 
 part replicas shared 'elections through a register under random faults' "${core[@]}" tests/election
@@ -105,7 +106,7 @@ part_seeds() {
     STREAMRAFT_SEEDS=200 run --test election
     STREAMRAFT_SEEDS=40 run --test log
   fi
-  with_seeds 1 10000 run --test log -- properties::
+  with_seeds 100 10000 run --test log -- properties::
 }
 
 part processes shared 'real processes under pauses, kills, and faults of networks, disks and clocks'
@@ -169,10 +170,9 @@ part_mixed() {
 # .ci/run runs the other tests on real servers, and this reuses its build.
 part register-outages release 'the registers on real servers, beside client-go and through a long outage' "${library[@]}" tests/registers
 part_register_outages() {
-  local program=(--package streamraft-registers --package streamraft --test registers)
   tests/registers/install
-  if_full "${program[@]}" -- client_go --ignored
-  if_full "${program[@]}" -- outage:: --ignored
+  # Both tests mostly wait, so they run at the same time.
+  tests/run --package streamraft-registers --package streamraft --test registers -- client_go outage:: --ignored --show-output --test-threads=2
 }
 
 part clients release 'each client of a database or cloud builds alone' "${library[@]}"

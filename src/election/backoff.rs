@@ -57,14 +57,14 @@ impl<I: Id> Peer<I> {
         resigned_at.is_some_and(|at| now.since(at) < timeout * RESIGNED_TIMEOUTS)
     }
 
-    /// Whether earlier handovers still keep the leader from handing over to this peer unasked.
+    /// Whether earlier handovers still keep the leader from handing over to this peer unasked. The peer must have been healthy at
+    /// the last `update_probation`.
     pub(super) fn is_backing_off(&self, now: Timestamp, timeout: Nanos) -> bool {
         let wait = transfer_wait(timeout, self.extra());
         let preferred_since = self.extra().preferred_since;
         let is_served = preferred_since.is_some_and(|since| now.since(since) >= wait);
         let steady = wait.max(timeout * STEADY_TIMEOUTS);
-        let is_unproven =
-            |it: Probation| !is_served && (!it.is_healthy || now.since(it.since) < steady);
+        let is_unproven = |it: Probation| !is_served && now.since(it.since) < steady;
         self.has_just_resigned(now, timeout) || self.extra().probation.is_some_and(is_unproven)
     }
 

@@ -1,9 +1,11 @@
 //! What a leader remembers of earlier handovers delays the next one only for a limited time.
 
-use streamraft::Command;
 use streamraft::sim::Failure;
+use streamraft::{Command, LogPosition, MessageKind};
 
-use crate::cluster::{Cluster, Failed, delay, holder, ms, order, tuned};
+use crate::cluster::{Cluster, Failed, delay, holder, ms, nodes, order, set_position, tuned};
+use crate::leaving::{elect, fail_transfers};
+use crate::one::{ELECTION_TIMEOUT, HEARTBEAT, One, heartbeat};
 
 /// Two workers and a tie-breaker that never leads. Returns the cluster, its leader, and the other worker.
 fn two_workers() -> Result<(Cluster, u64, u64), Failure> {
@@ -77,6 +79,11 @@ fn a_node_that_returns_from_a_long_repair_starts_without_a_backoff() -> Result<(
     cluster.lose_power(&other)?;
     cluster.run(ms(3_700_000))?;
     cluster.start(&other)?;
+    assert_replaced_soon(&mut cluster, leader)?;
+    // Its next crash counts as the first one, which is free.
+    cluster.lose_power(&other)?;
+    cluster.run(ms(10_000))?;
+    cluster.start(&other)?;
     assert_replaced_soon(&mut cluster, leader)
 }
 
@@ -117,4 +124,64 @@ fn a_recent_resignation_outweighs_priority_even_if_the_leader_stops() -> Result<
     cluster.run(ms(100))?;
     assert_eq!(holder(cluster.world()), Some(3));
     Ok(())
+}
+
+#[test]
+fn a_resignation_is_forgotten_once_a_third_node_has_led() -> Result<(), Failed> {
+    let mut cluster = nodes(1..=3).conditions(delay(0, 2)).build(1)?;
+    assert_eq!(cluster.settle(ms(10_000))?, 1);
+    for (from, to) in [(1, 2), (2, 3), (3, 2)] {
+        order(&mut cluster, from, Command::Transfer(to))?;
+        cluster.run(ms(500))?;
+    }
+    assert_replaced_soon(&mut cluster, 2)
+}
+
+#[test]
+fn a_write_does_not_return_leadership_to_a_preferred_node_that_has_resigned() -> Result<(), Failed>
+{
+    let (mut cluster, first, second) = two_workers()?;
+    for command in [Command::SetPriority(1), Command::Resign] {
+        order(&mut cluster, first, command)?;
+    }
+    cluster.run(ms(500))?;
+    set_position(&mut cluster, &[1, 2, 3], LogPosition::new(1, 1))?;
+    cluster.run(ms(5_000))?;
+    assert_eq!(holder(cluster.world()), Some(second));
+    Ok(())
+}
+
+/// Makes a leader unfit, and counts the whole seconds until it hands over to node 2.
+fn seconds_until_handover(node: &mut One) -> u64 {
+    node.command(Command::SetFit(false)).unwrap();
+    let start = node.now;
+    while node.leads() && node.now - start < ELECTION_TIMEOUT * 2_000 {
+        node.wait_answered(HEARTBEAT, &[2]);
+    }
+    assert_eq!(node.state().transferring_to(), Some(&2));
+    (node.now - start).as_secs()
+}
+
+#[test]
+fn each_failed_transfer_doubles_the_backoff_up_to_1024_election_timeouts() {
+    for (failures, seconds) in [(0, 1), (1, 2), (3, 8), (11, 1_024)] {
+        let mut node = One::leader_with_lease(3);
+        fail_transfers(&mut node, failures);
+        assert_eq!(seconds_until_handover(&mut node), seconds);
+    }
+}
+
+/// A follower does not see its peers' health, so node 2 may have been crashing all the time.
+#[test]
+fn the_time_under_another_leader_does_not_count_towards_a_backoff() {
+    let mut node = One::leader_with_lease(3);
+    fail_transfers(&mut node, 3);
+    let term = node.state().term() + 1;
+    for round in 0..400 {
+        node.receive(3, term, heartbeat(round));
+        node.wait(HEARTBEAT);
+    }
+    node.receive(3, term, MessageKind::TimeoutNow);
+    elect(&mut node);
+    assert_eq!(seconds_until_handover(&mut node), 8);
 }

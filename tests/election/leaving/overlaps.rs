@@ -6,7 +6,10 @@ use support::traces::listen;
 use tracing::Level;
 
 use crate::cluster::{Cluster, Failed, delay, hear, holder, ms, nodes, order, state, tuned};
-use crate::one::{One, heartbeat_response_at, is_timeout_now};
+use crate::leaving::fail_transfers;
+use crate::one::{
+    HEARTBEAT, One, heartbeat_response, heartbeat_response_at, held, is_timeout_now, learn,
+};
 
 /// A cluster that node 1 leads, halfway between two heartbeats.
 fn led(size: u64) -> Result<Cluster, Failure> {
@@ -225,4 +228,44 @@ fn failed_transfers_of_many_groups_do_not_flood_the_log() -> Result<(), Failed> 
     cluster.run(ms(200))?;
     assert_eq!(log.count("leadership transfer to 2 failed"), 16);
     Ok(())
+}
+
+/// The old leader has seen the new term, so it cannot know that its transfer has failed.
+#[test]
+fn a_successor_that_stops_during_its_campaign_logs_the_failed_transfer() {
+    let (mut node, (log, _guard)) = (One::follower(2, 3, 1, 1), listen(Level::WARN));
+    node.receive(1, 1, MessageKind::TimeoutNow);
+    node.command(Command::Stop).unwrap();
+    assert_eq!(log.count("leadership transfer to 2 failed"), 1);
+}
+
+/// The order may have arrived before the connection closed, and two successors would split the votes.
+#[test]
+fn a_stopping_leader_orders_no_second_successor_if_the_first_one_disconnects() {
+    let mut node = One::leader_with_lease(3);
+    node.command(Command::Transfer(2)).unwrap();
+    node.receive(2, 0, MessageKind::Disconnected { exited: false });
+    let out = node.command(Command::Stop).unwrap();
+    assert_eq!(out.receivers(is_timeout_now), [2]);
+}
+
+/// Voters with a newer membership would refuse the successor.
+#[test]
+fn a_list_also_waits_for_a_repeated_transfer_and_for_a_removed_leaders_first_handover() {
+    for (failures, command) in [
+        (1, Command::Transfer(2)),
+        (0, Command::SetNodes(vec![2, 3])),
+    ] {
+        let mut node = One::leader_with_lease(3);
+        fail_transfers(&mut node, failures);
+        node.command(command).unwrap();
+        node.wait_answered(HEARTBEAT * 2, &[2, 3]);
+        assert_eq!(node.state().transferring_to(), Some(&2));
+
+        let (before, term) = (held(&node), node.state().term());
+        let mut request = before.clone();
+        (request.target, request.edition) = (vec![2, 3, 4], before.edition + 1);
+        learn(&mut node, 3, term, request, heartbeat_response(0));
+        assert_eq!(held(&node), before);
+    }
 }

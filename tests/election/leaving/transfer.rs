@@ -3,12 +3,13 @@
 use streamraft::{Command, LogPosition, MessageKind, MsgRouter, NodeType};
 
 use crate::cluster::{
-    Failed, delay, holder, ms, nodes, order, set_position, settled, state, tuned, watched,
+    Cluster, Failed, delay, holder, ms, nodes, order, set_position, settled, state, tuned, watched,
 };
+use crate::leaving::fail_transfers;
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, MOMENT, One, ask_pre_vote, ask_vote, ask_vote_marked, granted,
     heartbeat, heartbeat_response, heartbeat_response_at, is_timeout_now, just_before, marked,
-    vote,
+    round, vote,
 };
 use support::seeds::seeds;
 use support::traces::listen;
@@ -197,9 +198,7 @@ fn a_transfer_to_a_voter_that_has_just_returned_waits_for_no_heartbeat() -> Resu
 
 #[test]
 fn a_leader_that_stops_while_it_waits_for_a_silent_voter_hands_over_to_another() {
-    let mut node = One::leader_with_lease(3);
-    node.wait_answered(ELECTION_TIMEOUT * 2, &[3]);
-    node.command(Command::Transfer(2)).expect("it leads");
+    let mut node = waiting_leader();
     let out = node.command(Command::Stop).expect("it runs");
     assert_eq!(out.receivers(is_timeout_now), [3]);
 }
@@ -314,4 +313,72 @@ fn openraft_2088_a_lost_timeout_now_costs_one_election_timeout() -> Result<(), F
         assert_eq!(state(&cluster, now).transferring_to(), None);
     }
     Ok(())
+}
+
+#[test]
+fn a_new_leader_does_not_give_up_its_lease_for_a_voter_that_has_never_answered() {
+    let mut node = One::leader(3);
+    node.command(Command::Transfer(3)).expect("it leads");
+    node.receive(2, 1, heartbeat_response(0));
+    assert!(node.leads());
+}
+
+/// A leader whose transfer waits, because node 2 is silent.
+fn waiting_leader() -> One {
+    let mut node = One::leader_with_lease(3);
+    node.wait_answered(ELECTION_TIMEOUT * 2, &[3]);
+    node.command(Command::Transfer(2)).expect("it leads");
+    node
+}
+
+#[test]
+fn a_waiting_transfer_continues_when_a_higher_layer_has_heard_the_successor() {
+    let mut node = waiting_leader();
+    node.election.mark_answered(&2, node.now, node.now);
+    assert_eq!(node.wait(HEARTBEAT).receivers(is_timeout_now), [2]);
+}
+
+#[test]
+fn a_waiting_transfer_keeps_the_lease_if_the_successor_returns_unfit() {
+    for (priority, keeps_lease) in [(Some(0), false), (None, true)] {
+        let mut node = waiting_leader();
+        let response = MessageKind::HeartbeatResponse {
+            round: round(&node.wait(HEARTBEAT)),
+            position: LogPosition::default(),
+            priority,
+        };
+        node.receive(2, 1, response);
+        assert_eq!(node.leads(), keeps_lease);
+    }
+}
+
+#[test]
+fn a_waiting_transfer_is_logged_as_failed_if_the_leader_resigns_as_the_last_voter() {
+    let (mut node, (log, _guard)) = (waiting_leader(), listen(Level::WARN));
+    node.command(Command::SetNodes(vec![1])).expect("it leads");
+    node.wait_answered(HEARTBEAT * 5, &[3]);
+    assert_eq!(node.state().voters(), [1]);
+    node.command(Command::Resign).expect("it runs");
+    assert_eq!(log.count("leadership transfer to 2 failed"), 1);
+}
+
+#[test]
+fn an_idle_group_cancels_a_transfer_to_a_silent_voter() -> Result<(), Failed> {
+    let mut cluster = Cluster::groups(1..=3, 1).conditions(delay(2, 2)).build(1)?;
+    assert_eq!(cluster.settle(ms(10_000))?, 1);
+    cluster.lose_power(&2)?;
+    cluster.run(ms(2_000))?;
+    let (log, _guard) = listen(Level::WARN);
+    cluster.ask(&1, (None, Some(Command::Transfer(2))))?;
+    cluster.run(ms(1_100))?;
+    assert_eq!(log.count("transfer cancelled"), 1, "{:?}", log.lines());
+    Ok(())
+}
+
+/// Only the endless attempts of a removed leader are rate-limited.
+#[test]
+fn every_requested_transfer_that_times_out_is_logged() {
+    let (mut node, (log, _guard)) = (One::leader_with_lease(3), listen(Level::WARN));
+    fail_transfers(&mut node, 20);
+    assert_eq!(log.count("leadership transfer to 2 failed"), 20);
 }

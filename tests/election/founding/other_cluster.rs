@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use streamraft::{
-    Config, Election, Inbound, LogPosition, Membership, MembershipVersion, Message, MessageKind,
-    MsgRouter, NodeState, NodeType,
+    Command, Config, Election, Inbound, LogPosition, Membership, MembershipVersion, Message,
+    MessageKind, MsgRouter, NodeState, NodeType,
 };
 use tracing::Level;
 
@@ -260,4 +260,15 @@ fn a_first_leader_accepts_no_request_before_a_quorum_knows_the_cluster() {
     let input = Inbound::FromNode(2, message);
     node.election.handle(node.now, input).unwrap();
     assert_eq!(held(&node), first);
+}
+
+/// A first leader cannot accept a request yet, so it gets the membership that it has sent.
+#[test]
+fn a_request_is_forwarded_at_once_only_in_a_founded_cluster() {
+    for (number, target) in [(1, &[1, 2, 3][..]), (2, &[1, 2])] {
+        let mut node = member(3, number, true);
+        let out = node.command(Command::SetNodes(vec![1, 2])).unwrap();
+        let (_, response) = out.messages().remove(0);
+        assert_eq!(response.membership.unwrap().target, target);
+    }
 }

@@ -1,12 +1,12 @@
 //! `set_nodes`: which lists are accepted, and which of several requests wins.
 
-use streamraft::{Command, Error, Membership};
+use streamraft::{Command, Error, Inbound, Membership, MessageKind};
 use support::traces::listen;
 use tracing::Level;
 
 use crate::cluster::{Failed, ms, refusal, state};
 use crate::membership::{await_voters, led, wish};
-use crate::one::{HEARTBEAT, One, heartbeat, heartbeat_response, held, learn};
+use crate::one::{HEARTBEAT, One, Outputs, heartbeat, heartbeat_response, held, learn, vote};
 
 /// An old replica asks for its old list, but the cluster has received a newer request since.
 #[test]
@@ -33,7 +33,9 @@ fn a_voter_that_is_about_to_leave_drops_its_request_and_refuses_new_ones() {
     let mut leaving = held(&node);
     leaving.version.number += 1;
     (leaving.target, leaving.edition) = (vec![1, 2], 1);
+    let (log, _guard) = listen(Level::WARN);
     learn(&mut node, 1, 1, leaving, heartbeat(1));
+    assert_eq!(log.count("requested=[1, 2, 3, 5]"), 1);
     assert_eq!(node.state().target(), [1, 2]);
 
     let refused = node.command(Command::SetNodes(vec![1, 2, 3]));
@@ -217,4 +219,46 @@ fn a_request_that_loses_against_a_different_one_is_logged() -> Result<(), Failed
         assert_eq!(log.count("requested=[1, 2, 3, 4]"), warnings);
     }
     Ok(())
+}
+
+/// A request looks like a membership with another target, so a node with an older version would install it.
+#[test]
+fn a_deposed_leader_learns_the_real_membership_from_a_follower_with_a_request() {
+    let (mut deposed, mut follower) = (One::leader_with_lease(3), One::fresh(3, 3));
+    let mut current = held(&deposed);
+    current.version.term = 2;
+    learn(&mut follower, 2, 2, current.clone(), heartbeat(0));
+    follower.command(Command::SetNodes(vec![2, 3])).unwrap();
+
+    let out = follower.receive_under(held(&deposed).version, 1, 1, heartbeat(0));
+    let (_, response) = out.messages().remove(0);
+    let input = Inbound::FromNode(3, response);
+    deposed.election.handle(deposed.now, input).unwrap();
+    assert_eq!(held(&deposed), current);
+}
+
+#[test]
+fn a_request_waits_until_the_leader_has_confirmed_a_membership_of_an_earlier_term() {
+    let sent_target = |out: Outputs| Some(out.messages().pop()?.1.membership?.target.clone());
+    let mut node = One::follower(3, 3, 1, 1);
+    let out = node.command(Command::SetNodes(vec![1, 3])).unwrap();
+    assert_eq!(sent_target(out), Some(vec![1, 2, 3]));
+    let out = node.receive(1, 1, heartbeat(1));
+    assert_eq!(sent_target(out), Some(vec![1, 3]));
+}
+
+/// The leader would extend its lease for that response, although this node does not withhold its vote.
+#[test]
+fn a_request_acknowledges_no_heartbeat_of_a_leader_that_the_node_has_never_heard() {
+    let mut node = One::follower(3, 3, 1, 1);
+    node.receive(2, 2, vote(false));
+    let refusal = MessageKind::PreVoteResponse {
+        round: node.wait(ms(3_000)).round_asked().expect("it campaigns"),
+        granted: false,
+        leader: Some(2),
+    };
+    node.receive(1, 2, refusal);
+    assert_eq!((node.state().term(), node.state().leader()), (2, Some(&2)));
+    let out = node.command(Command::SetNodes(vec![2, 3])).unwrap();
+    assert_eq!(out.to(2), []);
 }

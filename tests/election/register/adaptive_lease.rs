@@ -257,3 +257,25 @@ fn replicas_that_all_restart_after_a_stall_wait_only_for_the_configured_promise(
         );
     }
 }
+
+/// A promise that is running down no longer shows an overload, unless the standby has also seen it rise.
+#[test]
+fn a_new_leader_inherits_a_long_promise_unless_it_has_only_seen_it_run_down() {
+    for (heard, inherited) in [
+        ([4_200, 4_100, 4_000], PROMISE),
+        ([4_000, 4_000, 4_000], 4_000),
+        ([4_100, 4_000, 4_000], 4_000),
+        ([PROMISE, 4_100, 4_000], 4_000),
+    ] {
+        let (mut standby, mut old) = (Replica::new(), record(1_000, 9, &[1]));
+        standby.finds(&old);
+        for (time, promise) in [0, 100, 200].into_iter().zip(heard) {
+            standby.at(time);
+            old.promise = ms(promise);
+            standby.hears(&old);
+        }
+        standby.handle(Input::Message(9, Message::Ended));
+        standby.swapped();
+        assert_eq!(standby.election.promise(), ms(inherited), "{heard:?}");
+    }
+}

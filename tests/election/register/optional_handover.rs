@@ -227,6 +227,24 @@ fn a_stopping_leader_frees_the_record_if_nobody_has_taken_over_after_two_seconds
     assert!(leader.writes().expect("a write").is_free);
 }
 
+/// A write that removed the other standby would make the successor's conflict.
+#[test]
+fn a_stopping_leader_leaves_the_register_to_its_successor_for_one_promise() {
+    let mut leader = Replica::leading(&[2, 3]);
+    leader.run(0, 1_000, &[2, 3]);
+    let record = leader.election.record().expect("it leads").clone();
+    let version = Some(leader.versions.to_string().into());
+    leader.value = Some(Arc::new(VersionedRecord { version, record }));
+    leader.handle(Input::Stop);
+    leader.run(1_100, 1_300, &[2, 3]);
+    leader.handle(Input::WorkDone);
+    leader.handle(Input::Message(2, Message::Ended));
+    leader.run(1_400, 1_700, &[3]);
+    assert_eq!((leader.lease(), leader.writes()), (None, None));
+    leader.run(1_800, 1_900, &[3]);
+    assert_eq!(leader.writes().expect("a write").members, [3]);
+}
+
 #[test]
 fn a_leader_notices_an_outage_that_begins_during_a_long_drain() {
     let mut world = draining(0);

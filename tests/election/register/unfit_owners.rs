@@ -1,8 +1,11 @@
 //! An unfit replica gives up its shares only after the leader has shown that the register works.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use streamraft::register_election::{Input, Message};
 
-use super::world::World;
+use super::world::{Event, World};
 use crate::cluster::ms;
 
 fn service() -> World {
@@ -100,4 +103,80 @@ fn the_request_of_an_unfit_follower_is_not_mistaken_for_that_of_a_new_replica() 
     world.stalled.insert(other, world.now + ms(8_000));
     world.run(10_000);
     assert_eq!(world.leader(), leader);
+}
+
+/// Case 20. The new replica would otherwise wait for the whole lifetime.
+#[test]
+fn a_leader_without_a_lease_yields_to_a_new_replica_that_is_unfit_or_has_not_answered() {
+    let troubles: [fn(&mut World); 2] = [
+        |world| world.tell(world.started, Input::SetFit(false)),
+        |world| world.lost = (Duration::MAX, |it| matches!(it, Message::Answer { .. })),
+    ];
+    for trouble in troubles {
+        let mut world = World::new(2, 0);
+        world.cut_off.insert(world.leader());
+        world.kill(world.another());
+        world.run(7_000);
+        let new = world.start(0);
+        trouble(&mut world);
+        world.run(2_000);
+        assert_eq!(world.leader(), new);
+    }
+}
+
+#[test]
+fn an_unfit_leader_without_a_successor_does_not_keep_its_shares_until_its_next_renewal() {
+    let mut world = World::new(1, 6);
+    world.run(2_000);
+    world.tell(1, Input::SetFit(false));
+    world.run(100);
+    assert_eq!(world.loads()[&1], 0);
+}
+
+#[test]
+fn an_unfit_follower_costs_no_write_if_it_has_no_shares_or_is_stopping() {
+    for (shares, is_stopping) in [(0, false), (6, true)] {
+        let mut world = World::new(2, shares);
+        let follower = world.another();
+        world.run(2_000);
+        world.is_endless = true;
+        if is_stopping {
+            world.stop(follower);
+        }
+        world.run(500);
+        world.forget();
+        world.tell(follower, Input::SetFit(false));
+        world.run(1_000);
+        assert_eq!((world.replicas.len(), world.writes), (2, 0));
+    }
+}
+
+/// A leader before 0.1.3 ignores requests for a write, and its records lack the field `admits`.
+#[test]
+fn an_unfit_follower_does_not_wait_for_the_writes_of_an_old_leader() {
+    let mut world = service();
+    let unfit = world.another();
+    world.lost = (Duration::MAX, |it| matches!(it, Message::RequestWrite(..)));
+    world.tell(unfit, Input::SetFit(false));
+    for _ in 0..200 {
+        for event in world.events.values_mut() {
+            if let Event::Input(_, Input::Message(_, Message::Heartbeat { entry, .. })) = event {
+                Arc::make_mut(entry).record.more.remove("admits");
+            }
+        }
+        world.run(1);
+    }
+    assert_eq!((world.loads()[&unfit], world.moves), (0, 2));
+}
+
+/// A share that has not moved before the release has no owner until the successor's write has succeeded.
+#[test]
+fn quick_shares_leave_an_unfit_leader_before_its_release_even_if_the_register_is_slow() {
+    let mut world = service();
+    let leader = world.leader();
+    world.register_delay = ms(200);
+    world.tell(leader, Input::SetFit(false));
+    world.run(1_000);
+    assert!(world.leader() != leader && world.moves == 2);
+    assert!(world.longest_gap <= ms(10), "{:?}", world.longest_gap);
 }

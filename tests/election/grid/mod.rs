@@ -8,6 +8,7 @@
 //!
 //! With the name of a row instead of `rewrite`, and with `--nocapture`, the command prints the events of that row.
 
+mod held_runs;
 mod peer_list;
 mod register;
 mod score;

@@ -4,6 +4,7 @@ mod expiring_state;
 mod healthy_state;
 mod incidents;
 mod mistakes;
+mod nobody_fit;
 mod peer_settings;
 mod registers;
 #[path = "../released/0c803b8.rs"]

@@ -425,6 +425,15 @@ mod tests {
         Assignor::new(now, 2, 1, &Settings::default(), None)
     }
 
+    #[test]
+    #[cfg(all(feature = "tcp", feature = "file"))]
+    fn a_new_leader_knows_of_an_able_replica_from_its_first_ack() {
+        let mut assignor = assignor();
+        assert_eq!(assignor.has_able_replica(), None);
+        ack(&mut assignor, 9, 1, (2, 0), &[]);
+        assert_eq!(assignor.has_able_replica(), Some(true));
+    }
+
     /// A process can lead for the second time, and get an ack to its first leadership late. The share has moved since.
     #[test]
     fn an_ack_to_an_earlier_leader_tells_nothing() {

@@ -126,3 +126,74 @@ impl Targets {
         self.finder = finder;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    fn targets(count: usize) -> Targets {
+        Targets::new(LeaderFinder::new(0..count).unwrap(), count)
+    }
+
+    /// Lets `node` serve a call at this address. Returns the address at which the next call starts.
+    fn respond(targets: &mut Targets, address: usize, node: &str, leader: &str) -> usize {
+        let mut finder = targets.finder();
+        while *finder.target() != address {
+            finder.unreachable();
+        }
+        let [node, leader] = [node, leader].map(|it| NodeId::checked(it).unwrap());
+        targets.follow(finder, &node, Some(&leader));
+        *targets.finder().target()
+    }
+
+    /// Lets two concurrent calls fail at address 0. Returns for how many seconds that address is avoided.
+    async fn fail(targets: &mut Targets) -> u64 {
+        let began = Instant::now();
+        targets.back_off(0);
+        targets.back_off(0);
+        while targets.after(1).is_none() {
+            advance(Duration::from_secs(1)).await;
+        }
+        began.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_backoff_doubles_up_to_a_minute_and_a_response_resets_it() {
+        let mut targets = targets(2);
+        for seconds in [2, 4, 8, 16, 32, 60, 60] {
+            assert_eq!(fail(&mut targets).await, seconds);
+        }
+        respond(&mut targets, 0, "a", "a");
+        assert_eq!(fail(&mut targets).await, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_that_fail_together_move_the_client_once_and_past_avoided_addresses() {
+        let mut targets = targets(3);
+        targets.back_off(1);
+        for _ in 0..2 {
+            targets.leave(0);
+            assert_eq!(*targets.finder().target(), 2);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_that_has_moved_is_followed_to_the_address_that_works() {
+        let mut targets = targets(3);
+        respond(&mut targets, 0, "a", "a");
+        targets.back_off(0);
+        respond(&mut targets, 1, "a", "a");
+        assert_eq!(respond(&mut targets, 2, "b", "a"), 1);
+    }
+
+    #[test]
+    fn a_silent_address_is_tried_again_only_after_the_leader_has_changed() {
+        let mut targets = targets(2);
+        assert_eq!(respond(&mut targets, 0, "a", "b"), 1);
+        targets.leave(1);
+        let next = ["b", "b", "c", "c"].map(|leader| respond(&mut targets, 0, "a", leader));
+        assert_eq!(next, [0, 0, 0, 1]);
+    }
+}

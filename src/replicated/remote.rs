@@ -144,3 +144,38 @@ fn check_len(what: &str, content: Vec<u8>, max: usize) -> Result<Bytes, RequestE
         _ => Ok(content.into()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use tokio::io::duplex;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_message_on_a_slow_link_does_not_time_out() {
+        let (near, mut far) = duplex(CHUNK);
+        tokio::spawn(async move {
+            while far.read_exact(&mut vec![0; CHUNK]).await.is_ok() {
+                sleep(SEND_TIMEOUT / 2).await;
+            }
+        });
+        let mut socket: ClientSocket = Box::new(near);
+        let message = Bytes::from(vec![0; MAX_REQUEST]);
+        let mut patience = Patience::new(SEND_TIMEOUT, None);
+        send(&mut socket, &message, &mut patience).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_closes_within_a_message_fails_at_once() {
+        let (near, mut far) = duplex(CHUNK);
+        far.write_all(&[0]).await.unwrap();
+        drop(far);
+        let mut socket: ClientSocket = Box::new(near);
+        let mut patience = Patience::new(IDLE_TIMEOUT, None);
+        let received = receive::<Request>(&mut socket, 2, MAX_REQUEST, &mut patience);
+        let error = received.now_or_never().unwrap().unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+    }
+}

@@ -110,6 +110,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_client_stays_connected_if_the_budget_gets_room_during_its_pause() {
+        let mut pauses = [Duration::from_secs(1); 11];
+        pauses[..2].fill(Duration::from_millis(100));
+        let served = serve(&pauses).await;
+        assert_eq!(served[2..4], [(0, 3_000, true); 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn stalled_clients_lose_their_turns_to_waiting_queries() {
         let served = serve(&[&[STALLED; 18][..], &[Duration::ZERO]].concat()).await;
         assert_eq!(served[..2], [(0, 10_000, false); 2]);

@@ -203,3 +203,87 @@ impl<T: StateMachine> Server<T> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt;
+    use serde::{Deserialize, Serialize};
+    use tokio::io::{AsyncWriteExt, duplex};
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::Config;
+    use crate::raft::{LogLimits, MemoryLog, Raft};
+
+    /// The length of each reply.
+    #[derive(Default, Serialize, Deserialize)]
+    struct Length(usize);
+
+    impl StateMachine for Length {
+        type Command = usize;
+        type Answer = ();
+
+        fn apply(&mut self, len: usize, _: u32) {
+            self.0 = len;
+        }
+    }
+
+    fn server() -> Server<Length> {
+        let config = Config::new("a", ["a"]).unwrap();
+        let mut raft = Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap();
+        let ((handle, applying), id) = (raft.replicate(), raft.node_id().clone());
+        let server = Server::new(handle, raft.leadership(), id, Arc::default());
+        tokio::spawn(applying);
+        tokio::spawn(raft.count());
+        server
+    }
+
+    async fn query(server: &Server<Length>) -> (Bytes, Option<Turn>) {
+        let is_running = AtomicBool::new(false);
+        let reply = server.run_query(|it, _| Ok(vec![0; it.0]), Bytes::new(), &is_running);
+        reply.await.unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_trickles_in_times_out() {
+        let (near, mut far) = duplex(1);
+        tokio::spawn(async move {
+            while far.write_u8(0).await.is_ok() {
+                sleep(IDLE_TIMEOUT / 3).await;
+            }
+        });
+        let (mut socket, began): (ClientSocket, _) = (Box::new(near), Instant::now());
+        server().serve(&mut socket, 8).await.unwrap_err();
+        assert_eq!(began.elapsed(), IDLE_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_overtakes_a_query_only_if_that_query_waits_long_for_a_thread() {
+        for (wait, expected) in [(MAX_LOCKED_WAIT / 2, 1), (MAX_LOCKED_WAIT * 2, 2)] {
+            let (server, mut turns) = (server(), Vec::new());
+            server.handle.write(1).await.unwrap();
+            while let Ok(turn) = timeout(wait, server.query_threads.turn()).await {
+                turns.push(turn);
+            }
+            let write = async {
+                sleep(Duration::from_millis(1)).await;
+                server.handle.write(2).await.unwrap();
+            };
+            let other_queries = async {
+                sleep(wait).await;
+                drop(turns);
+            };
+            let ((reply, _), (), ()) = tokio::join!(query(&server), write, other_queries);
+            assert_eq!(reply.len(), expected, "{wait:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_large_reply_can_make_other_queries_wait() {
+        let server = server();
+        for (len, keeps_turn) in [(MAX_SMALL_REPLY, false), (MAX_SMALL_REPLY + 1, true)] {
+            server.handle.write(len).await.unwrap();
+            assert_eq!(query(&server).await.1.is_some(), keeps_turn);
+        }
+    }
+}

@@ -172,6 +172,7 @@ async fn a_node_that_cannot_start_a_thread_still_answers_queries() {
         return;
     }
     drop_privileges();
+    let log = support::traces::listen_everywhere(tracing::Level::WARN);
     let folder = Folder::new();
     let node = Replicated::<Report>::new(alone(&folder)).unwrap();
     let node = node.serve_queries();
@@ -181,12 +182,15 @@ async fn a_node_that_cannot_start_a_thread_still_answers_queries() {
         client.write(()).await.unwrap();
         let (limit, current) = (getrlimit(Resource::Nproc), Some(0));
         setrlimit(Resource::Nproc, Rlimit { current, ..limit }).unwrap();
-        if std::thread::Builder::new().spawn(|| ()).is_ok() {
+        let is_limited = std::thread::Builder::new().spawn(|| ()).is_err();
+        if !is_limited {
             support::prerequisites::skip("nproc", "this system ignores the limit of threads");
         }
-        let reply = client.read(1).await;
+        let replies = [client.read(1).await, client.read(1).await];
         setrlimit(Resource::Nproc, limit).unwrap();
-        assert_eq!(reply.unwrap(), "x");
+        assert_eq!(replies.map(Result::unwrap), ["x", "x"]);
+        let warnings = log.count("cannot start a thread for a query");
+        assert_eq!(warnings, usize::from(is_limited));
         assert_eq!(client.read(2).await.unwrap(), "xx");
     })
     .await;

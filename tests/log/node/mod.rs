@@ -44,6 +44,7 @@ pub(crate) struct Trouble {
     pub(crate) room_left: Option<u64>,
     /// Like a custom store without `save_commit`.
     pub(crate) ignores_commit: bool,
+    pub(crate) commit_saved_at: Vec<Instant>,
     /// The store keeps its old snapshot and its entries, as if the node crashed before a new snapshot was complete.
     pub(crate) loses_snapshots: bool,
     flushes: u64,
@@ -104,6 +105,7 @@ impl LogStore<u64> for Troubled {
         let mut trouble = self.trouble.borrow_mut();
         if !trouble.ignores_commit {
             self.log.save_commit(commit);
+            trouble.commit_saved_at.push(Instant::now());
             // The value needs no flush, so it can overtake other writes.
             if let Some(durable) = &mut trouble.durable {
                 durable.save_commit(commit);

@@ -1,17 +1,22 @@
 //! The state of a node that restarts without a leader, and the length of the log that it has to replay.
 
+mod replays;
+mod saves;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::pin::pin;
 use std::task::Poll;
 
+use futures::FutureExt;
 use streamraft::raft::LogLimits;
 use streamraft::replicated::ReplicatedHandle;
 use support::folder::Folder;
 use support::traces::listen;
 
 use super::nodes::{PATIENCE, Running, cluster, stop_all};
-use super::{Bank, Command, deposit, pad, restart, short_log, three};
+use super::upgrades::NewBank;
+use super::{Bank, Command, deposit, pad, restart, short_log, start, three};
 use crate::ms;
 use crate::node::{Group, Troubled};
 
@@ -148,8 +153,14 @@ async fn a_stored_commit_index_does_not_apply_to_the_log_of_a_recovered_cluster(
                 Ok(2_000)
             );
         }
+        let (log, _guard) = listen(tracing::Level::INFO);
         group.deaf = None;
         assert_eq!(group.until(returned.write(deposit(1))).await, Ok(2));
+        // Without a stale read, the node never applies the lost writes.
+        assert_eq!(
+            log.count("loading the state again"),
+            usize::from(reads_first)
+        );
         assert_eq!(group.until(returned.read_stale(Bank::total)).await, Ok(2));
 
         let before = group.nodes[&old].log().commit();
@@ -166,6 +177,53 @@ async fn a_stored_commit_index_does_not_apply_to_the_log_of_a_recovered_cluster(
         let returned = crash(&mut group, old);
         assert_eq!(group.until(returned.read_stale(Bank::total)).await, Ok(3));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stale_reads_use_the_replayed_state_until_the_snapshot_that_replaces_it_is_loaded() {
+    let (mut group, [old, _], bank, store) = recovered(short_log(), 0).await;
+    for _ in 0..2 {
+        group.until(bank.write(pad(600_000))).await.unwrap();
+    }
+    store.trouble.borrow_mut().flush_time = ms(20);
+    let returned = restart::<Bank>(&mut group, old, store);
+    assert_eq!(
+        group.until(returned.read_stale(Bank::total)).await,
+        Ok(2_000)
+    );
+    group.deaf = None;
+    let replaced = async {
+        let read = || returned.read_stale(Bank::total).now_or_never();
+        while read() == Some(Ok(2_000)) {
+            tokio::time::sleep(ms(5)).await;
+        }
+        read()
+    };
+    assert_eq!(group.until(replaced).await, Some(Ok(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_read_is_not_older_than_the_snapshot_of_a_node_that_applies_its_whole_log() {
+    let mut group = Group::new(1, LogLimits::default().message(54_000));
+    let bank = start::<Bank>(&mut group, 1);
+    for command in (0..20).flat_map(|_| [deposit(1), pad(53_000)]) {
+        group.until(bank.write(command)).await.unwrap();
+    }
+    group.run(ms(10)).await;
+    // The entries are still in memory, so a new state machine does not begin with the snapshot.
+    let bank = start::<Bank>(&mut group, 1);
+    assert_eq!(group.until(bank.read_stale(Bank::total)).await, Ok(20));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_completes_while_the_node_holds_requests() {
+    let (mut group, [leader, ..], [bank, ..]) = three::<Bank>(LogLimits::default()).await;
+    group.until(bank.write(deposit(1))).await.unwrap();
+    group.run(ms(300)).await;
+    // The first leader holds requests while it asks whether the other members allow its rules.
+    let bank = start::<NewBank>(&mut group, leader).with_timeout(ms(10));
+    assert_eq!(group.until(bank.read_stale(|_| ())).await, Ok(()));
+    group.until(bank.read(|_| ())).await.unwrap_err();
 }
 
 #[tokio::test]
@@ -219,11 +277,15 @@ async fn nodes_take_snapshots_at_different_entries_within_five_times_their_size(
     // A larger state would be checked on another thread, for which virtual time does not wait.
     const STEP: usize = 13_000;
     streamraft::Replica::begin_simulation(1, std::time::UNIX_EPOCH + ms(1_800_000_000_000));
-    let (mut group, ids, [bank, ..]) = three::<Bank>(LogLimits::default()).await;
+    let (mut group, ids, [mut bank, ..]) = three::<Bank>(LogLimits::default()).await;
     let note = Command::Note("x".repeat(20 * STEP));
     group.until(bank.write(note)).await.unwrap();
     let mut taken = ids.map(|_| BTreeSet::new());
-    for _ in 0..420 {
+    for step in 0..420 {
+        if step == 70 {
+            // All nodes load the same snapshot, and must still take the next one at different entries.
+            [bank, _, _] = ids.map(|id| crash(&mut group, id));
+        }
         group.until(bank.write(pad(STEP))).await.unwrap();
         group.run(ms(5)).await;
         for (id, taken) in ids.iter().zip(&mut taken) {
@@ -234,7 +296,11 @@ async fn nodes_take_snapshots_at_different_entries_within_five_times_their_size(
             taken.extend(snapshot.map(|it| it.position.index));
         }
     }
-    assert!(taken[0] != taken[1] || taken[1] != taken[2], "{taken:?}");
+    let taken = taken.map(Vec::from_iter);
+    for at in [0, 1] {
+        let [a, b, c] = taken.each_ref().map(|it| it[at + 1] - it[at]);
+        assert!(a != b || b != c, "{taken:?}");
+    }
     for taken in taken {
         let mut gaps = taken.iter().skip(1).zip(&taken).map(|(to, from)| to - from);
         assert!(

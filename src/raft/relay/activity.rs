@@ -77,7 +77,7 @@ impl Activity {
         let membership = state.hard_state().membership();
         let has_vote =
             log.election().is_settled() && membership.has_vote(me, state.hard_state().disk());
-        self.is_removed = !has_vote && !membership.contains(me);
+        self.is_removed = !membership.contains(me);
         self.has_new_disk = !has_vote && membership.is_founded() && membership.is_voter(me);
         self.was_member |= has_vote || state.learners().contains(me);
         // A voter with a new disk, or an old member of a recovered cluster, can pass through a removal on its way in.

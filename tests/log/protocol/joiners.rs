@@ -166,6 +166,30 @@ fn a_late_acknowledgement_from_a_lost_disk_earns_the_new_disk_no_vote() {
 }
 
 #[test]
+fn a_late_message_from_another_disk_does_not_void_the_acknowledgements_of_a_voter() {
+    let mut nodes = three_voters();
+    let is_held = |it: &Letter| it.0 == 2 && !is_log_for(1, it);
+    let Some((.., RaftMessage::Election(mut late))) = nodes.run(20, is_held).pop() else {
+        panic!("node 2 has answered no heartbeat");
+    };
+    nodes.run(50, |_| false);
+    late.disk ^= 1;
+    nodes.deliver(vec![(2, 1, late.into())]);
+    let index = nodes.leader().propose(b"x").unwrap();
+    nodes.run(10, |it| it.0 == 3 || is_held(it));
+    assert_eq!(nodes.leader().commit(), index);
+}
+
+#[test]
+fn a_learner_gets_the_log_although_its_first_heartbeat_responses_are_lost() {
+    let mut nodes = three_voters();
+    nodes.start(4, 4, MemoryLog::new());
+    nodes.grow_to(4);
+    nodes.run(50, |it| it.0 == 4 && !is_log_for(1, it));
+    assert_eq!(nodes.all[&4].0.commit(), 1);
+}
+
+#[test]
 fn a_learner_that_has_only_just_answered_is_not_promoted_in_place_of_one_that_has_caught_up() {
     let outcomes: Vec<_> = (0..50).map(voters_after).collect();
     assert!(outcomes.iter().all(|it| !it.contains(&2)), "{outcomes:?}");

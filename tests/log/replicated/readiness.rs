@@ -1,15 +1,61 @@
 //! A node is ready exactly while requests to it can succeed, apart from a failover.
 
+use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::join_all;
-use streamraft::raft::{LogLimits, LogStoreError};
+use streamraft::Message;
+use streamraft::raft::{LogLimits, LogStoreError, Raft, RaftMessage};
 use streamraft::replicated::{ReplicatedHandle, RequestError, StateMachine};
 
-use super::{Bank, Command, deposit, restart, short_log, three};
+use super::{Bank, Command, deposit, pad, restart, short_log, start, three};
 use crate::ms;
-use crate::node::{Group, SlowLink, Troubled};
+use crate::node::{Group, SlowLink, Troubled, config};
+
+fn set_nodes(group: &mut Group, leader: u64, nodes: &[u64]) {
+    let leader = group.nodes.get_mut(&leader).unwrap();
+    leader.set_nodes(nodes.iter().copied()).unwrap();
+}
+
+/// A disk's id comes from the seed and the wall clock. With its old seed, a node that restarts at once could get the same id.
+fn replace_disk(group: &mut Group, id: u64, empty: Troubled) -> ReplicatedHandle<Bank> {
+    let node = Raft::new(config(id, 3).seed(100 + id), short_log(), empty).unwrap();
+    group.nodes.insert(id, node);
+    start(group, id)
+}
+
+/// Runs the nodes for 50 ms, in which `arrives` can drop or change the leader's election messages to `id`. That node is deaf afterwards.
+async fn run_filtered(
+    group: &mut Group,
+    [leader, id]: [u64; 2],
+    arrives: impl Fn(&mut Message<u64>) -> bool,
+) {
+    group.deaf = Some(id);
+    for _ in 0..50 {
+        let mut messages = Vec::new();
+        let collect = poll_fn(|cx| {
+            group.poll_while(cx, |to, message| {
+                messages.extend((to == id).then(|| message.clone()));
+                true
+            })
+        });
+        tokio::time::timeout(ms(1), collect).await.unwrap_err();
+        for mut message in messages {
+            if let RaftMessage::Election(message) = &mut message
+                && !arrives(message)
+            {
+                continue;
+            }
+            group
+                .nodes
+                .get_mut(&id)
+                .unwrap()
+                .on_receive(leader, message);
+        }
+    }
+}
 
 #[tokio::test(start_paused = true)]
 async fn a_failover_keeps_nodes_ready_but_a_partition_does_not() {
@@ -39,6 +85,7 @@ async fn a_node_that_is_not_polled_is_not_ready() {
 
 #[tokio::test(start_paused = true)]
 async fn a_removed_node_is_not_caught_up_and_refuses_requests() {
+    let (traced, _guard) = support::traces::listen(tracing::Level::WARN);
     let (mut group, [leader, other, _], [stays, _, removed]) =
         three::<Bank>(LogLimits::default()).await;
     group
@@ -52,10 +99,12 @@ async fn a_removed_node_is_not_caught_up_and_refuses_requests() {
     let refused = Err(RequestError::Stopped);
     assert_eq!(group.until(removed.write(deposit(1))).await, refused);
     assert_eq!(group.until(removed.read(Bank::total)).await, refused);
+    assert_eq!(traced.count("before it could answer all requests"), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_learns_of_its_removal_ends_its_pending_requests() {
+    let (traced, _guard) = support::traces::listen(tracing::Level::WARN);
     let (mut group, [leader, other, id], [stays, _, removed]) =
         three::<Bank>(LogLimits::default()).await;
     group.until(removed.write(deposit(1))).await.unwrap();
@@ -63,9 +112,12 @@ async fn a_node_that_learns_of_its_removal_ends_its_pending_requests() {
     group.deaf = Some(id);
     let writes = (0..1_100).map(|_| removed.clone());
     let writes = join_all(writes.map(|it| tokio::spawn(async move { it.write(deposit(1)).await })));
-    let mut read = pin!(removed.read(Bank::total));
-    assert!(futures::poll!(&mut read).is_pending());
-    group.run(ms(20)).await;
+    // Likewise, the node asks the leader about its first reads, and the others are still queued.
+    let mut reads = [(); 20].map(|()| Box::pin(removed.read(Bank::total)));
+    for read in &mut reads {
+        assert!(futures::poll!(read).is_pending());
+        group.run(ms(1)).await;
+    }
     group
         .nodes
         .get_mut(&leader)
@@ -80,7 +132,10 @@ async fn a_node_that_learns_of_its_removal_ends_its_pending_requests() {
     let errors = group.until(writes).await.into_iter();
     let errors = errors.map(|it| it.unwrap().unwrap_err());
     let unknown = errors.filter(RequestError::may_have_been_applied).count();
-    assert_eq!(group.until(read).await, Err(RequestError::Stopped));
+    for read in reads {
+        assert_eq!(group.until(read).await, Err(RequestError::Stopped));
+    }
+    assert_ne!(traced.count("before it could answer all requests"), 0);
     assert!(began.elapsed() < ms(1_000));
     assert_eq!(unknown, 1_024);
 
@@ -127,18 +182,138 @@ async fn a_node_that_is_removed_before_it_has_caught_up_ends_its_pending_request
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_removed_learner_ends_its_first_write_and_takes_writes_when_it_is_back() {
+    let (mut group, ids @ [leader, other, id], _banks) = three::<Bank>(LogLimits::default()).await;
+    group.starved = Some(id);
+    let bank = replace_disk(&mut group, id, Troubled::default()).with_timeout(ms(3_000));
+    let error = group.until(bank.read(Bank::total)).await.unwrap_err();
+    assert_eq!(group.nodes[&id].state().learners(), [id]);
+    assert!(error.to_string().contains("has fallen behind"), "{error}");
+
+    // The node is removed while it opens its session.
+    let mut write = pin!(bank.write(deposit(1)));
+    assert!(futures::poll!(&mut write).is_pending());
+    group.run(ms(10)).await;
+    set_nodes(&mut group, leader, &[leader, other]);
+    assert_eq!(group.until(write).await, Err(RequestError::Stopped));
+
+    group.starved = None;
+    set_nodes(&mut group, leader, &ids);
+    group.run(ms(500)).await;
+    assert_eq!(group.until(bank.write(deposit(1))).await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_node_answers_the_writes_that_it_knows_to_be_committed() {
+    let mut group = Group::new(2, LogLimits::default());
+    let _leader = start::<Bank>(&mut group, 1);
+    let (bank, applying) = group.nodes.get_mut(&2).unwrap().replicate::<Bank>();
+    tokio::spawn(paced(applying, true));
+    group.until(bank.write(deposit(1))).await.unwrap();
+    let mut write = pin!(bank.write(deposit(1)));
+    assert!(futures::poll!(&mut write).is_pending());
+    group.run(ms(10)).await;
+    set_nodes(&mut group, 1, &[1]);
+    group.run(ms(100)).await;
+    assert_eq!(group.nodes[&2].state().voters(), [1]);
+    assert!(futures::poll!(&mut write).is_pending());
+    assert_eq!(group.until(write).await, Ok(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_a_removal_has_ended_do_not_delay_later_ones() {
+    let (mut group, ids @ [leader, other, id], [stays, _, bank]) =
+        three::<Bank>(LogLimits::default()).await;
+    group.until(bank.write(deposit(1))).await.unwrap();
+    group.starved = Some(id);
+    // These writes exceed the bytes that a node may have in flight.
+    let mut writes = join_all((0..5).map(|_| bank.write(pad(900_000))));
+    group
+        .until(tokio::time::timeout(ms(5), &mut writes))
+        .await
+        .unwrap_err();
+    set_nodes(&mut group, leader, &[leader, other]);
+    assert!(group.until(writes).await.iter().all(Result::is_err));
+    set_nodes(&mut group, leader, &ids);
+    group.run(ms(5)).await;
+    tokio::spawn(async move { bank.write(deposit(1)).await });
+    group.run(ms(5)).await;
+    assert_eq!(group.until(stays.read(Bank::total)).await, Ok(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_starting_node_keeps_its_requests_through_a_removal_if_the_target_lists_it() {
+    let (mut group, ids @ [leader, other, id], _banks) = three::<Bank>(LogLimits::default()).await;
+    let store = group.nodes.remove(&id).unwrap().into_store();
+    let bank = restart::<Bank>(&mut group, id, store);
+    let write = tokio::spawn(async move { bank.write(deposit(1)).await });
+    group.starved = Some(id);
+    set_nodes(&mut group, leader, &[leader, other]);
+    // The protocol allows a target with a node that is not a learner yet.
+    run_filtered(&mut group, [leader, id], |message| {
+        if let Some(membership) = &mut message.membership {
+            Arc::make_mut(membership).target = vec![1, 2, 3];
+        }
+        true
+    })
+    .await;
+    assert!(!group.nodes[&id].state().voters().contains(&id));
+    (group.starved, group.deaf) = (None, None);
+    set_nodes(&mut group, leader, &ids);
+    assert_eq!(group.until(write).await.unwrap(), Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_founder_that_misses_the_end_of_the_founding_is_not_ready_and_notices_its_removal() {
+    let mut group = Group::new(3, LogLimits::default());
+    let [leader, _other, bank] = [1, 2, 3].map(|id| start::<Bank>(&mut group, id));
+    run_filtered(&mut group, [1, 3], |it| it.membership_version.number <= 1).await;
+    assert!(leader.is_ready() && bank.is_caught_up());
+    assert!(!bank.is_ready());
+    let impatient = bank.with_timeout(ms(20));
+    let error = group.until(impatient.read(Bank::total)).await.unwrap_err();
+    assert!(error.to_string().contains("has fallen behind"), "{error}");
+
+    set_nodes(&mut group, 1, &[1, 2]);
+    group.run(ms(500)).await;
+    group.deaf = None;
+    assert_eq!(
+        group.until(bank.read(Bank::total)).await,
+        Err(RequestError::Stopped)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_is_logged_only_when_it_would_survive_the_loss_of_the_leader() {
+    let (traced, _guard) = support::traces::listen(tracing::Level::INFO);
+    let (mut group, [leader, other, id], _banks) = three::<Bank>(LogLimits::default()).await;
+    group.nodes.remove(&id);
+    group.nodes[&other].store().trouble.borrow_mut().flush_time = ms(20);
+    set_nodes(&mut group, leader, &[leader, other]);
+    let logged = async {
+        while traced.count("is no longer a voter") == 0 {
+            tokio::time::sleep(ms(1)).await;
+        }
+    };
+    group.until(logged).await;
+    let other = &group.nodes[&other];
+    assert!(other.log().is_saved() && !other.state().voters().contains(&id));
+}
+
+#[tokio::test(start_paused = true)]
 async fn another_node_may_go_as_soon_as_a_node_with_a_new_disk_is_ready() {
-    for (flush_time, next) in [(0, 0), (0, 1), (30, 0), (30, 1)] {
+    for (flush_time, next) in [(0, 0), (0, 1), (30, 0), (30, 1), (300, 1)] {
         let (mut group, ids, _banks) = three::<Bank>(LogLimits::default()).await;
         let trouble = Troubled::default().trouble;
         trouble.borrow_mut().flush_time = ms(flush_time);
-        let bank = restart::<Bank>(&mut group, ids[2], Troubled::after_crash(&trouble));
+        let bank = replace_disk(&mut group, ids[2], Troubled::after_crash(&trouble));
         let ready = async {
             while !bank.is_ready() {
                 tokio::time::sleep(ms(1)).await;
             }
         };
         group.until(ready).await;
+        assert!(group.nodes[&ids[2]].log().is_saved());
         group.nodes.remove(&ids[next]);
         // The vote must be on the disk too.
         let bank = restart::<Bank>(&mut group, ids[2], Troubled::after_crash(&trouble));
@@ -154,14 +329,19 @@ async fn a_new_disk_waits_for_a_lagging_voter_but_not_for_an_absent_node_and_say
     node.set_nodes([1, 2, 3, 4]).unwrap();
     group.starved = Some(lagging);
     group.until(bank.write(deposit(1))).await.unwrap();
-    let bank = restart::<Bank>(&mut group, id, Troubled::default()).with_timeout(ms(6_000));
+    let bank = replace_disk(&mut group, id, Troubled::default()).with_timeout(ms(6_000));
     let error = group.until(bank.read(Bank::total)).await.unwrap_err();
     assert!(error.to_string().contains("has a new disk"), "{error}");
     assert_ne!(traced.count("repeats after that, two processes"), 0);
     let cause = format!("[{lagging}] must catch up");
     assert_eq!(traced.count(&cause), 1, "{:#?}", traced.lines());
 
-    group.starved = None;
+    // Without a leader, the new disk is not the first problem to solve.
+    group.deaf = Some(id);
+    let error = group.until(bank.read(Bank::total)).await.unwrap_err();
+    assert!(error.to_string().contains("its peers are up"), "{error}");
+
+    (group.starved, group.deaf) = (None, None);
     group.run(ms(1_000)).await;
     assert!(bank.is_ready());
     assert_eq!(group.until(bank.read(Bank::total)).await, Ok(1));

@@ -5,6 +5,7 @@ mod habits;
 mod operator;
 mod overlaps;
 mod procedures;
+mod races;
 mod recovery;
 mod site;
 mod slips;

@@ -68,6 +68,9 @@ async fn the_setting_recovers_once_although_it_stays_on_every_node_through_crash
     site.logs("leads, so the majority is not lost").await;
     site.assert_full().await;
     assert_eq!(site.log.count(RECOVERED), 0);
+    // A setting that is already without effect gives no node a reason to advance the log.
+    sleep(Duration::from_millis(500)).await;
+    assert_eq!(site.log.count("is ignored from now on"), 0);
 }
 
 #[tokio::test]
@@ -143,6 +146,14 @@ async fn a_wrong_position_a_wrong_disk_and_a_living_majority_change_nothing() {
     skip(OUTAGE).await;
     site.logs(&format!("if the majority is lost, use {right}"))
         .await;
+    site.stop("a").await;
+
+    site.recover_from = right.replace("a=", "b=");
+    site.log.take();
+    site.start('a').await;
+    skip(OUTAGE).await;
+    site.logs("recover_from is ignored").await;
+    assert_eq!(site.log.count("only that node acts on it"), 1);
     site.stop("a").await;
 
     site.recover_from = right;

@@ -139,8 +139,11 @@ async fn a_single_node_with_a_longer_list_waits_for_its_peers_before_it_takes_a_
     site.list = "abc";
     let started = tokio::time::Instant::now();
     site.start('a').await;
+    let bank = site.nodes[&'a'].bank.clone();
+    let read = tokio::spawn(async move { bank.read(|_| ()).await.map(|()| started.elapsed()) });
     site.write('a').await;
     assert!(started.elapsed() > Duration::from_millis(2_500));
+    assert!(read.await.unwrap().unwrap() > Duration::from_millis(2_500));
     site.start_all("bc").await;
     site.assert_full().await;
 }

@@ -67,12 +67,11 @@ async fn votes(site: &Site, peer: &mut Peer, term: u64, entries: u64) -> bool {
 }
 
 fn vote_response(message: RaftMessage<NodeId>) -> Option<(u64, bool)> {
-    match message {
-        RaftMessage::Election(Message {
-            term,
-            kind: MessageKind::VoteResponse { granted, .. },
-            ..
-        }) => Some((term, granted)),
+    let RaftMessage::Election(message) = message else {
+        return None;
+    };
+    match message.kind {
+        MessageKind::VoteResponse { granted, .. } => Some((message.term, granted)),
         _ => None,
     }
 }

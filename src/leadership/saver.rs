@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, join, select};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::activation::{BoxError, Keeper, patience, warn_while};
 use super::expiry::Expiry;
@@ -78,6 +78,10 @@ pub(super) struct Saver<'a, S> {
     saved_accesses: u64,
     /// Makes the unused siblings wait.
     priority: Option<watch::Receiver<()>>,
+    /// When the running waits for the siblings and for the guards end. If a handover began them again while the lease is running
+    /// out, it would shorten the time that is left for the save.
+    turn_deadline: Option<Instant>,
+    guard_deadline: Option<std::time::Instant>,
     /// The number of failed saves in a row.
     failures: u32,
     is_saving: bool,
@@ -99,6 +103,8 @@ impl<'a, S> Saver<'a, S> {
             saved: 0,
             saved_accesses: keeper.slot.accesses.load(Ordering::Acquire),
             priority: None,
+            turn_deadline: None,
+            guard_deadline: None,
             failures: 0,
             is_saving: false,
         }
@@ -122,9 +128,11 @@ impl<'a, S> Saver<'a, S> {
         if self.priority.is_none() {
             sleep(MOMENT).await;
             if let Some(left) = self.expiry.time_left() {
-                let _ = timeout(left / 2, due.closed()).await;
+                let deadline = self.turn_deadline.get_or_insert(Instant::now() + left / 2);
+                let _ = timeout_at(*deadline, due.closed()).await;
             }
         }
+        self.turn_deadline = None;
     }
 
     /// Saves periodically if the program has asked for that, and before the lease runs out. A failure does not end the token.
@@ -163,7 +171,8 @@ impl<'a, S> Saver<'a, S> {
             self.await_turn().await;
             // The pause after a failure runs beside the wait for the guards, so that the two do not add up.
             let pause = FIRST_PAUSE * self.failures.min(1);
-            let (uses, _) = join(self.await_guards(), timeout(pause, self.expiry.urgent())).await;
+            let expiry = self.expiry;
+            let (uses, _) = join(self.await_guards(), timeout(pause, expiry.urgent())).await;
             if self.expiry.time_left().is_some() {
                 return uses;
             }
@@ -171,11 +180,14 @@ impl<'a, S> Saver<'a, S> {
     }
 
     /// Waits until no guard is left, and returns the number of uses. `None`: the lease is about to end, so the save cannot wait for them.
-    async fn await_guards(&self) -> Option<u64> {
-        match select(pin!(self.usage.idle()), pin!(self.expiry.urgent())).await {
+    async fn await_guards(&mut self) -> Option<u64> {
+        let urgent = self.expiry.resume_urgent(&mut self.guard_deadline);
+        let uses = match select(pin!(self.usage.idle()), pin!(urgent)).await {
             Either::Left((uses, _)) => Some(uses),
             Either::Right(_) => None,
-        }
+        };
+        self.guard_deadline = None;
+        uses
     }
 
     /// Saves after the last request, and again whenever a job has used the state since, until no job is left.
@@ -243,6 +255,8 @@ impl<'a, S> Saver<'a, S> {
         let attempt = warn_while(attempt, |waited| {
             log!(warn, log, %token, "the state is still saving after {waited:?}, and no other save can begin until this one returns: give `save` a timeout");
         });
+        // A periodic save can cancel a wait, whose deadline must not apply to a later expiry.
+        (self.turn_deadline, self.guard_deadline) = (None, None);
         self.is_saving = true;
         let error = self.term.catch(log.name(), None, attempt).await;
         self.is_saving = false;

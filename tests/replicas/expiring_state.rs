@@ -8,7 +8,7 @@ use std::time::Duration;
 use streamraft::StateRoute;
 use support::store::Fault;
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::service::{Service, secs};
 
@@ -81,4 +81,65 @@ fn used_states_are_saved_first_and_one_line_counts_the_others() {
             service.assert_logged(&format!("states={}", SHARES - USED - unused), 1);
         });
     }
+}
+
+/// What happens while the saves of an expiring lease are waiting.
+#[derive(Clone, Copy)]
+enum Interruption {
+    Stop,
+    /// The states are saved, and the lease is renewed. Later it runs out again.
+    PeriodicSave,
+}
+
+/// Lets the lease of two shares run out while a request holds the first one. Returns when each share began its last save, which hangs.
+fn last_saves(interruption: Option<(Duration, Interruption)>) -> [Duration; 2] {
+    let saves = Rc::new(RefCell::new([Duration::MAX; 2]));
+    Service::run(async |service| {
+        service.config = service.config.clone().lifetime(secs(5));
+        let (start, hangs, mut handle) = (Instant::now(), Rc::new(Cell::new(true)), None);
+        service.start_with(|mut replica, stop| {
+            let (saves, hangs) = (Rc::clone(&saves), Rc::clone(&hangs));
+            let (states, job) = replica.shares(2).unwrap().with_state(
+                async |_, _| Ok(()),
+                async move |share, _, ()| {
+                    saves.borrow_mut()[share as usize] = start.elapsed();
+                    if hangs.get() { pending().await } else { Ok(()) }
+                },
+            );
+            handle = Some(states);
+            replica.run(job, stop)
+        });
+        let states = handle.unwrap();
+        let _guard = states.get(0).unwrap().route(secs(15)).await.unwrap();
+        service.set_fault(Fault::Fails);
+        sleep_until(start + interruption.map_or(secs(0), |it| it.0)).await;
+        match interruption.map(|it| it.1) {
+            Some(Interruption::Stop) => service.stop(0),
+            Some(Interruption::PeriodicSave) => {
+                hangs.set(false);
+                states.save_every(Duration::from_millis(220));
+                service.set_fault(Fault::None);
+                sleep(secs(1)).await;
+                states.save_every(secs(60));
+                hangs.set(true);
+                service.set_fault(Fault::Fails);
+            }
+            None => {}
+        }
+        sleep(secs(8)).await;
+    });
+    saves.take()
+}
+
+#[test]
+fn neither_a_stop_nor_an_earlier_expiry_moves_the_saves_of_a_lease_that_is_running_out() {
+    let [used, unused] = last_saves(None);
+    assert!(used < unused && unused < Duration::MAX);
+    let waiting = used - Duration::from_millis(230);
+    assert_eq!(
+        last_saves(Some((waiting, Interruption::Stop))),
+        [used, unused]
+    );
+    let later = last_saves(Some((waiting, Interruption::PeriodicSave)));
+    assert_eq!(later[1] - later[0], unused - used);
 }

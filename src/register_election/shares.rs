@@ -175,7 +175,8 @@ impl<I: Id> ShareState<I> {
     pub(super) fn release(&mut self, shares: &[(u32, u64)]) {
         for (number, token) in shares {
             match self.owned.get_mut(number).filter(|it| it.token() == *token) {
-                Some(owned) if self.awaits_leader => {
+                // `step` releases a share that has met its drain timeout, because the leader's lease may be ending with it (case 24).
+                Some(owned) if self.awaits_leader || owned.is_finished => {
                     owned.is_finished = true;
                 }
                 Some(_) => {

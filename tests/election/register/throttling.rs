@@ -103,3 +103,42 @@ fn a_lease_that_ends_early_is_still_passed_on_with_one_write() {
     assert_eq!(world.writers, [world.leader()].into());
     assert_ne!(world.leader(), leader);
 }
+
+/// Five replicas, of which a standby has just become the preferred one. Returns when the leader has released its lease.
+fn released_to_preferred(prepare: impl FnOnce(&mut World)) -> (World, u8) {
+    let mut world = World::new(5, 0);
+    world.run(3_000);
+    let leader = world.leader();
+    let preferred = world.replicas[&leader].record().unwrap().members[0];
+    prepare(&mut world);
+    world.tell(preferred, Input::SetPriority(1));
+    while world.replicas[&leader].lease().is_some() {
+        world.run(1);
+    }
+    world.forget();
+    world.leases.clear();
+    (world, preferred)
+}
+
+#[test]
+fn the_chosen_successor_gets_the_next_write_of_a_register_that_has_refused_everybody() {
+    for length in [450, 750, 950, 1_030] {
+        let (mut world, preferred) = released_to_preferred(|_| {});
+        world.is_read_only = true;
+        world.run(length);
+        world.is_read_only = false;
+        world.run(130);
+        assert_eq!(world.leader(), preferred, "after {length} ms");
+    }
+}
+
+#[test]
+fn another_replica_takes_over_soon_if_the_chosen_successor_has_died() {
+    let cases: [(fn(&mut World), _); 2] = [(|_| {}, 600), (World::throttle_unannounced, 2_300)];
+    for (prepare, limit) in cases {
+        let (mut world, preferred) = released_to_preferred(prepare);
+        world.kill(preferred);
+        world.run(limit);
+        assert_eq!(world.leases.len(), 1, "after {limit} ms");
+    }
+}

@@ -14,6 +14,9 @@ const YIELD: Duration = ms(8_000);
 /// How often the leader writes its record during a handover that it could call off (`registers.md`).
 const RENEWAL: Duration = ms(2_000);
 
+/// How long a write must have been failing before the leader calls its handover off (`replica_details.md`).
+const CALL_OFF: Duration = ms(2_000);
+
 /// How long after a change of the leader each replica has read the register (`replica_details.md`).
 const FIRST_READ: Duration = ms(17_000);
 
@@ -84,12 +87,14 @@ impl Judge<'_> {
         events.filter_map(pause).collect()
     }
 
-    /// A leader whose job has drained calls its handover off once its write has failed, which takes until the timeout (`replica_details.md`).
+    /// A leader whose job has drained calls its handover off once its write keeps failing. One that hangs fails only at its
+    /// timeout (`replica_details.md`).
     fn waits_before_call_off(&self, fault: &Fault) -> impl Iterator<Item = Span> {
         let own = self.effect(fault);
         let hangs = own != fault.span || matches!(fault.event, Event::SlowRegister(..));
-        let call_offs = self.timeline.call_offs.iter().filter(move |_| hangs);
-        call_offs.filter_map(move |at| Span(at.saturating_sub(OPERATION_TIMEOUT), *at).within(own))
+        let wait = if hangs { OPERATION_TIMEOUT } else { CALL_OFF };
+        let call_offs = self.timeline.call_offs.iter();
+        call_offs.filter_map(move |at| Span(at.saturating_sub(wait), *at).within(own))
     }
 
     /// After a change of the leader, a share that moves waits until its new owner has read the register, or has given up (`replica_details.md`).
@@ -166,6 +171,8 @@ impl Judge<'_> {
 
     /// A slow or throttled register lengthens a handover by its requests, however long that fault lasts (`replica_details.md`).
     fn slow_handovers(&self, fault: &Fault, key: Key) -> Vec<Span> {
+        // The successor's request includes its login, because its connection has been idle.
+        let access = self.plan.access.login + self.plan.access.max_distance();
         let pause = |(leader, lease): (Pid, &Lease)| {
             let (finished, released) = (
                 Span::at(self.in_use(leader, lease).1),
@@ -174,7 +181,7 @@ impl Judge<'_> {
             match (fault.event, key) {
                 // A write in flight, the result of the last run, and the takeover.
                 (Event::SlowRegister(latency, _), None) => Some(finished.extended(latency * 3)),
-                (Event::SlowRegister(latency, _), Some(_)) if latency > SHARES_OUTLAST => {
+                (Event::SlowRegister(latency, _), Some(_)) if latency + access > SHARES_OUTLAST => {
                     Some(released.extended(latency + HOLD))
                 }
                 (Event::Outage(Outage::Throttles, _), None) => {

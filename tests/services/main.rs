@@ -20,6 +20,7 @@ mod pauses;
 mod plan;
 mod progress;
 mod register;
+mod regressions;
 mod requests;
 mod scenarios;
 mod schedules;

@@ -9,6 +9,7 @@ use crate::executor::Pid;
 use crate::ledger::Subject;
 use crate::losses::notice;
 use crate::plan::{Event, KEYS, Work};
+use crate::register::Outage;
 use crate::timeline::{Done, Fault, Key, Lease, LeaseId, Outcome, Span, Violation, ms};
 
 /// How long a stopping replica may take beyond the drain: for its handover, to route late requests, and to close its connections.
@@ -161,11 +162,15 @@ impl Judge<'_> {
     }
 
     /// Whether a write limit has left the service without a leader for longer than an ordinary failover, in the second before this time.
-    /// Nobody renews the shares meanwhile. [`Self::find_pause`] limits the length of that pause.
+    /// Nobody renews the shares meanwhile (`replica_details.md`). [`Self::find_pause`] limits the length of that pause.
     fn has_waited_for_write_limit(&self, at: Duration) -> bool {
         let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span);
-        let pauses = Span(at.saturating_sub(ms(1_000)), at).without(leaders);
-        self.plan.has_write_limit && pauses.iter().any(|it| it.length() > PROMISE)
+        let last_second = Span(at.saturating_sub(ms(1_000)), at);
+        let pauses = last_second.without(leaders);
+        let is_throttled = self.timeline.faults.iter().any(|it| {
+            matches!(it.event, Event::Outage(Outage::Throttles, _)) && it.span.meets(last_second)
+        });
+        (self.plan.has_write_limit || is_throttled) && pauses.iter().any(|it| it.length() > PROMISE)
     }
 
     /// Each job starts with the lease, and only once under its token.

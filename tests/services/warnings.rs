@@ -272,9 +272,14 @@ fn is_justified(line: &Line, timeline: &Timeline, plan: &Plan) -> bool {
         let mut faults = timeline.faults.iter().filter(|it| it.victim.is_some());
         let is_hidden = faults.any(|it| it.span.meets(recent));
         let mut own = timeline.lives[&line.process.unwrap()].unfit.iter();
+        // A new replica can take shares only after a write of the leader, which an outage delays.
+        let last_write = timeline.records.iter().rfind(|it| it.at <= recent.0);
+        let mut admitted = (timeline.lives.values())
+            .filter(|life| last_write.is_some_and(|it| life.started_at <= it.at))
+            .flat_map(|it| it.running().without(it.unfit.iter().copied()));
         return features.has_shares()
             && own.any(|it| it.meets(recent))
-            && (is_hidden || !fit_spans(timeline).any(|it| it.within(recent) == Some(recent)));
+            && (is_hidden || !admitted.any(|it| it.within(recent) == Some(recent)));
     }
     // No plan has the causes of these.
     let causes = [

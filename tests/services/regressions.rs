@@ -1,0 +1,51 @@
+//! Seeds that have failed in a long search.
+
+use crate::check;
+use crate::plan::Plan;
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn the_retry_of_a_job_does_not_delay_the_save_of_an_expiring_share() {
+    check(&Plan::random(101_563_128));
+    check(&Plan::random(101_563_228));
+}
+
+/// Case 24.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_share_that_times_out_together_with_its_leader_moves_at_once() {
+    check(&Plan::random(101_562_362));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_rate_limit_does_not_pass_the_job_around_on_its_way_to_a_preferred_replica() {
+    check(&Plan::random(101_561_180));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_handover_is_called_off_after_two_seconds_of_refused_writes() {
+    check(&Plan::random(101_562_270));
+    check(&Plan::random(101_563_459));
+    check(&Plan::random(101_563_817));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn shares_resume_soon_after_a_takeover_that_a_login_has_slowed_down() {
+    check(&Plan::random(101_561_446));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn shares_save_and_continue_during_a_throttled_handover() {
+    check(&Plan::random(101_561_545));
+    check(&Plan::random(101_563_793));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_replica_that_awaits_its_admission_does_not_count_as_fit() {
+    check(&Plan::random(101_563_597));
+}

@@ -32,7 +32,7 @@ struct Replica<I> {
     /// The last version of the register that this node knows.
     version: Option<u64>,
     /// The number of the running operation.
-    number: u64,
+    number: Option<u64>,
 }
 
 type Register<I> = register::Register<I, Content<I>>;
@@ -70,7 +70,7 @@ impl<I: Id> Node<I> {
             voter,
             witness: witness.clone(),
             version: None,
-            number: 0,
+            number: None,
         })))
     }
 }
@@ -82,7 +82,7 @@ impl<I: Id> Replica<I> {
                 Protocol::receive(&mut self.election, now, &self.witness, answer);
             }
             if let Some((number, action)) = self.voter.poll_action() {
-                self.number = number;
+                self.number = Some(number);
                 let letter = Letter::Operation(Operation {
                     number,
                     before: self.version,
@@ -121,7 +121,8 @@ impl<I: Id> Protocol for Node<I> {
                 register.operate(from, operation);
             }
             (Self::Replica(node), Letter::Done(done)) => {
-                if done.number == node.number {
+                // The network can repeat a read. The voter ignores the second answer, so its version must not go into the next swap.
+                if node.number.take_if(|it| *it == done.number).is_some() {
                     node.version = done.version;
                 }
                 let outcome = match done.outcome {

@@ -108,8 +108,17 @@ impl Judge<'_> {
                 .within(self.effect(fault))
         });
         let moves = |unread: Span| {
-            let leases = self.timeline.leases_of(key);
-            leases.filter_map(move |(_, it)| Span::at(it.span.1).within(unread))
+            // A share that has expired before the change is assigned after the new leader's wait for unknown owners.
+            let ends = self.timeline.leases_of(key).map(move |(_, it)| {
+                let has_expired =
+                    (it.span.1..it.span.1 + HOLD).contains(&unread.0) && it.drained_at.is_none();
+                if has_expired {
+                    unread.0 + HOLD
+                } else {
+                    it.span.1
+                }
+            });
+            ends.filter_map(move |at| Span::at(at).within(unread))
         };
         let waits = unread.flat_map(moves);
         waits

@@ -122,7 +122,7 @@ impl Judge<'_> {
             let has_reason = id.1.is_none() && self.has_silent_standby(*at)
                 || id.1.is_none()
                     && self.is_disturbed(Span::at(*at), &self.times_without_register())
-                || id.1.is_some() && self.has_waited_for_write_limit(*at)
+                || id.1.is_some() && self.has_waited_for_slow_takeover(*at)
                 || id.1.is_some() && self.has_followed_replaced_leader(id.0, *at)
                 || self.is_victim(id.0, Span::at(*at))
                 || self.is_disturbed(is_near, allowed);
@@ -161,16 +161,20 @@ impl Judge<'_> {
             })
     }
 
-    /// Whether a write limit has left the service without a leader for longer than an ordinary failover, in the second before this time.
+    /// Whether a slow write has left the service without a leader for longer than an ordinary failover, in the second before this time.
     /// Nobody renews the shares meanwhile (`replica_details.md`). [`Self::find_pause`] limits the length of that pause.
-    fn has_waited_for_write_limit(&self, at: Duration) -> bool {
+    fn has_waited_for_slow_takeover(&self, at: Duration) -> bool {
         let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span);
         let last_second = Span(at.saturating_sub(ms(1_000)), at);
         let pauses = last_second.without(leaders);
-        let is_throttled = self.timeline.faults.iter().any(|it| {
-            matches!(it.event, Event::Outage(Outage::Throttles, _)) && it.span.meets(last_second)
-        });
-        (self.plan.has_write_limit || is_throttled) && pauses.iter().any(|it| it.length() > PROMISE)
+        let mut faults = (self.timeline.faults.iter()).filter(|it| it.span.meets(last_second));
+        let is_slow = self.plan.has_write_limit
+            || self.plan.access.login > PROMISE
+            || faults.any(|it| match it.event {
+                Event::SlowRegister(latency, _) => latency + self.plan.access.login > PROMISE,
+                event => matches!(event, Event::Outage(Outage::Throttles, _)),
+            });
+        is_slow && pauses.iter().any(|it| it.length() > PROMISE)
     }
 
     /// Each job starts with the lease, and only once under its token.

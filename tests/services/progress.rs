@@ -108,7 +108,12 @@ impl Judge<'_> {
             let mut faults = timeline.faults.iter();
             faults.any(|it| self.effect(it).extended(HOLD).meets(Span::at(*at)))
         };
-        let pairs = failures.windows(2).filter(|it| it.iter().any(has_fault));
+        // During that wait the only standby's connection closes, so a long login makes it "a slow successor" in each later attempt.
+        let is_slow = self.plan.replicas == 2 && self.plan.access.login > ms(300);
+        let pairs = failures.windows(2).filter(|it| {
+            it.iter().any(has_fault)
+                || is_slow && (LIFETIME..LIFETIME * 2).contains(&(it[1] - it[0]))
+        });
         pairs.map(|it| Span::at(it[1]).extended(LIFETIME)).collect()
     }
 

@@ -39,13 +39,32 @@ fn shares_resume_soon_after_a_takeover_that_a_login_has_slowed_down() {
 
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
-fn shares_save_and_continue_during_a_throttled_handover() {
+fn shares_save_and_continue_during_a_slow_or_throttled_takeover() {
     check(&Plan::random(101_561_545));
     check(&Plan::random(101_563_793));
+    check(&Plan::random(101_566_128));
+    check(&Plan::random(101_566_203));
+    check(&Plan::random(101_566_519));
+    check(&Plan::random(101_566_578));
+    check(&Plan::random(101_566_901));
 }
 
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
-fn a_replica_that_awaits_its_admission_does_not_count_as_fit() {
+fn a_replica_that_has_not_joined_the_leader_does_not_count_as_fit() {
     check(&Plan::random(101_563_597));
+    check(&Plan::random(101_564_926));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn an_expired_share_resumes_when_its_owner_has_read_a_slow_register() {
+    check(&Plan::random(101_565_708));
+    check(&Plan::random(101_568_545));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn handovers_to_a_slow_successor_are_a_lifetime_apart() {
+    check(&Plan::random(101_564_878));
 }

@@ -3,12 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::allowances::OUTAGE_TOLERANCE;
+use crate::allowances::{OUTAGE_TOLERANCE, POLL};
 use crate::executor::Pid;
 use crate::ledger::{Subject, Unit};
 use crate::losses::Loss;
 use crate::plan::{Plan, Work};
-use crate::timeline::{Span, Timeline, Violation, ms};
+use crate::timeline::{Fault, Span, Timeline, Violation, ms};
 
 /// A save that takes this long must have a warning.
 const SLOW_SAVE: Duration = Duration::from_millis(10_100);
@@ -270,7 +270,15 @@ fn is_justified(line: &Line, timeline: &Timeline, plan: &Plan) -> bool {
         // A leader can overlook a replica that has just started or recovered, or that it cannot reach.
         let recent = Span(line.time.saturating_sub(ms(2_000)), line.time);
         let mut faults = timeline.faults.iter().filter(|it| it.victim.is_some());
-        let is_hidden = faults.any(|it| it.span.meets(recent));
+        // A replica that has missed a change of the leader finds the new one at its next read (`replica_details.md`).
+        let has_missed_change = |it: &Fault| {
+            let mut records = timeline.records.windows(2);
+            records.any(|two| two[0].leader != two[1].leader && it.span.meets(Span::at(two[1].at)))
+        };
+        let is_hidden = faults.any(|it| {
+            let search = POLL * u32::from(has_missed_change(it));
+            it.span.extended(search).meets(recent)
+        });
         let mut own = timeline.lives[&line.process.unwrap()].unfit.iter();
         // A new replica can take shares only after a write of the leader, which an outage delays.
         let last_write = timeline.records.iter().rfind(|it| it.at <= recent.0);

@@ -391,3 +391,61 @@ fn a_replica_that_cannot_accept_another_share_keeps_the_lease_of_its_own() {
     world.run(3_700);
     assert!(before.iter().all(|(id, count)| world.loads()[id] >= *count));
 }
+
+/// A standby whose takeover the register refuses, after its leader has named these successors. Then replica 2 claims the lead.
+fn refused_and_overtaken(successors: &[u8]) -> Replica {
+    let (mut replica, old) = (Replica::new(), record(1_000, 9, &[1, 2, 3]));
+    replica.finds(&old);
+    replica.hears(&old);
+    for id in successors {
+        replica.handle(Input::Message(9, Message::Heir((*id).into())));
+    }
+    replica.at(550);
+    assert!(replica.writes().is_some());
+    replica.value = None;
+    replica.done(Outcome::Unknown);
+    for _ in 0..2 {
+        assert!(replica.hears(&record(2_000, 2, &[1, 3])).is_some());
+    }
+    replica.at(700);
+    replica
+}
+
+#[test]
+fn the_loser_of_a_race_reads_the_winners_record_instead_of_repeating_its_refused_write() {
+    for successors in [&[][..], &[2, 1]] {
+        let (mut replica, new) = (refused_and_overtaken(successors), record(2_000, 2, &[1, 3]));
+        replica.finds(&new);
+        assert!(replica.hears(&new).expect("an answer").is_fit);
+        assert_eq!(replica.writes(), None);
+    }
+}
+
+/// Case 1.
+#[test]
+fn a_refused_takeover_stays_pending_if_a_read_refutes_the_claim() {
+    let mut replica = refused_and_overtaken(&[]);
+    let (version, old) = (Some("1".into()), record(1_000, 9, &[1, 2, 3]));
+    let record = old.clone();
+    assert!(replica.reads());
+    replica.done(Outcome::Read(Some(
+        VersionedRecord { version, record }.into(),
+    )));
+    assert!(replica.writes().is_some() && replica.hears(&old).is_none());
+}
+
+/// If a read made these replicas fit, every leader would hand over to a preferred replica that can only read.
+#[test]
+fn a_replica_that_may_be_unable_to_write_keeps_trying_under_the_next_leader() {
+    for successors in [[1, 2], [3, 2]] {
+        assert!(refused_and_overtaken(&successors).writes().is_some());
+    }
+    let mut old = Replica::leading(&[2]);
+    old.value = None;
+    old.run(0, 12_000, &[2]);
+    old.at(13_000);
+    assert!(old.hears(&record(1 << 40, 2, &[1])).is_some());
+    old.done(Outcome::Unknown);
+    old.at(14_000);
+    assert!(old.writes().is_some());
+}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use streamraft::register_election::{Input, Message, VersionedRecord};
+use streamraft::register_election::{Input, Message, Settings, VersionedRecord};
 
 use super::world::World;
 use super::{Replica, record};
@@ -282,6 +282,31 @@ fn a_renewal_during_the_drain_does_not_make_the_successors_write_conflict() {
     assert_ne!(world.leader(), leader);
     let gap = world.longest_without_leader;
     assert!(gap <= ms(700) && world.starts.is_empty(), "{gap:?}");
+}
+
+/// A release at the drain timeout cannot wait for a write. Renewals are due 2 s and 4 s after the write that precedes the drain.
+#[test]
+fn a_slow_register_gets_no_renewal_just_before_the_drain_timeout() {
+    for (latency, drain_timeout, expected) in [(900, 3_500, 1), (900, 4_800, 2), (400, 4_000, 2)] {
+        let mut leader = Replica::with(Settings {
+            drain_timeout: ms(drain_timeout),
+            ..Settings::default()
+        });
+        leader.handle(Input::Message(9, Message::Ended));
+        leader.finds(&record(1_000, 9, &[1, 2]));
+        leader.swapped();
+        leader.run(0, 2_000, &[2]);
+        leader.handle(Input::SetFit(false));
+        let mut renewals = 0;
+        for sent_at in [2_000, 4_000] {
+            leader.run(sent_at + 100, sent_at + latency, &[2]);
+            leader.swapped();
+            leader.run(sent_at + latency + 100, sent_at + 2_000, &[2]);
+            assert!(leader.election.is_draining());
+            renewals += u32::from(leader.writes().is_some());
+        }
+        assert_eq!(renewals, expected, "{latency} ms, {drain_timeout} ms");
+    }
 }
 
 /// Case 22.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::allowances::{HOLD, Judge, LIFETIME, PROMISE, RETRY};
 use crate::executor::Pid;
 use crate::ledger::Subject;
-use crate::timeline::{Outcome, Span, Stored, Timeline, Violation, ms};
+use crate::timeline::{Fault, Outcome, Span, Stored, Timeline, Violation, ms};
 
 /// How long a wanted handover may take, beyond its requests and the application's own work. A new leader first waits 2 s for the owners
 /// of the shares and 1 s for those that move, and a failed attempt is repeated after 1 s (`replica_details.md`).
@@ -77,6 +77,17 @@ impl Judge<'_> {
         DEPARTURE + self.handover() * 2 + LONG_LEASE * u32::from(has_long_lease)
     }
 
+    /// Like `effect`, but a register with one lock queues all retries behind an attempt that hangs. From the third attempt on, which
+    /// begins after 3 s, a replica keeps waiting for 15 s (`replica_details.md`).
+    fn effect_behind_lock(&self, fault: &Fault) -> Span {
+        let effect = self.effect(fault);
+        let hangs = effect.1 > fault.span.1;
+        match self.plan.access.has_one_lock && hangs && fault.span.length() >= ms(3_000) {
+            true => fault.span.extended(ms(15_000)),
+            false => effect,
+        }
+    }
+
     /// The times in which `leader` holds the record, although `other` is better and nothing keeps it from taking over.
     fn times_due(&self, leader: Pid, other: Pid) -> Vec<Span> {
         let timeline = self.timeline;
@@ -89,7 +100,7 @@ impl Judge<'_> {
         let records = timeline.held_records();
         exempt.extend(records.filter_map(|(held, it)| (it.leader != Some(leader)).then_some(held)));
         exempt.extend(timeline.faults.iter().map(|fault| {
-            let effect = self.effect(fault);
+            let effect = self.effect_behind_lock(fault);
             effect.extended(RETRY * u32::from(!self.is_standby(other, effect.1)))
         }));
         exempt.extend(self.backoffs_after_faults());

@@ -55,6 +55,16 @@ pub struct Assignment {
     shares: Option<ShareSet>,
 }
 
+impl Assignment {
+    /// A copy that does not extend the receiver's lease.
+    pub(super) fn without_hold(&self) -> Self {
+        Self {
+            hold: 0,
+            ..self.clone()
+        }
+    }
+}
+
 /// Answers an [`Assignment`] with the shares that the sender owns.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

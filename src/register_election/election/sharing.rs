@@ -71,6 +71,9 @@ impl<I: Id> Election<I> {
         self.claims.defer_assignment(now);
         if !is_too_old {
             shares.renew(now, &self.settings, from, assignment);
+        } else if !shares.would_gain(assignment) {
+            // The leader may be taking back a share that this replica could not accept. Without an ack, it would wait the whole `hold`.
+            shares.apply(now, &self.settings, from, &assignment.without_hold());
         }
     }
 

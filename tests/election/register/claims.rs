@@ -449,3 +449,38 @@ fn a_replica_that_may_be_unable_to_write_keeps_trying_under_the_next_leader() {
     old.at(14_000);
     assert!(old.writes().is_some());
 }
+
+/// Case 11. The share of a stopping replica is assigned to the follower just as its claim becomes too old.
+#[test]
+fn a_replica_whose_claim_has_expired_declines_a_share_at_once() {
+    let mut world = World::with_lifetime(3, 6, ms(5_000));
+    let (old, unsure) = (world.leader(), world.another());
+    let next = 6 - old - unsure;
+    world.cut_off.insert(unsure);
+    world.tell(next, Input::SetPriority(1));
+    while world.replicas[&unsure].leader() != Some(&next) {
+        world.run(1);
+    }
+    world.run(4_998);
+    assert_eq!(world.loads()[&unsure], 2);
+    world.stop(old);
+    world.run(50);
+    assert_eq!(world.loads()[&next], 6);
+    world.cut_off.clear();
+    world.run(15_000);
+    assert!(world.is_even(6), "{:?}", world.loads());
+}
+
+/// Case 11. The replica still acknowledges assignments, and its work would drain for 3 s.
+#[test]
+fn an_expired_claim_does_not_extend_the_lease_of_a_draining_share() {
+    let mut world = World::with_lifetime(3, 6, ms(5_000));
+    let unsure = world.another();
+    world.cut_off.insert(unsure);
+    world.is_endless = true;
+    world.tell(6 - world.leader() - unsure, Input::SetPriority(1));
+    world.run(6_000);
+    assert_eq!(world.loads()[&unsure], 2);
+    world.run(1_500);
+    assert_eq!(world.loads()[&unsure], 0);
+}

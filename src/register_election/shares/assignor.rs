@@ -113,11 +113,15 @@ impl<I: Id> Assignor<I> {
     }
 
     /// Continues under the next lease of the same leader (case 23).
-    pub(super) fn resume(mut self, now: Timestamp, token: u64) -> Self {
+    pub(super) fn resume(mut self, now: Timestamp, token: u64, settings: &Settings) -> Self {
+        // The retry of a job takes the next token without a pause, and must not restart the wait for a dead owner.
+        let has_missed_round = now.since(self.next_round) >= settings.heartbeat();
         (self.token, self.next_round) = (token, now);
         for worker in self.workers.values_mut() {
-            // The replica had no assignment to answer, so its silence means nothing.
-            worker.silent_at = now + self.hold;
+            if has_missed_round {
+                // The replica had no assignment to answer, so its silence means nothing.
+                worker.silent_at = now + self.hold;
+            }
             worker.has_changes = true;
         }
         self

@@ -74,7 +74,9 @@ impl<I: Id> ShareState<I> {
     ) -> Assignor<I> {
         match self.assignor.take() {
             Some(assignor) if assignor.token == lead.token => assignor,
-            Some(assignor) if lead.can_resume(&assignor) => assignor.resume(now, lead.token),
+            Some(assignor) if lead.can_resume(&assignor) => {
+                assignor.resume(now, lead.token, settings)
+            }
             _ => Assignor::new(now, lead.token, self.count, settings, self.assigned_at),
         }
     }

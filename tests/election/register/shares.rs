@@ -35,6 +35,19 @@ fn a_replica_that_dies_loses_its_shares_after_two_seconds_and_no_other_share_mov
     }
 }
 
+/// Cases 17 and 23. Each retry of the leader's job takes a new token.
+#[test]
+fn new_tokens_of_the_leader_do_not_delay_the_shares_of_a_dead_replica() {
+    let mut world = World::new(3, 6);
+    world.kill(world.another());
+    for _ in 0..3 {
+        world.run(730);
+        world.tell(world.leader(), Input::LeaseSeenToEnd);
+    }
+    assert!(world.is_even(6), "{:?}", world.loads());
+    assert_eq!(world.starts.len(), 2);
+}
+
 /// Case 16.
 #[test]
 fn a_replica_that_stops_hands_its_shares_over_within_milliseconds() {

@@ -234,3 +234,19 @@ fn a_draining_share_ends_with_the_lease_and_keeps_its_stopping_owner_running_unt
     world.run(1_000);
     assert!(!world.replicas.contains_key(&owner));
 }
+
+/// Case 2. The first lease counts from the sending of the write.
+#[test]
+fn a_slow_takeover_begins_no_lease_that_would_end_before_the_first_answer() {
+    for (written_at, lease) in [(420, Some(450)), (449, None)] {
+        let mut leader = Replica::taking_over(&[2]);
+        leader.at(written_at);
+        leader.swapped();
+        assert_eq!(leader.lease(), lease);
+        let token = leader.election.token();
+        leader.at(written_at + 8);
+        leader.is_answered_by(2);
+        assert_eq!(leader.lease(), Some(u128::from(written_at) + 450));
+        assert_eq!(leader.election.token(), token);
+    }
+}

@@ -109,10 +109,12 @@ impl Judge<'_> {
         let fit = lives.iter().flat_map(|(pid, life)| {
             let unadmitted = self.waits_for_admission(*pid);
             let away = self.separations(*pid, |(_, lease)| Some(lease.span.0));
-            let unfit = life
-                .unfit
-                .iter()
-                .filter_map(|it| self.time_without_share(*pid, key, *it));
+            // Checks that fail at overlapping times are one report to the replica, which needs only one write.
+            let always = Span(Duration::ZERO, Duration::MAX);
+            let unfit = always.without(always.without(life.unfit.iter().copied()));
+            let unfit = unfit
+                .into_iter()
+                .filter_map(|it| self.time_without_share(*pid, key, it));
             let unable = [unfit.collect(), away, unadmitted].concat();
             let available = self.available(*pid).into_iter();
             available.flat_map(move |it| it.without(unable.iter().copied()))

@@ -148,9 +148,14 @@ impl<'a, S> Saver<'a, S> {
                 let due = pin!(timeout(interval, self.await_expiry()));
                 match select(select(ending, changed), due).await {
                     Either::Left((Either::Left(_), _)) => return,
-                    Either::Left((Either::Right(_), _)) => continue,
-                    Either::Right((due, _)) => due,
+                    Either::Left((Either::Right(_), _)) => None,
+                    Either::Right((due, _)) => Some(due),
                 }
+            };
+            let Some(due) = due else {
+                // The new interval may have cancelled a wait, whose deadline must not apply to a later expiry.
+                (self.turn_deadline, self.guard_deadline) = (None, None);
+                continue;
             };
             if self.try_save(save).await
                 && let Ok(Some(uses)) = due

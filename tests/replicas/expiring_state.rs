@@ -89,6 +89,8 @@ enum Interruption {
     Stop,
     /// The states are saved, and the lease is renewed. Later it runs out again.
     PeriodicSave,
+    /// The lease is renewed, and the program sets an interval. The lease runs out again before the first periodic save.
+    NewInterval,
 }
 
 /// Lets the lease of two shares run out while a request holds the first one. Returns when each share began its last save, which hangs.
@@ -124,6 +126,13 @@ fn last_saves(interruption: Option<(Duration, Interruption)>) -> [Duration; 2] {
                 hangs.set(true);
                 service.set_fault(Fault::Fails);
             }
+            Some(Interruption::NewInterval) => {
+                service.set_fault(Fault::None);
+                sleep(Duration::from_millis(220)).await;
+                states.save_every(secs(60));
+                sleep(secs(1)).await;
+                service.set_fault(Fault::Fails);
+            }
             None => {}
         }
         sleep(secs(8)).await;
@@ -140,6 +149,8 @@ fn neither_a_stop_nor_an_earlier_expiry_moves_the_saves_of_a_lease_that_is_runni
         last_saves(Some((waiting, Interruption::Stop))),
         [used, unused]
     );
-    let later = last_saves(Some((waiting, Interruption::PeriodicSave)));
-    assert_eq!(later[1] - later[0], unused - used);
+    for interruption in [Interruption::PeriodicSave, Interruption::NewInterval] {
+        let later = last_saves(Some((waiting, interruption)));
+        assert_eq!(later[1] - later[0], unused - used);
+    }
 }

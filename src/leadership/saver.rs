@@ -152,12 +152,10 @@ impl<'a, S> Saver<'a, S> {
                     Either::Right((due, _)) => Some(due),
                 }
             };
-            let Some(due) = due else {
-                // The new interval may have cancelled a wait, whose deadline must not apply to a later expiry.
-                (self.turn_deadline, self.guard_deadline) = (None, None);
-                continue;
-            };
-            if self.try_save(save).await
+            // A periodic save or a new interval can cancel a wait, whose deadline must not apply to a later expiry.
+            (self.turn_deadline, self.guard_deadline) = (None, None);
+            if let Some(due) = due
+                && self.try_save(save).await
                 && let Ok(Some(uses)) = due
             {
                 self.saved = uses;
@@ -260,8 +258,6 @@ impl<'a, S> Saver<'a, S> {
         let attempt = warn_while(attempt, |waited| {
             log!(warn, log, %token, "the state is still saving after {waited:?}, and no other save can begin until this one returns: give `save` a timeout");
         });
-        // A periodic save can cancel a wait, whose deadline must not apply to a later expiry.
-        (self.turn_deadline, self.guard_deadline) = (None, None);
         self.is_saving = true;
         let error = self.term.catch(log.name(), None, attempt).await;
         self.is_saving = false;

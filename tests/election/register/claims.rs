@@ -484,3 +484,22 @@ fn an_expired_claim_does_not_extend_the_lease_of_a_draining_share() {
     world.run(1_500);
     assert_eq!(world.loads()[&unsure], 0);
 }
+
+/// The first choice may be dead, and the shares expire after 2 s whatever the promise.
+#[test]
+fn a_long_promise_does_not_lengthen_the_wait_for_the_leaders_first_choice() {
+    let mut replica = Replica::with(streamraft::register_election::Settings {
+        promise: ms(2_000),
+        ..Default::default()
+    });
+    let old = record(1_000, 9, &[1, 2]);
+    replica.finds(&old);
+    replica.hears(&old);
+    replica.handle(Input::Message(9, Message::Heir(2.into())));
+    replica.at(550);
+    replica.done(Outcome::Unknown);
+    replica.at(1_400);
+    assert_eq!(replica.writes(), None);
+    replica.at(1_450);
+    assert!(replica.writes().is_some());
+}

@@ -16,7 +16,7 @@ pub(super) struct Leader {
     token_wanted_at: Option<Timestamp>,
     /// A new replica waits for the next write (case 21).
     is_write_requested: bool,
-    /// An unfit follower waits for the next write before it gives up its shares.
+    /// An unfit follower waits for the next write before it gives up its shares, or the register has lost the record.
     is_evidence_requested: bool,
 }
 

@@ -52,3 +52,11 @@ fn no_random_fault_breaks_an_invariant_of_replicas_with_a_register() {
 fn a_standby_that_cannot_confirm_its_leader_breaks_no_invariant() {
     cluster(2_603).run(2_603).unwrap();
 }
+
+/// In these runs, the write for a failed health check reveals a restored backup, and the check has recovered meanwhile.
+#[test]
+fn a_leader_restores_a_lost_record_even_if_it_has_no_other_reason_to_write() {
+    for seed in [101_564_749, 101_564_950] {
+        cluster(seed).run(seed).unwrap();
+    }
+}

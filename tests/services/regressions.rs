@@ -68,3 +68,45 @@ fn an_expired_share_resumes_when_its_owner_has_read_a_slow_register() {
 fn handovers_to_a_slow_successor_are_a_lifetime_apart() {
     check(&Plan::random(101_564_878));
 }
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn the_loser_of_a_throttled_race_gets_shares() {
+    check(&Plan::random(101_565_398));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn shares_survive_a_drain_timeout_on_a_slow_register() {
+    check(&Plan::random(101_566_633));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_handover_waits_for_an_attempt_that_hangs_behind_a_lock() {
+    check(&Plan::random(101_565_267));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_share_does_not_wait_for_a_follower_whose_claim_has_expired() {
+    check(&Plan::random(101_567_237));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn the_retry_of_a_job_does_not_delay_the_shares_of_a_frozen_owner() {
+    check(&Plan::random(101_567_926));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_slow_takeover_does_not_start_the_job_for_a_millisecond() {
+    check(&Plan::random(101_567_003));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn overlapping_health_checks_count_as_one_report() {
+    check(&Plan::random(101_569_019));
+}

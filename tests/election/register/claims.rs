@@ -473,13 +473,17 @@ fn a_replica_whose_claim_has_expired_declines_a_share_at_once() {
 
 /// Case 11. The replica still acknowledges assignments, and its work would drain for 3 s.
 #[test]
-fn an_expired_claim_does_not_extend_the_lease_of_a_draining_share() {
+fn an_expired_claim_neither_adds_a_share_nor_extends_the_lease_of_a_draining_one() {
     let mut world = World::with_lifetime(3, 6, ms(5_000));
     let unsure = world.another();
     world.cut_off.insert(unsure);
     world.is_endless = true;
     world.tell(6 - world.leader() - unsure, Input::SetPriority(1));
     world.run(6_000);
+    let all = serde_json::json!({ "token": [1_u64 << 40, 1], "count": 6, "hold": 0, "reported_at": 1, "shares": [0b11_1111] });
+    let order = Message::Order(serde_json::from_value(all).expect("an order"));
+    world.tell(unsure, Input::Message(world.leader(), order));
+    world.run(1);
     assert_eq!(world.loads()[&unsure], 2);
     world.run(1_500);
     assert_eq!(world.loads()[&unsure], 0);
@@ -487,19 +491,21 @@ fn an_expired_claim_does_not_extend_the_lease_of_a_draining_share() {
 
 /// The first choice may be dead, and the shares expire after 2 s whatever the promise.
 #[test]
-fn a_long_promise_does_not_lengthen_the_wait_for_the_leaders_first_choice() {
-    let mut replica = Replica::with(streamraft::register_election::Settings {
-        promise: ms(2_000),
-        ..Default::default()
-    });
-    let old = record(1_000, 9, &[1, 2]);
-    replica.finds(&old);
-    replica.hears(&old);
-    replica.handle(Input::Message(9, Message::Heir(2.into())));
-    replica.at(550);
-    replica.done(Outcome::Unknown);
-    replica.at(1_400);
-    assert_eq!(replica.writes(), None);
-    replica.at(1_450);
-    assert!(replica.writes().is_some());
+fn a_follower_gives_way_to_the_leaders_first_choice_for_at_most_875_ms() {
+    for (promise, wait) in [(200, 350), (2_000, 875)] {
+        let mut replica = Replica::with(Settings {
+            promise: ms(promise),
+            ..Settings::default()
+        });
+        let old = record(1_000, 9, &[1, 2]);
+        replica.finds(&old);
+        replica.hears(&old);
+        replica.handle(Input::Message(9, Message::Heir(2.into())));
+        replica.at(500);
+        replica.done(Outcome::Unknown);
+        replica.at(499 + wait);
+        assert_eq!(replica.writes(), None);
+        replica.at(500 + wait);
+        assert!(replica.writes().is_some());
+    }
 }

@@ -71,8 +71,10 @@ fn check<T: Serialize + DeserializeOwned + 'static>(data: &[u8]) {
     let value = match decode::<T>(data) {
         Ok(value) => value,
         Err(error) => {
-            // Our reader must accept whatever `rmp_serde` accepts.
-            assert!(!error.contains("truncated, damaged") || from_bytes::<T>(data).is_err());
+            // Our reader must accept whatever `rmp_serde` accepts. Other errors quote the input, which can contain the same words.
+            let is_damaged = |text: &str| text.contains("truncated, damaged");
+            let is_refused = is_damaged(&error) && !is_damaged(&String::from_utf8_lossy(data));
+            assert!(!is_refused || from_bytes::<T>(data).is_err());
             return assert!(!error.contains(char::is_control), "{error:?}");
         }
     };

@@ -357,15 +357,25 @@ fn a_share_has_one_owner_if_only_the_leader_loses_the_register() {
 /// The second fault can hit every step of the leader's write and of the handover. In an outage, the leader must keep its lease.
 #[test]
 fn a_leader_whose_job_fails_hands_over_safely_and_not_into_an_outage() {
-    check(Bounds {
+    let bounds = Bounds {
         name: "register-failing-job",
         first: 100 * MS,
         next: if is_large() { two().next } else { LONG / 2 },
         rates: &[100],
-        begins: &[Fault::FailInOutage, Fault::FailJob],
+        begins: &[Fault::FailJob],
         shares: 2,
         ..two()
+    };
+    // The outage must be shorter than the lifetime, which no lease outlasts (case 5).
+    check(Bounds {
+        name: "register-failing-job-outage",
+        lifetime: 30,
+        begins: &[Fault::FailInOutage, Fault::FailJob],
+        ..bounds
     });
+    if is_large() {
+        check(bounds);
+    }
 }
 
 /// The first health check can fail at every step of a write, which the watermark causes.

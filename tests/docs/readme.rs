@@ -33,7 +33,8 @@ fn the_files_functions_and_tests_that_the_guide_names_exist() {
         });
         for place in places {
             let (path, function) = place.split_once("::").unwrap_or((place, ""));
-            let found = root().join(path);
+            // A script can have arguments.
+            let found = root().join(path.split_once(' ').map_or(path, |(script, _)| script));
             assert!(
                 found.exists(),
                 "{}: {place}: no such file",
@@ -59,7 +60,13 @@ fn the_files_functions_and_tests_that_the_guide_names_exist() {
 fn every_claim_of_the_safety_chapter_names_a_function_and_a_test() {
     let safety = read("src/guide/contributing/safety.md");
     let mut claims = 0;
-    for row in safety.lines().filter(|line| line.starts_with("| ")) {
+    let sections = safety
+        .split("\n# ")
+        .filter(|it| !it.starts_with("The last deep run"));
+    for row in sections
+        .flat_map(str::lines)
+        .filter(|line| line.starts_with("| "))
+    {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let &[_, claim, _, functions, tests, _] = cells.as_slice() else {
             panic!("four columns: {row}");

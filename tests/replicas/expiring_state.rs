@@ -83,7 +83,7 @@ fn used_states_are_saved_first_and_one_line_counts_the_others() {
     }
 }
 
-/// What happens while the saves of an expiring lease are waiting.
+/// An event that interrupts the wait before the saves of an expiring lease.
 #[derive(Clone, Copy)]
 enum Interruption {
     Stop,

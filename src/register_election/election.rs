@@ -299,6 +299,11 @@ impl<I: Id> Election<I> {
         self.is_leader_of_record() && self.claims.claimed().is_none()
     }
 
+    /// A slow read can show an old leader its own record after it has abstained. It then only looks for its successor (case 7).
+    fn acts_as_leader(&self) -> bool {
+        self.leads() && self.settings.can_lead
+    }
+
     fn is_leader_of_record(&self) -> bool {
         // A restored backup can name this replica, although others have led since (case 9).
         let newest = self
@@ -429,7 +434,7 @@ impl<I: Id> Election<I> {
         }
         if self.shutdown.has_timed_out() {
             self.end_lease(now);
-        } else if self.leads() {
+        } else if self.acts_as_leader() {
             self.lead(now);
         } else if !self.has_left() {
             self.follow(now);

@@ -73,6 +73,50 @@ fn a_leader_that_has_followed_a_false_successor_gets_no_lease_under_the_record_t
     }
 }
 
+/// A stopping leader that has followed this record's claim, until a read that began before the takeover showed its own record.
+/// Also returns whether it has abstained.
+fn stop_during_a_slow_read(claimed: &Record<u8>) -> (Replica, bool) {
+    let mut leader = Replica::succeeding(&guarded(1_000, 9, &[1, 2]));
+    leader.run(0, 500, &[2]);
+    leader.handle(Input::Stop);
+    leader.run(600, 1_200, &[2]);
+    leader.handle(Input::WorkDone);
+    let released = Some(Arc::new(VersionedRecord {
+        version: Some(leader.versions.to_string().into()),
+        record: leader.election.record().unwrap().clone(),
+    }));
+    assert!(leader.hears(claimed).is_some());
+    let has_abstained = leader.sent.contains(&(2, Message::Abstain));
+    leader.at(1_500);
+    leader.value.clone_from(&released);
+    leader.done(Outcome::Read(released));
+    (leader, has_abstained)
+}
+
+/// Case 7. The old leader may still route requests, so it must also find its successor again.
+#[test]
+fn an_old_leader_only_reads_after_it_has_abstained() {
+    let successor = guarded(1 << 40, 2, &[3]);
+    let (mut leader, has_abstained) = stop_during_a_slow_read(&successor);
+    assert!(has_abstained);
+    leader.at(4_000);
+    assert_eq!(leader.writes(), None);
+    leader.is_changed_to(&successor);
+    // The first heartbeat causes a read.
+    leader.hears(&successor);
+    assert!(leader.hears(&successor).is_some());
+    assert_eq!(leader.election.leader(), Some(&2));
+    assert!(leader.election.is_done());
+}
+
+#[test]
+fn a_stopping_leader_frees_its_record_after_a_false_claim_unless_it_has_abstained() {
+    let (mut leader, has_abstained) = stop_during_a_slow_read(&guarded(1 << 40, 2, &[1]));
+    assert!(!has_abstained);
+    leader.at(4_000);
+    assert!(leader.writes().is_some_and(|record| record.is_free));
+}
+
 #[test]
 fn a_standby_answers_a_new_leader_before_a_slow_register_has_confirmed_it() {
     let mut standby = Replica::guarding(&guarded(1_000, 9, &[1, 2]));

@@ -88,8 +88,8 @@ fn stop_during_a_slow_read(claimed: &Record<u8>) -> (Replica, bool) {
     assert!(leader.hears(claimed).is_some());
     let has_abstained = leader.sent.contains(&(2, Message::Abstain));
     leader.at(1_500);
-    leader.value.clone_from(&released);
-    leader.done(Outcome::Read(released));
+    leader.done(Outcome::Read(released.clone()));
+    leader.value = released;
     (leader, has_abstained)
 }
 
@@ -106,6 +106,14 @@ fn an_old_leader_only_reads_after_it_has_abstained() {
     leader.hears(&successor);
     assert!(leader.hears(&successor).is_some());
     assert_eq!(leader.election.leader(), Some(&2));
+    assert!(leader.election.is_done());
+}
+
+#[test]
+fn a_slow_read_does_not_delay_an_old_leaders_exit_if_its_successor_falls_silent() {
+    let successor = guarded(1 << 40, 2, &[3]);
+    let (mut leader, _) = stop_during_a_slow_read(&successor);
+    leader.finds(&successor);
     assert!(leader.election.is_done());
 }
 

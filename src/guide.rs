@@ -45,7 +45,7 @@
 //!
 //! | I want to | page |
 //! |---|---|
-//! | know exactly what a `Replica` does in a handover or an outage | [`replica_details`] |
+//! | plan for the handovers, outages and limits of a `Replica` | [`replica_details`] |
 //! | change this crate, or find the test behind a guarantee | [`contributing`] |
 
 #![allow(
@@ -120,8 +120,8 @@ pub mod contributing {
     #[doc = text!(contributing / tests)]
     pub mod tests {}
 
-    #[doc = text!(contributing / benchmarks)]
-    pub mod benchmarks {}
+    #[doc(hidden)]
+    pub use super::performance as benchmarks;
 }
 
 /// The README's code, compiled by the tests of the documentation.

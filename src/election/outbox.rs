@@ -16,8 +16,8 @@ use crate::types::message::{Message, MessageKind, MsgRouter, Slot};
 pub(super) struct Outbox {
     /// The state has changed since it last left.
     pub(super) state_changed: bool,
-    /// How many messages wait. Without this count, a leader of 100 nodes would search all of them after each response, and a
-    /// heartbeat round would take 505,000 instructions instead of 320,000.
+    /// How many messages wait. Without this count, a leader would search all its peers after each response, so the cost of a
+    /// heartbeat round would grow with the square of their number.
     waiting: usize,
     /// The peer whose turn it is. They take turns, so that a peer that is answered all the time does not keep the others waiting.
     next: u32,
@@ -75,8 +75,7 @@ impl<I: Id> Election<I> {
     ///
     /// A state is returned before any message that depends on it. Save each state before you take the next output, so
     /// that a crash cannot contradict a message that was already sent.
-    // Most calls find nothing. Not inlined, they make a heartbeat round of three nodes 6 % longer (2,836 instructions
-    // instead of 2,680).
+    // Most calls find nothing, so without inlining, the calls themselves are a measurable part of a heartbeat round.
     #[inline]
     pub fn poll_output(&mut self) -> Option<MsgRouter<I>> {
         if self.outbox.state_changed {

@@ -8,6 +8,7 @@ fn pages() -> Vec<PathBuf> {
     let others = [
         "README.md",
         "CHANGELOG.md",
+        "benches/README.md",
         "examples/README.md",
         ".github/CONTRIBUTING.md",
     ];
@@ -69,7 +70,8 @@ fn every_link_of_a_page_leads_to_its_place_in_the_package() {
             } else {
                 page.with_file_name(path)
             };
-            let works = file.canonicalize().is_ok_and(|it| packaged.contains(&it))
+            let is_packaged = file.canonicalize().is_ok_and(|it| packaged.contains(&it));
+            let works = (path.is_empty() || is_packaged)
                 && (anchor.is_empty() || has_heading(&file, anchor))
                 && match title {
                     _ if !in_rustdoc => true,

@@ -26,7 +26,9 @@ fn the_index_names_every_example_and_no_other() {
 #[test]
 fn the_files_functions_and_tests_that_the_guide_names_exist() {
     let mut named = 0;
-    for chapter in files("src/guide", ".md") {
+    let mut chapters = files("src/guide", ".md");
+    chapters.push(root().join("benches/README.md"));
+    for chapter in chapters {
         let text = fs::read_to_string(&chapter).expect("a chapter");
         let places = quoted(&text).filter(|text| {
             text.starts_with("src/") || text.starts_with("tests/") || text.starts_with("benches/")
@@ -62,7 +64,7 @@ fn every_claim_of_the_safety_chapter_names_a_function_and_a_test() {
     let mut claims = 0;
     let sections = safety
         .split("\n# ")
-        .filter(|it| !it.starts_with("The last deep run"));
+        .filter(|it| !it.starts_with("The deep checks"));
     for row in sections
         .flat_map(str::lines)
         .filter(|line| line.starts_with("| "))

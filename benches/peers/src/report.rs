@@ -1,4 +1,4 @@
-//! One Markdown table per question, for the terminal and for the guide's page on benchmarks.
+//! One Markdown table per question, for the terminal and for `benches/README.md`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -158,13 +158,11 @@ fn markdown(columns: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// The machine, the date and the versions of the measurement.
-pub fn conditions(load_before: &str) -> String {
-    let output = |program: &str, arguments: &[&str]| {
-        let output = Command::new(program).args(arguments).output();
-        let output = output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
-        output.unwrap_or_else(|_| "unknown".to_owned())
-    };
+/// The machine and the versions of the measurement.
+pub fn conditions() -> String {
+    let rustc = Command::new("rustc").arg("--version").output();
+    let rustc = rustc.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    let rustc = rustc.unwrap_or_else(|_| "unknown".to_owned());
     let cpus = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let cpu = cpus
         .lines()
@@ -191,18 +189,7 @@ pub fn conditions(load_before: &str) -> String {
         )
     });
     format!(
-        "Measured on {}: {cores} cores of {cpu}, {}, release with thin LTO, {}. Load of the machine (1, 5, 15 \
-         minutes): {load_before} before, {} after.",
-        output("date", &["--utc", "+%Y-%m-%d"]),
-        output("rustc", &["--version"]),
+        "Measured on {cores} cores of {cpu}, {rustc}, release with thin LTO, {}.",
         versions.join(", "),
-        load(),
     )
-}
-
-/// The average number of running or waiting tasks, over 1, 5 and 15 minutes.
-pub fn load() -> String {
-    let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let words: Vec<&str> = load.split_whitespace().take(3).collect();
-    words.join(" / ")
 }

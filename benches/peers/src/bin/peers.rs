@@ -1,6 +1,6 @@
 //! Runs streamraft and its peers on the same work, by turns in one program. `benches/peers/run` prints the tables.
 //!
-//! `peers` measures and prints. `peers --write` also puts the figures into the guide. `peers PART..` measures only some
+//! `peers` measures and prints. `peers --write` also puts the figures into `benches/README.md`. `peers PART..` measures only some
 //! parts. `peers WORK NAME NODES` runs a single workload, which valgrind counts.
 
 use std::io;
@@ -12,7 +12,7 @@ use peers::{callgrind, codec, election, groups, leadership, live, log};
 
 type Measure = fn(&mut Report) -> io::Result<()>;
 
-/// The parts, in the order of the guide's page.
+/// The parts, in the order of `benches/README.md`.
 const PARTS: [(&str, Measure); 6] = [
     ("election", election::compare),
     ("live", live::compare),
@@ -37,10 +37,8 @@ fn main() -> io::Result<ExitCode> {
     let is_part = |word: &&str| PARTS.iter().any(|(name, _)| name == word);
     match words.as_slice() {
         ["--write"] => {
-            let load = report::load();
-            let page = Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("../../src/guide/contributing/benchmarks.md");
-            measure(&[])?.write(&page, &report::conditions(&load))?;
+            let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
+            measure(&[])?.write(&page, &report::conditions())?;
         }
         parts if parts.iter().all(is_part) => {
             measure(parts)?;

@@ -15,6 +15,7 @@ mod outages;
 mod overload;
 mod placement;
 mod random;
+mod refused_create;
 mod routing;
 mod rules;
 mod shares;

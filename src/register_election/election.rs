@@ -387,8 +387,7 @@ impl<I: Id> Election<I> {
     #[cfg(feature = "sim")]
     pub(crate) fn idle_at_version(&self) -> Option<&str> {
         let register = &self.register;
-        let is_busy =
-            register.operation_deadline().is_some() || register.is_failing() || self.has_left();
+        let is_busy = register.is_busy() || self.has_left();
         register.known().filter(|_| !is_busy)?.version.as_deref()
     }
 
@@ -477,6 +476,7 @@ impl<I: Id> Election<I> {
             self.handover.drain_deadline(),
             self.handover_fails_at(),
             self.next_renewal().0,
+            self.skipped_renewal(),
             self.register.next_write().0,
         ];
         let waits = self.handover_waits().map(|(_, end)| end);

@@ -4,6 +4,7 @@
 mod adaptive_lease;
 mod claims;
 mod corners;
+mod drain_check;
 mod failed_handover;
 mod foreign_holder;
 mod handover;

@@ -294,6 +294,7 @@ fn a_slow_register_gets_no_renewal_just_before_the_drain_timeout() {
         });
         leader.handle(Input::Message(9, Message::Ended));
         leader.finds(&record(1_000, 9, &[1, 2]));
+        leader.value = None;
         leader.swapped();
         leader.run(0, 2_000, &[2]);
         leader.handle(Input::SetFit(false));

@@ -33,8 +33,8 @@ pub(super) struct Follower<I> {
     /// When the leader will count as silent. `None`: it is silent.
     silent_at: Option<Timestamp>,
     next_hello: NotBefore,
-    /// This leader has released its lease under this token.
-    released: Option<(u64, I)>,
+    /// This leader has released its lease under this token, and last said so at this time.
+    released: Option<(u64, I, Timestamp)>,
     /// Processes that have certainly exited, the latest first.
     exited: Vec<I>,
 }
@@ -97,8 +97,8 @@ impl<I: Id> Follower<I> {
         self.unconfirmed_promise = self.unconfirmed_promise.max(NotBefore::at(until));
     }
 
-    pub(super) fn on_released(&mut self, token: u64, leader: I) {
-        self.released = Some((token, leader));
+    pub(super) fn on_released(&mut self, now: Timestamp, token: u64, leader: I) {
+        self.released = Some((token, leader, now));
     }
 
     pub(super) fn on_refused(&mut self, token: u64) {
@@ -168,9 +168,16 @@ impl<I: Id> Follower<I> {
     /// Whether the leader of this record has released its lease. The token alone is not enough: after the value was deleted, another
     /// leader can have the same token (case 6).
     pub(super) fn is_released(&self, record: &Record<I>) -> bool {
-        self.released.as_ref().is_some_and(|(token, leader)| {
+        self.released.as_ref().is_some_and(|(token, leader, _)| {
             *token == record.token && record.leader.as_ref() == Some(leader)
         })
+    }
+
+    /// Whether the leader has tried to hand over so recently that its next attempt may get no quick retry. If the register closed this
+    /// replica's idle connection meanwhile, a slow login would make that attempt fail, and all later ones, too.
+    pub(super) fn expects_handover(&self, now: Timestamp, settings: &Settings, leader: &I) -> bool {
+        (self.released.iter())
+            .any(|(_, id, at)| id == leader && now < *at + settings.lifetime() * 2)
     }
 
     pub(super) fn has_exited(&self, process: &I) -> bool {

@@ -166,8 +166,10 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Reads the register while the leader is silent, after a failure until it answers, and to verify a claim.
+    /// Reads the register while the leader is silent, after a failure until it answers, to verify a claim, and between two attempts at a
+    /// handover.
     fn poll_for_leader(&mut self, now: Timestamp) {
+        let expects_handover = |id| self.follower.expects_handover(now, &self.settings, id);
         if self.register.is_failing()
             || self.follower.is_leader_silent() && self.next_leader_poll().has_passed(now)
         {
@@ -188,6 +190,9 @@ impl<I: Id> Election<I> {
             self.begin_operation(now, Action::Read);
         } else if self.admission.must_read()
             || self.claims.read_due_at().is_some_and(|at| at <= now)
+            || self.is_leader_or_standby()
+                && self.leader().is_some_and(expects_handover)
+                && self.register.is_keep_alive_due(now, &self.settings)
         {
             self.begin_operation(now, Action::Read);
         }

@@ -184,3 +184,20 @@ fn an_unfit_leader_logs_no_waiting_handover_if_it_is_alone_or_has_just_recovered
         assert_eq!(log.count("the handover is waiting"), lines);
     }
 }
+
+/// The reads keep its connection open. They would only delay a successor whose requests are always slow.
+#[test]
+fn a_quick_standby_that_has_missed_a_handover_keeps_reading_for_two_lifetimes() {
+    for (delay, expected) in [(1, [19, 0]), (300, [1, 0])] {
+        let mut world = World::new(2, 0);
+        fail_once(&mut world);
+        world.tell(world.leader(), Input::SetFit(true));
+        world.register_delay = ms(delay);
+        let reads = [60_000, 10_000].map(|time| {
+            world.forget();
+            world.run(time);
+            world.reads
+        });
+        assert_eq!(reads, expected);
+    }
+}

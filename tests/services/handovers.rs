@@ -1,10 +1,10 @@
 //! Fixed plans in which a leader has a reason to hand over while nobody can write. The ledger allows no pause in so short an outage.
 
 use crate::check;
-use crate::plan::{Event, Features, Plan, Target, Work};
-use crate::register::Outage;
-use crate::scenarios::{QUICK, SECOND, SLOW, plan};
-use crate::timeline::Span;
+use crate::plan::{Event, Features, Plan, Settings, Target, Work};
+use crate::register::{Access, Outage};
+use crate::scenarios::{QUICK, SECOND, SETTINGS, SLOW, plan};
+use crate::timeline::{Span, ms};
 use crate::warnings::NOBODY_FIT;
 
 const OUTAGE: Event = Event::Outage(Outage::Refuses, SECOND.saturating_mul(12));
@@ -95,6 +95,43 @@ fn a_leader_that_notices_an_outage_during_the_drain_restarts_its_job_at_once() {
     let plan = plan(features, &[(16, unfit), (1, outage)]);
     let history = check(&Plan { period: 15, ..plan }).history();
     assert!(history.contains("the handover was called off"), "{history}");
+}
+
+/// The drain times out 4.7 s after the new priority, so the leader skips the renewal at 4 s.
+#[test]
+fn a_leader_on_a_slow_register_notices_an_outage_just_before_the_drain_timeout() {
+    let features = Features {
+        job: Some(Work::Hanging),
+        uses_stop_on: true,
+        ..service()
+    };
+    let settings = Settings {
+        drain_timeout: 4 * SECOND,
+        ..SETTINGS
+    };
+    let slow = Event::SlowRegister(ms(700), 6 * SECOND);
+    let outage = Event::Outage(Outage::Refuses, 6 * SECOND);
+    let plan = plan(features, &[(3, slow), (0, Event::Prefer(0)), (3, outage)]);
+    let history = check(&Plan { settings, ..plan }).history();
+    assert!(history.contains("the handover was called off"), "{history}");
+}
+
+/// The first health check recovers before the retry. The second one fails after the server would have closed an idle connection.
+#[test]
+fn a_slow_login_makes_only_the_first_handover_fail() {
+    let features = Features {
+        job: QUICK,
+        ..Features::default()
+    };
+    let access = Access {
+        login: ms(500),
+        ..Access::default()
+    };
+    let [brief, lasting] = [1, 15].map(|it| Event::Unfit(Target::Leader, it * SECOND));
+    let plan = plan(features, &[(15, brief), (20, lasting)]);
+    let history = check(&Plan { access, ..plan }).history();
+    let failures = history.matches("no successor has taken over in time");
+    assert_eq!(failures.count(), 1, "{history}");
 }
 
 /// The job fails, and takes a new token, while the write of a run's result hangs.

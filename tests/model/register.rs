@@ -46,6 +46,8 @@ struct Bounds {
     lifetimes: &'static [u64],
     /// The time that a leader leaves between two writes, in milliseconds.
     write_interval: u64,
+    /// How long the leader's job drains, in milliseconds.
+    drain_timeout: u64,
     /// Into how many shares the work is divided. A silent replica keeps them for a second.
     shares: u32,
 }
@@ -76,8 +78,9 @@ impl Model for Bounds {
             actions.push(None);
             let is_operation = matches!(event, Event::Operation(..));
             let fits = |fault: &&Fault| {
-                [Fault::Delete, Fault::LoseRegister].contains(fault) == is_operation
-                    && (world.history.is_empty() || !matches!(fault, Fault::Replace(_)))
+                [Fault::Delete, Fault::DeleteAndRefuse, Fault::LoseRegister].contains(fault)
+                    == is_operation
+                    && (world.history.is_empty() || !fault.must_be_first())
             };
             actions.extend(self.begins.iter().filter(fits).copied().map(Some));
             if self.begins.is_empty() || !world.history.is_empty() {
@@ -110,7 +113,8 @@ impl Model for Bounds {
         if world.faults == 0 {
             // No further fault can happen, so there is only one way to continue.
             let lifetime = self.lifetimes.iter().fold(self.lifetime, |a, b| a.max(*b));
-            let lifetime = u64::from(self.begins == [Fault::Delete]) * lifetime * 1_000 * MS;
+            let is_deleted = matches!(self.begins, [Fault::Delete | Fault::DeleteAndRefuse]);
+            let lifetime = u64::from(is_deleted) * lifetime * 1_000 * MS;
             world.run(world.now() + 3 * LONG + lifetime);
         }
         Some(world)
@@ -152,6 +156,7 @@ fn two() -> Bounds {
         min_promises: &[],
         lifetimes: &[],
         write_interval: 0,
+        drain_timeout: 0,
         shares: 0,
     }
 }
@@ -362,20 +367,64 @@ fn a_leader_whose_job_fails_hands_over_safely_and_not_into_an_outage() {
         first: 100 * MS,
         next: if is_large() { two().next } else { LONG / 2 },
         rates: &[100],
-        begins: &[Fault::FailJob],
+        begins: &[Fault::FailInOutage, Fault::FailJob],
         shares: 2,
         ..two()
     };
-    // The outage must be shorter than the lifetime, which no lease outlasts (case 5).
     check(Bounds {
         name: "register-failing-job-outage",
         lifetime: 30,
-        begins: &[Fault::FailInOutage, Fault::FailJob],
         ..bounds
     });
-    if is_large() {
-        check(bounds);
-    }
+    // The outage outlasts this record, so the lease ends (case 5). All other rules still hold.
+    check(Bounds {
+        lifetime: 2,
+        ..bounds
+    });
+}
+
+/// The second fault can hit every step of the read that replaces the last renewal, and of the end of the drain.
+#[test]
+fn a_leader_drains_safely_on_a_slow_register_and_does_not_release_into_an_outage() {
+    check(Bounds {
+        name: "register-slow-drain",
+        first: if is_large() { 100 * MS } else { 20 * MS },
+        quiet: 1_900 * MS,
+        lifetime: 30,
+        rates: &[100],
+        begins: &[Fault::DrainSlowly, Fault::DrainIntoOutage],
+        drain_timeout: 1_700,
+        shares: 2,
+        ..two()
+    });
+}
+
+/// The second fault can hit every step of the standby's reads, and of the leader's next attempt.
+#[test]
+fn leases_do_not_overlap_after_the_successor_has_missed_a_handover() {
+    check(Bounds {
+        name: "register-missed-handover",
+        first: if is_large() { 100 * MS } else { 20 * MS },
+        next: 3 * LONG,
+        lifetime: 2,
+        rates: if is_large() { two().rates } else { &[100] },
+        begins: &[Fault::MissHandover],
+        ..two()
+    });
+}
+
+/// Cases 8 and 9. Once the standby has created the value, the old leader must find it.
+#[test]
+fn leases_do_not_overlap_if_the_leader_may_not_create_a_deleted_value() {
+    check(Bounds {
+        name: "register-refused-create",
+        first: 700 * MS,
+        next: 6 * LONG,
+        lifetime: 2,
+        rates: if is_large() { two().rates } else { &[100] },
+        begins: &[Fault::DeleteAndRefuse],
+        ..two()
+    });
 }
 
 /// The first health check can fail at every step of a write, which the watermark causes.

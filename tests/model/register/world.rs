@@ -42,12 +42,20 @@ pub(super) enum Fault {
     Stop,
     /// Somebody deletes the value.
     Delete,
+    /// The same, and the register refuses each create of the leader, even if there is a value again.
+    DeleteAndRefuse,
     /// This operation takes effect, but neither its answer nor any later operation of the replica arrives.
     LoseRegister,
     /// The register goes down for everybody. The leader's job fails for that reason, before a renewal has revealed the outage.
     FailInOutage,
     /// The leader's job keeps failing, so the leader hands over.
     FailJob,
+    /// The same, while each operation takes longer than a promise.
+    DrainSlowly,
+    /// The same, and the register refuses all operations once the drain has begun.
+    DrainIntoOutage,
+    /// The leader's job keeps failing, and the successor's first takeover arrives too late.
+    MissHandover,
     /// The replica's health check fails.
     FailHealth,
     /// The same, because the register has just gone down for everybody.
@@ -64,6 +72,16 @@ pub(super) enum Fault {
     Copy,
     /// The last replica, which can only read the register, says that it has led and hands over.
     Forge,
+}
+
+impl Fault {
+    /// These faults follow a script, which assumes a healthy service.
+    pub(super) fn must_be_first(self) -> bool {
+        matches!(
+            self,
+            Self::Replace(_) | Self::DrainSlowly | Self::DrainIntoOutage | Self::MissHandover
+        )
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -85,6 +103,12 @@ pub(super) struct World {
     cut: Option<usize>,
     without_register: Option<usize>,
     is_register_down: bool,
+    /// Operations fail at once, instead of getting no answer.
+    is_register_refusing: bool,
+    /// The replica whose creates are refused, and whether one was refused since its last read.
+    may_not_create: Option<(usize, bool)>,
+    /// The time for an operation to reach the register.
+    latency: u64,
     /// The replica that has a copy of the register, and that copy. Its writes are lost.
     copy: Option<(usize, Option<Arc<VersionedRecord<u8>>>)>,
     settings: Settings,
@@ -135,7 +159,7 @@ impl World {
         let (origin, count) = (Instant::now(), usize::from(bounds.replicas));
         let settings = Settings {
             lifetime: Duration::from_secs(bounds.lifetime),
-            drain_timeout: Duration::ZERO,
+            drain_timeout: Duration::from_millis(bounds.drain_timeout),
             shares: bounds.shares,
             members: bounds.standbys,
             hold: Duration::from_secs(1),
@@ -164,6 +188,9 @@ impl World {
             cut: None,
             without_register: None,
             is_register_down: false,
+            is_register_refusing: false,
+            may_not_create: None,
+            latency: 2 * MS,
             copy: None,
             settings,
             value: Some(Arc::new(VersionedRecord { version, record })),
@@ -276,6 +303,18 @@ impl World {
         }
     }
 
+    /// Returns whether the register refuses this operation, and checks that a read follows each refused create.
+    fn refuse(&mut self, id: usize, action: &Action<u8>) -> bool {
+        let Some((_, was_refused)) = self.may_not_create.as_mut().filter(|it| it.0 == id) else {
+            return self.is_register_refusing;
+        };
+        let is_create = matches!(action, Action::Swap(None, _));
+        if std::mem::replace(was_refused, is_create) && is_create {
+            self.broken = Some(format!("{id} repeats a refused create without a read"));
+        }
+        is_create
+    }
+
     fn has_copy(&self, id: u8) -> bool {
         self.copy.as_ref().is_some_and(|it| it.0 == usize::from(id))
     }
@@ -312,6 +351,11 @@ impl World {
                 {
                     self.broken = Some(format!("{id} removes and adds a standby in one write"));
                 }
+                Output::Send(_, Message::Heartbeat { is_over: true, .. })
+                    if self.has_only(&[Fault::DrainIntoOutage]) =>
+                {
+                    self.broken = Some(format!("{id} releases its lease into an outage"));
+                }
                 Output::Send(_, Message::Abstain) => self.abstained.push(id),
                 Output::Operate(_, Action::Swap(_, record))
                     if self.abstained.contains(&id)
@@ -323,6 +367,10 @@ impl World {
             }
             match output {
                 _ if self.cut == Some(id) => {}
+                Output::Operate(number, action) if self.refuse(id, &action) => {
+                    let input = Input::Done(number, Outcome::Unknown);
+                    self.post(now + 4 * MS, Event::Input(id, input));
+                }
                 Output::Send(_, Message::Heir(successor)) if self.has_copy(*successor) => {
                     self.broken = Some("a replica with a copy is the successor".into());
                 }
@@ -341,7 +389,7 @@ impl World {
                     self.post(now + MS, Event::Input(to.into(), input));
                 }
                 Output::Operate(number, action) => {
-                    self.post(now + 2 * MS, Event::Operation(id, number, action));
+                    self.post(now + self.latency, Event::Operation(id, number, action));
                 }
                 _ => unreachable!("no other output"),
             }
@@ -444,6 +492,41 @@ impl World {
         self.is_register_down |= is_outage;
         self.unfit_since.entry(id).or_insert(self.now);
         self.call(id, Some(Input::SetFit(false)));
+    }
+
+    fn delete(&mut self) {
+        self.value = None;
+        // No replica may know the last value of the watermark, so another one may bring it again.
+        self.is_deleted = true;
+    }
+
+    fn fail_job(&mut self, leader: usize, is_outage: bool) {
+        self.is_register_down |= is_outage;
+        // No lease outlasts its record (case 5), and only the default lifetime is longer than a run.
+        let outlasts_run = self.settings.lifetime >= Settings::default().lifetime;
+        // After an earlier fault, the leader's write may already have succeeded.
+        self.must_keep_lease = self.is_register_down && self.history.len() == 1 && outlasts_run;
+        self.call(leader, Some(Input::SetJobFit(false)));
+    }
+
+    fn drain_slowly(&mut self, leader: usize, is_outage: bool) {
+        self.latency = LONG;
+        self.fail_job(leader, false);
+        self.run(self.now + 2 * LONG);
+        self.is_register_refusing = is_outage;
+    }
+
+    fn miss_handover(&mut self, leader: usize, standby: usize) {
+        self.fail_job(leader, false);
+        let until = self.now + 2 * LONG;
+        while let Some((at, event)) = self.next().filter(|(at, _)| *at <= until) {
+            if matches!(event, Event::Operation(id, _, Action::Swap(..)) if id == standby) {
+                self.remove(&event);
+                return self.post(at + LONG, event);
+            }
+            self.take(at, event);
+        }
+        (self.broken).get_or_insert("the standby has not tried to take over".into());
     }
 
     /// The faults that this event can suffer.
@@ -568,22 +651,21 @@ impl World {
                 self.paused_until[id] = at + 3 * LONG;
             }
             Fault::Cut => self.cut = Some(id),
-            Fault::Delete => {
-                self.value = None;
-                // No replica may know the last value of the watermark, so another one may bring it again.
-                self.is_deleted = true;
+            Fault::Delete => self.delete(),
+            Fault::DeleteAndRefuse => {
+                self.may_not_create = Some((leader, false));
+                self.delete();
             }
             Fault::Copy => {
                 let id = self.start();
                 self.copy = Some((id, self.value.clone()));
                 self.call(id, Some(Input::SetPriority(u64::MAX)));
             }
-            Fault::FailInOutage | Fault::FailJob => {
-                self.is_register_down |= fault == Fault::FailInOutage;
-                // After an earlier fault, the leader's write may already have succeeded.
-                self.must_keep_lease = self.is_register_down && self.history.len() == 1;
-                self.call(leader, Some(Input::SetJobFit(false)));
-            }
+            Fault::FailJob => self.fail_job(leader, false),
+            Fault::FailInOutage => self.fail_job(leader, true),
+            Fault::DrainSlowly => self.drain_slowly(leader, false),
+            Fault::DrainIntoOutage => self.drain_slowly(leader, true),
+            Fault::MissHandover => self.miss_handover(leader, standby),
             Fault::StopUnremoved => {
                 self.without_register = Some(leader);
                 self.call(standby, Some(Input::Stop));

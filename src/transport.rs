@@ -9,13 +9,14 @@
 //! | your own handshake or codec | `Acceptor` and `Dialer` (feature `tcp`) are streams of connections, which `Router::from_connections` (feature `codec`) takes |
 //! | a stream and a sink, such as a subscriber and a publisher | [`Both`] joins them |
 //! | a stream and an `async fn publish` | [`sink_fn`] turns the function into a sink for `Both` |
+//! | several nodes in one test | `MemoryNetwork` (feature `codec`) connects them without sockets, and can partition them |
 //!
 //! [`Over`](crate::Over) polls a node together with its transport. To poll the node yourself with `forward` or
 //! `select!`, wrap the transport in an [`Adapter`]. If you also read the sockets yourself, use a [`Router`] to send to
 //! one sink per peer, or [`Lossy`] for the only peer in a two-node cluster.
 //!
-//! Every transport can carry a node's messages and any other type that implements [`Payload`]. A `Mesh` also requires
-//! `Wire`.
+//! Every transport can carry a node's messages and any other type that implements [`Payload`]. `Mesh`, `Connections` and
+//! `MemoryNetwork` also require `Wire`. Sending never waits for a slow peer, so [a full queue drops messages](Queueing::InOrder).
 //!
 //! # Errors of a transport
 //!
@@ -31,9 +32,9 @@
 //! The sink of a single peer in a [`Router`] may be any of these, because a router drops a sink at its first error.
 //!
 //! A failed send to one peer costs no message to another, whether `poll_ready`, `start_send` or `poll_flush` reports it. The driver
-//! polls the sink again, and reports only the first of consecutive errors. A sink counts as down when it has returned more errors than it
-//! was given messages, of which at most 32 count after a successful flush, or when its very first error meets a handover, as happens during a
-//! shutdown. The queued messages are then discarded.
+//! polls the sink again, and reports only the first of consecutive errors. If the sink keeps failing without accepting a message, the driver
+//! discards the queued messages, because they would be stale by the time the sink recovers. It also discards them if the sink first fails
+//! during a handover, because a program that shuts down may have closed its transport already.
 //!
 //! An [`Adapter`] and [`Over::run`](crate::Over::run) log the first error at `WARN`. Later lines count the repeats, and a last line
 //! follows a minute after the last error. A stream that yields nothing but errors is read with pauses of up to 128 ms.
@@ -42,8 +43,11 @@ mod both;
 pub(crate) mod driver;
 mod keyed_queue;
 pub(crate) mod lossy;
+#[cfg(feature = "codec")]
+mod memory;
 #[cfg(feature = "tcp")]
 mod mesh;
+mod overflow;
 mod queue;
 mod router;
 mod sink_fn;
@@ -53,6 +57,8 @@ pub use crate::types::message::{Contacts, Payload, Queueing};
 pub use both::Both;
 pub use driver::adapter::Adapter;
 pub use lossy::Lossy;
+#[cfg(feature = "codec")]
+pub use memory::{MemoryNetwork, MemoryTransport};
 #[cfg(feature = "tls")]
 pub use mesh::MeshTls;
 #[cfg(feature = "tcp")]

@@ -38,6 +38,10 @@ impl<M: Payload> Payload for Frame<M> {
             Self::KeepAlive | Self::Closing => Queueing::Latest(None),
         }
     }
+
+    fn is_retransmitted(&self) -> bool {
+        matches!(self, Self::Message(message) if message.is_retransmitted())
+    }
 }
 
 /// The bytes of [`Frame::Closing`]. A message has its version in the place of the last byte, and no version is that high.

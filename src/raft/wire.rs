@@ -15,6 +15,11 @@ impl<I> Payload for RaftMessage<I> {
             _ => Queueing::InOrder { bytes: self.size() },
         }
     }
+
+    /// Returns `true`, so a lagging follower causes no warning about a full queue.
+    fn is_retransmitted(&self) -> bool {
+        true
+    }
 }
 
 impl<I> NodeMessage for RaftMessage<I> {

@@ -11,7 +11,8 @@ use futures_sink::Sink;
 use pin_project::pin_project;
 
 use super::driver::closing::{CloseTimeout, LAST_MESSAGES};
-use super::queue::Queue;
+use super::overflow::OverflowLog;
+use super::queue::{Overflow, Queue};
 use crate::types::id::Id;
 use crate::types::message::{Message, MsgRouter, Payload};
 
@@ -52,7 +53,7 @@ use crate::types::message::{Message, MsgRouter, Payload};
 ///
 /// - **Items.** [`MsgRouter::ToSelf`] is dropped, so observe it upstream with `inspect`.
 /// - **Memory.** At most one request and one reply of a node are queued. For other messages, [`Payload`] sets the
-///   limit.
+///   limit. Messages beyond it are dropped with a warning, and counted in [`overflowed`](Self::overflowed).
 /// - **Errors.** An error from the inner sink is returned by the next `poll_ready`, `poll_flush` or `poll_close`,
 ///   so `forward` ends when the socket breaks. `start_send` never fails. An error discards all queued messages, and
 ///   the next message goes to the inner sink again. If the inner sink is unusable after an error, as that of
@@ -70,6 +71,8 @@ pub struct Lossy<S, M: Payload = Message> {
     #[pin]
     sink: S,
     queue: Queue<M>,
+    // Unused inside a router or a mesh, which has one log for all peers.
+    overflows: OverflowLog,
     needs_flush: bool,
     progress: Closing,
     close_timeout: CloseTimeout,
@@ -108,6 +111,12 @@ impl<S, M: Payload> Lossy<S, M> {
         self.sink
     }
 
+    /// Returns how many messages were dropped because their [queue was full](crate::transport::Queueing::InOrder).
+    #[must_use]
+    pub fn overflowed(&self) -> u64 {
+        self.overflows.count()
+    }
+
     /// Replaces the inner sink, and returns the old one. Messages that wait go to the new one.
     pub(super) fn replace(&mut self, sink: S) -> S {
         self.needs_flush = false;
@@ -122,6 +131,7 @@ impl<S: Sink<M>, M: Payload> Lossy<S, M> {
         Self {
             sink,
             queue: Queue::default(),
+            overflows: OverflowLog::default(),
             needs_flush: false,
             progress: Closing::No,
             close_timeout: CloseTimeout::default(),
@@ -129,13 +139,13 @@ impl<S: Sink<M>, M: Payload> Lossy<S, M> {
     }
 
     /// Queues a message. `false`: the sink is closing, and the message was dropped.
-    pub(super) fn put(self: Pin<&mut Self>, message: M) -> bool {
+    pub(super) fn put(self: Pin<&mut Self>, message: M) -> Result<bool, Overflow> {
         let this = self.project();
         let is_open = *this.progress == Closing::No;
         if is_open {
-            this.queue.put(message);
+            this.queue.put(message)?;
         }
-        is_open
+        Ok(is_open)
     }
 
     /// Sends and flushes what waits. Pending: the inner sink will wake the task. An error discards what waits.
@@ -196,14 +206,17 @@ impl<I: Id, S: Sink<M>, M: Payload> Sink<MsgRouter<I, M>> for Lossy<S, M> {
         self.poll_without_delay(cx)
     }
 
-    fn start_send(self: Pin<&mut Self>, item: MsgRouter<I, M>) -> Result<(), S::Error> {
-        if let MsgRouter::ToNode(_, message) = item {
-            self.put(message);
+    fn start_send(mut self: Pin<&mut Self>, item: MsgRouter<I, M>) -> Result<(), S::Error> {
+        if let MsgRouter::ToNode(peer, message) = item
+            && let Err(overflow) = self.as_mut().put(message)
+        {
+            self.project().overflows.record(&peer, overflow);
         }
         Ok(())
     }
 
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.as_mut().project().overflows.expire();
         self.poll_without_delay(cx)
     }
 

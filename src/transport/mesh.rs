@@ -73,6 +73,7 @@ pub(crate) use system::listen_everywhere;
 #[cfg(feature = "tls")]
 pub use tls::MeshTls;
 
+use super::overflow::OverflowLog;
 use crate::codec::{Hello, Wire};
 use crate::diagnostics::notices::Notices;
 use crate::runtime::clock::{Alarm, now};
@@ -155,7 +156,8 @@ const ROUNDS: usize = 4;
 /// # Messages
 /// - **A slow peer** does not delay other peers, because sending never waits. At most one request and one reply of a
 ///   node are queued per peer, even while it is disconnected, and newer messages replace older ones. For
-///   [other messages](MeshBuilder::carrying), [`Payload`] sets the limit.
+///   [other messages](MeshBuilder::carrying), [`Payload`] sets the limit. Messages beyond it are dropped with a
+///   warning, and counted in [`MeshStats::overflowed`].
 /// - **Lost peers.** When a connection closes, the stream yields a [report](Wire::disconnected) as the peer's last
 ///   message. If the peer was the leader, the node campaigns as soon as the lease expires, without waiting for an
 ///   election timeout. The report comes after all messages from that connection, and before any from the next one.
@@ -198,6 +200,7 @@ pub struct Mesh<I = NodeId, M: Payload = Message<I>> {
     cluster_id: Option<u32>,
     inbox: Arc<Inbox<I>>,
     stats: MeshStats,
+    overflows: OverflowLog,
     notices: Notices<I>,
     rng: Xoshiro256PlusPlus,
     alarm: Alarm,
@@ -240,6 +243,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Mesh<I, M> {
             cluster_id: None,
             inbox: Inbox::new(),
             stats: MeshStats::default(),
+            overflows: OverflowLog::default(),
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             alarm: Alarm::default(),
             due: None,
@@ -506,15 +510,27 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> Sink<(I, M)> for Mesh<I, M> 
             return Ok(());
         }
         this.cluster_id = message.cluster_id().or(this.cluster_id);
-        if this.state != MeshState::Open || !this.peers.put(&to, message) {
-            this.stats.unroutable += 1;
-            tracing::trace!(peer = ?to, "dropped a message to an unknown node");
+        let queued = match this.state {
+            MeshState::Open => this.peers.put(&to, message),
+            MeshState::Closing(_) | MeshState::Closed => Ok(false),
+        };
+        match queued {
+            Ok(true) => {}
+            Ok(false) => {
+                this.stats.unroutable += 1;
+                tracing::trace!(peer = ?to, "dropped a message to an unknown node");
+            }
+            Err(overflow) => {
+                this.overflows.record(&to, overflow);
+                this.stats.overflowed = this.overflows.count();
+            }
         }
         Ok(())
     }
 
     /// Writes as much as the sockets accept. Never returns `Pending`; the rest is sent while the stream is polled.
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.overflows.expire();
         let Self { peers, waker, .. } = self.get_mut();
         match waker {
             Some(waker) => peers.send_waiting(&mut Context::from_waker(waker)),

@@ -7,10 +7,23 @@ use super::keyed_queue::KeyedQueue;
 use crate::types::message::{Payload, Queueing};
 
 /// How many messages can wait in order for one peer.
-const MAX_COUNT: usize = 1_024;
+pub(super) const MAX_COUNT: usize = 1_024;
 
 /// How many bytes can wait in order for one peer.
-const MAX_BYTES: usize = 8 << 20;
+pub(super) const MAX_BYTES: usize = 8 << 20;
+
+/// A message was dropped because its queue was full.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Overflow {
+    pub(super) is_retransmitted: bool,
+}
+
+impl Overflow {
+    pub(super) fn of(message: &impl Payload) -> Self {
+        let is_retransmitted = message.is_retransmitted();
+        Self { is_retransmitted }
+    }
+}
 
 /// The messages that wait for one peer.
 pub(crate) struct Queue<M: Payload> {
@@ -23,15 +36,16 @@ pub(crate) struct Queue<M: Payload> {
 
 impl<M: Payload> Queue<M> {
     /// Adds a message. It may replace an older one, or be discarded.
-    pub(crate) fn put(&mut self, message: M) {
+    pub(crate) fn put(&mut self, message: M) -> Result<(), Overflow> {
         match message.queueing() {
             Queueing::Latest(key) => self.latest.put(key, message),
             Queueing::InOrder { bytes } if self.has_room(bytes) => {
                 self.bytes += bytes;
                 self.in_order.push_back((bytes, message));
             }
-            Queueing::InOrder { .. } => {}
+            Queueing::InOrder { .. } => return Err(Overflow::of(&message)),
         }
+        Ok(())
     }
 
     fn has_room(&self, bytes: usize) -> bool {
@@ -97,7 +111,7 @@ mod tests {
 
     fn after(put: impl IntoIterator<Item = Say>) -> Vec<Say> {
         let mut queue = Queue::default();
-        put.into_iter().for_each(|message| queue.put(message));
+        put.into_iter().for_each(|message| _ = queue.put(message));
         let left = std::iter::from_fn(|| {
             let is_empty = queue.is_empty();
             let message = queue.take();
@@ -117,13 +131,13 @@ mod tests {
     #[test]
     fn a_frequently_updated_key_does_not_delay_the_others() {
         let mut queue = Queue::default();
-        queue.put(Say::Load(1, 0));
-        queue.put(Say::Load(2, 0));
+        queue.put(Say::Load(1, 0)).unwrap();
+        queue.put(Say::Load(2, 0)).unwrap();
         for round in 1..4 {
             assert_eq!(queue.take(), Some(Say::Load(1, round - 1)));
-            queue.put(Say::Load(1, round));
+            queue.put(Say::Load(1, round)).unwrap();
             assert_eq!(queue.take(), Some(Say::Load(2, round - 1)));
-            queue.put(Say::Load(2, round));
+            queue.put(Say::Load(2, round)).unwrap();
         }
     }
 

@@ -29,6 +29,7 @@ pub use error::ConnectionError;
 
 use super::driver::closing::{CloseTimeout, LAST_MESSAGES};
 use super::lossy::Lossy;
+use super::overflow::OverflowLog;
 use super::turns::poll_in_turn;
 use crate::types::id::Id;
 use crate::types::message::{Message, MsgRouter, Payload};
@@ -99,7 +100,9 @@ use crate::types::message::{Message, MsgRouter, Payload};
 /// - **Items.** [`MsgRouter::ToSelf`] is dropped, so observe it upstream with `inspect`. A message to a peer without a
 ///   sink is dropped and counted in [`unroutable`](Self::unroutable).
 /// - **Memory.** At most one request and one reply of a node are queued per peer, and one error per failed peer. For
-///   other messages, [`Payload`] sets the limit. Sending does not allocate once the queues have grown.
+///   other messages, [`Payload`] sets the limit. Queueing a message does not allocate once the queues have grown.
+/// - **Overflow.** Messages beyond that limit are dropped with a warning, and counted in [`overflowed`](Self::overflowed).
+///   Packets that must arrive need [their own channel](crate::guide::transports#inside-your-own-protocol).
 /// - **Fairness.** Peers are served round-robin, both when sending and in [`failed`](Self::failed).
 /// - **Errors.** The router itself never fails. If a peer's sink fails, the router drops the sink and its queued
 ///   messages, and keeps the error for [`failed`](Self::failed), so a sink need not be usable after an error. The
@@ -122,6 +125,7 @@ pub struct Router<I, S: Sink<M>, M: Payload = Message<I>> {
     /// failures of the peers after it.
     last_failed: Option<I>,
     unroutable: u64,
+    overflows: OverflowLog,
     /// The task that waits in `poll_failed`.
     watcher: Option<Waker>,
     close_timeout: CloseTimeout,
@@ -136,6 +140,7 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
             failed: BTreeMap::new(),
             last_failed: None,
             unroutable: 0,
+            overflows: OverflowLog::default(),
             watcher: None,
             close_timeout: CloseTimeout::default(),
         }
@@ -225,6 +230,12 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
         self.unroutable
     }
 
+    /// Returns how many messages were dropped because their [queue was full](crate::transport::Queueing::InOrder).
+    #[must_use]
+    pub fn overflowed(&self) -> u64 {
+        self.overflows.count()
+    }
+
     /// Takes the id and the error of one peer whose sink has failed, choosing among such peers round-robin. The sink
     /// was dropped when it failed.
     #[must_use]
@@ -263,6 +274,7 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
 
     /// Sends to every sink what it takes. A full sink keeps the waker, so this method does not wait for it.
     fn send_waiting(&mut self, cx: &mut Context<'_>) {
+        self.overflows.expire();
         let _ = self.poll_sinks(|sink| sink.poll_waiting(cx));
     }
 
@@ -311,9 +323,13 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Sink<MsgRouter<I, M>> for Router<I, 
         let this = self.get_mut();
         if let MsgRouter::ToNode(id, message) = item {
             let sink = this.sinks.get_mut(&id).map(Pin::new);
-            if !sink.is_some_and(|sink| sink.put(message)) {
-                this.unroutable = this.unroutable.saturating_add(1);
-                tracing::trace!(peer = ?id, "dropped a message to a peer without a sink");
+            match sink.map_or(Ok(false), |sink| sink.put(message)) {
+                Ok(true) => {}
+                Ok(false) => {
+                    this.unroutable = this.unroutable.saturating_add(1);
+                    tracing::trace!(peer = ?id, "dropped a message to a peer without a sink");
+                }
+                Err(overflow) => this.overflows.record(&id, overflow),
             }
         }
         Ok(())

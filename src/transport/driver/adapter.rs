@@ -62,8 +62,8 @@ use crate::types::message::{Inbound, MsgRouter};
 pub struct Adapter<N: AsNode, T> {
     #[pin]
     link: Link<N::Id, N::Message, T>,
-    // The message from `start_send`, which has no task to poll the transport with. Keeping it out of the queue saves a fifth of the
-    // instructions of a heartbeat round over a transport in memory, which pays for the two `split`s.
+    // The message from `start_send`, which has no task to poll the transport with. Keeping it out of the queue makes a heartbeat
+    // round cheaper, which pays for the two `split`s.
     newest: Option<(N::Id, N::Message)>,
     receive_budget: Budget,
     send_budget: Budget,

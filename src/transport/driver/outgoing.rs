@@ -53,12 +53,15 @@ impl<I: Id, M: Payload> Outgoing<I, M> {
     }
 
     /// Adds a message to the queue of its peer.
+    ///
+    /// An overflow needs no warning here. Drivers carry only the messages of this crate's nodes, of which only the log's can overflow,
+    /// and those are retransmitted.
     pub(super) fn put(&mut self, (to, message): (I, M)) {
         if let Some(queue) = self.waiting.get_mut(&to) {
-            queue.put(message);
+            let _ = queue.put(message);
         } else {
             let mut queue = self.spare.pop().unwrap_or_default();
-            queue.put(message);
+            let _ = queue.put(message);
             self.waiting.put(to, queue);
         }
     }

@@ -29,27 +29,15 @@ const LOG_TARGET: &str = "streamraft::over";
 /// to [`Pin::get_mut`]. To poll the node yourself with `forward` or `select!`, use an [`Adapter`](crate::transport::Adapter) instead.
 ///
 /// ```
-/// use futures::{SinkExt, TryStreamExt, future};
-/// use streamraft::codec::{CodecError, MessageCodec};
-/// use streamraft::{Config, NodeId, NodeType, TinyRaft};
-/// use tokio_util::codec::Framed;
+/// use futures::TryStreamExt;
+/// use streamraft::{Config, NodeType, TinyRaft, transport::MemoryNetwork};
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let (socket_of_a, socket_of_b) = tokio::io::duplex(4096); // any two connected sockets
-/// let node = |id, peer: &str, socket| {
-///     let peer: NodeId = peer.parse()?;
-///     // One peer and one socket, so every message is from this peer and for it. `Mesh` serves many peers.
-///     let transport = Framed::new(socket, MessageCodec::new())
-///         .map_ok(move |message| (peer.clone(), message))
-///         .with(|(_, message)| future::ok::<_, CodecError>(message));
-///     let node = TinyRaft::new(Config::new(id, ["a", "b"])?)?;
-///     Ok::<_, Box<dyn std::error::Error>>(node.over(transport))
-/// };
-/// let mut both = futures::stream::select(
-///     node("a", "b", socket_of_a)?,
-///     node("b", "a", socket_of_b)?,
-/// );
+/// let network = MemoryNetwork::new(); // between processes, use a `Mesh`
+/// let first = TinyRaft::new(Config::with_id(1, [1, 2])?)?.over(network.connect(1));
+/// let second = TinyRaft::new(Config::with_id(2, [1, 2])?)?.over(network.connect(2));
+/// let mut both = futures::stream::select(first, second);
 /// while let Some(state) = both.try_next().await? {
 ///     if state.node_type() == NodeType::Leader {
 ///         break;

@@ -21,6 +21,7 @@ use super::route::Route;
 use super::tie_break::{Choice, Claim, DOUBT, Dialler, Fate, choose, fate};
 use crate::codec::Wire;
 use crate::transport::lossy::Lossy;
+use crate::transport::queue::Overflow;
 use crate::types::id::Id;
 use crate::types::message::Payload;
 
@@ -98,8 +99,8 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
     }
 
     /// Queues a message for the connection.
-    pub(super) fn put(&mut self, message: M) {
-        Pin::new(&mut self.sink).put(message);
+    pub(super) fn put(&mut self, message: M) -> Result<(), Overflow> {
+        Pin::new(&mut self.sink).put(message).map(drop)
     }
 
     /// Sends what the connection takes.

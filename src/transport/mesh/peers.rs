@@ -18,6 +18,7 @@ use super::peer::MeshPeer;
 use super::ready::{ReadyQueue, Ticket};
 use super::tie_break::Dialler;
 use crate::codec::Wire;
+use crate::transport::queue::Overflow;
 use crate::types::id::Id;
 use crate::types::message::Payload;
 
@@ -107,14 +108,13 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
     }
 
     /// Queues a message for a peer. `false`: there is no such peer.
-    pub(super) fn put(&mut self, to: &I, message: M) -> bool {
+    pub(super) fn put(&mut self, to: &I, message: M) -> Result<bool, Overflow> {
         let Some(entry) = self.by_id.get_mut(to) else {
-            return false;
+            return Ok(false);
         };
-        entry.peer.put(message);
         entry.ticket.enqueue();
         self.unsent.insert(to.clone());
-        true
+        entry.peer.put(message).map(|()| true)
     }
 
     /// Takes a connection that was accepted, if it is a peer's or there is room for another stranger.

@@ -76,6 +76,9 @@ pub struct MeshStats {
 
     /// Messages that were dropped because their receiver is not a peer, or because the mesh is closed.
     pub unroutable: u64,
+    /// Messages that were dropped because their [queue was full](crate::transport::Queueing::InOrder), including those
+    /// that a replicated log sends again.
+    pub overflowed: u64,
     /// Messages that could not be encoded, such as those above the frame limit.
     pub not_sent: u64,
 }

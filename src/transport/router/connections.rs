@@ -65,7 +65,8 @@ const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 ///   for the node, then one [`ConnectionError`] for you, and then continues. A `Dialer` redials by itself. If you
 ///   dial without one, redial when you see the error, for example in `inspect_err`.
 /// - **A slow peer** does not delay other peers, because sending never waits. Each peer has a bounded queue; see
-///   [`Payload`](crate::transport::Payload). Messages to a peer without a connection are dropped.
+///   [`Payload`](crate::transport::Payload) and [`overflowed`](Self::overflowed). Messages to a peer without a
+///   connection are dropped.
 /// - **Fairness.** Peers are served round-robin, and the stream of connections cannot starve them. If that stream uses
 ///   up the task's [budget](tokio::task::coop), for example by retrying a failed `accept`, it is paused for 10 ms.
 /// - **Wakeups.** Sockets, new connections and the timer wake the task that last polled the stream. Keep polling the
@@ -154,6 +155,12 @@ where
     /// Returns the ids of the connected peers, in ascending order.
     pub fn connected(&self) -> impl ExactSizeIterator<Item = &I> {
         self.router.peers()
+    }
+
+    /// Returns how many messages were dropped because their [queue was full](crate::transport::Queueing::InOrder).
+    #[must_use]
+    pub fn overflowed(&self) -> u64 {
+        self.router.overflowed()
     }
 
     /// Drops the connections to a peer, for example because it is no longer allowed to take part. Returns `true` if the
@@ -336,7 +343,10 @@ where
         while Pin::new(&mut this.router).poll_close(cx).is_pending() && now() < deadline {
             ready!(this.alarm.poll(deadline, cx));
         }
-        this.router = Router::new();
+        this.router = Router {
+            overflows: std::mem::take(&mut this.router.overflows),
+            ..Router::new()
+        };
         Poll::Ready(Ok(()))
     }
 }

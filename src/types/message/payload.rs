@@ -16,7 +16,7 @@ use std::hash::Hash;
 /// enum Gossip {
 ///     /// Only the newest load matters.
 ///     Load(u32),
-///     /// Every job matters, in this order.
+///     /// No job replaces another, and their order matters.
 ///     Job(Vec<u8>),
 /// }
 ///
@@ -38,6 +38,14 @@ pub trait Payload: Sized {
 
     /// Returns how this message is queued for a slow or disconnected peer.
     fn queueing(&self) -> Queueing<Self::Key>;
+
+    /// Returns `true` if the sender recovers from the loss of this message by itself, as a replicated log does. A
+    /// [full queue](Queueing::InOrder) then drops and counts the message without a warning. The default returns `false`.
+    ///
+    /// A type that wraps another payload should forward this method, as it does `queueing`.
+    fn is_retransmitted(&self) -> bool {
+        false
+    }
 }
 
 /// How a message is queued for a slow or disconnected peer. Returned by [`Payload::queueing`].
@@ -51,7 +59,12 @@ pub enum Queueing<K> {
     /// were first queued.
     Latest(K),
     /// Queues the message behind older `InOrder` messages. It is discarded if 1,024 messages are already queued, or if
-    /// the queue would exceed 8 MiB. A message above 8 MiB is queued only if no other such message is.
+    /// the queue would exceed 8 MiB. A message above 8 MiB is queued only if no other `InOrder` message is.
+    ///
+    /// Sending never waits, so a burst can fill the queue of a healthy peer too. The send still succeeds, but the sink
+    /// counts the message as [`overflowed`](crate::transport::Router::overflowed), and logs a rate-limited warning unless
+    /// the message [is retransmitted](Payload::is_retransmitted). Messages that must arrive need
+    /// [their own channel](crate::guide::transports#inside-your-own-protocol), or acknowledgements.
     InOrder {
         /// The size of the message in bytes. An estimate is enough.
         bytes: usize,

@@ -1,18 +1,17 @@
 //! Polls a node by hand inside your own pinned `Stream`. Run it with `cargo run --example by_hand`.
 //!
-//! The example uses no sink, combinator or task. `on_receive` accepts incoming messages, and `poll_next` returns
+//! The node needs no sink, combinator or task. `on_receive` accepts incoming messages, and `poll_next` returns
 //! outgoing messages and state changes. An idle node returns `Pending` until its timer or a message wakes the task.
-//! Three workers are connected by channels.
+//! Three workers are connected in memory.
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures::{Stream, StreamExt, stream};
+use futures::{SinkExt, Stream, StreamExt, stream};
 use pin_project::pin_project;
-use streamraft::{Config, Message, MsgRouter, NodeId, NodeState, TinyRaft};
-use tokio::sync::mpsc;
+use streamraft::transport::{MemoryNetwork, MemoryTransport};
+use streamraft::{Config, MsgRouter, NodeId, NodeState, TinyRaft};
 use tokio::time::{Instant, Sleep, sleep};
 
 const PAUSE: Duration = Duration::from_millis(200);
@@ -34,8 +33,7 @@ struct Worker {
     #[pin]
     next_job: Sleep,
     jobs: u32,
-    inbox: mpsc::Receiver<(NodeId, Message)>,
-    peers: BTreeMap<NodeId, mpsc::Sender<(NodeId, Message)>>,
+    peers: MemoryTransport,
 }
 
 impl Stream for Worker {
@@ -43,7 +41,7 @@ impl Stream for Worker {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Event>> {
         let mut this = self.project();
-        while let Poll::Ready(Some((from, message))) = this.inbox.poll_recv(cx) {
+        while let Poll::Ready(Some(Ok((from, message)))) = this.peers.poll_next_unpin(cx) {
             this.node.on_receive(from, message);
         }
         // Poll the node until it is pending. Only then will its timer wake this task.
@@ -52,7 +50,10 @@ impl Stream for Worker {
                 Some(MsgRouter::ToSelf(state)) => return Poll::Ready(Some(Event::State(state))),
                 Some(MsgRouter::ToNode(to, message)) => {
                     // Never wait for a slow peer. The node repeats every message that matters.
-                    let _ = this.peers[&to].try_send((this.node.node_id().clone(), message));
+                    if this.peers.poll_ready_unpin(cx).is_ready() {
+                        let Ok(()) = this.peers.start_send_unpin((to, message));
+                        let _ = this.peers.poll_flush_unpin(cx);
+                    }
                 }
                 Some(_) => {}
                 None => return Poll::Ready(None),
@@ -75,20 +76,14 @@ impl Stream for Worker {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (mut peers, mut inboxes) = (BTreeMap::new(), Vec::new());
-    for name in ["a", "b", "c"] {
-        let (sender, inbox) = mpsc::channel(8);
-        peers.insert(NodeId::new(name)?, sender);
-        inboxes.push((name, inbox));
-    }
+    let (network, names) = (MemoryNetwork::new(), ["a", "b", "c"]);
     let mut workers = stream::SelectAll::new();
-    for (name, inbox) in inboxes {
+    for name in names {
         let worker = Worker {
-            node: TinyRaft::new(Config::new(name, peers.keys())?)?,
+            node: TinyRaft::new(Config::new(name, names)?)?,
             next_job: sleep(PAUSE),
             jobs: 0,
-            inbox,
-            peers: peers.clone(),
+            peers: network.connect(NodeId::new(name)?),
         };
         workers.push(Box::pin(worker.map(move |event| (name, event))));
     }

@@ -3,41 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::future::pending;
 
 use bytes::Bytes;
-use futures::{SinkExt, StreamExt};
 use streamraft::Config;
-use streamraft::Inbound;
-use streamraft::MsgRouter;
-use streamraft::raft::{
-    Client, ClientError, LeaderFinder, LogLimits, MemoryLog, Raft, RaftMessage,
-};
-use tokio::sync::mpsc;
+use streamraft::raft::{Client, ClientError, LeaderFinder, LogLimits, MemoryLog, Raft};
+use streamraft::transport::MemoryNetwork;
 use tokio::task::LocalSet;
-
-type Letter = (u64, RaftMessage<u64>);
-
-/// Drives a node: sends its messages to the other nodes, and passes theirs to it.
-async fn drive(
-    mut raft: Raft<MemoryLog<u64>, u64>,
-    mut inbox: mpsc::Receiver<Letter>,
-    outboxes: BTreeMap<u64, mpsc::Sender<Letter>>,
-) {
-    let me = *raft.node_id();
-    loop {
-        tokio::select! {
-            output = raft.next() => match output {
-                // The channel can be full or closed. The node repeats lost messages.
-                Some(Ok(MsgRouter::ToNode(to, message))) => drop(outboxes[&to].try_send((me, message))),
-                Some(_) => {}
-                None => return,
-            },
-            Some((from, message)) = inbox.recv() => {
-                let _ = raft.send(Inbound::FromNode(from, message)).await;
-            }
-        }
-    }
-}
 
 /// The clients of the nodes that run.
 type Clients = BTreeMap<u64, Client<u64>>;
@@ -47,14 +19,9 @@ fn client(clients: &Clients, id: u64) -> Result<&Client<u64>, ClientError<u64>> 
 }
 
 async fn story() -> Result<Vec<u64>, Box<dyn Error>> {
-    let (mut outboxes, mut inboxes) = (BTreeMap::new(), Vec::new());
-    for id in 1..=3 {
-        let (outbox, inbox) = mpsc::channel(64);
-        outboxes.insert(id, outbox);
-        inboxes.push((id, inbox));
-    }
+    let network = MemoryNetwork::new();
     let (mut clients, mut nodes, mut sums) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-    for (id, inbox) in inboxes {
+    for id in 1..=3 {
         let config = Config::with_id(id, 1..=3)?.bootstrap();
         let mut raft = Raft::new(config, LogLimits::default(), MemoryLog::new())?;
         clients.insert(id, raft.client());
@@ -65,7 +32,7 @@ async fn story() -> Result<Vec<u64>, Box<dyn Error>> {
         });
         tokio::task::spawn_local(applying);
         sums.insert(id, sum);
-        let node = tokio::task::spawn_local(drive(raft, inbox, outboxes.clone()));
+        let node = tokio::task::spawn_local(raft.over(network.connect(id)).run(pending::<()>()));
         nodes.insert(id, node);
     }
     let mut leader_finder = LeaderFinder::new(1..=3).ok_or("there are no nodes")?;
@@ -81,6 +48,7 @@ async fn story() -> Result<Vec<u64>, Box<dyn Error>> {
         "node {leader} leads, and its sum is {}",
         *sums[&leader].borrow()
     );
+    network.isolate(&leader); // as in a crash, no handover reaches the others
     if let Some(node) = nodes.remove(&leader) {
         node.abort();
     }

@@ -56,9 +56,9 @@
 //! async fn main() -> Result<(), ReplicaError> {
 //!     tracing_subscriber::fmt().init();
 //!     let replica = Replica::from_env("ORDERS")?; // ORDERS_REGISTER=file:/tmp/orders
-//!     let job = replica.leadership().each(async |mut term| {
+//!     let job = replica.leadership().each(async move |mut term| {
 //!         while term.tick(Duration::from_secs(1)).await {
-//!             println!("your job, with fencing token {}", term.token());
+//!             println!("your job, with fencing token {}", term.token().to_text());
 //!         }
 //!     });
 //!     replica.run(job, Replica::stop_signal()).await
@@ -72,47 +72,26 @@
 //!
 //! # In a test
 //!
-//! Nodes need no network. Here one loop carries the messages of three nodes, and drops the first leader. The next one has a newer token:
+//! A `MemoryNetwork` connects nodes without sockets, and works on tokio's paused clock. Here the first leader is cut off, and the next
+//! one has a higher token. The guide [tests a job](guide::jobs#test-your-job) in the same way.
 //!
 //! ```
-//! use std::collections::BTreeMap;
-//! use std::future::poll_fn;
-//! use std::task::Poll;
-//!
-//! use futures::StreamExt;
-//! use streamraft::{Config, MsgRouter, TinyRaft};
+//! use futures::prelude::*;
+//! use streamraft::{Config, TinyRaft, transport::MemoryNetwork};
 //!
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let mut nodes = BTreeMap::new();
+//! let network = MemoryNetwork::new();
+//! let mut elected = stream::FuturesUnordered::new();
 //! for id in [1, 2, 3] {
-//!     nodes.insert(id, TinyRaft::new(Config::with_id(id, [1, 2, 3])?)?);
+//!     let node = TinyRaft::new(Config::with_id(id, [1, 2, 3])?)?;
+//!     let leadership = node.leadership();
+//!     elected.push(async move { (id, leadership.elected().await) });
+//!     tokio::spawn(node.over(network.connect(id)).run(future::pending::<()>()));
 //! }
-//! let mut tokens = Vec::new();
-//! while tokens.len() < 2 {
-//!     let (from, item) = poll_fn(|cx| {
-//!         let items = nodes.iter_mut().map(|(id, node)| (*id, node.poll_next_unpin(cx)));
-//!         for (id, item) in items {
-//!             if let Poll::Ready(Some(item)) = item {
-//!                 return Poll::Ready((id, item));
-//!             }
-//!         }
-//!         Poll::Pending
-//!     })
-//!     .await;
-//!     match item {
-//!         MsgRouter::ToNode(to, message) => {
-//!             if let Some(node) = nodes.get_mut(&to) {
-//!                 node.on_receive(from, message);
-//!             }
-//!         }
-//!         MsgRouter::ToSelf(state) if state.lease().is_some() => {
-//!             tokens.push(state.term());
-//!             nodes.remove(&from);
-//!         }
-//!         _ => {}
-//!     }
-//! }
-//! assert!(tokens[0] < tokens[1]);
+//! let (leader, token) = elected.next().await.unwrap();
+//! network.isolate(&leader);
+//! let (_, next_token) = elected.next().await.unwrap();
+//! assert!(next_token > token);
 //! # Ok(()) }
 //! ```
 //!
@@ -130,7 +109,7 @@
 //! | run thousands of elections | `groups` (feature `groups`) |
 //! | replicate a log of bytes | `raft` (feature `raft`) |
 //! | test with simulated faults | `sim` (feature `sim`) |
-//! | run the election without tokio | [`Election`] |
+//! | run the election without tokio's runtime | [`Election`] |
 //!
 //! The default features (`tcp`, `codec`, `file` and `serde`) provide TCP, a wire format, file storage and `Replica`. With `default-features = false`,
 //! you keep `TinyRaft`, the adapters for your own transport and store, `Leadership`, and the logic of the [register election](register_election).

@@ -1,7 +1,7 @@
 //! Single rules for a handover that meets a membership change or a closed connection. `pairs.rs` tries all combinations.
 
 use streamraft::sim::Failure;
-use streamraft::{Command, LogPosition, Message, MessageKind};
+use streamraft::{Command, Error, LogPosition, Message, MessageKind};
 use support::traces::listen;
 use tracing::Level;
 
@@ -77,6 +77,28 @@ fn a_leader_can_undo_its_removal_if_its_successor_does_not_take_over() -> Result
     assert_eq!(holder(cluster.world()), Some(1));
     assert_eq!(state(&cluster, 3).target(), [1, 2, 3]);
     assert_eq!(log.count("leadership transfer to 2 failed"), 1);
+    Ok(())
+}
+
+#[test]
+fn a_removed_leader_either_applies_a_second_list_or_refuses_it() -> Result<(), Failed> {
+    for list in [vec![2, 3, 4], vec![1, 2, 3]] {
+        for pause in 0..20 {
+            let mut cluster = led(3)?;
+            order(&mut cluster, 1, Command::SetNodes(vec![2, 3]))?;
+            cluster.run(ms(pause))?;
+            let (request, mut answer) = (Command::SetNodes(list.clone()), Ok(()));
+            cluster.call(&1, |node, now| {
+                answer = node.handle(now, request.clone().into())
+            })?;
+            if let Err(error) = answer {
+                assert_eq!(error, Error::NoSay);
+                order(&mut cluster, 2, request)?;
+            }
+            cluster.run(ms(2_000))?;
+            assert_eq!(state(&cluster, 3).target(), list, "after {pause} ms");
+        }
+    }
     Ok(())
 }
 

@@ -60,8 +60,8 @@ pub(super) struct MeshPeer<I, M: Payload> {
     dial: Dial<I, M>,
     backoff: Backoff,
     was_connected: bool,
-    /// A failed dial was traced, and the peer has not been connected since.
-    is_unreachable: bool,
+    /// The address of the last failed dial that was logged, until the peer is connected.
+    unreachable_at: Option<PeerAddr>,
     contest: Contest,
     /// How many connections in a row have ended right after the handshake.
     brief: u32,
@@ -81,7 +81,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
             dial: Dial::Waiting(now),
             backoff: Backoff::new(settings.min_backoff, settings.max_backoff),
             was_connected: false,
-            is_unreachable: false,
+            unreachable_at: None,
             contest: Contest::default(),
             brief: 0,
         }
@@ -95,7 +95,6 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
         self.addr = Some(addr);
         self.dial = Dial::Waiting(now);
         self.backoff.reset();
-        self.is_unreachable = false;
     }
 
     /// Queues a message for the connection.
@@ -318,7 +317,8 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
                     return Poll::Pending;
                 }
                 // Traced once and not at every dial, because a peer can be down for a long time.
-                if !self.is_connected() && !std::mem::replace(&mut self.is_unreachable, true) {
+                if !self.is_connected() && self.unreachable_at.as_ref() != Some(addr) {
+                    self.unreachable_at = Some(addr.clone());
                     tracing::info!(peer = ?self.id, %addr, %error, "cannot reach a peer (will retry)");
                 }
             }
@@ -379,7 +379,9 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeer<I, M> {
         mesh.stats.connected += 1;
         mesh.stats.reconnected += u64::from(self.was_connected);
         self.was_connected = true;
-        self.is_unreachable = false;
+        if self.unreachable_at.take().is_some() {
+            tracing::info!(peer = ?self.id, "connected to a peer that could not be reached");
+        }
         // This node's own dial would lose against the new connection, so the dial is cancelled.
         if dialler == Dialler::new(&self.id, &mesh.settings.hello.node_id)
             && dialler == Dialler::Smaller

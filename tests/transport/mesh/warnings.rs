@@ -42,6 +42,23 @@ async fn two_clusters_log_their_name_mismatch_once_per_direction() {
 }
 
 #[tokio::test]
+async fn a_peer_that_could_not_be_reached_is_logged_again_when_it_connects() {
+    let (log, _guard) = listen(Level::INFO);
+    let mut net = Net::of([eager("orders", 1)]);
+    let port = support::reserved_port::ReservedPort::new().unwrap();
+    net.0[0].mesh.insert_peer(2, port.address());
+    net.until("several dials", |net| net.0[0].mesh.stats().dialled > 2)
+        .await;
+    assert_eq!(log.count("cannot reach a peer"), 1);
+
+    net.0.push(Site::new(eager("orders", 2).build().unwrap()));
+    net.acquaint();
+    net.until("a connection", Net::all_connected).await;
+    let line = "connected to a peer that could not be reached peer=2";
+    assert!(log.count(line) > 0, "{:#?}", log.lines());
+}
+
+#[tokio::test]
 async fn a_wrong_peer_address_is_logged_once() {
     let (log, _guard) = listen(Level::WARN);
     let mut net = Net::of([eager("orders", 1), eager("orders", 2)]);

@@ -96,6 +96,10 @@ async fn each_kind_of_failure_is_retried_with_backoff_and_logged_once() {
         dialer.handle().set_peers([(1, "1")]);
         assert!(next(&mut dialer, MS).await.is_some(), "{addr}");
         assert_eq!(log.count("ended: "), usize::from(level == "WARN"));
+        assert_eq!(
+            log.count("connected to a peer"),
+            usize::from(level == "INFO")
+        );
     }
 }
 

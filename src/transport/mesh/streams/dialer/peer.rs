@@ -43,8 +43,8 @@ pub(super) struct DialedPeer<'a, I, C> {
     /// Completes when the latest socket is dropped.
     dropped: oneshot::Receiver<Infallible>,
     backoff: Backoff,
-    /// It was logged that the peer is unreachable, and no attempt has succeeded since.
-    is_unreachable: bool,
+    /// The address of the last failed attempt that was logged, until an attempt succeeds.
+    unreachable_at: Option<PeerAddr>,
     /// How many connections in a row were dropped sooner than the maximum backoff.
     brief_connections: u32,
 }
@@ -74,7 +74,7 @@ impl<'a, I: Id, C> DialedPeer<'a, I, C> {
             timer: Box::pin(sleep(context.handshake_timeout)),
             dropped: oneshot::channel().1,
             backoff: Backoff::new(context.min_backoff, context.max_backoff),
-            is_unreachable: false,
+            unreachable_at: None,
             brief_connections: 0,
         }
     }
@@ -86,7 +86,6 @@ impl<'a, I: Id, C> DialedPeer<'a, I, C> {
             self.addr = addr.clone();
             self.route = Route::default();
             self.backoff.reset();
-            self.is_unreachable = false;
             if !matches!(self.state, State::Connected(_)) {
                 self.state = State::Due;
             }
@@ -159,7 +158,9 @@ impl<'a, I: Id, C> DialedPeer<'a, I, C> {
                 tracing::debug!(peer = ?id, "connected");
                 context.notices.connected(id);
                 self.route.settle(true);
-                self.is_unreachable = false;
+                if self.unreachable_at.take().is_some() {
+                    tracing::info!(peer = ?id, "connected to a peer that could not be reached");
+                }
                 self.state = State::Connected(now());
                 return Some(connection);
             }
@@ -177,7 +178,8 @@ impl<'a, I: Id, C> DialedPeer<'a, I, C> {
 
     fn on_unreachable(&mut self, id: &I, error: &dyn Display, context: &mut DialContext<'a, I, C>) {
         // Logged once and not at every attempt, because a peer can be down for a long time.
-        if !std::mem::replace(&mut self.is_unreachable, true) {
+        if self.unreachable_at.as_ref() != Some(&self.addr) {
+            self.unreachable_at = Some(self.addr.clone());
             tracing::info!(peer = ?id, addr = %self.addr, %error, "cannot reach a peer (will retry)");
         }
         self.retry_later(context);

@@ -186,7 +186,7 @@ mod witness;
 
 pub use config::{Config, ConfigError};
 pub use election::Election;
-pub use leadership::{Leadership, ManualLeadership, Term, Token, WhileLeader};
+pub use leadership::{Leaders, Leadership, ManualLeadership, Term, Token, WhileLeader};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub use leadership::{Route, RouteError, RouteGuard, StateGuard, StateRoute, Stateful};
 pub use node::contract::Node;

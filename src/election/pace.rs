@@ -31,7 +31,7 @@ impl Cause {
             ),
             Self::Pause => (
                 "this node was not scheduled in time",
-                "give it a CPU request, and do not block its thread",
+                "give it a CPU request, and do not block its thread; the node runs only while it is polled",
             ),
         };
         tracing::warn!(

@@ -74,24 +74,27 @@ impl<K: Id> Leaderless<K> {
         if is_progressing && now < *since + MAX_QUEUE_TIME {
             return Some(now);
         }
-        Some(self.log.update(now, *since, true, || {
-            // A candidate that has just begun a new ballot does not know yet who is silent, but another group probably does.
-            let explain = |(key, _)| {
-                let election = &all.group(key)?.election;
-                let is_waiting = !election.is_candidate();
-                let reason = election.explain_failure();
-                Some((
-                    key,
-                    reason.or(is_waiting.then_some(NoLeader::WaitingForOthers))?,
-                ))
-            };
-            let mut candidates = std::iter::once((key, since)).chain(overdue.clone());
-            let (key, reason) = candidates.find_map(explain)?;
-            let (count, all) = (overdue.count(), all.len());
-            Some(format!(
-                "in {count} of {all} groups, such as {key:?}: {reason}"
-            ))
-        }))
+        Some(
+            self.log
+                .update(tracing::field::Empty, now, *since, true, || {
+                    // A candidate that has just begun a new ballot does not know yet who is silent, but another group probably does.
+                    let explain = |(key, _)| {
+                        let election = &all.group(key)?.election;
+                        let is_waiting = !election.is_candidate();
+                        let reason = election.explain_failure();
+                        Some((
+                            key,
+                            reason.or(is_waiting.then_some(NoLeader::WaitingForOthers))?,
+                        ))
+                    };
+                    let mut candidates = std::iter::once((key, since)).chain(overdue.clone());
+                    let (key, reason) = candidates.find_map(explain)?;
+                    let (count, all) = (overdue.count(), all.len());
+                    Some(format!(
+                        "in {count} of {all} groups, such as {key:?}: {reason}"
+                    ))
+                }),
+        )
     }
 
     fn end(&mut self, now: Instant) {

@@ -165,6 +165,9 @@ impl<K: Id, I: Id> Groups<K, I> {
             tracker
         });
         let view = tracker.view(&state);
+        if self.has_ended {
+            tracker.report_stop(&state);
+        }
         tracker.set_extension(self.elections.lease_extension(key));
         Some(view)
     }
@@ -361,6 +364,13 @@ impl<K: Id, I: Id> Stream for Groups<K, I> {
                 // Nobody needs to be woken any more.
                 this.alarm = Alarm::default();
                 this.update_views();
+                for publisher in this
+                    .trackers
+                    .values()
+                    .filter_map(LeadershipTracker::publisher)
+                {
+                    publisher.report_stop();
+                }
                 return Poll::Ready(None);
             }
             if is_due {

@@ -59,6 +59,10 @@ pub trait Node:
         false
     }
 
+    /// Tells the node that it is not polled again, because its store has failed or hangs.
+    #[doc(hidden)]
+    fn on_store_failure(&self) {}
+
     /// Starts a graceful stop while input keeps arriving, unless the node is already stopping.
     ///
     /// Defaults to one call of `poll_close`, so override it if closing your node's sink can return `Pending`.

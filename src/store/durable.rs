@@ -205,6 +205,7 @@ where
                                 return Poll::Pending;
                             }
                             ready!(this.last_write.poll_overdue(cx));
+                            this.node.on_store_failure();
                             *this.save = Save::Ended;
                             return Poll::Ready(None);
                         };
@@ -213,6 +214,7 @@ where
                                 term = hard_state.term(),
                                 "failed to save the vote, so the node stops"
                             );
+                            this.node.on_store_failure();
                             *this.save = Save::Failed;
                             return Poll::Ready(Some(Err(error)));
                         }

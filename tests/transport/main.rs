@@ -10,6 +10,7 @@ mod durable;
 mod explanations;
 mod memory;
 mod mesh;
+mod operation;
 mod over;
 mod overflow;
 mod payloads;

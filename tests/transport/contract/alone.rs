@@ -100,6 +100,16 @@ pub(super) async fn the_stream_is_fused_and_the_sink_refuses_input_after_the_end
     assert_eq!(node.send(input).await, Err(Error::Stopped));
 }
 
+pub(super) async fn the_leaders_end_when_the_node_stops<K: Kind>() {
+    let (mut node, _) = node_and_input::<K>().await;
+    let reader = tokio::spawn(K::leadership(&mut node).leaders().count());
+    let _ = timeout(Duration::from_millis(1), node.by_ref().count()).await;
+    node.close().await.unwrap();
+    timeout(HOUR, node.by_ref().count()).await.unwrap();
+    assert!(timeout(HOUR, reader).await.unwrap().unwrap() > 0);
+    assert_eq!(K::leadership(&mut node).leaders().next().await, None);
+}
+
 pub(super) async fn no_waker_is_kept_after_a_drop<K: Kind>() {
     let (mut node, _) = node_and_input::<K>().await;
     let task = Task::waiting_for(&mut node);

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use futures::channel::mpsc::unbounded;
-use futures::{SinkExt, TryStreamExt};
+use futures::{FutureExt, SinkExt, StreamExt, TryStreamExt};
 use streamraft::codec::{FrameCodec, MessageCodec};
 use streamraft::transport::Router;
+use support::traces::listen;
 use tokio::runtime::Handle;
 use tokio::task::yield_now;
 use tokio::time::{Instant, advance, sleep, timeout};
 use tokio_util::codec::Framed;
+use tracing::Level;
 
 use super::drivers::{AnyTransport, Driver, Running};
 use super::kinds::{Id, Kind, Message};
@@ -95,6 +97,36 @@ pub(super) async fn a_leader_stays_without_a_hidden_task_or_a_busy_loop<K: Kind>
         3
     };
     assert_eq!(Handle::current().metrics().num_alive_tasks(), tasks);
+}
+
+pub(super) async fn the_leaders_and_the_log_follow_a_handover<K: Kind>(driver: Driver) {
+    let ((log, _guard), mut nodes) = (listen(Level::INFO), K::cluster());
+    let mut streams = Vec::from_iter(nodes.iter_mut().map(|(_, it)| K::leadership(it).leaders()));
+    let mut ports = Port::connect(nodes.each_ref().map(|(id, _)| id.clone())).into_iter();
+    let start = |(_, node)| driver.start::<K>(node, Box::new(ports.next().unwrap()), NEVER);
+    let mut cluster = Cluster(nodes.map(start));
+    for running in [3, 2] {
+        cluster.settle().await;
+        let (leader, token) = cluster.leader().unwrap();
+        let items = streams
+            .iter_mut()
+            .filter_map(|it| it.next().now_or_never().unwrap());
+        let items = Vec::from_iter(items.map(|it| it.expect("a leader")));
+        assert_eq!(items, vec![items[0].clone(); running]);
+        assert_eq!(items[0].1.get(), token);
+
+        let field = format!("token={token}");
+        let mut lines = log.lines();
+        lines.retain(|it| it.contains(" leads") && it.split(' ').any(|word| word == field));
+        // A register node that hands over also names its successor.
+        let expected = if K::ANNOUNCES_LEADERS {
+            running..=3
+        } else {
+            0..=0
+        };
+        assert!(expected.contains(&lines.len()), "{lines:#?}");
+        cluster.stop(leader);
+    }
 }
 
 /// A follower answers each heartbeat once, so a lost input or output changes the count.

@@ -29,6 +29,7 @@ macro_rules! checklist {
                 input_and_the_timer_wake_only_the_task_that_polled_last,
                 send_and_close_complete_at_their_first_poll,
                 the_stream_is_fused_and_the_sink_refuses_input_after_the_end,
+                the_leaders_end_when_the_node_stops,
                 no_waker_is_kept_after_a_drop,
                 the_sink_logs_a_rejected_command,
                 the_signal_and_a_handle_wake_only_the_task_that_polled_last,
@@ -36,6 +37,7 @@ macro_rules! checklist {
             ],
             driven: [
                 a_leader_stays_without_a_hidden_task_or_a_busy_loop,
+                the_leaders_and_the_log_follow_a_handover,
                 dropped_futures_lose_no_message,
                 a_stopping_leader_hands_over_and_closes_its_transport,
                 a_stopping_leader_waits_for_a_full_transport,

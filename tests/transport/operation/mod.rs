@@ -1,0 +1,8 @@
+//! What an operator needs from a node: its status log, the stream of leaders, and the wait for a change of the voters.
+
+mod leaders;
+mod procedures;
+mod replicas;
+mod status_log;
+mod waits;
+mod world;

@@ -22,7 +22,7 @@ pub(super) fn addresses() -> (SocketAddr, Vec<SocketAddr>) {
 #[derive(Clone, Copy, PartialEq)]
 enum Role {
     Unknown,
-    /// It holds a lease.
+    /// It holds a lease, or has logged that it leads.
     Leader,
     /// It has answered a heartbeat.
     Follower,
@@ -47,11 +47,11 @@ impl Roles {
             let Some(node) = self.processes.iter().position(|it| it.number == by) else {
                 continue;
             };
-            if line.contains("lease: Some") || line.contains("leader: the leader is") {
+            if line.contains("lease: Some") || line.contains("this node leads") {
                 self.roles[node] = Role::Leader;
-            } else if line.contains("HeartbeatResponse") || line.contains("the leader is Some") {
+            } else if line.contains("HeartbeatResponse") || line.contains(" leads") {
                 self.roles[node] = Role::Follower;
-            } else if line.contains("lease: None") || line.contains("the leader is None") {
+            } else if line.contains("lease: None") || line.contains("stepped down") {
                 self.roles[node] = Role::Unknown;
             }
         }

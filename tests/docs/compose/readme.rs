@@ -1,28 +1,20 @@
 use futures::prelude::*;
-use std::{env, error::Error, net::SocketAddr};
+use std::{env, error::Error};
 use streamraft::transport::{Adapter, Mesh};
-use streamraft::{Config, MsgRouter, Replica, TinyRaft};
+use streamraft::{Config, NodeId, Replica, TinyRaft};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    tracing_subscriber::fmt().init(); // the log says whom this node is waiting for
-    let (me, nodes): (SocketAddr, _) = (env::var("ME")?.parse()?, env::var("NODES")?);
-    let nodes = nodes.split(',').map(|node| node.trim().parse());
+    tracing_subscriber::fmt().init(); // the log says who leads, or whom this node is waiting for
+    let (me, nodes) = (NodeId::new(env::var("ME")?)?, env::var("NODES")?);
+    let nodes = nodes.split(',').map(|node| NodeId::new(node.trim()));
     let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
-    let node = TinyRaft::new(Config::with_id(me, nodes.clone())?.cluster("orders"))?;
+    let node = TinyRaft::new(Config::new(&me, &nodes)?.cluster("orders"))?;
     let node = node.stop_on(Replica::stop_signal()); // SIGTERM or Ctrl-C
-    let peers = nodes.iter().map(|&id| (id, id)); // (id, address) pairs
-    let mesh = Mesh::builder("orders", me).listen(me).peers(peers);
-    let (to_peers, from_peers) = Adapter::new(&node, mesh.build()?).split();
+    let peers = nodes.iter().map(|id| (id.clone(), id.as_str())); // (id, address) pairs
+    let mesh = Mesh::builder("orders", me.clone()).listen(me.as_str());
+    let (to_peers, from_peers) = Adapter::new(&node, mesh.peers(peers).build()?).split();
     let (to_node, from_node) = node.split(); // Sink<Inbound> and Stream of MsgRouter
-    let mut leader = None;
-    let from_node = from_node.inspect_ok(|item| match item {
-        MsgRouter::ToSelf(state) if state.leader() != leader.as_ref() => {
-            leader = state.leader().copied();
-            println!("{}: the leader is {leader:?}", state.node_type());
-        }
-        _ => {}
-    });
     tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
     Ok(())
 }
@@ -41,9 +33,9 @@ fn the_first_process_says_whom_it_waits_for_and_accepts_spaces_in_the_list() {
         return main().expect("the node runs");
     }
     let ports = [(); 3].map(|()| ReservedPort::new().expect("a free port"));
-    let mut nodes = ports.each_ref().map(ReservedPort::address);
+    let mut nodes = ports.each_ref().map(|port| port.address().to_string());
     nodes.sort();
-    let [me, others @ ..] = nodes.map(|node| node.to_string());
+    let [me, others @ ..] = nodes;
     let (others, mut harness) = (others.join(", "), Harness::default());
     let test = "the_first_process_says_whom_it_waits_for_and_accepts_spaces_in_the_list";
     let mut command = own_test(module_path!(), test);

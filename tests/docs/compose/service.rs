@@ -1,20 +1,23 @@
 use futures::{executor::block_on, prelude::*};
-use std::{env, error::Error, fs, io, net::SocketAddr, thread, time::Duration};
+use std::{env, error::Error, fs, io, thread, time::Duration};
 use streamraft::transport::{Adapter, Mesh};
-use streamraft::{Command, Config, Replica, TinyRaft, store::FileStore};
+use streamraft::{Command, Config, NodeId, Replica, TinyRaft, store::FileStore};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init();
-    let (me, nodes): (SocketAddr, _) = (env::var("ME")?.parse()?, env::var("NODES")?);
-    let nodes = nodes.split(',').map(|node| node.trim().parse());
+    let var = |name| env::var(name).map_err(|error| format!("{name}: {error}"));
+    let (me, nodes) = (NodeId::new(var("ME")?.trim())?, var("NODES")?);
+    let nodes = nodes.split(',').map(|node| NodeId::new(node.trim()));
     let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
-    let secret = fs::read_to_string(env::var("SECRET_FILE")?)?;
-    let (store, saved) = FileStore::open(format!("{}.vote", me.port()), me, "orders")?;
-    let config = Config::with_id(me, nodes.clone())?.cluster("orders");
+    let listen = var("LISTEN").unwrap_or(me.to_string());
+    let secret = fs::read_to_string(var("SECRET_FILE")?)?;
+    let file = format!("{me}.vote").replace([':', '/'], "-");
+    let (store, saved) = FileStore::open(file, me.clone(), "orders")?;
+    let config = Config::new(&me, &nodes)?.cluster("orders");
     let config = config.restore(saved).drain_timeout(Duration::from_secs(20));
     let node = TinyRaft::new(config)?.durable(store);
-    let job = node.leadership().each(async |mut term| {
+    let job = node.leadership().each(async move |mut term| {
         while term.tick(Duration::from_secs(1)).await {
             println!("began with token {}", term.token());
             tokio::time::sleep(Duration::from_secs(2)).await; // your work
@@ -22,6 +25,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     });
     let node = node.stop_on(Replica::stop_signal());
+    let peers = nodes.iter().map(|id| (id.clone(), id.as_str())); // each id is also an address
+    let mesh = Mesh::builder("orders", me).listen(listen.trim());
+    let mesh = mesh.peers(peers).secret(secret).build()?;
     let handle = node.handle(); // for example, for an HTTP endpoint
     thread::spawn(move || {
         for line in io::stdin().lines().map_while(Result::ok) {
@@ -31,9 +37,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             }
         }
     });
-    let peers = nodes.iter().map(|&id| (id, id));
-    let mesh = Mesh::builder("orders", me).listen(me).peers(peers);
-    let (to_peers, from_peers) = Adapter::new(&node, mesh.secret(secret).build()?).split();
+    let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
     let (to_node, from_node) = node.split();
     let (outgoing, incoming) = (from_node.forward(to_peers), from_peers.forward(to_node));
     tokio::try_join!(outgoing, incoming, job.map(Ok))?;
@@ -54,6 +58,10 @@ use support::reserved_port::ReservedPort;
 
 const TEST: &str = "three_processes_survive_rejected_commands_and_faults_and_drain_on_sigterm";
 
+fn name(port: &ReservedPort) -> String {
+    format!("localhost:{}", port.address().port())
+}
+
 /// The command that runs the program as one of three nodes. Its secret consists of `digit`, in the format of `openssl rand -hex 32`.
 fn node_command(
     ports: &[ReservedPort; 3],
@@ -63,9 +71,10 @@ fn node_command(
 ) -> std::process::Command {
     let file = format!("{node}.secret");
     fs::write(folder.join(&file), digit.repeat(64) + "\n").expect("a directory");
-    let nodes = ports.each_ref().map(|port| port.address().to_string());
+    let nodes = ports.each_ref().map(name);
     let mut command = own_test(module_path!(), TEST);
     command.envs([("ME", &nodes[node]), ("NODES", &nodes.join(","))]);
+    command.env("LISTEN", ports[node].address().to_string());
     command.envs([("SECRET_FILE", &*file), ("STREAMRAFT_TEST_NODE", "yes")]);
     command.current_dir(&**folder).stdin(Stdio::piped());
     command
@@ -86,7 +95,7 @@ struct Cluster {
 
 impl Cluster {
     fn address(&self, node: usize) -> String {
-        self.ports[node].address().to_string()
+        name(&self.ports[node])
     }
 
     fn start(&self, node: usize) -> Process {

@@ -143,6 +143,12 @@ async fn the_example_uses_tcp_and_tls_and_leaves_a_demoted_primary() {
     // Only a full server is a reason to use the spare. Any other refusal may come from a new primary.
     admin.query_drop("set global read_only = 0").await.unwrap();
     assert!(register.swap(version, vec![1]).await.unwrap().is_some());
+    // The example never creates its table, so a new replica cannot mistake a dropped one for a new service.
+    admin
+        .query_drop("drop table streamraft_registers")
+        .await
+        .unwrap();
+    open("").read().await.expect_err("the table is missing");
     admin.query_drop("drop database shop").await.unwrap();
     let error = register.read().await.unwrap_err();
     assert!(error.to_string().contains("Unknown database"), "{error}");

@@ -4,6 +4,7 @@ mod certificates;
 mod connections;
 mod credentials;
 mod failover;
+mod failures;
 mod hosts;
 mod service;
 mod tables;

@@ -341,12 +341,12 @@ async fn a_dropped_operation_stops_connecting() {
     assert!(end.await.is_ok());
 }
 
-async fn pgbouncer(server: &Server, port: &ReservedPort) -> Process {
+pub(super) async fn pgbouncer(server: &Server, port: &ReservedPort, pool: &str) -> Process {
     let (folder, number) = (server.folder.display(), port.address().port());
     let settings = format!(
         "[databases]\npostgres = host={folder}\n\
          [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {number}\nunix_socket_dir =\n\
-         auth_type = md5\nauth_file = {folder}/users\npool_mode = transaction\ndefault_pool_size = 2\nmax_client_conn = 20\n"
+         auth_type = md5\nauth_file = {folder}/users\n{pool}\n"
     );
     let file = server.folder.join("pgbouncer.ini");
     fs::write(&file, settings).unwrap();
@@ -367,7 +367,8 @@ async fn pgbouncer(server: &Server, port: &ReservedPort) -> Process {
 #[tokio::test]
 async fn a_row_behind_pgbouncer_is_a_register_and_its_errors_have_cures() {
     let (server, port) = (Server::require(""), ReservedPort::new().unwrap());
-    let _pgbouncer = pgbouncer(&server, &port).await;
+    let pool = "pool_mode = transaction\ndefault_pool_size = 2\nmax_client_conn = 20";
+    let _pgbouncer = pgbouncer(&server, &port, pool).await;
     let at = |user, rest| format!("postgres://{user}@{}/{rest}", port.address());
     let pooled = at("test:secret", "postgres");
     let neighbor = session(&pooled).await;

@@ -1,12 +1,15 @@
 //! The client for registers that speak HTTP.
 
+mod proxy;
 mod resolver;
 
 use std::error::Error;
 use std::sync::Arc;
 
+use reqwest::{Client, ClientBuilder};
 use tokio_rustls::rustls::ClientConfig;
 
+pub(super) use self::proxy::Proxies;
 pub(super) use self::resolver::Resolver;
 use super::LIMIT;
 use crate::runtime::home::HomeRuntime;
@@ -14,12 +17,47 @@ use crate::runtime::home::HomeRuntime;
 /// The characters at which the host of a URL ends.
 const HOST_ENDS: [char; 4] = ['/', '?', '#', '\\'];
 
-pub(super) fn builder(tls: ClientConfig, resolver: Arc<Resolver>) -> reqwest::ClientBuilder {
-    reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .dns_resolver(resolver)
-        .user_agent("streamraft")
-        .timeout(LIMIT)
+/// The HTTP clients of one register. reqwest cannot turn off its proxies for a single request, so there are two.
+#[derive(Clone, Debug)]
+pub(super) struct Clients {
+    proxied: Client,
+    direct: Client,
+    pub(super) proxies: Proxies,
+}
+
+impl Clients {
+    pub(super) fn new(
+        tls: &ClientConfig,
+        resolver: &Arc<Resolver>,
+        proxies: Proxies,
+        configure: impl Fn(ClientBuilder) -> ClientBuilder,
+    ) -> reqwest::Result<Self> {
+        let builder = || {
+            Client::builder()
+                .tls_backend_preconfigured(tls.clone())
+                .dns_resolver(Arc::clone(resolver))
+                .user_agent("streamraft")
+                .timeout(LIMIT)
+                // The application may enable these features of reqwest. Decompression removes the `Content-Length`, which
+                // `object_store` requires.
+                .no_gzip()
+                .no_deflate()
+                .no_brotli()
+                .no_zstd()
+        };
+        Ok(Self {
+            proxied: configure(builder()).build()?,
+            direct: configure(builder()).no_proxy().build()?,
+            proxies,
+        })
+    }
+
+    pub(super) fn for_url(&self, url: &str) -> &Client {
+        match self.proxies.excludes(url) {
+            true => &self.direct,
+            false => &self.proxied,
+        }
+    }
 }
 
 /// Lets a request be dropped anywhere. If its answer has arrived, the drop returns the connection to the pool, which may spawn a task.

@@ -33,7 +33,7 @@ const ANNOTATION: &str = "streamraft/value";
 /// A register in a Kubernetes Lease.
 pub(super) struct Kubernetes {
     /// The client, and the content of [`CA`] that it trusts.
-    client: LastGood<(reqwest::Client, Vec<u8>)>,
+    client: LastGood<(http::Clients, Vec<u8>)>,
     /// An error only until the token has been read once.
     token: LastGood<Result<String, String>>,
     /// The URL of all Leases of the namespace.
@@ -156,7 +156,7 @@ impl Kubernetes {
     }
 
     /// The client for the CAs that the account has now. Kubernetes adds a new CA to the file before the API server uses it.
-    fn client(&self) -> reqwest::Client {
+    fn client(&self) -> http::Clients {
         let Some(path) = self.account.as_ref().map(|it| it.join(CA)) else {
             return self.client.get().0;
         };
@@ -197,7 +197,7 @@ impl Kubernetes {
             _ => 4,
         };
         let failed = |error: reqwest::Error| self.explain(&http::in_full(&error), "");
-        let mut request = self.client().request(method, url);
+        let mut request = self.client().for_url(url).request(method, url);
         if let Some(account) = &self.account {
             request = request.bearer_auth(self.token(account)?);
         }
@@ -270,7 +270,9 @@ impl Kubernetes {
 
     fn explain(&self, text: &str, remedy: &str) -> RegisterError {
         let (namespace, name) = (&self.namespace, &self.name);
-        let place = format!("the Lease {namespace}/{name}");
+        let (client, _) = self.client.get();
+        let proxy = client.proxies.suffix(&self.leases);
+        let place = format!("the Lease {namespace}/{name}{proxy}");
         let detail = match remedy {
             "" => format!("{place}: {text}"),
             remedy => format!("{place}: {remedy}: {text}"),
@@ -280,12 +282,12 @@ impl Kubernetes {
 }
 
 /// A client that trusts the CAs in this PEM file, or else those of the system.
-fn client(roots: Option<&Path>, server: &str) -> Result<reqwest::Client, RegisterError> {
+fn client(roots: Option<&Path>, server: &str) -> Result<http::Clients, RegisterError> {
     let tls = tls::client(tls::roots(roots)?)?;
     let failed = |error| RegisterError::new(format!("HTTP: {error}"));
     let resolver = Arc::<http::Resolver>::default();
     resolver.expect(server);
-    http::builder(tls, resolver).build().map_err(failed)
+    http::Clients::new(&tls, &resolver, http::Proxies::from_env(), |it| it).map_err(failed)
 }
 
 /// The status and the message of a refusal, on one line.

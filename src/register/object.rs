@@ -9,6 +9,7 @@ mod settings;
 mod store;
 mod throttling;
 mod trust;
+mod version;
 
 use std::fmt;
 use std::future::poll_fn;
@@ -16,13 +17,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use object_store::{Error, ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
+use tokio::time::{Instant, timeout};
 
 use self::store::Store;
 use super::source::Source;
 use super::{Register, RegisterError, Versioned};
+
+/// Reading a write back may take this much longer than the write itself.
+const READ_BACK_GRACE: Duration = Duration::from_secs(2);
 
 /// A register in an object of S3, Azure Blob Storage or Google Cloud Storage.
 pub(super) struct Object {
@@ -101,13 +107,40 @@ impl Register for Store {
             Err(error @ Error::NotFound { .. }) if !errors::is_obstacle(&error) => return Ok(None),
             found => found.map_err(explain)?,
         };
-        let version = version(found.meta.e_tag.clone(), found.meta.version.clone());
+        let version = version::join(found.meta.version.clone(), found.meta.e_tag.clone());
+        self.ids.on_read(&version);
         let value = found.bytes().await.map_err(explain)?.to_vec();
         Ok(Some(Versioned { version, value }))
     }
 
-    /// A swap in one request. In `MinIO`, it also writes if the object was deleted.
+    /// A swap that is normally one request. In `MinIO`, it also writes if the object was deleted.
     async fn swap(
+        &self,
+        before: Option<String>,
+        value: Vec<u8>,
+    ) -> Result<Option<String>, RegisterError> {
+        let began = Instant::now();
+        let Some(written) = self.put(before, value).await? else {
+            return Ok(None);
+        };
+        if let Some(version) = self.ids.predict(&written) {
+            return Ok(Some(version));
+        }
+        let read = timeout(began.elapsed() + READ_BACK_GRACE, self.read()).await;
+        let Ok(Ok(Some(found))) = read else {
+            // The write has succeeded, and the store accepts its version as the condition of the next one.
+            tracing::debug!(
+                "a write to the register could not be read back, so the next one will be"
+            );
+            return Ok(Some(written));
+        };
+        Ok(Some(self.ids.on_read_back(written, found.version)))
+    }
+}
+
+impl Store {
+    /// A conditional PUT. Returns the version in its response.
+    async fn put(
         &self,
         before: Option<String>,
         value: Vec<u8>,
@@ -130,7 +163,7 @@ impl Register for Store {
         let payload = PutPayload::from(value);
         let put = self.objects.put_opts(&self.path, payload, mode.into());
         match self.send(put).await {
-            Ok(put) => Ok(Some(version(put.e_tag, put.version))),
+            Ok(put) => Ok(Some(version::join(put.version, put.e_tag))),
             Err(error) if errors::is_obstacle(&error) => Err(self.explain(&error)),
             Err(Error::Precondition { .. }) => Ok(None),
             Err(error @ Error::AlreadyExists { .. })
@@ -141,9 +174,7 @@ impl Register for Store {
             Err(error) => Err(self.explain(&error)),
         }
     }
-}
 
-impl Store {
     fn explain(&self, error: &Error) -> RegisterError {
         let text = errors::explain(error);
         RegisterError::about("the register ", format!("{}: {text}", self.place))
@@ -171,15 +202,6 @@ impl Store {
 fn is_undecided(error: &Error) -> bool {
     let text = errors::cause(error);
     text.contains("409 Conflict") && !text.contains("BlobAlreadyExists")
-}
-
-/// The tag of the object, and the version that Google Cloud compares instead. The tag is enough for the others.
-fn version(e_tag: Option<String>, version: Option<String>) -> String {
-    format!(
-        "{} {}",
-        version.unwrap_or_default(),
-        e_tag.unwrap_or_default()
-    )
 }
 
 impl Register for Object {

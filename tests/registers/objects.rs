@@ -1,7 +1,9 @@
 //! An object in `MinIO`, Azurite and s3rver. A stand-in plays Google Cloud, and shows the errors of an overloaded S3.
 
+mod http;
 mod settings;
 mod throttling;
+mod versions;
 
 use streamraft::Register;
 use streamraft::register::{Opened, check, open};

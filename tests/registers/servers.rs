@@ -28,6 +28,8 @@ const MINIO_USER: (&str, &str) = ("tester", "hidden-secret");
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Kind {
     Minio,
+    /// Reports different version ids for a PUT and a GET while versioning is suspended.
+    Seaweed,
     /// Saves its index only every five seconds, so a crash loses the newest writes.
     Azurite,
     /// Speaks S3, but ignores the conditions of a write.
@@ -40,8 +42,8 @@ pub(crate) enum Kind {
 pub(crate) struct Server {
     kind: Kind,
     processes: Vec<Guarded>,
-    /// The port for clients. Kubernetes also needs one for its API server, and two for etcd.
-    ports: [ReservedPort; 4],
+    /// The port for clients. Kubernetes also needs one for its API server, and two for etcd. `SeaweedFS` needs all of them.
+    ports: [ReservedPort; 8],
     pub(crate) folder: Folder,
 }
 
@@ -51,7 +53,7 @@ impl Server {
         let mut server = Self {
             kind,
             processes: Vec::new(),
-            ports: [(); 4].map(|()| ReservedPort::new().unwrap()),
+            ports: [(); 8].map(|()| ReservedPort::new().unwrap()),
             folder: Folder::new(),
         };
         fs::create_dir(server.folder.join("data")).unwrap();
@@ -60,7 +62,7 @@ impl Server {
         }
         server.restart();
         match kind {
-            Kind::Minio | Kind::S3rver => server.ask("PUT", "votes", &[]),
+            Kind::Minio | Kind::Seaweed | Kind::S3rver => server.ask("PUT", "votes", &[]),
             Kind::Azurite => server.ask("PUT", "votes?restype=container", &[]),
             Kind::Kubernetes => {
                 server.kubectl("create namespace votes");
@@ -82,7 +84,7 @@ impl Server {
     pub(crate) fn address(&self, name: &str) -> String {
         let (socket, (user, key)) = (self.socket(), self.user());
         match self.kind {
-            Kind::Minio | Kind::S3rver => format!(
+            Kind::Minio | Kind::Seaweed | Kind::S3rver => format!(
                 "s3://votes/{name}?endpoint=http://{socket}&region=us-east-1&access_key_id={user}&secret_access_key={key}"
             ),
             Kind::Azurite => format!(
@@ -132,7 +134,7 @@ impl Server {
     pub(crate) fn restart(&mut self) {
         self.launch();
         match self.kind {
-            Kind::Minio | Kind::S3rver => self.wait_for("", 200),
+            Kind::Minio | Kind::Seaweed | Kind::S3rver => self.wait_for("", 200),
             Kind::Azurite => self.wait_for("?comp=list", 200),
             Kind::Kubernetes => self.wait_for("readyz", 200),
         }
@@ -141,12 +143,26 @@ impl Server {
     /// Like `restart`, but does not wait.
     pub(crate) fn launch(&mut self) {
         self.crash();
-        let [socket, api, etcd, peer] = self.ports.each_ref().map(ReservedPort::address);
+        let [socket, api, etcd, peer, ..] = self.ports.each_ref().map(ReservedPort::address);
         let (port, api_port) = (socket.port(), api.port());
         let lines = match self.kind {
             Kind::Minio => vec![format!(
                 "minio server --quiet --address {socket} --certs-dir certs data"
             )],
+            Kind::Seaweed => {
+                let parts = ["s3", "master", "volume", "filer"]
+                    .iter()
+                    .zip(self.ports.chunks(2));
+                let ports = parts.map(|(part, ports)| {
+                    let [http, grpc] = [0, 1].map(|index| ports[index].address().port());
+                    format!("-{part}.port={http} -{part}.port.grpc={grpc}")
+                });
+                vec![format!(
+                    "weed -logtostderr server -dir=data -ip=127.0.0.1 -master.peers=none -master.telemetry=false -volume.max=100 \
+                     -volume.minFreeSpace=0 -filer.localSocket=filer -s3 -s3.localSocket=s3 -s3.port.iceberg=0 {}",
+                    Vec::from_iter(ports).join(" ")
+                )]
+            }
             Kind::Azurite => vec![format!(
                 "azurite-blob --disableTelemetry --silent --blobHost 127.0.0.1 --blobPort {port} --location data"
             )],
@@ -197,8 +213,16 @@ impl Server {
 
     /// Sends a signed request without a body to an object store. The request must succeed.
     pub(crate) fn ask(&self, method: &str, path: &str, headers: &[(&'static str, &str)]) {
-        let answer = self.send(method, path, headers).unwrap();
+        let answer = self.send(method, path, headers, "").unwrap();
         assert!(answer.starts_with("HTTP/1.1 2"), "{path}: {answer}");
+    }
+
+    /// Sets the versioning of the bucket to `Enabled` or `Suspended`.
+    pub(crate) fn set_versioning(&self, status: &str) {
+        let body =
+            format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>");
+        let answer = self.send("PUT", "votes?versioning", &[], &body).unwrap();
+        assert!(answer.starts_with("HTTP/1.1 2"), "{answer}");
     }
 
     fn kubectl_as(&self, user: &str) -> String {
@@ -218,7 +242,7 @@ impl Server {
 
     const fn user(&self) -> (&str, &str) {
         match self.kind {
-            Kind::Minio => MINIO_USER,
+            Kind::Minio | Kind::Seaweed => MINIO_USER,
             Kind::Azurite => (AZURE_ACCOUNT, AZURE_KEY),
             Kind::S3rver => ("S3RVER", "S3RVER"),
             Kind::Kubernetes => ("", ""),
@@ -235,6 +259,8 @@ impl Server {
         command.envs([
             ("MINIO_ROOT_USER", MINIO_USER.0),
             ("MINIO_ROOT_PASSWORD", MINIO_USER.1),
+            ("AWS_ACCESS_KEY_ID", MINIO_USER.0),
+            ("AWS_SECRET_ACCESS_KEY", MINIO_USER.1),
             ("MINIO_BROWSER", "off"),
             ("MINIO_CALLHOME_ENABLE", "off"),
             ("MINIO_UPDATE", "off"),
@@ -249,7 +275,7 @@ impl Server {
     fn wait_for(&mut self, path: &str, status: u16) {
         let (began, expected) = (Instant::now(), format!("HTTP/1.1 {status}"));
         loop {
-            let answer = self.send("GET", path, &[]);
+            let answer = self.send("GET", path, &[], "");
             if answer.as_ref().is_ok_and(|it| it.starts_with(&expected)) {
                 return;
             }
@@ -269,16 +295,18 @@ impl Server {
         method: &str,
         path: &str,
         headers: &[(&'static str, &str)],
+        body: &str,
     ) -> io::Result<String> {
         let socket = self.socket();
         let path = match self.kind {
             Kind::Azurite => format!("/{AZURE_ACCOUNT}/{path}"),
             _ => format!("/{path}"),
         };
-        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        let mut request = HttpRequest::new(HttpRequestBody::from(body.to_owned()));
         *request.method_mut() = method.parse().unwrap();
         *request.uri_mut() = format!("http://{socket}{path}").parse().unwrap();
-        for (name, value) in [headers, &[("content-length", "0")]].concat() {
+        let length = body.len().to_string();
+        for (name, value) in [headers, &[("content-length", &length)]].concat() {
             request.headers_mut().insert(name, value.parse().unwrap());
         }
         self.sign(&mut request).unwrap();
@@ -289,7 +317,7 @@ impl Server {
         }
         let mut stream = TcpStream::connect_timeout(&socket, Duration::from_secs(1))?;
         stream.set_read_timeout(Some(PATIENCE))?;
-        stream.write_all((text + "\r\n").as_bytes())?;
+        stream.write_all((text + "\r\n" + body).as_bytes())?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer)?;
         Ok(answer)
@@ -298,7 +326,7 @@ impl Server {
     fn sign(&self, request: &mut HttpRequest) -> object_store::Result<()> {
         let (user, key) = self.user();
         match self.kind {
-            Kind::Minio | Kind::S3rver => {
+            Kind::Minio | Kind::Seaweed | Kind::S3rver => {
                 let credential = AwsCredential {
                     key_id: user.to_owned(),
                     secret_key: key.to_owned(),
@@ -318,8 +346,13 @@ impl Server {
 /// A program that `tests/registers/install` has installed.
 pub(crate) fn installed(name: &str) -> Command {
     let servers = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("register-servers");
-    let paths = ["conda/bin", "postgres/bin", "npm/node_modules/.bin"]
-        .map(|bin| servers.join(bin).join(name));
+    let paths = [
+        "conda/bin",
+        "postgres/bin",
+        "seaweed/bin",
+        "npm/node_modules/.bin",
+    ]
+    .map(|bin| servers.join(bin).join(name));
     let path = paths.iter().find(|path| path.exists());
     Command::new(path.unwrap_or_else(|| panic!("{name} is missing: run tests/registers/install")))
 }

@@ -17,11 +17,11 @@ use super::settings::{Settings, flag, wrong};
 use super::throttling::Throttling;
 use super::{errors, trust};
 use crate::register::RegisterError;
-use crate::register::http::{Resolver, authority, builder, droppable, in_full, is_torn};
+use crate::register::http::{Clients, Proxies, Resolver, authority, droppable, in_full, is_torn};
 
 #[derive(Clone, Debug)]
 pub(super) struct Client {
-    http: reqwest::Client,
+    http: Clients,
     resolver: Arc<Resolver>,
     /// Empty until the store has answered.
     is_minio: Arc<OnceLock<bool>>,
@@ -37,9 +37,11 @@ impl Client {
         let is_plain = endpoint.starts_with("http:");
         warn_of_unsupported(settings, is_plain);
         let (tls, resolver) = (trust::config(settings, bundle, is_plain)?, Arc::default());
-        let http = with_options(builder(tls, Arc::clone(&resolver)), settings);
+        let (proxy, proxies) = explicit_proxy(settings).unzip();
+        let proxies = proxies.unwrap_or_else(Proxies::from_env);
+        let http = Clients::new(&tls, &resolver, proxies, options(settings, proxy));
         Ok(Self {
-            http: http.build().map_err(|error| wrong(in_full(&error)))?,
+            http: http.map_err(|error| wrong(in_full(&error)))?,
             resolver,
             is_minio: Arc::default(),
             throttling: Arc::new(Throttling::new(&authority(endpoint))),
@@ -73,10 +75,12 @@ impl HttpService for Client {
         }
         remove_user_info(request.uri_mut());
         // This is the store, or a server that gives out credentials.
-        let server = authority(&request.uri().to_string());
+        let url = request.uri().to_string();
+        let (http, server) = (self.http.for_url(&url), authority(&url));
         self.resolver.expect(&server);
+        let server = server + self.http.proxies.suffix(&url);
         let unanswered = |error| errors::unanswered(&server, &error);
-        let answer = self.throttling.retry(request, |it| self.http.call(it));
+        let answer = self.throttling.retry(request, |it| http.call(it));
         let answer = droppable(answer).await.map_err(unanswered)?;
         if is_from_minio(answer.headers()) {
             self.is_minio.get_or_init(|| true);
@@ -108,7 +112,8 @@ fn is_from_minio(headers: &HeaderMap) -> bool {
     header("server").starts_with(b"MinIO") || id.len() == 64 && id.iter().all(u8::is_ascii_hexdigit)
 }
 
-fn with_options(mut http: ClientBuilder, settings: &Settings) -> ClientBuilder {
+/// Parses the options once, so that a wrong one is reported once, and returns a function that applies them.
+fn options(settings: &Settings, proxy: Option<Proxy>) -> impl Fn(ClientBuilder) -> ClientBuilder {
     type Set = fn(ClientBuilder, Duration) -> ClientBuilder;
     let limits: [(&str, Set); 4] = [
         ("timeout", ClientBuilder::timeout),
@@ -118,25 +123,36 @@ fn with_options(mut http: ClientBuilder, settings: &Settings) -> ClientBuilder {
     ];
     let range = Duration::from_millis(1)..=Duration::from_secs(86_400);
     let duration = |text: &str| parse_duration(text).ok().filter(|it| range.contains(it));
-    for (key, set) in limits {
-        if let Some(limit) = settings.option(key, "use a duration from 1ms to 24h", duration) {
+    let limit = |key| settings.option(key, "use a duration from 1ms to 24h", duration);
+    let limits = limits.map(|(key, set)| Some((set, limit(key)?)));
+    let number = |text: &str| text.parse().ok();
+    let max_idle = settings.option("pool_max_idle_per_host", "use a number", number);
+    move |mut http| {
+        for (set, limit) in limits.into_iter().flatten() {
             http = set(http, limit);
         }
+        if let Some(count) = max_idle {
+            http = http.pool_max_idle_per_host(count);
+        }
+        if let Some(agent) = settings.get("user_agent") {
+            http = http.user_agent(&agent.value);
+        }
+        if let Some(proxy) = &proxy {
+            http = http.proxy(proxy.clone());
+        }
+        http
     }
-    let number = |text: &str| text.parse().ok();
-    if let Some(count) = settings.option("pool_max_idle_per_host", "use a number", number) {
-        http = http.pool_max_idle_per_host(count);
-    }
-    if let Some(agent) = settings.get("user_agent") {
-        http = http.user_agent(&agent.value);
-    }
-    let proxy = |url: &str| Proxy::all(url).ok().filter(|_| !is_torn(url));
-    if let Some(proxy) = settings.option("proxy_url", "write http://host:port", proxy) {
-        let excluded = settings.get("proxy_excludes");
-        let excluded = excluded.and_then(|hosts| NoProxy::from_string(&hosts.value));
-        http = http.proxy(proxy.no_proxy(excluded));
-    }
-    http
+}
+
+fn explicit_proxy(settings: &Settings) -> Option<(Proxy, Proxies)> {
+    let parse = |url: &str| Proxy::all(url).ok().filter(|_| !is_torn(url));
+    let proxy = settings.option("proxy_url", "write http://host:port", parse)?;
+    let url = settings.get("proxy_url")?;
+    let excluded = settings.get("proxy_excludes").map_or("", |it| &it.value);
+    Some((
+        proxy.no_proxy(NoProxy::from_string(excluded)),
+        Proxies::explicit(&url.value, &url.name, excluded),
+    ))
 }
 
 fn warn_of_unsupported(settings: &Settings, is_plain: bool) {

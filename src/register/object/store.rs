@@ -11,15 +11,17 @@ use object_store::{ObjectStore, RetryConfig};
 use super::client::Client;
 use super::settings::{is_url, wrong};
 use super::trust::Bundle;
+use super::version::VersionIds;
 use super::{clouds, errors};
 use crate::register::{RegisterError, http};
 
-pub(in crate::register) struct Store {
+pub(super) struct Store {
     /// The text that this value comes from.
     pub(super) address: String,
     pub(super) objects: Arc<dyn ObjectStore>,
     pub(super) client: Client,
     pub(super) path: Path,
+    pub(super) ids: Arc<VersionIds>,
     /// The address, without settings.
     pub(super) place: String,
     /// `HOST:PORT`
@@ -33,7 +35,7 @@ pub(in crate::register) struct Store {
 
 impl Store {
     /// For the object at this address, or with this name if the address names only a bucket.
-    /// It inherits the last good CAs of the `previous` store.
+    /// It inherits the last good CAs of the `previous` store, and what that store has learned about version ids.
     pub(super) fn new(
         address: &str,
         name: &str,
@@ -101,6 +103,7 @@ impl Store {
             objects: store,
             client,
             path: Path::from(path),
+            ids: previous.map(|it| Arc::clone(&it.ids)).unwrap_or_default(),
             place: format!("{scheme}://{bucket}/{path}"),
             server: http::authority(&endpoint),
             settings: settings.without_credentials(),

@@ -39,7 +39,7 @@ async fn reader() {
 }
 
 /// Reads a register in a process that has only these variables, separated by `|`. Returns all that it prints.
-fn read(address: &str, variables: &str) -> String {
+pub(super) fn read(address: &str, variables: &str) -> String {
     // A request to any other machine, such as a metadata server, ends at this closed port.
     let closed = ClosedPort::take();
     let output = own_test(module_path!(), "reader")
@@ -55,7 +55,7 @@ fn read(address: &str, variables: &str) -> String {
 }
 
 #[track_caller]
-fn expect(address: &str, variables: &str, part: &str) {
+pub(super) fn expect(address: &str, variables: &str, part: &str) {
     let said = read(address, variables);
     let is_clean = !said.contains("hidden") && !said.contains("panicked");
     assert!(

@@ -71,17 +71,21 @@
 //!   it has been replicated.
 //! - **Exclude the table from migration tools** that drop unknown tables. If the table is dropped anyway, a starting
 //!   replica detects the running ones by their connections and waits for one lifetime. It cannot detect them while they
-//!   are disconnected, or after a transaction pooler has closed the server connections that they used. It then becomes
-//!   the leader immediately, alongside the old one. To reset a service, stop its replicas and delete its row.
+//!   are disconnected, after their statements have failed on a full server, or after a transaction pooler has closed the
+//!   server connections that they used. It then becomes the leader immediately, alongside the old one.
+//!   To reset a service, stop its replicas and delete its row.
 //! - **Only the leader and its standbys (at most three) keep a connection open**, plus a few more while operations
 //!   hang. Other replicas close theirs one second after each use. A successor that is not a standby connects while the
 //!   leader is stopping, so a login that takes more than 250 ms delays a planned handover. An open connection sends a
 //!   TCP keepalive every 30 s (`keepalives_idle`). If the server or a NAT has dropped the connection, the next
 //!   operation replaces it.
-//! - **A replica keeps its connection while the server is slow, contended or short of resources**, because an overloaded
-//!   server may have no other. A missing synchronous standby counts as slow. If an answer is late or a shortage persists,
-//!   the replica opens a second connection, and closes the first one only when the second one works. After any other
-//!   error, or 15 s without an answer, it closes the connection, which frees the slot for a new one.
+//! - **A replica keeps its connection after a slow or failed statement**, because an overloaded server may have no other,
+//!   and because starting replicas look for it. If an answer is late or an error persists, the replica opens a second
+//!   connection, and closes the first one when the second one works. It also closes a connection if the server is
+//!   read-only, or has not answered for 15 s.
+//! - **A failing connection makes room for a new one** if the server is full, `pgbouncer` refuses the login, the login takes
+//!   more than 8 s, or the service has moved to another schema. This does not apply to errors that are caused by load or
+//!   by a missing synchronous standby.
 //! - **`pgbouncer` is supported**, including `pool_mode = transaction`, because each operation is one transaction. It
 //!   keeps one pool per database and role, so a register that uses the application's role waits behind the
 //!   application's queries. Give the register its own role.
@@ -166,6 +170,9 @@
 //! - **If a host name has several IP addresses**, they are tried as for Postgres, until one accepts a TCP connection.
 //! - **Use a bucket without versioning**, or expire old versions with a lifecycle rule. The leader's renewals create
 //!   8,640 versions a day, and some `MinIO` releases reject writes once an object has 10,000 versions.
+//! - **Suspended versioning and R2** report different version ids for a write and a read, so each replica reads its first
+//!   write back. If you switch a bucket from no versioning directly to suspended, restart the replicas. Otherwise the
+//!   next failover can take a whole lifetime.
 //! - **Google Cloud Storage and Cloudflare R2** allow one write per second to an object. A throttled write (status 429)
 //!   is retried for 2 s, and the leader spaces its writes 1.1 s apart. A handover or failover that follows a write can
 //!   therefore take about a second longer, and the job restarts if a standby crashes within that second. Any other store
@@ -195,6 +202,15 @@
 //! - **`Retry-After`** from an overloaded API server is honored for up to 5 s, so that the leader can retry before its
 //!   lease expires.
 //! - **Outside a cluster**, run `kubectl proxy` and use the address `kubernetes://127.0.0.1:8001/namespace/orders`.
+//!
+//! # HTTP proxies
+//!
+//! Requests to object stores, their credential servers and Kubernetes follow `HTTP_PROXY`, `HTTPS_PROXY` and `ALL_PROXY`,
+//! in uppercase or lowercase. Errors name the proxy and its setting, but never its credentials.
+//!
+//! - **`localhost` and loopback addresses** bypass these proxies.
+//! - **`NO_PROXY`** lists further domains, IP addresses and networks, as in `.internal,10.96.0.0/12`. `*` matches every host.
+//! - **For an object store, `proxy_url` and `proxy_excludes`** replace all these variables. That proxy also applies to loopback.
 //!
 //! # A file
 //!

@@ -61,11 +61,21 @@ part_groups() {
 }
 
 part services shared 'whole services under random faults' "${library[@]}" tests/services tests/support
-part_services() { with_seeds 42 10000 run --test services -- random_services --nocapture; }
+part_services() {
+  local fixed=42
+  if is quick; then fixed=1; fi
+  (unset STREAMRAFT_SEED && STREAMRAFT_SEEDS=$fixed run --test services -- random_services --nocapture)
+  # Unlike the fixed seeds, a few new ones may break a rule for times or log lines. CI tries none.
+  if [ "${mode:?}" = changed ]; then
+    if_full --test services -- new_seeds --ignored
+  else
+    STREAMRAFT_SEED=${STREAMRAFT_SEED:-$fixed} with_seeds 42 10000 run --test services -- new_seeds --ignored --nocapture
+  fi
+}
 
 # A compiler bug has once kept replicas from leading, but only with optimization. The cores are generic, so the test program compiles them.
 part optimized release 'whole services, compiled as for production' "${library[@]}" tests/services
-part_optimized() { STREAMRAFT_SEEDS=6 tests/run --config profile.dev.package.streamraft-tests.opt-level=3 --test services; }
+part_optimized() { STREAMRAFT_SEED=0 STREAMRAFT_SEEDS=6 tests/run --config profile.dev.package.streamraft-tests.opt-level=3 --test services; }
 
 part logs shared 'the replicated log under random faults, and its linearizability' "${core[@]}" 'src/encoding*' 'src/raft*' 'src/replicated*' tests/log
 part_logs() {

@@ -19,6 +19,7 @@ use crate::ledger::{Subject, Unit};
 use crate::node::{Node, Report};
 use crate::plan::{KEYS, Settings, Work, millis};
 use crate::requests::Router;
+use crate::rules::Safety;
 use crate::world::{Process, World};
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
@@ -193,7 +194,7 @@ impl App {
                 .run(async move |time, term| {
                     let ledger = &app.world.ledger;
                     if time > app.world.clock()() {
-                        ledger.fail("early run", format!("{time:?} is not due yet"));
+                        ledger.fail(Safety::EarlyRun, format!("{time:?} is not due yet"));
                     }
                     ledger.on_run(app.process.pid, seconds(time), &app.world.plan);
                     // Unlike the jobs, a run holds its guard while it works.
@@ -243,7 +244,7 @@ impl App {
         let (World { ledger, plan, .. }, pid) = (&*self.world, self.process.pid);
         match access {
             Ok(guard) if guard.token() != token => {
-                ledger.fail("token", format!("p{pid} got {guard:?} under {token}"));
+                ledger.fail(Safety::Token, format!("p{pid} got {guard:?} under {token}"));
             }
             Ok(guard) => {
                 for (key, count) in guard.state().borrow_mut().iter_mut() {
@@ -251,7 +252,9 @@ impl App {
                     ledger.on_write((pid, share, token), *key, *count);
                 }
             }
-            Err(error) if plan.is_gentle() => ledger.fail("no state", format!("p{pid}: {error}")),
+            Err(error) if plan.is_gentle() => {
+                ledger.fail(Safety::NoState, format!("p{pid}: {error}"))
+            }
             Err(error) => ledger.note(Some(pid), error.to_string()),
         }
     }
@@ -364,7 +367,7 @@ impl App {
         let check_lease = |unit: &Unit| {
             if view.token() != Some(token) {
                 let text = format!("p{pid} does {unit:?} after the lease of {token}");
-                world.ledger.fail("no lease", text);
+                world.ledger.fail(Safety::NoLease, text);
             }
         };
         check_lease(&unit);

@@ -14,7 +14,8 @@ use crate::executor::Pid;
 use crate::losses::{self, Loss};
 use crate::pauses::FailedRequest;
 use crate::plan::{Features, KEYS, Plan, Settings, Work};
-use crate::timeline::{Done, Key, LeaseId, Outcome, Span, Timeline, Violation, ms};
+use crate::rules::{Quality, Safety, Violation};
+use crate::timeline::{Done, Key, LeaseId, Outcome, Span, Timeline, ms};
 use crate::warnings::{Log, Run};
 
 /// The longest pause of a quick job in a planned handover.
@@ -185,9 +186,14 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn fail(&self, rule: &'static str, text: String) {
-        self.note(None, format!("VIOLATION of {rule}: {text}"));
-        self.books().violations.push((rule, text));
+    pub(crate) fn fail(&self, rule: Safety, text: String) {
+        self.report(Violation::new(rule, text));
+    }
+
+    /// The run continues, so that this violation hides no later one.
+    pub(crate) fn report(&self, violation: Violation) {
+        self.note(None, format!("VIOLATION of {violation}"));
+        self.books().violations.push(violation);
     }
 
     pub(crate) fn on_start(&self, process: Pid, settings: Settings) {
@@ -227,7 +233,7 @@ impl Ledger {
         self.check_token(process, &unit, token);
         if let Some(other) = self.find_overlap(process, &unit) {
             self.fail(
-                "overlap",
+                Safety::Overlap,
                 format!("p{process} begins {unit:?} beside {other}"),
             );
         }
@@ -283,7 +289,7 @@ impl Ledger {
             {
                 let text =
                     format!("p{process} does {unit:?} with {token}, after p{owner} had {highest}");
-                self.fail("token", text);
+                self.fail(Safety::Token, text);
             }
         }
     }
@@ -316,7 +322,7 @@ impl Ledger {
         if last.is_some_and(|(last, ..)| time <= last)
             && (plan.features.is_at_most_once || has_succeeded && !plan.may_repeat_success())
         {
-            self.fail("needless repeat", format!("p{process} runs {time} again"));
+            self.fail(Safety::RepeatedRun, format!("p{process} runs {time} again"));
         }
         let run = (time, self.now(), process);
         if let Some(last) = self.books().last_run.replace(run) {
@@ -427,8 +433,8 @@ impl Ledger {
         found.extend(Judge { timeline, plan }.check(&requests));
         found.extend(self.log.borrow_mut().check(timeline, plan));
         drop(books);
-        for (rule, text) in found {
-            self.fail(rule, text);
+        for violation in found {
+            self.report(violation);
         }
     }
 
@@ -446,8 +452,8 @@ impl Ledger {
         // The leader first stores the result of its last scheduled run, and that write waits for the limit, too.
         let writes = ms(500) * u32::from(plan.has_write_limit && features.schedule.is_some());
         if pause > MAX_PAUSE + saves + writes && !is_leader_slow {
-            found.push((
-                "paused job",
+            found.push(Violation::new(
+                Quality::PausedJob,
                 format!("the job paused for {pause:?} at {at:?}"),
             ));
         }
@@ -462,10 +468,11 @@ impl Ledger {
             Some(_) => is_share_slow && *meets_key_0,
         };
         let failed = books.failed_requests.iter().find(|it| !is_explained(it));
-        found.extend(failed.map(|it| ("failed request", format!("{:?}", it.0))));
+        found
+            .extend(failed.map(|it| Violation::new(Quality::FailedRequest, format!("{:?}", it.0))));
         drop(books);
-        for (rule, text) in found {
-            self.fail(rule, text);
+        for violation in found {
+            self.report(violation);
         }
     }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::application::SAVE_INTERVAL;
 use crate::ledger::Subject;
 use crate::plan::Plan;
-use crate::timeline::{Key, Lease, LeaseId, Outcome, Span, Timeline, Violation, ms};
+use crate::rules::{Safety, Violation};
+use crate::timeline::{Key, Lease, LeaseId, Outcome, Span, Timeline, ms};
 
 /// The longest pause before a failed save is retried.
 const MAX_RETRY_PAUSE: Duration = ms(2_010);
@@ -37,7 +38,7 @@ pub(crate) fn check(timeline: &Timeline, plan: &Plan, losses: &[Loss]) -> Vec<Vi
             let text = format!(
                 "{id:?} wrote {key:?} at {written_at:?}, and ended at {end:?} after {save:?}"
             );
-            found.push(("lost write", text));
+            found.push(Violation::new(Safety::LostWrite, text));
         }
     }
     for (id, lease) in &timeline.leases {
@@ -97,5 +98,6 @@ fn find_missed_save(timeline: &Timeline, id: &LeaseId, lease: &Lease) -> Option<
     let pauses = serving.without(lease.done(Subject::State).map(|it| it.span));
     let is_long = |it: &Span| timeline.awake(id.0, *it) > SAVE_INTERVAL + ms(10);
     let pause = pauses.into_iter().find(is_long)?;
-    Some(("missed save", format!("{id:?} saved nothing in {pause:?}")))
+    let text = format!("{id:?} saved nothing in {pause:?}");
+    Some(Violation::new(Safety::MissedSave, text))
 }

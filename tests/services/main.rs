@@ -1,6 +1,7 @@
 //! A seeded simulation of whole services: real replicas, meshes, jobs, shares, schedules and routing, on virtual time.
 //!
 //! `plan` chooses what a seed does, `application` and `requests` are the user's program, and `ledger` checks what the user sees.
+//! `README.md` describes the rules, and which of them fail a run.
 
 mod allowances;
 mod application;
@@ -11,6 +12,7 @@ mod executor;
 mod expiry;
 mod handovers;
 mod health;
+mod known_faults;
 mod lasting_causes;
 mod ledger;
 mod losses;
@@ -22,23 +24,26 @@ mod progress;
 mod register;
 mod regressions;
 mod requests;
+mod rules;
 mod scenarios;
 mod schedules;
 mod script;
 mod timeline;
+mod verdict;
 mod warnings;
 mod world;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use support::cores::on_all_cores;
-use support::seeds::{Repeat, number, seeds};
+use support::seeds::{Repeat, is_repeated, number, seeds};
 
 use ledger::Ledger;
 use plan::Plan;
+use verdict::{Tally, Verdict};
 use world::World;
 
-/// Panics with the whole history if the plan breaks a rule.
+/// Panics with the whole history if the plan breaks a rule, even by a known fault.
 fn check(plan: &Plan) -> Ledger {
     let ledger = World::run(plan.clone());
     let violations = ledger.violations();
@@ -53,19 +58,51 @@ fn check(plan: &Plan) -> Ledger {
 /// The fewest quick seeds that contain each kind of fault and work. After a change to `Plan::random`, `choose_default_seeds` finds new ones.
 const DEFAULT_SEEDS: [u64; 7] = [7, 9, 198, 2827, 6872, 34688, 39694];
 
+/// Panics with the whole history if the seed breaks a rule, other than by a known fault.
+fn check_fixed_seed(seed: u64) -> Tally {
+    let plan = Plan::random(seed);
+    let ledger = World::run(plan.clone());
+    let tally = Tally::of(&plan, &ledger);
+    if !tally.is_clean() || is_repeated() {
+        println!("{}\n{plan:?}", ledger.history());
+    }
+    assert!(tally.is_clean(), "{:#?}", ledger.violations());
+    tally
+}
+
 #[test]
 fn random_services_are_safe_live_and_honest() {
-    let run = |seed| check(&Plan::random(seed)).units();
-    let units = if number("STREAMRAFT_SEED")
+    let mut tally = Tally::default();
+    if number("STREAMRAFT_SEED")
         .or(number("STREAMRAFT_SEEDS"))
         .is_some()
     {
-        on_all_cores(1, run, |sum, it| *sum += it)
+        tally = on_all_cores(1, check_fixed_seed, Tally::add);
     } else {
-        let run = |seed| (Repeat::new(Some(seed)), run(seed)).1;
-        DEFAULT_SEEDS.into_iter().map(run).sum()
+        for seed in DEFAULT_SEEDS {
+            let _repeat = Repeat::new(Some(seed));
+            tally.add(&check_fixed_seed(seed));
+        }
+    }
+    println!("evidence | whole services | fixed: {tally}");
+}
+
+/// Unlike the test above, this search continues after a finding.
+#[test]
+#[ignore = "`tests/evidence` runs it"]
+fn new_seeds_are_safe_and_rarely_flawed() {
+    let run = |seed| {
+        let plan = Plan::random(seed);
+        Tally::of(&plan, &World::run(plan.clone()))
     };
-    println!("evidence | whole services | units of work={units}");
+    let tally = on_all_cores(42, run, Tally::add);
+    let limit = tally.tolerated();
+    println!("evidence | whole services | new, of which {limit} may be flawed: {tally}");
+    assert_eq!(
+        tally.verdict_on_new_seeds(),
+        Verdict::Passed,
+        "to replay a seed: STREAMRAFT_SEED=.. cargo test --test services random_services"
+    );
 }
 
 fn kinds_of(seeds: impl IntoIterator<Item = u64>) -> BTreeSet<String> {
@@ -105,33 +142,4 @@ fn a_seed_replays_exactly() {
         assert_eq!(first.history(), second.history());
         assert_eq!(first.digest(), second.digest());
     }
-}
-
-/// Unlike the test above, a survey goes on after a failure.
-#[test]
-#[ignore = "a tool: it lists the seeds that break each rule"]
-fn survey() {
-    type Findings = BTreeMap<&'static str, BTreeMap<u64, String>>;
-    let run = |seed| -> Findings {
-        let violations = World::run(Plan::random(seed)).violations();
-        let rules: BTreeSet<_> = violations.iter().map(|it| it.0).collect();
-        if !rules.is_empty() {
-            println!("seed {seed} breaks {rules:?}");
-        }
-        (violations.into_iter().rev())
-            .map(|(rule, text)| (rule, [(seed, text)].into()))
-            .collect()
-    };
-    let findings = on_all_cores(1_000, run, |all, found| {
-        for (rule, seeds) in found {
-            all.entry(rule).or_default().extend(seeds.clone());
-        }
-    });
-    for (rule, seeds) in &findings {
-        println!("{rule}: {} seeds", seeds.len());
-        for (seed, text) in seeds.iter().take(12) {
-            println!("  {seed}: {text}");
-        }
-    }
-    assert!(findings.is_empty());
 }

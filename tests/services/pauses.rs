@@ -10,7 +10,8 @@ use crate::ledger::Subject;
 use crate::losses::notice;
 use crate::plan::{Event, KEYS, Work};
 use crate::register::Outage;
-use crate::timeline::{Done, Fault, Key, Lease, LeaseId, Outcome, Span, Violation, ms};
+use crate::rules::{Quality, Safety, Violation};
+use crate::timeline::{Done, Fault, Key, Lease, LeaseId, Outcome, Span, ms};
 
 /// How long a stopping replica may take beyond the drain: for its handover, to route late requests, and to close its connections.
 const EXIT: Duration = ms(7_000);
@@ -43,10 +44,10 @@ impl Judge<'_> {
             }
         }
         let failed = requests.iter().find(|it| !self.may_fail(it));
-        found.extend(failed.map(|it| ("failed request", format!("{it:?}"))));
+        found.extend(failed.map(|it| Violation::new(Quality::FailedRequest, format!("{it:?}"))));
         found.extend(self.find_slow_exit());
         found.extend(self.find_missing_standby());
-        found.extend(self.find_stuck_handover());
+        found.extend(self.find_stuck_handovers());
         found.extend(self.find_kept_share());
         found.extend(self.find_restart_loop());
         found
@@ -58,14 +59,8 @@ impl Judge<'_> {
         let pauses = (self.timeline.service).without(used.chain(allowed.iter().copied()));
         let pause = pauses.iter().find(|it| it.length() > self.handover())?;
         let text = format!("{key:?} had no owner in {pause:?}, beyond {allowed:?}");
-        Some((
-            if key.is_some() {
-                "paused share"
-            } else {
-                "paused leader"
-            },
-            text,
-        ))
+        let rule = key.map_or(Quality::PausedLeader, |_| Quality::PausedShare);
+        Some(Violation::new(rule, text))
     }
 
     /// Without a standby, a failover takes a whole lifetime. So an undisturbed leader soon stores one, if another replica runs.
@@ -87,7 +82,10 @@ impl Judge<'_> {
             let idle = life.running().within(timeline.service)?.without(exempt);
             let limit = SETTLING + self.write_interval() * 2;
             let idle = idle.into_iter().find(|it| it.length() > limit)?;
-            Some(("no standby", format!("p{pid} was no standby in {idle:?}")))
+            Some(Violation::new(
+                Quality::NoStandby,
+                format!("p{pid} was no standby in {idle:?}"),
+            ))
         })
     }
 
@@ -106,7 +104,10 @@ impl Judge<'_> {
             !has_had_time && !self.is_victim(id.0, at) && !self.is_disturbed(at, allowed)
         };
         let cut = cut.find(is_early)?;
-        Some(("early cut", format!("{id:?} cut off {cut:?}")))
+        Some(Violation::new(
+            Quality::EarlyCut,
+            format!("{id:?} cut off {cut:?}"),
+        ))
     }
 
     /// A save outside a handover shows that requests were held. The failover of another replica must not cause that for a share.
@@ -130,7 +131,8 @@ impl Judge<'_> {
         };
         let at = saves.find(is_needless)?;
         let is_expected = self.plan.features.saves_periodically;
-        (!is_expected).then(|| ("needless save", format!("{id:?} saved at {at:?}")))
+        (!is_expected)
+            .then(|| Violation::new(Quality::NeedlessSave, format!("{id:?} saved at {at:?}")))
     }
 
     /// A leader sees its lease run out until it has removed a silent standby. The write that adds one counts before it is stored.
@@ -189,7 +191,10 @@ impl Judge<'_> {
         let is_late = self.timeline.awake(id.0, delay) > ms(10);
         (job.is_some() && (is_late || starts.len() > 1)).then(|| {
             let text = format!("{id:?} of {:?} started its job at {starts:?}", lease.span);
-            ("job start", text)
+            match starts.len() {
+                0 | 1 => Violation::new(Quality::LateJob, text),
+                _ => Violation::new(Safety::RepeatedJob, text),
+            }
         })
     }
 
@@ -310,7 +315,8 @@ impl Judge<'_> {
             let has_slow_runs = features.schedule.is_some() && work.any(|it| it != Work::Quick);
             let drain = life.drain_timeout * if has_slow_runs { 7 } else { 4 } / 4;
             let is_slow = self.timeline.awake(*pid, stop) > drain + EXIT;
-            is_slow.then(|| ("exit", format!("p{pid} stopped in {stop:?}")))
+            is_slow
+                .then(|| Violation::new(Quality::SlowExit, format!("p{pid} stopped in {stop:?}")))
         })
     }
 }

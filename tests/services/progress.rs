@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::allowances::{HOLD, Judge, LIFETIME, PROMISE, RETRY};
 use crate::executor::Pid;
 use crate::ledger::Subject;
-use crate::timeline::{Fault, Outcome, Span, Stored, Timeline, Violation, ms};
+use crate::rules::{Quality, Violation};
+use crate::timeline::{Outcome, Span, Stored, Timeline, ms};
 
 /// How long a wanted handover may take, beyond its requests and the application's own work. A new leader first waits 2 s for the owners
 /// of the shares and 1 s for those that move, and a failed attempt is repeated after 1 s (`replica_details.md`).
@@ -59,33 +60,28 @@ impl Timeline {
 
 impl Judge<'_> {
     /// Once the faults are over and a better replica can write, the record soon names another leader.
-    pub(crate) fn find_stuck_handover(&self) -> Option<Violation> {
+    pub(crate) fn find_stuck_handovers(&self) -> Vec<Violation> {
         let pids = || self.timeline.lives.keys().copied();
-        let mut pairs = pids().flat_map(|leader| pids().map(move |other| (leader, other)));
-        pairs.find_map(|(leader, other)| {
-            let mut due = self.times_due(leader, other).into_iter();
-            let due = due.find(|it| self.idle_time(leader, *it) > self.departure(it.0))?;
-            let limit = self.departure(due.0);
-            let text = format!("p{leader} led instead of p{other} in {due:?}, beyond {limit:?}");
-            Some(("stuck handover", text))
-        })
+        let mut found = Vec::new();
+        for (leader, other) in pids().flat_map(|leader| pids().map(move |other| (leader, other))) {
+            for due in self.times_due(leader, other) {
+                let (idle, limit) = (self.idle_time(leader, due), self.departure(due.0));
+                if idle > limit {
+                    let text =
+                        format!("p{leader} led instead of p{other} in {due:?}, beyond {limit:?}");
+                    // The handover would have been in time if it had become due this much later.
+                    let excess = Span::at(due.0).extended(idle - limit);
+                    found.push(Violation::new(Quality::StuckHandover, text).with_excess(excess));
+                }
+            }
+        }
+        found
     }
 
     /// The limit for a handover that becomes due at this time. It has room for two attempts.
     fn departure(&self, at: Duration) -> Duration {
         let has_long_lease = self.plan.features.has_shares() && self.promise(at) > PROMISE;
         DEPARTURE + self.handover() * 2 + LONG_LEASE * u32::from(has_long_lease)
-    }
-
-    /// Like `effect`, but a register with one lock queues all retries behind an attempt that hangs. From the third attempt on, which
-    /// begins after 3 s, a replica keeps waiting for 15 s (`replica_details.md`).
-    fn effect_behind_lock(&self, fault: &Fault) -> Span {
-        let effect = self.effect(fault);
-        let hangs = effect.1 > fault.span.1;
-        match self.plan.access.has_one_lock && hangs && fault.span.length() >= ms(3_000) {
-            true => fault.span.extended(ms(15_000)),
-            false => effect,
-        }
     }
 
     /// The times in which `leader` holds the record, although `other` is better and nothing keeps it from taking over.
@@ -100,7 +96,7 @@ impl Judge<'_> {
         let records = timeline.held_records();
         exempt.extend(records.filter_map(|(held, it)| (it.leader != Some(leader)).then_some(held)));
         exempt.extend(timeline.faults.iter().map(|fault| {
-            let effect = self.effect_behind_lock(fault);
+            let effect = self.effect(fault);
             effect.extended(RETRY * u32::from(!self.is_standby(other, effect.1)))
         }));
         exempt.extend(self.backoffs_after_faults());
@@ -119,12 +115,7 @@ impl Judge<'_> {
             let mut faults = timeline.faults.iter();
             faults.any(|it| self.effect(it).extended(HOLD).meets(Span::at(*at)))
         };
-        // During that wait the only standby's connection closes, so a long login makes it "a slow successor" in each later attempt.
-        let is_slow = self.plan.replicas == 2 && self.plan.access.login > ms(300);
-        let pairs = failures.windows(2).filter(|it| {
-            it.iter().any(has_fault)
-                || is_slow && (LIFETIME..LIFETIME * 2).contains(&(it[1] - it[0]))
-        });
+        let pairs = failures.windows(2).filter(|it| it.iter().any(has_fault));
         pairs.map(|it| Span::at(it[1]).extended(LIFETIME)).collect()
     }
 
@@ -159,7 +150,10 @@ impl Judge<'_> {
             let kept = kept
                 .flat_map(|it| it.without(faults()))
                 .find(|it| it.length() > self.handover() * 3)?;
-            Some(("kept share", format!("{id:?} was unfit in {kept:?}")))
+            Some(Violation::new(
+                Quality::KeptShare,
+                format!("{id:?} was unfit in {kept:?}"),
+            ))
         })
     }
 
@@ -183,8 +177,8 @@ impl Judge<'_> {
             let span = Span(it[0], it[MAX_STARTS]);
             span.length() < LIFETIME && !causes.iter().any(|at| span.meets(Span::at(*at)))
         })?;
-        Some((
-            "restart loop",
+        Some(Violation::new(
+            Quality::RestartLoop,
             format!("one cause started the job at {starts:?}"),
         ))
     }

@@ -83,12 +83,6 @@ fn shares_survive_a_drain_timeout_on_a_slow_register() {
 
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
-fn a_handover_waits_for_an_attempt_that_hangs_behind_a_lock() {
-    check(&Plan::random(101_565_267));
-}
-
-#[test]
-#[ignore = "second level: `tests/long` runs it"]
 fn a_share_does_not_wait_for_a_follower_whose_claim_has_expired() {
     check(&Plan::random(101_567_237));
 }

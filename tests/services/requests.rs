@@ -22,6 +22,7 @@ use crate::losses::notice;
 use crate::network::{process_at, travel};
 use crate::pauses::FailedRequest;
 use crate::plan::{KEYS, millis};
+use crate::rules::Safety;
 use crate::timeline::Span;
 use crate::world::World;
 
@@ -248,7 +249,7 @@ async fn serve(app: &App, router: &Router, request: Request, guard: &Guard) -> A
     let left = lease.map(|end| Instant::from_std(end) - Instant::now());
     if matches!(guard, Guard::State(_)) && left < Some(notice(share) / 2) {
         let text = format!("p{pid} admits {unit:?} with {left:?} left");
-        ledger.fail("late request", text);
+        ledger.fail(Safety::LateRequest, text);
     }
     let work = pin!(app.work(unit, plain.token(), work.unwrap()));
     match select(pin!(plain.lost()), work).await {

@@ -10,6 +10,7 @@ use crate::health;
 use crate::plan::{Event, Target, millis};
 use crate::register::Outage;
 use crate::requests;
+use crate::rules::Safety;
 use crate::timeline::{Fault, Span};
 use crate::world::{Process, World};
 
@@ -98,7 +99,7 @@ async fn await_progress(world: &World, rounds: u32) {
     if timeout(limit, progress).await.is_err() {
         let missing = world.ledger.missing_progress();
         world.ledger.fail(
-            "progress",
+            Safety::NoProgress,
             format!("after {limit:?}, no success of {missing:?}"),
         );
     }
@@ -115,9 +116,10 @@ async fn stop(world: &World, process: &Process) {
     if timeout(limit, exited).await.is_err() {
         if world.plan.is_gentle() || !world.is_troubled.get() {
             let pid = process.pid;
-            world
-                .ledger
-                .fail("exit", format!("p{pid} is still alive after {limit:?}"));
+            world.ledger.fail(
+                Safety::NoExit,
+                format!("p{pid} is still alive after {limit:?}"),
+            );
         }
         world.kill(process);
     }

@@ -15,9 +15,6 @@ pub(crate) type Key = Option<u8>;
 /// The process, the share and the token of a lease.
 pub(crate) type LeaseId = (Pid, Option<u32>, Token);
 
-/// A broken rule, with a description.
-pub(crate) type Violation = (&'static str, String);
-
 pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }

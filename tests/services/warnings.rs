@@ -8,7 +8,8 @@ use crate::executor::Pid;
 use crate::ledger::{Subject, Unit};
 use crate::losses::Loss;
 use crate::plan::{Plan, Work};
-use crate::timeline::{Fault, Span, Timeline, Violation, ms};
+use crate::rules::{Quality, Violation};
+use crate::timeline::{Fault, Span, Timeline, ms};
 
 /// A save that takes this long must have a warning.
 const SLOW_SAVE: Duration = Duration::from_millis(10_100);
@@ -29,7 +30,7 @@ struct Line {
 
 /// A log line that must exist at the end of the run.
 struct Owed {
-    rule: &'static str,
+    rule: Quality,
     event: String,
     /// `None`: any process may log it.
     process: Option<Pid>,
@@ -63,7 +64,7 @@ impl Log {
         // One line counts the saves of all unused shares. `on_loss` requires a line of its own for a share that has lost a change.
         let share = unit.share.filter(|_| unit.subject != Subject::State);
         self.owed.push(Owed {
-            rule: "silent cut",
+            rule: Quality::SilentCut,
             event: format!("p{process} cut off {unit:?} at {since:?}"),
             process: Some(process),
             since,
@@ -74,7 +75,7 @@ impl Log {
     pub(crate) fn on_loss(&mut self, loss: &Loss, acknowledged: u64, loaded: u64) {
         let ((process, share, _), key, since) = (loss.lease, loss.key, loss.written_at);
         self.owed.push(Owed {
-            rule: "silent loss",
+            rule: Quality::SilentLoss,
             event: format!(
                 "p{process} acknowledged {acknowledged} for {key:?} at {since:?}, but {loaded} was loaded"
             ),
@@ -93,9 +94,9 @@ impl Log {
     ) {
         let (rule, word) = match time.checked_sub(last) {
             Some(step) if step == plan.period => return,
-            Some(0) | None => ("silent repeat", "the run for"),
-            Some(_) if plan.features.is_at_most_once => ("silent skip", " run"),
-            Some(_) => ("silent skip", "skipping"),
+            Some(0) | None => (Quality::SilentRepeat, "the run for"),
+            Some(_) if plan.features.is_at_most_once => (Quality::SilentSkip, " run"),
+            Some(_) => (Quality::SilentSkip, "skipping"),
         };
         self.owed.push(Owed {
             rule,
@@ -103,7 +104,7 @@ impl Log {
             process: None,
             // An edit is logged once, before the first attempt at the overdue run.
             since: match rule {
-                "silent skip" if plan.edits_calendar() => Duration::ZERO,
+                Quality::SilentSkip if plan.edits_calendar() => Duration::ZERO,
                 _ => since,
             },
             words: words(&["WARN", "report", word], None),
@@ -119,13 +120,14 @@ impl Log {
         let missing = self.owed.iter().filter(|it| !self.is_paid(it, timeline));
         let missing = missing.map(|it| {
             let text = format!("{}, and no line has {:?}", it.event, it.words);
-            (it.rule, text)
+            Violation::new(it.rule, text)
         });
         let is_warning = |it: &&Line| it.text.starts_with("WARN") || it.text.starts_with("ERROR");
         let mut warnings = self.lines.iter().filter(is_warning);
         let needless = warnings.find(|it| !is_justified(it, timeline, plan));
         let needless = needless.map(|it| format!("at {:?}: {}", it.time, it.text));
-        (missing.chain(needless.map(|it| ("needless warning", it)))).collect()
+        let needless = needless.map(|it| Violation::new(Quality::NeedlessWarning, it));
+        missing.chain(needless).collect()
     }
 
     fn expect_warnings_of_slow_saves(&mut self, timeline: &Timeline) {
@@ -133,7 +135,7 @@ impl Log {
             let saves = lease.done(Subject::State).map(|it| it.span);
             for save in saves.filter(|it| timeline.awake(process, *it) > SLOW_SAVE) {
                 self.owed.push(Owed {
-                    rule: "silent hang",
+                    rule: Quality::SilentHang,
                     event: format!("p{process} saved in {save:?}"),
                     process: Some(process),
                     since: save.0,
@@ -151,7 +153,7 @@ impl Log {
             if timeline.was_killed_by(process, end) && has_successor {
                 let name = format!("has taken over from p{process}.");
                 self.owed.push(Owed {
-                    rule: "silent failover",
+                    rule: Quality::SilentFailover,
                     event: format!("the leader p{process} was killed at {end:?}"),
                     process: None,
                     since,
@@ -171,7 +173,7 @@ impl Log {
             let mut stable = led.flat_map(|it| it.without(fault_spans(timeline)));
             if stable.any(|it| it.length() > HEALTH_DELAY) {
                 self.owed.push(Owed {
-                    rule: "silent stop of all shares",
+                    rule: Quality::SilentStopOfAllShares,
                     event: format!("no replica was fit in {span:?}"),
                     process: None,
                     // The leader may have missed a brief recovery.

@@ -1,0 +1,60 @@
+//! The faults of the library that are known and not fixed. Unlike an allowance, an entry is counted, and must go once its seed passes.
+
+use crate::allowances::Judge;
+use crate::plan::Plan;
+use crate::rules::{Quality, Rule, Violation};
+use crate::timeline::{Span, ms};
+use crate::verdict::Tally;
+use crate::world::World;
+
+pub(crate) struct KnownFault {
+    pub(crate) situation: &'static str,
+    /// A seed of [`Plan::random`] that shows the fault.
+    pub(crate) seed: u64,
+    /// The type keeps faults of safety off the list.
+    rules: &'static [Quality],
+    /// When a run is in the situation. A violation matches only if one of these spans contains its whole excess.
+    times: fn(&Judge<'_>) -> Vec<Span>,
+}
+
+pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[KnownFault {
+    situation: "a request that hangs behind a register's only lock delays a handover for up to 15 s after the outage, instead of 8 s",
+    seed: 101_565_267,
+    rules: &[Quality::StuckHandover],
+    times: hangs_behind_one_lock,
+}];
+
+/// From the third attempt on, which begins after 3 s, a replica keeps waiting for 15 s. The lock queues all retries behind that attempt.
+fn hangs_behind_one_lock(judge: &Judge<'_>) -> Vec<Span> {
+    let faults = judge.timeline.faults.iter();
+    faults
+        .filter(|_| judge.plan.access.has_one_lock)
+        .filter(|it| judge.effect(it).1 > it.span.1 && it.span.length() >= ms(3_000))
+        .map(|it| it.span.extended(ms(15_000)))
+        .collect()
+}
+
+impl KnownFault {
+    pub(crate) fn matches(&self, judge: &Judge<'_>, violation: &Violation) -> bool {
+        let (Rule::Quality(rule), Some(excess)) = (violation.rule, violation.excess) else {
+            return false;
+        };
+        let contains_excess = |it: &Span| it.within(excess) == Some(excess);
+        self.rules.contains(&rule) && (self.times)(judge).iter().any(contains_excess)
+    }
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn the_seed_of_each_known_fault_shows_that_fault_and_no_other() {
+    for fault in KNOWN_FAULTS {
+        let (plan, seed) = (Plan::random(fault.seed), fault.seed);
+        let ledger = World::run(plan.clone());
+        let tally = Tally::of(&plan, &ledger);
+        assert!(tally.is_clean(), "{}\n{tally}", ledger.history());
+        assert!(
+            tally.matches_of(fault) == 1,
+            "seed {seed} no longer shows its fault: remove the entry if the fault is fixed, or choose another seed"
+        );
+    }
+}

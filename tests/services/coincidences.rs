@@ -14,13 +14,13 @@ const YIELD: Duration = ms(8_000);
 /// How often the leader writes its record during a handover that it could call off (`registers.md`).
 const RENEWAL: Duration = ms(2_000);
 
-/// How long a write must have been failing before the leader calls its handover off (`replica_details.md`).
+/// How long a write must have been failing before the leader calls its handover off (`register_election.md`).
 const CALL_OFF: Duration = ms(2_000);
 
 /// How long after a change of the leader each replica has read the register (`replica_details.md`).
 const FIRST_READ: Duration = ms(17_000);
 
-/// How long a replica waits for that read if it has been assigned a share, unless a stall has lengthened the promise (`replica_details.md`).
+/// How long a replica waits for that read if it has been assigned a share, unless a stall has lengthened the promise (`register_election.md`).
 const READ_TIMEOUT: Duration = ms(1_000);
 
 /// The slowest takeover that the leases of the shares outlast (`replica_details.md`).
@@ -88,7 +88,7 @@ impl Judge<'_> {
     }
 
     /// A leader whose job has drained calls its handover off once its write keeps failing. One that hangs fails only at its
-    /// timeout (`replica_details.md`).
+    /// timeout (`register_election.md`).
     fn waits_before_call_off(&self, fault: &Fault) -> impl Iterator<Item = Span> {
         let own = self.effect(fault);
         let hangs = own != fault.span || matches!(fault.event, Event::SlowRegister(..));
@@ -97,7 +97,7 @@ impl Judge<'_> {
         call_offs.filter_map(move |at| Span(at.saturating_sub(wait), *at).within(own))
     }
 
-    /// After a change of the leader, a share that moves waits until its new owner has read the register, or has given up (`replica_details.md`).
+    /// After a change of the leader, a share that moves waits until its new owner has read the register, or has given up (`register_election.md`).
     fn waits_for_read(&self, fault: &Fault, key: Key) -> Vec<Span> {
         let records = &self.timeline.records;
         let changes = records.iter().zip(records.iter().skip(1));
@@ -169,7 +169,7 @@ impl Judge<'_> {
     }
 
     /// A leader that could stay drains only after a write has succeeded, and stays if it learns of an outage before the drain ends. These
-    /// are the releases that came too soon for that (`replica_details.md`).
+    /// are the releases that came too soon for that (`register_election.md`).
     fn handovers_into(&self, fault: &Fault) -> Vec<Span> {
         let releases = self
             .releases()
@@ -206,7 +206,7 @@ impl Judge<'_> {
         pauses.filter(|it| it.meets(fault.span)).collect()
     }
 
-    /// A share that moves while the leader changes waits for the next leader (`replica_details.md`). So soon after the release, it has not expired.
+    /// A share that moves while the leader changes waits for the next leader (`register_election.md`). So soon after the release, it has not expired.
     fn wait_for_successor(&self, released: Span, key: Key) -> Option<Span> {
         let mut ends = self.timeline.leases_of(key).map(|(_, it)| it.span.1);
         let end = ends.find(|at| released.extended(SHARES_OUTLAST).meets(Span::at(*at)))?;

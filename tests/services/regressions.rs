@@ -65,7 +65,7 @@ fn an_expired_share_resumes_when_its_owner_has_read_a_slow_register() {
 
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
-fn handovers_to_a_slow_successor_are_a_lifetime_apart() {
+fn a_leader_leaves_for_a_successor_with_a_slow_login_after_two_failed_attempts() {
     check(&Plan::random(101_564_878));
 }
 

@@ -272,7 +272,7 @@ fn is_justified(line: &Line, timeline: &Timeline, plan: &Plan) -> bool {
         // A leader can overlook a replica that has just started or recovered, or that it cannot reach.
         let recent = Span(line.time.saturating_sub(ms(2_000)), line.time);
         let mut faults = timeline.faults.iter().filter(|it| it.victim.is_some());
-        // A replica that has missed a change of the leader finds the new one at its next read (`replica_details.md`).
+        // A replica that has missed a change of the leader finds the new one at its next read (`register_election.md`).
         let has_missed_change = |it: &Fault| {
             let mut records = timeline.records.windows(2);
             records.any(|two| two[0].leader != two[1].leader && it.span.meets(Span::at(two[1].at)))

@@ -251,7 +251,7 @@ impl Judge<'_> {
 
     /// The leases of the leadership that were drained although their replica was not stopping. Without running work, a drain is too short
     /// to be seen, and shows only in that a replica without a fault of its own is followed by another leader.
-    fn drains(&self) -> impl Iterator<Item = (Pid, &Lease)> {
+    pub(crate) fn drains(&self) -> impl Iterator<Item = (Pid, &Lease)> {
         let leases = || self.timeline.leases_of(None).map(|(id, it)| (id.0, it));
         leases().filter(move |(process, lease)| {
             let (running, end) = (self.timeline.lives[process].running(), lease.span.1);

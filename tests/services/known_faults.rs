@@ -12,17 +12,31 @@ pub(crate) struct KnownFault {
     /// A seed of [`Plan::random`] that shows the fault.
     pub(crate) seed: u64,
     /// The type keeps faults of safety off the list.
-    rules: &'static [Quality],
+    rule: Quality,
     /// When a run is in the situation. A violation matches only if one of these spans contains its whole excess.
     times: fn(&Judge<'_>) -> Vec<Span>,
 }
 
-pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[KnownFault {
-    situation: "a request that hangs behind a register's only lock delays a handover for up to 15 s after the outage, instead of 8 s",
-    seed: 101_565_267,
-    rules: &[Quality::StuckHandover],
-    times: hangs_behind_one_lock,
-}];
+pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
+    KnownFault {
+        situation: "a request that hangs behind a register's only lock delays a handover for up to 15 s after the outage, instead of 8 s",
+        seed: 101_565_267,
+        rule: Quality::StuckHandover,
+        times: hangs_behind_one_lock,
+    },
+    KnownFault {
+        situation: "a renewal that hangs at the end of a drain pauses the job until its timeout, although the handover then succeeds",
+        seed: 500_000_422,
+        rule: Quality::PausedLeader,
+        times: hangs_after_drain,
+    },
+    KnownFault {
+        situation: "an unfit leader warns that no replica is fit, while the fit ones have not yet recovered from an outage of the register",
+        seed: 500_000_017,
+        rule: Quality::OverlookedFitReplica,
+        times: outages_after_recovery_of_leader,
+    },
+];
 
 /// From the third attempt on, which begins after 3 s, a replica keeps waiting for 15 s. The lock queues all retries behind that attempt.
 fn hangs_behind_one_lock(judge: &Judge<'_>) -> Vec<Span> {
@@ -34,13 +48,41 @@ fn hangs_behind_one_lock(judge: &Judge<'_>) -> Vec<Span> {
         .collect()
 }
 
+/// From the end of the work to the release of the lease, for as long as a request of that leader can hang.
+fn hangs_after_drain(judge: &Judge<'_>) -> Vec<Span> {
+    let mut times = Vec::new();
+    for (leader, lease) in judge.drains() {
+        let wait = Span(judge.in_use(leader, lease).1, lease.span.1);
+        let faults = judge.timeline.faults.iter();
+        let hangs = faults
+            .filter(|it| it.victim.is_none_or(|it| it == leader) && judge.effect(it).1 > it.span.1);
+        times.extend(hangs.filter_map(|it| judge.effect(it).within(wait)));
+    }
+    times
+}
+
+/// The replicas reconnect one by one. This is the rest of each outage after a write has succeeded.
+fn outages_after_recovery_of_leader(judge: &Judge<'_>) -> Vec<Span> {
+    let faults = judge.timeline.faults.iter();
+    let outages = faults.filter(|it| it.victim.is_none() && it.event.outage_length().is_some());
+    let rest = |outage: Span| {
+        let write = judge
+            .timeline
+            .records
+            .iter()
+            .find(|it| it.is_answered && outage.meets(Span::at(it.at)))?;
+        Some(Span(write.at, outage.1))
+    };
+    outages.filter_map(|it| rest(judge.effect(it))).collect()
+}
+
 impl KnownFault {
     pub(crate) fn matches(&self, judge: &Judge<'_>, violation: &Violation) -> bool {
         let (Rule::Quality(rule), Some(excess)) = (violation.rule, violation.excess) else {
             return false;
         };
         let contains_excess = |it: &Span| it.within(excess) == Some(excess);
-        self.rules.contains(&rule) && (self.times)(judge).iter().any(contains_excess)
+        rule == self.rule && (self.times)(judge).iter().any(contains_excess)
     }
 }
 

@@ -36,7 +36,7 @@ impl Judge<'_> {
         let mut found = Vec::new();
         for key in keys.map(Some).chain([None]) {
             let allowed = self.allowed_pauses(key);
-            found.extend(self.find_pause(key, &allowed));
+            found.extend(self.find_pauses(key, &allowed));
             for (id, lease) in self.timeline.leases_of(key) {
                 found.extend(self.find_early_cut(id, lease, &allowed));
                 found.extend(self.find_needless_save(id, lease, &allowed));
@@ -53,14 +53,17 @@ impl Judge<'_> {
         found
     }
 
-    fn find_pause(&self, key: Key, allowed: &[Span]) -> Option<Violation> {
+    fn find_pauses(&self, key: Key, allowed: &[Span]) -> Vec<Violation> {
         let leases = self.timeline.leases_of(key);
         let used = leases.map(|(id, lease)| self.in_use(id.0, lease));
         let pauses = (self.timeline.service).without(used.chain(allowed.iter().copied()));
-        let pause = pauses.iter().find(|it| it.length() > self.handover())?;
-        let text = format!("{key:?} had no owner in {pause:?}, beyond {allowed:?}");
         let rule = key.map_or(Quality::PausedLeader, |_| Quality::PausedShare);
-        Some(Violation::new(rule, text))
+        let violation = |pause: &Span| {
+            let text = format!("{key:?} had no owner in {pause:?}, beyond {allowed:?}");
+            Violation::new(rule, text).with_excess(Span(pause.0, pause.1 - self.handover()))
+        };
+        let long = pauses.iter().filter(|it| it.length() > self.handover());
+        long.map(violation).collect()
     }
 
     /// Without a standby, a failover takes a whole lifetime. So an undisturbed leader soon stores one, if another replica runs.
@@ -164,7 +167,7 @@ impl Judge<'_> {
     }
 
     /// Whether a slow write has left the service without a leader for longer than an ordinary failover, in the second before this time.
-    /// Nobody renews the shares meanwhile (`replica_details.md`). [`Self::find_pause`] limits the length of that pause.
+    /// Nobody renews the shares meanwhile (`replica_details.md`). [`Self::find_pauses`] limits the length of that pause.
     fn has_waited_for_slow_takeover(&self, at: Duration) -> bool {
         let leaders = self.timeline.leases_of(None).map(|(_, it)| it.span);
         let last_second = Span(at.saturating_sub(ms(1_000)), at);

@@ -40,6 +40,8 @@ pub(crate) enum Quality {
     KeptShare,
     RestartLoop,
     NeedlessWarning,
+    /// The leader has warned that no replica is fit, although one was.
+    OverlookedFitReplica,
     SilentCut,
     SilentLoss,
     SilentRepeat,

@@ -123,10 +123,16 @@ impl Log {
             Violation::new(it.rule, text)
         });
         let is_warning = |it: &&Line| it.text.starts_with("WARN") || it.text.starts_with("ERROR");
-        let mut warnings = self.lines.iter().filter(is_warning);
-        let needless = warnings.find(|it| !is_justified(it, timeline, plan));
-        let needless = needless.map(|it| format!("at {:?}: {}", it.time, it.text));
-        let needless = needless.map(|it| Violation::new(Quality::NeedlessWarning, it));
+        let warnings = self.lines.iter().filter(is_warning);
+        let needless = warnings.filter(|it| !is_justified(it, timeline, plan));
+        let needless = needless.map(|line| {
+            let rule = match line.text.contains(NOBODY_FIT) {
+                true => Quality::OverlookedFitReplica,
+                false => Quality::NeedlessWarning,
+            };
+            let text = format!("at {:?}: {}", line.time, line.text);
+            Violation::new(rule, text).with_excess(Span::at(line.time))
+        });
         missing.chain(needless).collect()
     }
 

@@ -138,11 +138,16 @@ mod application {
 
         pub(crate) async fn accept(&self, listener: &TcpListener) {
             let mut connections = stream::FuturesUnordered::new();
+            let mut retry_at = tokio::time::Instant::now();
             loop {
+                let accept = tokio::time::sleep_until(retry_at).then(|()| listener.accept());
                 tokio::select! {
-                    accepted = listener.accept() => match accepted {
+                    accepted = accept => match accepted {
                         Ok((socket, _)) => connections.push(self.talk(socket)),
-                        Err(error) => return self.report(Err(error.into())),
+                        Err(error) => {
+                            self.report(Err(error.into()));
+                            retry_at = tokio::time::Instant::now() + RETRY;
+                        }
                     },
                     Some(ended) = connections.next() => self.report(ended),
                 }

@@ -29,8 +29,10 @@ impl<I: Id> Leadership<I> {
     /// ```
     ///
     /// The stream names its own node only while that node holds the lease. Another leader may have failed up to an election timeout
-    /// ago, so use the items to report and to route, and use [`each`](Self::each) to run a leader's work. The view of a share
-    /// knows only whether its own replica is the owner.
+    /// ago, so use the items to report and to route, and use [`each`](Self::each) to run a leader's work.
+    ///
+    /// With a register, a follower's token is a lower bound, because the leader raises its token without a write when it restarts its
+    /// job. The view of a share knows only whether its own replica is the owner.
     pub fn leaders(&self) -> Leaders<I> {
         Leaders {
             view: self.clone(),
@@ -61,7 +63,8 @@ impl<I: Id> Leadership<I> {
 ///   a change too. Nothing is queued, so a slow reader gets only the latest leader.
 /// - **Wakeups.** A new state of the node, and the end of its lease, wake the task that polled last. The stream does not drive the
 ///   node.
-/// - **End.** The stream ends when the node has stopped or is dropped.
+/// - **End.** The stream ends when the node has stopped or is dropped, and its last item is then out of date. For a share,
+///   it ends when the replica is dropped.
 /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing the latest leader.
 #[derive(Debug)]
 #[must_use = "streams do nothing unless polled"]

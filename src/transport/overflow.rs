@@ -10,7 +10,8 @@ use crate::runtime::clock::now;
 #[derive(Debug, Default)]
 pub(super) struct OverflowLog {
     count: u64,
-    notices: Notices,
+    /// `None` until the first warning, because each peer's queue has a log that it may never use.
+    notices: Option<Box<Notices>>,
 }
 
 impl OverflowLog {
@@ -30,14 +31,15 @@ impl OverflowLog {
              send more slowly, or use your own channel with backpressure for messages that must arrive"
         );
         let topic = "dropping messages because a send queue is full";
-        self.notices.warn_of(topic, &detail, now());
+        let notices = self.notices.get_or_insert_default();
+        notices.warn_of(topic, &detail, now());
     }
 
     /// Logs the total once the overflows have stopped. The sink calls this whenever it flushes, so it needs no timer.
     #[inline]
     pub(super) fn expire(&mut self) {
-        if !self.notices.is_empty() {
-            self.notices.expire(now());
+        if let Some(notices) = self.notices.as_mut().filter(|it| !it.is_empty()) {
+            notices.expire(now());
         }
     }
 }

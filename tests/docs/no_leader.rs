@@ -8,7 +8,7 @@ const TRANSPORT: &str = "# Dropped messages and transport errors";
 #[test]
 fn each_reason_for_dropping_messages_has_a_row() {
     let (source, page) = (
-        read("src/diagnostics/drop_log.rs"),
+        read("src/diagnostics/drop_log.rs") + &read("src/transport/overflow.rs"),
         read("src/guide/troubleshooting.md"),
     );
     let reasons = source.split('"').filter(|it| it.starts_with("dropping "));

@@ -11,7 +11,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let nodes = nodes.split(',').map(|node| NodeId::new(node.trim()));
     let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
     let listen = var("LISTEN").unwrap_or(me.to_string());
-    let secret = fs::read_to_string(var("SECRET_FILE")?)?;
+    let path = var("SECRET_FILE")?;
+    let secret = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
     let file = format!("{me}.vote").replace([':', '/'], "-");
     let (store, saved) = FileStore::open(file, me.clone(), "orders")?;
     let config = Config::new(&me, &nodes)?.cluster("orders");

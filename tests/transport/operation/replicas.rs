@@ -56,7 +56,7 @@ where
         .iter()
         .map(|(id, it)| format!("{id}={}", it.address()));
     let config = ReplicaConfig::new("orders", peers, &*folder);
-    let [mut a, _b, c] = ["a", "b", "c"].map(|id| {
+    let [mut a, b, c] = ["a", "b", "c"].map(|id| {
         let node = open(config.clone().id(id));
         let (view, (commands, states)) = (view(&node), node.split());
         tokio::spawn(states.count());
@@ -66,6 +66,7 @@ where
     let list = all[..2].to_vec();
     let story = async {
         a.0.wait_for_voters(all.clone()).await.unwrap();
+        b.0.wait_for_voters(all.clone()).await.unwrap();
         c.0.wait_for_voters(all).await.unwrap();
         loop {
             a.1.send(Command::SetNodes(list.clone())).await.unwrap();

@@ -103,6 +103,17 @@ async fn a_node_without_a_store_or_a_view_logs_a_change_of_the_voters() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_waits_to_join_says_that_it_is_not_a_member() {
+    let (log, _guard) = listen(Level::INFO);
+    let _ = timeout(
+        ms(3_000),
+        TinyRaft::new(Config::join(4_u64)).unwrap().count(),
+    )
+    .await;
+    assert_count(&log, "this node is not a member", 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn leaders_that_keep_changing_are_counted_and_the_last_one_is_named() {
     let (log, _guard) = listen(Level::INFO);
     let (world, mut leader, _) = World::stable(Kind::Votes, 2).await;
@@ -113,7 +124,8 @@ async fn leaders_that_keep_changing_are_counted_and_the_last_one_is_named() {
         sleep(ms(200)).await;
     }
     assert_count(&log, " leads", 2 * 16);
-    sleep(ms(240_000)).await;
+    assert_count(&log, "rate_limited=true", 2);
+    sleep(ms(30_000)).await;
     let token = world.node(leader).view.token().unwrap();
     assert_count(&log, &format!("token={token} omitted=25"), 2);
     assert_count(&log, " leads", 2 * 17);

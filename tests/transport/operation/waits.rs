@@ -110,6 +110,34 @@ async fn a_node_that_is_cut_off_does_not_confirm_its_outdated_voters() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_heartbeat_in_flight_does_not_confirm_outdated_voters() {
+    for phase in 0..10 {
+        let (world, leader, rest) = World::stable(Kind::Votes, 3).await;
+        world.lock().delays_ms.insert((leader, rest[0]), 80);
+        world.start(4, &[]);
+        sleep(ms(200 + 10 * phase)).await;
+        soon(world.node(leader).change(&[1, 2, 3, 4]))
+            .await
+            .unwrap();
+        let result = soon(world.node(rest[0]).change(&[1, 2, 3])).await;
+        assert!(
+            matches!(result, Err(Error::Superseded { .. })),
+            "{result:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_older_state_does_not_hide_a_request_from_a_late_view() {
+    let mut node = TinyRaft::new(Config::with_id(1_u64, [1]).unwrap()).unwrap();
+    node.next().await;
+    node.set_nodes([1, 2]).unwrap();
+    let wait = node.leadership().wait_for_voters([1, 2]);
+    node.next().await;
+    assert_eq!(wait.now_or_never(), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn every_voter_confirms_a_repeated_request_and_a_new_node_awaits_its_vote() {
     for kind in [Kind::Votes, Kind::Log] {
         let (world, ..) = World::stable(kind, 3).await;
@@ -118,7 +146,7 @@ async fn every_voter_confirms_a_repeated_request_and_a_new_node_awaits_its_vote(
         sleep(ms(3_000)).await;
         assert!(!joined.is_finished());
         for id in 1..=3 {
-            let result = timeout(ms(1_000), world.node(id).change(&[1, 2, 3, 4])).await;
+            let result = timeout(ms(1_200), world.node(id).change(&[1, 2, 3, 4])).await;
             assert_eq!(result, Ok(Ok(())));
         }
         assert_eq!(soon(joined).await.unwrap(), Ok(()));

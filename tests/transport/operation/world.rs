@@ -68,7 +68,7 @@ pub(super) struct State {
     pub(super) disks: BTreeMap<u64, HardState<u64>>,
     logs: BTreeMap<u64, MemoryLog<u64>>,
     witness: Store,
-    delays_ms: BTreeMap<(u64, u64), u64>,
+    pub(super) delays_ms: BTreeMap<(u64, u64), u64>,
     /// The list with which each node starts, until it is retired.
     settings: BTreeMap<u64, Vec<u64>>,
     inboxes: BTreeMap<u64, mpsc::UnboundedSender<Packet>>,

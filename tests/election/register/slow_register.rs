@@ -215,3 +215,21 @@ async fn the_log_names_the_cause_and_a_promise_that_is_long_enough() {
         assert_eq!(crash_standby(latency, remedy).await, (true, Vec::new()));
     }
 }
+
+/// The reads between the refused creates succeed, but the register has not recovered.
+#[tokio::test(start_paused = true)]
+async fn refused_creates_are_logged_as_one_outage_that_ends_when_the_value_exists() {
+    let store = Store::new(Fault::ForbidsCreating);
+    let empty = store.with(|it| it.value.take());
+    let config = ReplicaConfig::named("orders").address("127.0.0.1:7000");
+    let mut nodes = [RegisterNode::new(&config, store.clone()).unwrap()];
+    let (log, _guard) = support::traces::listen(Level::INFO);
+    run(&mut nodes, 60_000).await;
+    // The first, second, fourth, eighth and sixteenth failure are logged.
+    let counts = ["times=", "available again"].map(|it| log.count(it));
+    assert_eq!(counts, [5, 0], "{:?}", log.lines());
+    store.with(|it| it.value = empty);
+    run(&mut nodes, 36_000).await;
+    assert!(nodes[0].leadership().is_leader(), "{:?}", log.lines());
+    assert_eq!(log.count("available again"), 1);
+}

@@ -3,8 +3,9 @@
 //! A connection carries one [`Request`] at a time, and then its [`Response`]. Each is written by postcard, after its length as a
 //! big-endian `u32`. A later release can append variants and fields.
 //!
-//! While a node runs a query, it sends keepalives before the response: frames of length 0. It sends none while it waits for its peers,
-//! because another node may be able to serve the request. Clients announce in the TLS handshake that they understand keepalives.
+//! While a node runs a query, it sends keepalives before the response: frames of length 0. It sends none while it waits for its peers, a
+//! thread or memory, because another node may be able to serve the request.
+//! Clients announce in the TLS handshake that they understand keepalives.
 
 mod call;
 mod client;
@@ -86,21 +87,40 @@ struct Response {
     result: Result<Option<Bytes>, RequestError>,
 }
 
-async fn send(
-    socket: &mut ClientSocket,
-    message: &(impl Serialize + Sync),
-    patience: &mut Patience,
-) -> io::Result<()> {
-    for chunk in frame(message)?.chunks(CHUNK) {
+impl Response {
+    /// Returns the frame in two parts. Large content stays in its own buffer, because a copy would double its memory.
+    fn into_frame(self) -> io::Result<[Bytes; 2]> {
+        match self.result {
+            Ok(Some(content)) if content.len() > CHUNK => {
+                // The content comes last, and postcard writes it after its length.
+                let head = (
+                    self.node,
+                    self.leader,
+                    Ok::<_, RequestError>(Some(content.len())),
+                );
+                Ok([frame_head(&head, content.len())?.into(), content])
+            }
+            _ => Ok([frame(&self)?.into(), Bytes::new()]),
+        }
+    }
+}
+
+async fn send(socket: &mut ClientSocket, frame: &[u8], patience: &mut Patience) -> io::Result<()> {
+    for chunk in frame.chunks(CHUNK) {
         patience.wait(send_frame(socket, chunk)).await??;
     }
     Ok(())
 }
 
 fn frame(message: &impl Serialize) -> io::Result<Vec<u8>> {
+    frame_head(message, 0)
+}
+
+/// The beginning of a frame in which `rest` more bytes follow the message.
+fn frame_head(message: &impl Serialize, rest: usize) -> io::Result<Vec<u8>> {
     let mut frame = postcard::to_extend(message, vec![0; 4]).map_err(io::Error::other)?;
     if let Some((len, content)) = frame.split_first_chunk_mut() {
-        *len = u32::try_from(content.len())
+        *len = u32::try_from(content.len() + rest)
             .map_err(io::Error::other)?
             .to_be_bytes();
     }
@@ -153,6 +173,23 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn the_parts_of_a_response_add_up_to_its_frame() {
+        for len in [0, CHUNK, CHUNK + 1] {
+            let (node, leader) = (NodeId::checked("a").unwrap(), NodeId::new("b").ok());
+            let result = Ok(Some(vec![7; len].into()));
+            let response = Response {
+                node,
+                leader,
+                result,
+            };
+            assert_eq!(
+                frame(&response).unwrap(),
+                response.into_frame().unwrap().concat()
+            );
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_large_message_on_a_slow_link_does_not_time_out() {
         let (near, mut far) = duplex(CHUNK);
@@ -162,7 +199,7 @@ mod tests {
             }
         });
         let mut socket: ClientSocket = Box::new(near);
-        let message = Bytes::from(vec![0; MAX_REQUEST]);
+        let message = vec![0; MAX_REQUEST];
         let mut patience = Patience::new(SEND_TIMEOUT, None);
         send(&mut socket, &message, &mut patience).await.unwrap();
     }

@@ -14,7 +14,8 @@ use super::patience::Patience;
 use super::scheduler::Scheduler;
 use super::targets::Targets;
 use super::{
-    IDLE_TIMEOUT, KEEPALIVE_INTERVAL, MAX_LANES, MAX_RESPONSE, Request, Response, receive, send,
+    IDLE_TIMEOUT, KEEPALIVE_INTERVAL, MAX_LANES, MAX_RESPONSE, Request, Response, frame, receive,
+    send,
 };
 use crate::raft::LeaderFinder;
 use crate::replicated::RequestError;
@@ -310,9 +311,13 @@ impl Call {
                 self.patience.wait(dial).await.map_err(failed)??
             }
         };
-        send(&mut socket, request, &mut self.patience)
-            .await
-            .map_err(failed)?;
+        send(
+            &mut socket,
+            &frame(request).map_err(failed)?,
+            &mut self.patience,
+        )
+        .await
+        .map_err(failed)?;
         // A node runs a request only if it has received all of it.
         self.may_have_run |= matches!(request, Request::Write { .. });
         let mut len = 0;
@@ -366,7 +371,6 @@ mod tests {
     use tokio::io::{AsyncWriteExt, duplex};
     use tokio::time::{sleep, timeout};
 
-    use super::super::frame;
     use super::*;
     use crate::types::id::NodeId;
     use Step::{Close, Keepalive, Refuse, Respond};

@@ -24,9 +24,6 @@ use crate::diagnostics::notices::Notices;
 use crate::replicated::{RequestError, StateMachine};
 use crate::transport::{Acceptor, ClientSocket};
 
-/// How many requests are read and answered at once, which bounds their memory. Further ones wait in their sockets.
-const MAX_REQUESTS: usize = 256;
-
 /// How many connections are admitted before the open ones get their turn.
 const MAX_ACCEPTS: usize = 4;
 
@@ -53,11 +50,9 @@ struct Listener<'a, T> {
     limits: Limits,
     /// `None` after the node has stopped.
     acceptor: Option<Acceptor<'static, ClientSocket>>,
-    /// Each connection that is not `queued` has one future here.
+    /// Each connection has one future here.
     events: FuturesUnordered<BoxFuture<'a, Event>>,
     idle: Idle,
-    /// The connections whose request waits for its turn, with the length of that request.
-    queued: VecDeque<(Connection, u32)>,
     serving: usize,
     /// One sender for each of the last dismissed connections. Its drop closes the connection at once.
     closing: VecDeque<oneshot::Sender<()>>,
@@ -80,7 +75,6 @@ impl<T: StateMachine> Server<T> {
             acceptor: Some(acceptor.max_pending(limits.handshakes)),
             events: FuturesUnordered::new(),
             idle: Idle::default(),
-            queued: VecDeque::new(),
             serving: 0,
             closing: VecDeque::new(),
             notices: Notices::default(),
@@ -121,7 +115,7 @@ impl<T: StateMachine> Listener<'_, T> {
     }
 
     fn open(&self) -> usize {
-        self.idle.len() + self.queued.len() + self.serving
+        self.idle.len() + self.serving
     }
 
     /// Returns whether a client has connected.
@@ -166,7 +160,7 @@ impl<T: StateMachine> Listener<'_, T> {
         match event {
             Event::Woken(rank, connection, len) => match (self.idle.remove(rank), len) {
                 (_, Err(error)) => tracing::debug!(%error, "a client's connection has ended"),
-                (true, Ok(Some(len))) => self.queued.push_back((connection, len)),
+                (true, Ok(Some(len))) => self.serve(connection, len),
                 _ => self.dismiss(connection.socket, WAS_IDLE.to_owned()),
             },
             Event::Served(result) => {
@@ -181,16 +175,16 @@ impl<T: StateMachine> Listener<'_, T> {
             }
             Event::Closed => {}
         }
-        if self.serving < MAX_REQUESTS
-            && let Some((mut connection, len)) = self.queued.pop_front()
-        {
-            self.serving += 1;
-            let server = self.server;
-            self.events.push(Box::pin(async move {
-                let served = server.serve(&mut connection.socket, len).await;
-                Event::Served(served.map(|()| connection))
-            }));
-        }
+    }
+
+    fn serve(&mut self, mut connection: Connection, len: u32) {
+        // If queries that wait for memory took all connections, the node would have to refuse small requests.
+        let (server, may_wait) = (self.server, self.serving < self.limits.kept);
+        self.serving += 1;
+        self.events.push(Box::pin(async move {
+            let served = server.serve(&mut connection.socket, len, may_wait).await;
+            Event::Served(served.map(|()| connection))
+        }));
     }
 
     /// Says farewell, and closes the connection without running any further request.

@@ -1,126 +1,112 @@
-//! Limits the memory of the replies that wait to be sent.
+//! Limits the memory of the large replies that wait to be sent.
 //!
-//! The size of a reply is known only after its query has run. So a reply that exceeds the budget is sent too, but keeps its query's turn
-//! meanwhile. Once such replies have all turns, no further query starts.
+//! The size of a reply is known only after its query has run. A reply that finds no room is discarded, because keeping it would mean
+//! holding back all further queries, even small ones. To make that rare, the budget remembers which queries had large replies, and those
+//! wait for room before they run.
+#![expect(clippy::disallowed_types, reason = "the query threads share it")]
 
-use std::io;
-use std::pin::pin;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::io::AsyncWrite;
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::query_threads::{QueryThreads, Turn};
-use super::{CHUNK, MAX_RESPONSE, OVERHEAD, SEND_TIMEOUT, send_frame};
-
-/// The largest reply fits.
-const BUDGET: usize = MAX_RESPONSE + OVERHEAD;
+use crate::diagnostics::notices::Notices;
+use crate::runtime::clock::now;
 
 /// Replies up to this size do not count, because the limit of concurrent requests bounds their memory.
 pub(super) const MAX_SMALL_REPLY: usize = 64 << 10;
 
-/// How long a client may pause while another query waits for its turn. Otherwise one frozen process with eight requests would block all
-/// queries for the whole [`SEND_TIMEOUT`].
-const MAX_BLOCKING_PAUSE: Duration = Duration::from_millis(500);
+/// More queries than a node has connections.
+const MAX_REMEMBERED: usize = 8_192;
+
+/// The checksum of an encoded query. A collision only causes a wrong estimate.
+pub(super) type QueryId = u32;
+
+/// Reserved bytes, which return to the budget when this value is dropped.
+#[derive(Default)]
+pub(super) struct Room(Option<OwnedSemaphorePermit>);
+
+impl Room {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+}
 
 pub(super) struct ReplyBudget {
-    free_bytes: Semaphore,
+    max_reply: usize,
+    free_bytes: Arc<Semaphore>,
+    history: Mutex<History>,
+}
+
+#[derive(Default)]
+struct History {
+    /// The length of each query's last reply, if that reply was large.
+    lengths: BTreeMap<QueryId, usize>,
+    notices: Notices,
 }
 
 impl ReplyBudget {
-    pub(super) fn new() -> Self {
-        let free_bytes = Semaphore::new(BUDGET);
-        Self { free_bytes }
-    }
-
-    /// Sends the frame of a large reply, and releases `turn` as soon as the budget has room for that frame.
-    pub(super) async fn send(
-        &self,
-        socket: &mut (impl AsyncWrite + Unpin),
-        frame: &[u8],
-        turn: Turn,
-        queries: &QueryThreads,
-    ) -> io::Result<()> {
-        let len = u32::try_from(frame.len()).map_err(io::Error::other)?;
-        let reserve = |turn| self.free_bytes.try_acquire_many(len).map_err(|_| turn);
-        // The reserved bytes, or else the turn.
-        let mut room = Err(turn);
-        for chunk in frame.chunks(CHUNK) {
-            room = room.or_else(reserve);
-            let (mut sending, mut pause) = (pin!(send_frame(socket, chunk)), Duration::ZERO);
-            loop {
-                if let Ok(sent) = timeout(MAX_BLOCKING_PAUSE, &mut sending).await {
-                    break sent?;
-                }
-                room = room.or_else(reserve);
-                pause += MAX_BLOCKING_PAUSE;
-                if pause >= SEND_TIMEOUT || room.is_err() && queries.has_waiting_query() {
-                    return Err(io::Error::other("the client has stopped reading its reply"));
-                }
-            }
+    /// Creates a budget for three replies of the largest size.
+    pub(super) fn new(max_reply: usize) -> Self {
+        Self {
+            max_reply,
+            free_bytes: Arc::new(Semaphore::new(3 * max_reply)),
+            history: Mutex::default(),
         }
-        Ok(())
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use futures::future::join_all;
-    use tokio::io::{AsyncReadExt, duplex};
-    use tokio::time::{Instant, sleep};
+    /// The room that a query probably needs. Without the margin, each reply from a growing state would be slightly too large.
+    pub(super) fn estimate(&self, query: QueryId) -> Option<usize> {
+        self.history().lengths.get(&query).map(|len| len + len / 8)
+    }
 
-    use super::*;
+    /// Waits for room, in the order of the calls.
+    pub(super) async fn reserve(&self, len: usize) -> Room {
+        let permit = Arc::clone(&self.free_bytes).acquire_many_owned(self.permits(len));
+        Room(permit.await.ok())
+    }
 
-    const STALLED: Duration = Duration::from_secs(60);
+    pub(super) fn try_reserve(&self, len: usize) -> Option<Room> {
+        let permit = Arc::clone(&self.free_bytes).try_acquire_many_owned(self.permits(len));
+        permit.ok().map(Some).map(Room)
+    }
 
-    /// Serves clients that pause before each chunk, with a budget for two replies. Returns when each query started and when its reply
-    /// ended, in milliseconds, and whether the reply was sent.
-    async fn serve(pauses: &[Duration]) -> Vec<(u128, u128, bool)> {
-        let (frame, began) = (vec![0; 4 * CHUNK], Instant::now());
-        let free_bytes = Semaphore::new(2 * frame.len());
-        let (budget, queries) = (ReplyBudget { free_bytes }, QueryThreads::new());
-        let serve_one = async |&pause: &Duration| {
-            let turn = queries.turn().await;
-            let started = began.elapsed().as_millis();
-            let (mut socket, mut client) = duplex(CHUNK);
-            tokio::spawn(async move {
-                sleep(pause).await;
-                while client.read_exact(&mut vec![0; CHUNK]).await.is_ok() {
-                    sleep(pause).await;
-                }
-            });
-            let sent = budget.send(&mut socket, &frame, turn, &queries).await;
-            (started, began.elapsed().as_millis(), sent.is_ok())
+    /// Exchanges the room that a query has reserved for the room that its reply needs. `None`: the reply must be discarded.
+    pub(super) fn admit(&self, query: QueryId, len: usize, reserved: Room) -> Option<Room> {
+        let History { lengths, notices } = &mut *self.history();
+        if !notices.is_empty() {
+            notices.expire(now());
+        }
+        if len <= MAX_SMALL_REPLY {
+            lengths.remove(&query);
+            return Some(Room::default());
+        }
+        if lengths.len() >= MAX_REMEMBERED {
+            lengths.clear();
+        }
+        lengths.insert(query, len);
+        let kept = Room(reserved.0.and_then(|mut permit| permit.split(len)));
+        let room = if kept.is_empty() {
+            self.try_reserve(len)
+        } else {
+            Some(kept)
         };
-        join_all(pauses.iter().map(serve_one)).await
+        if room.is_none() {
+            let problem = "the memory for large replies is full: make fewer large queries at once, or split their replies";
+            notices.warn_of(
+                "discarded a reply, so its query must run again",
+                &problem,
+                now(),
+            );
+        }
+        room
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn further_queries_wait_for_slow_readers() {
-        let served = serve(&[Duration::from_millis(400); 11]).await;
-        assert_eq!(served[..10], [(0, 1_200, true); 10]);
-        assert_eq!(served[10], (1_200, 2_400, true));
+    fn permits(&self, len: usize) -> u32 {
+        len.min(self.max_reply).try_into().unwrap_or(u32::MAX)
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_client_may_pause_for_long_while_no_query_waits() {
-        let served = serve(&[Duration::from_secs(9); 10]).await;
-        assert_eq!(served, [(0, 27_000, true); 10]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_client_stays_connected_if_the_budget_gets_room_during_its_pause() {
-        let mut pauses = [Duration::from_secs(1); 11];
-        pauses[..2].fill(Duration::from_millis(100));
-        let served = serve(&pauses).await;
-        assert_eq!(served[2..4], [(0, 3_000, true); 2]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn stalled_clients_lose_their_turns_to_waiting_queries() {
-        let served = serve(&[&[STALLED; 18][..], &[Duration::ZERO]].concat()).await;
-        assert_eq!(served[..2], [(0, 10_000, false); 2]);
-        assert_eq!(served[18], (1_000, 1_000, true));
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

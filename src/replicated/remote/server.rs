@@ -1,5 +1,8 @@
 //! Answers the requests of clients in other processes, through the node's own handle.
 
+#[cfg(test)]
+mod tests;
+
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -9,14 +12,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{Either, select, try_join_all};
 use tokio::io::AsyncReadExt;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
 use super::patience::Patience;
 use super::query_threads::{QueryThreads, Turn};
-use super::reply_budget::{MAX_SMALL_REPLY, ReplyBudget};
+use super::reply_budget::{MAX_SMALL_REPLY, QueryId, ReplyBudget, Room};
 use super::{
     IDLE_TIMEOUT, KEEPALIVE_INTERVAL, MAX_LANES, MAX_REQUEST, MAX_RESPONSE, Request, Response,
-    SEND_TIMEOUT, check_len, frame, receive, send, send_frame,
+    SEND_TIMEOUT, check_len, receive, send, send_frame,
 };
 use crate::leadership::Leadership;
 use crate::raft::SessionRequest;
@@ -30,6 +34,9 @@ use crate::types::id::NodeId;
 /// How long a query keeps the state locked while it waits for a thread. Without this time, only one quick query per thread would run
 /// between two batches of commands. Without its end, a backlog of slow queries would hold up the commands.
 const MAX_LOCKED_WAIT: Duration = Duration::from_millis(10);
+
+/// How many requests are read and answered at once, which bounds their memory. Further ones wait in their sockets.
+const MAX_REQUESTS: usize = 256;
 
 /// Answers an encoded query.
 pub(in crate::replicated) type QueryFn<T> = fn(&T, &[u8]) -> Result<Vec<u8>, String>;
@@ -49,7 +56,20 @@ pub(in crate::replicated) struct Server<T> {
     node_id: NodeId,
     queries: Arc<OnceLock<QueryFn<T>>>,
     query_threads: QueryThreads,
-    reply_budget: ReplyBudget,
+    reply_budget: Arc<ReplyBudget>,
+    request_slots: Semaphore,
+}
+
+/// What one request holds until its response is sent.
+struct Exchange<'a> {
+    /// Released while the request depends on slow readers, so that it delays no small request.
+    slot: Option<SemaphorePermit<'a>>,
+    room: Room,
+    request_len: usize,
+    /// Whether the node can spare the connection while the request waits for room.
+    may_wait: bool,
+    /// Set while the query runs. At other times the client gets no keepalives, so that it moves to another node.
+    is_running: &'a AtomicBool,
 }
 
 impl<T: StateMachine> Server<T> {
@@ -65,20 +85,31 @@ impl<T: StateMachine> Server<T> {
             node_id,
             queries,
             query_threads: QueryThreads::new(),
-            reply_budget: ReplyBudget::new(),
+            reply_budget: Arc::new(ReplyBudget::new(MAX_RESPONSE)),
+            request_slots: Semaphore::new(MAX_REQUESTS),
         }
     }
 
     /// Reads the request that follows this length, and responds to it.
-    pub(super) async fn serve(&self, socket: &mut ClientSocket, len: u32) -> io::Result<()> {
+    pub(super) async fn serve(
+        &self,
+        socket: &mut ClientSocket,
+        len: u32,
+        may_wait: bool,
+    ) -> io::Result<()> {
+        let slot = self.request_slots.acquire().await.ok();
         let mut patience = Patience::new(IDLE_TIMEOUT, Some(Instant::now() + IDLE_TIMEOUT));
         let request = receive(socket, len, MAX_REQUEST, &mut patience).await?;
         let is_running = AtomicBool::new(false);
-        let mut result = pin!(async {
-            let mut turn = None;
-            (self.respond(request, &is_running, &mut turn).await, turn)
-        });
-        let (result, turn) = loop {
+        let mut exchange = Exchange {
+            slot,
+            room: Room::default(),
+            request_len: len as usize,
+            may_wait,
+            is_running: &is_running,
+        };
+        let mut result = pin!(self.respond(request, &mut exchange));
+        let result = loop {
             match select(
                 &mut result,
                 pin!(timeout(KEEPALIVE_INTERVAL, socket.read_u8())),
@@ -97,15 +128,15 @@ impl<T: StateMachine> Server<T> {
                 timeout(SEND_TIMEOUT, send_frame(socket, &0_u32.to_be_bytes())).await??;
             }
         };
-        if let Some(turn) = turn {
-            let frame = frame(&self.response(result))?;
-            return self
-                .reply_budget
-                .send(socket, &frame, turn, &self.query_threads)
-                .await;
-        }
         let mut patience = Patience::new(SEND_TIMEOUT, None);
-        send(socket, &self.response(result), &mut patience).await
+        for part in self.response(result).into_frame()? {
+            let sent = send(socket, &part, &mut patience).await;
+            if patience.has_run_out() {
+                return Err(io::Error::other("the client has stopped reading its reply"));
+            }
+            sent?;
+        }
+        Ok(())
     }
 
     pub(super) fn response(&self, result: Result<Option<Bytes>, RequestError>) -> Response {
@@ -116,39 +147,90 @@ impl<T: StateMachine> Server<T> {
         }
     }
 
-    /// Runs a query on another thread, so that this one keeps serving clients. Sets `is_running` when the query starts. Until then,
-    /// the client can move to another node without running it twice. A large reply keeps the turn, for the [`ReplyBudget`].
+    /// Waits for room for a reply of `len` bytes, and then for a thread. Without `len`, the query's last reply gives the estimate.
+    async fn await_turn(
+        &self,
+        query: QueryId,
+        len: Option<usize>,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<(Room, Turn), RequestError> {
+        let len = loop {
+            if let Some(len) = len.or_else(|| self.reply_budget.estimate(query)) {
+                break len;
+            }
+            let turn = self.query_threads.turn().await;
+            // When many clients send the same query at once, the first replies reveal its size during that wait.
+            if self.reply_budget.estimate(query).is_none() {
+                return Ok((Room::default(), turn));
+            }
+        };
+        let room = match self.reply_budget.try_reserve(len) {
+            Some(room) => room,
+            None if exchange.may_wait => {
+                // Only its slot bounds the memory of a request that is large itself.
+                exchange
+                    .slot
+                    .take_if(|_| exchange.request_len <= MAX_SMALL_REPLY);
+                self.reply_budget.reserve(len).await
+            }
+            None => {
+                let problem = "the node is busy with large replies: make fewer large queries at once, or split their replies";
+                return Err(RequestError::Unavailable(problem.to_owned()));
+            }
+        };
+        Ok((room, self.query_threads.large_turn().await))
+    }
+
+    /// Runs a query on another thread, so that this one keeps serving clients. If the [`ReplyBudget`] discards the reply, the query runs
+    /// once more, with room for any reply.
     async fn run_query(
         &self,
         answer: QueryFn<T>,
         query: Bytes,
-        is_running: &AtomicBool,
-    ) -> Result<(Bytes, Option<Turn>), RequestError> {
-        let stored = self.handle.confirmed_state().await?;
-        let mut waiting = pin!(self.query_threads.turn());
-        let (turn, stored) = match timeout(MAX_LOCKED_WAIT, &mut waiting).await {
-            Ok(turn) => (turn, stored),
-            Err(_) => {
-                drop(stored);
-                let turn = waiting.await;
-                (turn, self.handle.lock_state(self.handle.deadline()).await?)
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Bytes, RequestError> {
+        let (id, mut len) = (crc32fast::hash(&query), None);
+        loop {
+            let ((room, turn), stored) = {
+                let stored = self.handle.confirmed_state().await?;
+                let mut waiting = pin!(self.await_turn(id, len, exchange));
+                match timeout(MAX_LOCKED_WAIT, &mut waiting).await {
+                    Ok(granted) => (granted?, stored),
+                    Err(_) => {
+                        drop(stored);
+                        (
+                            waiting.await?,
+                            self.handle.lock_state(self.handle.deadline()).await?,
+                        )
+                    }
+                }
+            };
+            let (budget, query) = (Arc::clone(&self.reply_budget), query.clone());
+            // The reply must have its room before the turn ends, or unaccounted replies could pile up.
+            let run = move || {
+                let reply = answer(&stored.state, &query).map_err(RequestError::Invalid)?;
+                let reply = check_len("reply", reply, MAX_RESPONSE)?;
+                Ok(budget
+                    .admit(id, reply.len(), room)
+                    .map(|room| (reply, room)))
+            };
+            exchange.is_running.store(true, Relaxed);
+            let admitted = self.query_threads.run(turn, run).await;
+            exchange.is_running.store(false, Relaxed);
+            let panicked = || Err(RequestError::Invalid("the query panicked".to_owned()));
+            if let Some((reply, room)) = admitted.unwrap_or_else(panicked)? {
+                exchange.slot.take_if(|_| !room.is_empty());
+                exchange.room = room;
+                return Ok(reply);
             }
-        };
-        is_running.store(true, Relaxed);
-        let query = move |turn| {
-            let reply = answer(&stored.state, &query).map_err(RequestError::Invalid)?;
-            let turn = (reply.len() > MAX_SMALL_REPLY).then_some(turn);
-            Ok((check_len("reply", reply, MAX_RESPONSE)?, turn))
-        };
-        let reply = self.query_threads.run(turn, query).await;
-        reply.unwrap_or_else(|| Err(RequestError::Invalid("the query panicked".to_owned())))
+            len = Some(MAX_RESPONSE);
+        }
     }
 
     async fn respond(
         &self,
         request: Option<Request>,
-        is_running: &AtomicBool,
-        kept_turn: &mut Option<Turn>,
+        exchange: &mut Exchange<'_>,
     ) -> Result<Option<Bytes>, RequestError> {
         let invalid = |problem: &str| RequestError::Invalid(problem.to_owned());
         let proposal = match request.ok_or_else(|| {
@@ -186,9 +268,7 @@ impl<T: StateMachine> Server<T> {
                 let answer = answer.ok_or_else(|| {
                     invalid("the node serves no queries: call `Replicated::serve_queries` on it")
                 })?;
-                let (reply, turn) = self.run_query(*answer, query, is_running).await?;
-                *kept_turn = turn;
-                return Ok(Some(reply));
+                return self.run_query(*answer, query, exchange).await.map(Some);
             }
         };
         match self.handle.submit(proposal, self.handle.deadline()).await? {
@@ -200,90 +280,6 @@ impl<T: StateMachine> Server<T> {
             WriteResult::Applied(answer) => Ok(Some(answer)),
             WriteResult::Expired { may_have_run: true } => Err(RequestError::expired()),
             WriteResult::Expired { .. } => Ok(None),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::StreamExt;
-    use serde::{Deserialize, Serialize};
-    use tokio::io::{AsyncWriteExt, duplex};
-    use tokio::time::sleep;
-
-    use super::*;
-    use crate::Config;
-    use crate::raft::{LogLimits, MemoryLog, Raft};
-
-    /// The length of each reply.
-    #[derive(Default, Serialize, Deserialize)]
-    struct Length(usize);
-
-    impl StateMachine for Length {
-        type Command = usize;
-        type Answer = ();
-
-        fn apply(&mut self, len: usize, _: u32) {
-            self.0 = len;
-        }
-    }
-
-    fn server() -> Server<Length> {
-        let config = Config::new("a", ["a"]).unwrap();
-        let mut raft = Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap();
-        let ((handle, applying), id) = (raft.replicate(), raft.node_id().clone());
-        let server = Server::new(handle, raft.leadership(), id, Arc::default());
-        tokio::spawn(applying);
-        tokio::spawn(raft.count());
-        server
-    }
-
-    async fn query(server: &Server<Length>) -> (Bytes, Option<Turn>) {
-        let is_running = AtomicBool::new(false);
-        let reply = server.run_query(|it, _| Ok(vec![0; it.0]), Bytes::new(), &is_running);
-        reply.await.unwrap()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_request_that_trickles_in_times_out() {
-        let (near, mut far) = duplex(1);
-        tokio::spawn(async move {
-            while far.write_u8(0).await.is_ok() {
-                sleep(IDLE_TIMEOUT / 3).await;
-            }
-        });
-        let (mut socket, began): (ClientSocket, _) = (Box::new(near), Instant::now());
-        server().serve(&mut socket, 8).await.unwrap_err();
-        assert_eq!(began.elapsed(), IDLE_TIMEOUT);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_command_overtakes_a_query_only_if_that_query_waits_long_for_a_thread() {
-        for (wait, expected) in [(MAX_LOCKED_WAIT / 2, 1), (MAX_LOCKED_WAIT * 2, 2)] {
-            let (server, mut turns) = (server(), Vec::new());
-            server.handle.write(1).await.unwrap();
-            while let Ok(turn) = timeout(wait, server.query_threads.turn()).await {
-                turns.push(turn);
-            }
-            let write = async {
-                sleep(Duration::from_millis(1)).await;
-                server.handle.write(2).await.unwrap();
-            };
-            let other_queries = async {
-                sleep(wait).await;
-                drop(turns);
-            };
-            let ((reply, _), (), ()) = tokio::join!(query(&server), write, other_queries);
-            assert_eq!(reply.len(), expected, "{wait:?}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_a_large_reply_can_make_other_queries_wait() {
-        let server = server();
-        for (len, keeps_turn) in [(MAX_SMALL_REPLY, false), (MAX_SMALL_REPLY + 1, true)] {
-            server.handle.write(len).await.unwrap();
-            assert_eq!(query(&server).await.1.is_some(), keeps_turn);
         }
     }
 }

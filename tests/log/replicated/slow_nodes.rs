@@ -234,24 +234,27 @@ async fn a_large_reply_on_a_slow_link_is_sent_once() {
 
 #[tokio::test]
 #[ignore = "second level: `tests/long` runs it"]
-async fn clients_that_stop_reading_hold_limited_memory_and_give_way_to_others() {
+async fn more_large_queries_than_connections_leave_room_for_small_requests() {
+    // On Linux, the node is then full with 72 connections.
     if !in_own_process(256) {
         return;
     }
-    let log = support::traces::listen_everywhere(tracing::Level::DEBUG);
+    let log = support::traces::listen_everywhere(tracing::Level::WARN);
     let folder = Folder::new();
     with_node(alone(&folder), async move |node| {
         let mut stalled = Vec::new();
-        for _ in 0..16 {
+        for count in 1..=80 {
             let mut socket = Socket::dial(node).await;
             // Asks for 8 MiB, which is more than the kernel buffers.
             socket.send(&[2, 5, 0xce, 0, 0x80, 0, 0]).await;
             stalled.push(socket);
+            until(|| QUERIES.load(SeqCst) >= count.min(20)).await;
+            real_pause(20).await;
         }
-        until(|| QUERIES.load(SeqCst) == 16).await;
-        // Eight replies fill the budget, and the other eight keep all turns.
-        assert_eq!(client([node]).read(1).await.unwrap(), "x");
-        assert!(log.count("the client has stopped reading") > 0);
+        let small = client([node]);
+        assert_eq!(log.count("refused a client"), 0);
+        assert_eq!(small.read(1).await.unwrap(), "x");
+        small.write(()).await.unwrap();
     })
     .await;
 }

@@ -13,6 +13,7 @@
     expect(dead_code, unused_imports, reason = "only `Replicated` has a relay")
 )]
 
+mod abandoned;
 mod activity;
 mod entries;
 mod forwarded;

@@ -9,6 +9,7 @@ use std::time::Instant;
 use bytes::{Buf, Bytes};
 use tokio::sync::oneshot;
 
+use super::abandoned::Abandoned;
 use super::entries::{Key, Outcome, WINDOW, open_proposal};
 use super::loss::{LossDetector, Sent};
 use super::{FIRST_RETRY, Outbox, Report, remote_leader};
@@ -88,7 +89,8 @@ impl InFlight {
 
     /// Marks the write as sent. Returns `false` if its caller has given up first.
     fn commit_to_sending(&self) -> bool {
-        (self.caller.as_ref()).is_none_or(|(ticket, _)| ticket.decide(Ticket::SENT))
+        !self.is_abandoned()
+            && (self.caller.as_ref()).is_none_or(|(ticket, _)| ticket.decide(Ticket::SENT))
     }
 }
 
@@ -110,10 +112,11 @@ enum OwnSession {
 #[derive(Debug)]
 pub(super) struct Writes {
     queue: Receiver<WriteRequest>,
-    /// A command that waits for this node's session, or for room in the session's window.
+    /// A write that waits for a slot, for this node's session, or for room in the session's window.
     blocked: Option<WriteRequest>,
     in_flight: BTreeMap<Key, InFlight>,
     bytes: usize,
+    abandoned: Abandoned,
     /// The writes in flight that are due to be sent.
     due: Vec<Key>,
     session: OwnSession,
@@ -132,6 +135,7 @@ impl Writes {
             blocked: None,
             in_flight: BTreeMap::new(),
             bytes: 0,
+            abandoned: Abandoned::default(),
             due: Vec::new(),
             session: OwnSession::Closed,
             nonce: seed,
@@ -156,7 +160,7 @@ impl Writes {
 
     fn on_outcome(&mut self, now: Instant, Outcome { key, answer }: Outcome) {
         let Some(write) = self.in_flight.remove(&key) else {
-            return;
+            return self.abandoned.remove(key);
         };
         self.bytes -= write.proposal.len();
         if let Some(sent) = &write.sent {
@@ -190,7 +194,8 @@ impl Writes {
         cx: &mut Context<'_>,
     ) {
         self.find_lost(now, log, applied);
-        while !self.is_full() {
+        // Even a full node discards the queued writes that nobody waits for, because they would delay a stop.
+        loop {
             let receive = || self.queue.poll_recv(cx).map(|(request, _)| request);
             let Poll::Ready(request) = self.blocked.take().map_or_else(receive, Poll::Ready) else {
                 break;
@@ -206,7 +211,8 @@ impl Writes {
     }
 
     fn is_full(&self) -> bool {
-        self.in_flight.len() >= WINDOW as usize || self.bytes >= MAX_BYTES
+        self.in_flight.len() + self.abandoned.count() >= WINDOW as usize
+            || self.bytes + self.abandoned.bytes() >= MAX_BYTES
     }
 
     /// Whether a new write would be taken from the queue.
@@ -218,6 +224,7 @@ impl Writes {
     fn accept(&mut self, request: WriteRequest) -> Result<(), WriteRequest> {
         let (key, proposal) = match &request.proposal {
             _ if request.reply.is_closed() => return Ok(()),
+            _ if self.is_full() => return Err(request),
             Proposal::Open => self.next_open(),
             Proposal::InSession(command) => keyed(command),
             &Proposal::Close(session) => (Key::Close { session }, Session::new(session).close()),
@@ -276,6 +283,7 @@ impl Writes {
             }
             return;
         }
+        self.abandoned.remove(key);
         self.bytes += proposal.len();
         let write = InFlight {
             proposal,
@@ -287,7 +295,7 @@ impl Writes {
         self.due.push(key);
     }
 
-    /// Drops the writes that nobody waits for, and marks those as due that the leader may never have received.
+    /// Sets aside the writes that nobody waits for, and marks those as due that the leader may never have received.
     fn find_lost<I: Id>(&mut self, now: Instant, log: &Replication<I>, applied: u64) {
         let (term, is_remote) = (log.state().term(), remote_leader(log).is_some());
         let is_time =
@@ -300,7 +308,15 @@ impl Writes {
             let before = self.checked.replace((term, now, log.commit()));
             before.is_none_or(|(_, _, commit)| applied >= commit)
         };
-        self.in_flight.retain(|_, write| !write.is_abandoned());
+        self.in_flight.retain(|key, write| {
+            let is_abandoned = write.is_abandoned();
+            if is_abandoned && let Some(sent) = write.sent {
+                self.abandoned.insert(*key, write.proposal.len(), sent);
+            }
+            !is_abandoned
+        });
+        let is_overdue = |sent: &Sent| sent.term() != term || self.loss.is_late(now, sent);
+        (self.abandoned).remove_lost(applied, log.last().index, is_overdue);
         self.bytes = self.in_flight.values().map(|it| it.proposal.len()).sum();
         self.due.clear();
         let mut late = Vec::new();

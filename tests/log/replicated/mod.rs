@@ -1,5 +1,6 @@
 //! Typed state that any node writes and reads: on virtual time here, and with real sockets and disks in the modules.
 
+mod abandoned;
 mod any_value;
 mod backups;
 mod bursts;

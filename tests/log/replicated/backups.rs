@@ -212,3 +212,17 @@ async fn a_node_with_an_empty_disk_does_not_replace_a_backup_by_an_empty_state()
     assert!(error.to_string().contains("has loaded no state"), "{error}");
     assert_eq!(fs::read_to_string(&file).unwrap(), "good");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_read_before_the_first_write_waits_only_until_the_node_has_caught_up() {
+    let mut group = Group::new(3, LogLimits::default());
+    let banks = [1, 2, 3].map(|id| start::<Bank>(&mut group, id));
+    for bank in &banks {
+        let read = bank.read_stale(|it| (it.total(), bank.is_caught_up()));
+        assert_eq!(group.until(read).await, Ok((0, true)));
+    }
+    group.nodes.retain(|id, _| *id == 2);
+    group.run(ms(5_000)).await;
+    let folder = Folder::new();
+    banks[1].backup_stale(folder.join("backup")).await.unwrap();
+}

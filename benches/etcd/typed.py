@@ -5,13 +5,15 @@
     benches/etcd/typed.py --sizes [1 10 100] [--busy PROCESSES] [--folder DIR]
 
 The typed API runs twice: with a `HashMap`, and with an `imbl::HashMap` and `StateMachine::cheap_copy`. `--kinds plain` or
-`--kinds copy` selects one of them. With `--baseline PATH`, another build of `typed_node` takes its turns in the same run.
+`--kinds copy` selects one of them. Each runs with the system's allocator and with jemalloc, unless `--allocators` selects one.
+With `--baseline PATH`, another build of `typed_node` takes its turns in the same run.
 
 **Beside etcd.** All rows have 64 callers, each of which waits for its answer. Over HTTP and gRPC, they are spread evenly over all
 three nodes, and send the same keys and the same JSON. The typed nodes parse it, and etcd stores it as it is. Over gRPC, the callers
 have a connection each, or share eight. All sides sync before they acknowledge. A typed cluster runs only during its own turn, because
 its snapshots and comparisons would take CPU time from etcd. Rates and latencies are the medians of the rounds. CPU time
-is that of all three servers in all rounds, including the snapshots that a load has begun.
+is that of all three servers in all rounds, including the snapshots that a load has begun. `--writes-only` measures only the typed
+API's writes over HTTP, and etcd's over gRPC with a connection for each caller.
 
 **Sizes.** For each size, one caller overwrites the whole state in commands of 100 kB, until every node has taken two snapshots. The pause is the longest
 write of a second caller in that time. Memory is the peak of any node, disk is the largest data directory afterwards, and a restart
@@ -21,7 +23,7 @@ lasts from the start of a killed follower to its first linearizable read, about 
 until every node has taken three snapshots. Disk and memory are the peaks of any node. The time is the longest that a background thread
 has spent on one snapshot or comparison.
 
-It has the needs of `kv.py`, and ends only the processes that it has started.
+It has the needs of `kv.py`, and jemalloc needs `make`. It ends only the processes that it has started.
 """
 
 import argparse
@@ -40,7 +42,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from itertools import product
+from itertools import islice, product
 from pathlib import Path
 
 from clusters import ROOT, Cluster, Etcds, Member, build, find_etcd, now
@@ -49,6 +51,8 @@ from kv import SHARED, Kvs, Side, disk, load_average
 CALLERS = 64
 USERS_PER_MEGABYTE = 4_500  # as MessagePack, with their keys
 KINDS = {"plain": "typed", "copy": "typed with `cheap_copy`"}
+ALLOCATORS = {"system": "", "jemalloc": "jemalloc: "}  # with the prefixes of their rows
+BASELINE = "baseline: "
 TARGETS = ["--package=streamraft-benches", "--package=example-kv", "--example=typed_node", "--example=kv_bench"]
 RATIOS = [*(("HTTP, writes", f"etcd, {api}, writes") for api in ("gRPC", "gRPC, shared", "HTTP")), ("HTTP, reads", "etcd, gRPC, reads")]
 
@@ -175,7 +179,7 @@ def with_cpu(cluster: Cluster, load: Callable[[], Figures]) -> Figures:
     return {**figures, "count": count, "cpu": cpu_seconds(cluster.members) - before}
 
 
-def typed_turn(name: str, nodes: Nodes, bench: str, seconds: float) -> Rows:
+def typed_turn(name: str, nodes: Nodes, bench: str, seconds: float, rows: int | None) -> Rows:
     nodes.start()
     nodes.settle()
     http = Users(nodes.users, f"{name}, HTTP", nodes, bench, "at")
@@ -185,15 +189,15 @@ def typed_turn(name: str, nodes: Nodes, bench: str, seconds: float) -> Rows:
         "in the leader's process, writes": partial(nodes.burst, 0, seconds / 8),
         "in a follower's process, writes": partial(nodes.burst, 1, seconds / 8),
     }
-    for row, load in loads.items():
+    for row, load in islice(loads.items(), rows):
         before, figures = nodes.captures(), with_cpu(nodes, load)
         yield f"{name}, {row}", {**figures, "captures": nodes.captures() - before}
     nodes.end()
 
 
-def etcd_turn(sides: list[Users], seconds: float) -> Rows:
+def etcd_turn(sides: list[Users], seconds: float, rows: int | None) -> Rows:
     grpc, shared, http = sides
-    for side, reads, share in [(grpc, 0, 1), (shared, 0, 1), (http, 0, 0.5), (grpc, 100, 0.125)]:
+    for side, reads, share in [(grpc, 0, 1), (shared, 0, 1), (http, 0, 0.5), (grpc, 100, 0.125)][:rows]:
         yield f"{side.name}, {'reads' if reads else 'writes'}", with_cpu(side.cluster, partial(side.measure, reads, seconds * share))
 
 
@@ -208,16 +212,16 @@ def compare(options: argparse.Namespace, builds: Builds, folder: Path) -> None:
         Users(users, "etcd, gRPC, shared", etcds, grpc, "etcd", "http://", [f"--channels={SHARED}"]),
         Users(users, "etcd, HTTP", etcds, bench, "etcd"),
     ]
-    turns = []
+    turns, rows = [], 1 if options.writes_only else None
     for (prefix, node), kind in product(builds.items(), options.kinds):
         nodes = Nodes(node, folder / f"typed-{len(turns)}", kind, options.megabytes)
         nodes.start()
         nodes.overwrite(users)
         nodes.end()
-        turns.append(partial(typed_turn, prefix + KINDS[kind], nodes, bench, options.seconds))
+        turns.append(partial(typed_turn, prefix + KINDS[kind], nodes, bench, options.seconds, rows))
     etcds.start()
     sides[0].run("--users", "--requests=1")  # writes each key once
-    turns.append(partial(etcd_turn, sides, options.seconds))
+    turns.append(partial(etcd_turn, sides, options.seconds, rows))
 
     found: dict[str, list[Figures]] = defaultdict(list)
     rng = random.Random(1)
@@ -237,11 +241,17 @@ def print_comparison(found: dict[str, list[Figures]]) -> None:
         captures = f"{sum(it['captures'] for it in rounds):.0f}" if "captures" in rounds[0] else ""
         cpu = 1e6 * sum(it["cpu"] for it in rounds) / sum(it["count"] for it in rounds)
         print(f"| {name} | {rate:,.0f} | {p99:,.1f} | {longest:,.0f} ({each}) | {cpu:,.0f} | {captures} |")
-    print("\n| row | relative to | median (range) |\n|---|---|---|")
+    print("\n| row | relative to | rate: median (range) | longest: ratio of the medians | rounds with a shorter longest |\n|---|---|---|---|---|")
     pairs = [(name, other) for name in sorted(found) for row, other in RATIOS if name.endswith(row) and not name.startswith("etcd")]
+    pairs += [pair for name in sorted(found) for pair in [(ALLOCATORS["jemalloc"] + name, name), (name, BASELINE + name)]]
     for name, other in pairs:
-        ratios = [ours["per_second"] / theirs["per_second"] for ours, theirs in zip(found[name], found[other])]
-        print(f"| {name} | {other} | {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}) |")
+        if name in found and other in found:
+            rounds = list(zip(found[name], found[other]))
+            ratios = [ours["per_second"] / theirs["per_second"] for ours, theirs in rounds]
+            rate = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+            longest, other_longest = (statistics.median(it["max_ms"] for it in found[row]) for row in (name, other))
+            wins = sum(ours["max_ms"] < theirs["max_ms"] for ours, theirs in rounds)
+            print(f"| {name} | {other} | {rate} | {longest / other_longest:.2f} | {wins} of {len(rounds)} |")
 
 
 def measure_size(nodes: Nodes) -> list[str]:
@@ -321,6 +331,13 @@ def print_sizes(sizes: list[float], kinds: list[str], busy: int, builds: Builds,
         shutil.rmtree(nodes.folder)
 
 
+def build_node(allocator: str) -> str:
+    """Returns a copy of the program, because cargo writes the builds for both allocators to the same path."""
+    features = ["--features=streamraft-benches/jemalloc"] if allocator == "jemalloc" else []
+    program = build("typed_node", *TARGETS, *features)
+    return shutil.copy(program, f"{program}.{allocator}")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description="Compares the typed API with etcd, or measures the cost of large states.")
     parser.add_argument("--rounds", type=int, default=3, help="how often each row is measured")
@@ -329,16 +346,20 @@ def main() -> None:
     parser.add_argument("--sizes", type=float, nargs="*", metavar="MB", help="measure these sizes instead, by default 1, 10 and 100")
     parser.add_argument("--busy", type=int, default=0, metavar="PROCESSES", help="with --sizes, measure peaks beside busy processes")
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=list(KINDS), help="which maps hold the state")
+    parser.add_argument("--allocators", nargs="+", choices=ALLOCATORS, default=list(ALLOCATORS), help="which allocators the nodes use")
+    parser.add_argument("--writes-only", action="store_true", help="measure only writes over HTTP, and etcd's over gRPC")
     parser.add_argument("--baseline", type=os.path.abspath, help="another build of typed_node, to compare with")
     parser.add_argument("--folder", type=os.path.abspath, help="a directory on the disk to measure")
     parser.add_argument("--node", type=os.path.abspath, help="the example typed_node, built already")
+    parser.add_argument("--jemalloc-node", type=os.path.abspath, help="typed_node with the feature jemalloc, built already")
     parser.add_argument("--bench", type=os.path.abspath, help="the example kv_bench, built already")
     parser.add_argument("--grpc", type=os.path.abspath, help="benches/etcd/grpc, built already")
     parser.add_argument("--etcd", type=os.path.abspath, help="an etcd server, 3.4 or newer")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that `finally` runs
-    builds = {"baseline: ": options.baseline} if options.baseline else {}
-    builds[""] = options.node or build("typed_node", *TARGETS)
+    builds = {BASELINE: options.baseline} if options.baseline else {}
+    built = {"system": options.node, "jemalloc": options.jemalloc_node}
+    builds |= {ALLOCATORS[it]: built[it] or build_node(it) for it in options.allocators}
     folder = Path(tempfile.mkdtemp(prefix="streamraft-typed-", dir=options.folder))
     try:
         if options.sizes is None:

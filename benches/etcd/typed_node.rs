@@ -1,7 +1,7 @@
 //! One node of a replicated map of user records, for `typed.py`. The `NODE_*` variables configure it.
 //!
 //! `typed_node plain PORT` keeps the records in a `HashMap`. `typed_node copy PORT` keeps them in an `imbl::HashMap`, and implements
-//! `StateMachine::cheap_copy`.
+//! `StateMachine::cheap_copy`. The feature `jemalloc` replaces the system's allocator.
 //!
 //! | request | effect |
 //! |---|---|
@@ -32,6 +32,10 @@ use serde_json::json;
 use streamraft::Leadership;
 use streamraft::replicated::{Replicated, ReplicatedHandle, StateMachine};
 use tokio::net::TcpListener;
+
+#[cfg(feature = "jemalloc")]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 type Failure = Box<dyn Error + Send + Sync>;
 type Response = Result<String, (StatusCode, String)>;

@@ -117,6 +117,7 @@ part_seeds() {
     STREAMRAFT_SEEDS=40 run --test log
   fi
   with_seeds 100 10000 run --test log -- properties::
+  with_seeds 100 10000 run --test transport -- procedures::removed_nodes
 }
 
 part processes shared 'real processes under pauses, kills, and faults of networks, disks and clocks'

@@ -312,7 +312,7 @@ impl<I: Id> AdaptiveLease<I> {
             ),
             Cause::Stall => tracing::warn!(
                 ?node,
-                "this node was starved of CPU or blocked, so leases and failovers may take longer until the delays stop: give it a CPU request, and do not block its thread"
+                "this node was starved of CPU or blocked, so leases and failovers may take longer until the delays stop: give it a CPU request, and do not block its thread; the node runs only while it is polled"
             ),
         }
     }

@@ -253,7 +253,7 @@ impl App {
                 }
             }
             Err(error) if plan.is_gentle() => {
-                ledger.fail(Safety::NoState, format!("p{pid}: {error}"))
+                ledger.fail(Safety::NoState, format!("p{pid}: {error}"));
             }
             Err(error) => ledger.note(Some(pid), error.to_string()),
         }

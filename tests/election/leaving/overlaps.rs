@@ -89,7 +89,7 @@ fn a_removed_leader_either_applies_a_second_list_or_refuses_it() -> Result<(), F
             cluster.run(ms(pause))?;
             let (request, mut answer) = (Command::SetNodes(list.clone()), Ok(()));
             cluster.call(&1, |node, now| {
-                answer = node.handle(now, request.clone().into())
+                answer = node.handle(now, request.clone().into());
             })?;
             if let Err(error) = answer {
                 assert_eq!(error, Error::NoSay);

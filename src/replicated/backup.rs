@@ -216,7 +216,15 @@ async fn write_log(
     fs::create_dir_all(directory)?;
     // An interrupted restore may have left files here.
     fs::remove_dir_all(directory)?;
-    fs::create_dir(directory)?;
+    let builder = &mut fs::DirBuilder::new();
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+
+        // This directory will replace the node's, so it must not be open to more users.
+        builder.mode(fs::metadata(&parts.directory)?.mode() & 0o777);
+    }
+    builder.create(directory)?;
     let mut log = DiskLog::open(directory, parts.election.node_id(), parts.cluster())?;
     // A cluster that has never applied an entry has nothing to restore.
     if position.index > 0 {

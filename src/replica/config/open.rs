@@ -26,7 +26,7 @@ impl ReplicaConfig {
     }
 
     /// Converts these settings into the parts for a custom node, such as a `Raft`: the election settings, the mesh
-    /// builder, and a subdirectory of the data directory for this node.
+    /// builder, and a subdirectory of the data directory for this node. On Unix, a new subdirectory is closed to users outside its group.
     ///
     /// ```no_run
     /// # #[cfg(feature = "raft-redb")]
@@ -52,7 +52,11 @@ impl ReplicaConfig {
         let peers = this.parse_peers()?;
         let me = this.listed_id(&peers)?;
         let folder = this.vote_file(&me)?.with_extension("node");
-        std::fs::create_dir_all(&folder).map_err(|error| {
+        let mut builder = std::fs::DirBuilder::new();
+        // The log holds the application's data. The group keeps its access, because Kubernetes shares a volume through `fsGroup`.
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o770);
+        builder.recursive(true).create(&folder).map_err(|error| {
             let problem = format!("{}: {error}", folder.display());
             invalid_setting(this.name("data_dir"), problem)
         })?;

@@ -226,3 +226,40 @@ async fn a_stale_read_before_the_first_write_waits_only_until_the_node_has_caugh
     let folder = Folder::new();
     banks[1].backup_stale(folder.join("backup")).await.unwrap();
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_new_directory_is_closed_to_other_users_and_an_existing_one_keeps_its_mode() {
+    use std::os::unix::fs::PermissionsExt;
+
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    for (umask, existing, expected) in [
+        (0o022, Some(0o700), 0o700),
+        (0o022, Some(0o755), 0o755),
+        (0o022, None, 0o750),
+        (0o002, None, 0o770),
+        (0o077, None, 0o700),
+    ] {
+        rustix::process::umask(umask.into());
+        for is_restored in [false, true] {
+            let folder = Folder::new();
+            let (directory, file) = (folder.join("local.node"), folder.join("backup"));
+            if let Some(mode) = existing {
+                fs::create_dir(&directory).unwrap();
+                fs::set_permissions(&directory, fs::Permissions::from_mode(mode)).unwrap();
+            }
+            if is_restored {
+                fs::write(&file, sample("store/replicated_backup.hex")).unwrap();
+                Replicated::<Bank>::restore(alone(&folder), &file)
+                    .await
+                    .unwrap();
+            } else {
+                drop(Replicated::<Bank>::new(alone(&folder)).unwrap());
+            }
+            let mode = fs::metadata(&directory).unwrap().permissions().mode() & 0o777;
+            assert_eq!(mode, expected, "umask {umask:o}, restored: {is_restored}");
+        }
+    }
+}

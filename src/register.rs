@@ -71,7 +71,7 @@
 //!   it has been replicated.
 //! - **Exclude the table from migration tools** that drop unknown tables. If the table is dropped anyway, a starting
 //!   replica detects the running ones by their connections and waits for one lifetime. It cannot detect them while they
-//!   are disconnected, after their statements have failed on a full server, or after a transaction pooler has closed the
+//!   are disconnected, after their failing connections have made room for new ones (see below), or after a transaction pooler has closed the
 //!   server connections that they used. It then becomes the leader immediately, alongside the old one.
 //!   To reset a service, stop its replicas and delete its row.
 //! - **Only the leader and its standbys (at most three) keep a connection open**, plus a few more while operations
@@ -84,7 +84,7 @@
 //!   connection, and closes the first one when the second one works. It also closes a connection if the server is
 //!   read-only, or has not answered for 15 s.
 //! - **A failing connection makes room for a new one** if the server is full, `pgbouncer` refuses the login, the login takes
-//!   more than 8 s, or the service has moved to another schema. This does not apply to errors that are caused by load or
+//!   more than 8 s or `connect_timeout`, or the service has moved to another schema. This does not apply to errors that are caused by load or
 //!   by a missing synchronous standby.
 //! - **`pgbouncer` is supported**, including `pool_mode = transaction`, because each operation is one transaction. It
 //!   keeps one pool per database and role, so a register that uses the application's role waits behind the
@@ -170,8 +170,8 @@
 //! - **If a host name has several IP addresses**, they are tried as for Postgres, until one accepts a TCP connection.
 //! - **Use a bucket without versioning**, or expire old versions with a lifecycle rule. The leader's renewals create
 //!   8,640 versions a day, and some `MinIO` releases reject writes once an object has 10,000 versions.
-//! - **Suspended versioning and R2** report different version ids for a write and a read, so each replica reads its first
-//!   write back. If you switch a bucket from no versioning directly to suspended, restart the replicas. Otherwise the
+//! - **Suspended versioning and R2** report different version ids for a write and a read, so a leader reads its first
+//!   renewal back. If you switch a bucket from no versioning directly to suspended, restart the replicas. Otherwise the
 //!   next failover can take a whole lifetime.
 //! - **Google Cloud Storage and Cloudflare R2** allow one write per second to an object. A throttled write (status 429)
 //!   is retried for 2 s, and the leader spaces its writes 1.1 s apart. A handover or failover that follows a write can

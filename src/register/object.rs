@@ -120,17 +120,20 @@ impl Register for Store {
         value: Vec<u8>,
     ) -> Result<Option<String>, RegisterError> {
         let began = Instant::now();
-        let Some(written) = self.put(before, value).await? else {
+        let Some(written) = self.put(before.clone(), value).await? else {
             return Ok(None);
         };
-        if let Some(version) = self.ids.predict(&written) {
+        if let Some(version) = self.ids.predict(before.as_deref(), &written) {
             return Ok(Some(version));
         }
         let read = timeout(began.elapsed() + READ_BACK_GRACE, self.read()).await;
+        if read.is_err() {
+            self.ids.skip_next_read_back();
+        }
         let Ok(Ok(Some(found))) = read else {
             // The write has succeeded, and the store accepts its version as the condition of the next one.
             tracing::debug!(
-                "a write to the register could not be read back, so the next one will be"
+                "a write to the register could not be read back, so a later one will be"
             );
             return Ok(Some(written));
         };

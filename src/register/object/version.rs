@@ -13,6 +13,7 @@
 //! So a write returns the version that a read would, which is also what replicas of earlier releases expect.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use arc_swap::ArcSwapOption;
 
@@ -47,6 +48,8 @@ pub(super) struct VersionIds {
     last_read: ArcSwapOption<IdKind>,
     /// The ids of the last write for which the PUT and the GET were seen to differ.
     last_pair: ArcSwapOption<(IdKind, IdKind)>,
+    /// Whether the next write has time to be read back. A process's first write is its takeover, during which nobody renews the shares.
+    may_read_back: AtomicBool,
 }
 
 impl VersionIds {
@@ -55,17 +58,25 @@ impl VersionIds {
     }
 
     /// The version that a read of this write would return. `None`: only a read can tell. For example, the first id after reads
-    /// without one may come from R2, or from a bucket whose versioning has just been enabled.
-    pub(super) fn predict(&self, written: &str) -> Option<String> {
+    /// without one may come from R2, or from a bucket whose versioning has just been enabled. A write that has no time for
+    /// that read assumes that the bucket is unchanged, and the next write verifies it.
+    pub(super) fn predict(&self, before: Option<&str>, written: &str) -> Option<String> {
+        let must_guess = !self.may_read_back.swap(true, Relaxed) && before.is_some();
         let (put, get) = (IdKind::of(written), *self.last_read.load_full()?);
-        let is_known = self.last_pair.load().as_deref() == Some(&(put, get));
+        let is_known = self.last_pair.load().as_deref() == Some(&(put, get))
+            || must_guess && before.map(IdKind::of) == Some(get);
         let (_, e_tag) = split(written);
         match get {
             _ if put == get => Some(written.to_owned()),
             IdKind::Absent if is_known => Some(format!(" {e_tag}")),
             IdKind::Null if is_known => Some(format!("null {e_tag}")),
-            _ => None,
+            _ => must_guess.then(|| written.to_owned()),
         }
+    }
+
+    /// Keeps slow reads from making every write time out.
+    pub(super) fn skip_next_read_back(&self) {
+        self.may_read_back.store(false, Relaxed);
     }
 
     /// Returns the version of a write that was read back. A different tag belongs to another replica's write, and must not be adopted.

@@ -141,6 +141,24 @@ async fn the_version_has_the_id_of_a_read_and_a_renewal_stays_one_request() {
 }
 
 #[tokio::test]
+async fn a_takeover_is_one_request_even_if_versioning_was_enabled_since_the_last_read() {
+    for (old, new) in [(R2, R2), (SUSPENDED, SUSPENDED), (UNVERSIONED, VERSIONED)] {
+        let (bucket, address) = Bucket::start(old);
+        let [leader, standby] = [(); 2].map(|()| open(&address, "orders").unwrap());
+        let version = renew(&leader, &address, None).await;
+        standby.read().await.unwrap();
+        bucket.lock().unwrap().ids = new;
+        let version = renew(&leader, &address, version).await;
+
+        bucket.lock().unwrap().reads = 0;
+        let version = standby.swap(version, vec![1]).await.unwrap();
+        assert_eq!(bucket.lock().unwrap().reads, 0, "{new:?}");
+        assert_eq!(version, Some(leader.read().await.unwrap().unwrap().version));
+        renew(&standby, &address, version).await;
+    }
+}
+
+#[tokio::test]
 async fn a_write_succeeds_although_reads_fail_and_the_next_one_has_the_right_id() {
     let (bucket, address) = Bucket::start(UNVERSIONED);
     let (writer, mut version) = (open(&address, "orders").unwrap(), None);

@@ -35,6 +35,9 @@ impl Room {
 pub(super) struct ReplyBudget {
     max_reply: usize,
     free_bytes: Arc<Semaphore>,
+    /// Only for replies of up to a 64th of the largest size. A query that waits for `free_bytes` claims all of them, so a few long
+    /// downloads would otherwise hold up every reply of 100 kB.
+    spare_bytes: Arc<Semaphore>,
     history: Mutex<History>,
 }
 
@@ -51,6 +54,7 @@ impl ReplyBudget {
         Self {
             max_reply,
             free_bytes: Arc::new(Semaphore::new(3 * max_reply)),
+            spare_bytes: Arc::new(Semaphore::new(max_reply / 2)),
             history: Mutex::default(),
         }
     }
@@ -67,8 +71,14 @@ impl ReplyBudget {
     }
 
     pub(super) fn try_reserve(&self, len: usize) -> Option<Room> {
-        let permit = Arc::clone(&self.free_bytes).try_acquire_many_owned(self.permits(len));
-        permit.ok().map(Some).map(Room)
+        let take = |bytes: &Arc<Semaphore>| {
+            Arc::clone(bytes)
+                .try_acquire_many_owned(self.permits(len))
+                .ok()
+        };
+        let spare = Some(&self.spare_bytes).filter(|_| len <= self.max_reply / 64);
+        let permit = take(&self.free_bytes).or_else(|| take(spare?))?;
+        Some(Room(Some(permit)))
     }
 
     /// Exchanges the room that a query has reserved for the room that its reply needs. `None`: the reply must be discarded.
@@ -108,5 +118,22 @@ impl ReplyBudget {
 
     fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_waiting_download_does_not_hold_up_replies_of_a_megabyte() {
+        let budget = ReplyBudget::new(64 << 20);
+        let _downloads = [(); 3].map(|()| budget.try_reserve(50 << 20).unwrap());
+        let mut waiting = Box::pin(budget.reserve(50 << 20));
+        assert!(futures::poll!(&mut waiting).is_pending());
+
+        let rooms = (0..100).map_while(|query| budget.admit(query, 1 << 20, Room::default()));
+        assert_eq!(Vec::from_iter(rooms).len(), 32);
+        assert!(budget.try_reserve(2 << 20).is_none());
     }
 }

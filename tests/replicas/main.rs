@@ -23,6 +23,8 @@ mod released_6d02ae6;
 mod released_aa73668;
 #[path = "../released/c45527e.rs"]
 mod released_c45527e;
+#[path = "../released/d15a140.rs"]
+mod released_d15a140;
 #[path = "../released/d1a7f9e.rs"]
 mod released_d1a7f9e;
 mod run_chances;

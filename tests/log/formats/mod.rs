@@ -269,9 +269,14 @@ async fn log_under_rules_1_opens_whole(commit: &str) {
     for node in [1, 2, 3] {
         let (recovered, entries, snapshot) = read_log(&folder, node).await;
         assert_eq!(recovered.hard_state.unwrap().membership().voters, [1, 2, 3]);
+        // The nodes of one sample did not all stop at the same entry.
+        let (last, count) = match (commit, node) {
+            ("d15a140", 2 | 3) => (64, 22),
+            _ => (63, 21),
+        };
         assert_eq!(
             (recovered.purged, recovered.last, entries),
-            (at(42), 63, 21)
+            (at(42), last, count)
         );
         assert_eq!(
             recovered.snapshot,
@@ -284,17 +289,25 @@ async fn log_under_rules_1_opens_whole(commit: &str) {
 /// The example would also answer if only two of its three logs were whole.
 #[tokio::test]
 async fn each_stored_log_of_the_example_settings_opens_whole() {
-    let folders = Vec::from_iter(releases::since("591148c").iter().map(|it| unpacked(it)));
+    let folders = Vec::from_iter(
+        releases::since("591148c")
+            .into_iter()
+            .map(|it| (unpacked(&it), it)),
+    );
     let logs = |folder| ["a", "b", "c"].map(|name| (folder, name));
-    for (folder, name) in folders.iter().flat_map(logs) {
+    for ((folder, commit), name) in folders.iter().flat_map(logs) {
         let path = folder.join(format!("settings/{name}.node"));
         let mut log = DiskLog::open(path, &id(name), "settings").unwrap();
         let recovered = log.recovered();
         let hard_state = recovered.hard_state.unwrap();
         assert_eq!(hard_state.membership().voters, ["a", "b", "c"].map(id));
         let batch = poll_fn(|cx| log.poll_read(cx, 1, 100_000)).await.unwrap();
-        // The leader's first entry, a session, and eight settings.
-        assert_eq!((recovered.last, batch.len()), (10, 10));
+        // The leader's first entry, a session, and eight settings. One follower was stopped before it had the last one.
+        let expected = match (commit.as_str(), name) {
+            ("d15a140", "b") => (9, 9),
+            _ => (10, 10),
+        };
+        assert_eq!((recovered.last, batch.len()), expected);
     }
 }
 

@@ -169,14 +169,31 @@ impl Cluster {
         pending().await // nobody runs
     }
 
+    /// Nothing takes that long, however busy the machine is.
+    fn time_limit(&self) -> Duration {
+        Duration::from_secs(60) + self.election_timeout * 8
+    }
+
+    /// Drives all nodes until `future` completes.
+    pub(crate) async fn during<T>(
+        &mut self,
+        what: &str,
+        future: impl Future<Output = T>,
+    ) -> Result<T, Failure> {
+        let limit = self.time_limit();
+        tokio::select! {
+            output = timeout(limit, future) => Ok(output.map_err(|_| format!("{what}: not within {limit:?}"))?),
+            never = self.run() => match never? {},
+        }
+    }
+
     /// Drives all nodes until `found` returns a value.
     pub(crate) async fn until<T>(
         &mut self,
         what: &str,
         found: impl Fn(&Self) -> Option<T>,
     ) -> Result<T, Failure> {
-        // Nothing takes that long, however busy the machine is.
-        let limit = Duration::from_secs(60) + self.election_timeout * 8;
+        let limit = self.time_limit();
         let search = async {
             loop {
                 if let Some(it) = found(self) {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use streamraft::{Config, NodeId, NodeState, NodeType};
+use streamraft::{Config, NodeId, NodeState};
 
 use crate::Failure;
 use crate::args::Args;
@@ -106,16 +106,15 @@ impl Story {
         let what = format!("{leader} removes {leaver}");
         let since = Instant::now();
         voters.retain(|id| *id != leaver);
-        self.cluster.node(&leader)?.set_nodes(voters.clone())?;
+        let staying = voters.iter().find(|id| **id == leader).or(voters.first());
+        let node = self.cluster.node(staying.ok_or("no voter would stay")?)?;
+        node.set_nodes(voters.clone())?;
+
+        // Keep the removed node running until a voter that stays has confirmed the change. Until then, its vote may be needed.
+        let confirmed = node.leadership().wait_for_voters(voters.clone());
+        self.cluster.during(&what, confirmed).await??;
         let arrived = |leader: &NodeState| leader.voters() == voters;
         self.agreed(&what, since, arrived).await?;
-
-        // Stop the node only when it knows that it was removed.
-        let knows = |cluster: &Cluster| {
-            let state = cluster.state(&leaver)?;
-            (state.node_type() == NodeType::Learner).then_some(())
-        };
-        self.cluster.until("the end of the removal", knows).await?;
         self.cluster.stop(&leaver).await
     }
 

@@ -46,12 +46,15 @@ use tokio::net::TcpListener;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::{Mutex, broadcast};
 use tokio::task;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// How often a process reports its state.
 const REPORT: Duration = Duration::from_millis(100);
+
+/// How long the button "Remove" waits for the cluster.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// For so long, the page shows a replica that has ended.
 const FAREWELL: Duration = Duration::from_secs(2);
@@ -217,14 +220,20 @@ impl Cluster {
                 nodes.insert(id, None);
                 let process = self.spawn(id, nodes.keys())?;
                 nodes.insert(id, Some(process));
-                self.change_members(&mut nodes).await?;
+                let voters: Vec<u64> = nodes.keys().copied().collect();
+                self.request_voters(&mut nodes, &voters).await?;
             }
             "remove" => {
-                // Kill the process first. The other nodes can remove a dead node.
+                let voters: Vec<u64> = nodes.keys().copied().filter(|it| *it != id).collect();
+                self.request_voters(&mut nodes, &voters).await?;
+                // The other nodes may need the vote of a running node until one of them has confirmed its removal.
+                if !self.has_register && matches!(nodes.get(&id), Some(Some(_))) {
+                    let confirmed = timeout(REMOVAL_TIMEOUT, self.wait_for_voters(&voters)).await;
+                    confirmed.map_err(|_| "the removal is not confirmed, so the node keeps running: restore the majority, and try again")?;
+                }
                 if let Some(mut process) = nodes.remove(&id).flatten() {
                     process.child.kill().await?;
                 }
-                self.change_members(&mut nodes).await?;
                 self.report(&json!({ "id": id, "gone": true }));
             }
             "kill" => {
@@ -286,15 +295,29 @@ impl Cluster {
     }
 
     /// Sends the new list of voters to all nodes. The leader changes one voter at a time.
-    async fn change_members(
+    async fn request_voters(
         &self,
         nodes: &mut BTreeMap<u64, Option<Process>>,
+        voters: &[u64],
     ) -> Result<(), Failure> {
         if self.has_register {
             return Ok(());
         }
-        let ids: Vec<String> = nodes.keys().map(u64::to_string).collect();
+        let ids: Vec<String> = voters.iter().map(u64::to_string).collect();
         tell_all(nodes, &format!("nodes {}", ids.join(" "))).await
+    }
+
+    /// Waits until `Leadership::wait_for_voters` has succeeded with this list on any node.
+    async fn wait_for_voters(&self, voters: &[u64]) {
+        let mut reports = self.reports.subscribe();
+        loop {
+            // A missed report does not matter, because the nodes repeat theirs.
+            let line = reports.recv().await.unwrap_or_default();
+            let report: Value = serde_json::from_str(&line).unwrap_or_default();
+            if report["confirmed"] == true && report["voters"] == json!(voters) {
+                return;
+            }
+        }
     }
 
     /// Starts the process of a node. Its reports go to all browsers.

@@ -9,7 +9,7 @@ use std::str::FromStr;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use futures::{Sink, Stream, StreamExt};
+use futures::{FutureExt, Sink, Stream, StreamExt};
 use serde_json::json;
 use streamraft::store::{Durable, FileStore};
 use streamraft::transport::{Mesh, MeshError};
@@ -107,11 +107,14 @@ fn report(node: &mut Node, id: u64, is_fit: bool) -> io::Result<()> {
     let lease = state
         .lease()
         .map(|end| end.saturating_duration_since(Instant::now()));
+    let view = node.get_ref().leadership();
+    let confirmed = view.wait_for_voters(state.voters().to_vec());
     print(&json!({
         "id": id,
         "role": state.node_type().to_string(),
         "term": state.term(),
         "voters": state.voters(),
+        "confirmed": confirmed.now_or_never() == Some(Ok(())),
         "lease": lease.map(|left| left.as_millis() as u64),
         "fit": is_fit,
         "cut": node.transport().peers,

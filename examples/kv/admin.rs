@@ -6,8 +6,9 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use futures::FutureExt;
 use serde_json::{Value, json};
-use streamraft::NodeState;
+use streamraft::{Leadership, NodeState};
 use tokio::sync::oneshot;
 
 use super::answer::{Refusal, json_response};
@@ -25,12 +26,15 @@ pub(crate) enum Order {
 type Outcome = oneshot::Sender<Result<(), streamraft::Error>>;
 
 /// The members, as a part of the node's status.
-pub(crate) fn members(state: &NodeState<u64>) -> Value {
+pub(crate) fn members(state: &NodeState<u64>, view: &Leadership<u64>) -> Value {
+    // `voters` can show a change that no disk has yet. Only this wait says when a removed node may be stopped.
+    let confirmed = view.wait_for_voters(state.target().to_vec());
     json!({
         "voters": state.voters(),
         "learners": state.learners(),
         "target": state.target(),
         "waiting_for": state.waiting_for(),
+        "confirmed": confirmed.now_or_never() == Some(Ok(())),
     })
 }
 

@@ -156,6 +156,7 @@ async fn status(State(service): Shared) -> Result<Response, Refusal> {
         .peek(|machine| (machine.applied, machine.values.len()));
     status["applied"] = applied.into();
     status["keys"] = keys.into();
+    status["peers"] = service.others.values().cloned().collect();
     status["rules"] = service.replica.peek(|it| it.sessions.rules()).into();
     Ok(json_response(StatusCode::OK, &status))
 }

@@ -33,7 +33,7 @@
 //! | `DELETE /kv/KEY` | 200 `{"index":18,"existed":true}` |
 //! | `POST /session`, `DELETE /session/19` | 200 `{"session":19}`: opened, closed |
 //! | `GET /status` | the state of this node |
-//! | `PUT /members`, `[1,2,4]` as body | changes the voters, one after the other |
+//! | `PUT /members`, `[1,2,4]` as body | changes the voters, one after the other; stop a removed node once the status of a voter that stays has this list and `"confirmed":true` |
 //! | `POST /recover`, `[1]` as body | makes a cluster of the survivors, after a lost majority |
 //! | `GET /backup` | all keys and values, for `kv restore` |
 //!

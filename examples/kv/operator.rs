@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::time::Duration;
 
+use futures::future::join_all;
 use futures::{TryStreamExt, stream};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -20,47 +21,107 @@ const AT_ONCE: usize = 64;
 /// The pause between two checks of a membership change.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Shows the members, or changes them and waits until that is done.
+/// Shows the members, or changes them and waits until a removed node may be stopped.
 pub(crate) async fn members(members: Members) -> Result<(), Failure> {
     let end = Instant::now() + members.nodes.timeout;
     let mut cluster = members.nodes.cluster();
-    let mut present = members_of(&mut cluster).await?;
+    let mut status = newest_status(&cluster, cluster.nodes(), &[]).await?;
     if let Some(change) = members.change {
-        let target = changed(ids(&present["target"]), change)?;
+        let target = changed(ids(&status["members"]["target"]), change)?;
         done(&cluster.ask(&Ask::members(&target)?).await?)?;
-        while ids(&present["voters"]) != target || !ids(&present["learners"]).is_empty() {
-            if Instant::now() >= end {
-                return Err(format!("the change is not complete yet: {present}").into());
-            }
-            sleep(PAUSE).await;
-            present = members_of(&mut cluster).await?;
-        }
+        status = wait_for_voters(&cluster, &target, end).await?;
     }
     println!(
         "voters {:?}, learners {:?}",
-        ids(&present["voters"]),
-        ids(&present["learners"])
+        ids(&status["members"]["voters"]),
+        ids(&status["members"]["learners"])
     );
     Ok(())
 }
 
-/// The members, as reported by the node with the newest term.
-async fn members_of(cluster: &mut Cluster) -> Result<Value, Failure> {
-    let mut newest = (0, Value::Null);
-    for node in cluster.nodes().to_vec() {
-        if let Ok(answer) = cluster.ask_only(&node, &Ask::status()).await {
-            let status = answer.json();
-            let rank =
-                status["term"].as_u64().unwrap_or(0) * 2 + u64::from(status["role"] == "leader");
-            if rank >= newest.0 && status["members"].is_object() {
-                newest = (rank, status["members"].clone());
+/// Waits until a voter that stays has confirmed the change, and returns its status.
+async fn wait_for_voters(
+    cluster: &Cluster,
+    target: &[u64],
+    end: Instant,
+) -> Result<Value, Failure> {
+    loop {
+        let mut status = newest_status(cluster, cluster.nodes(), target).await?;
+        if !stays(&status, target) {
+            // Only the removed node was named, or has answered.
+            let peers: Vec<String> =
+                serde_json::from_value(status["peers"].take()).unwrap_or_default();
+            status = newest_status(cluster, &peers, target)
+                .await
+                .unwrap_or(status);
+        }
+        match progress(&status, target) {
+            Progress::Confirmed => return Ok(status),
+            Progress::Unverifiable => {
+                eprintln!(
+                    "kv: node {} cannot confirm the change, because it is leaving or runs an older release: keep a removed node \
+                     running until a voter that stays logs `is no longer a voter`",
+                    status["id"]
+                );
+                return Ok(status);
+            }
+            Progress::Pending if Instant::now() < end => sleep(PAUSE).await,
+            Progress::Pending => {
+                return Err(
+                    format!("the change is not complete yet: {}", status["members"]).into(),
+                );
             }
         }
     }
-    if newest.1.is_null() {
-        return Err("no node has answered".into());
+}
+
+/// What one node's status says about a change of the voters.
+#[derive(Debug, PartialEq)]
+enum Progress {
+    Pending,
+    Confirmed,
+    /// The node shows the new voters, but will never say whether they are saved.
+    Unverifiable,
+}
+
+fn progress(status: &Value, target: &[u64]) -> Progress {
+    let members = &status["members"];
+    if ids(&members["voters"]) != target || !ids(&members["learners"]).is_empty() {
+        return Progress::Pending;
     }
-    Ok(newest.1)
+    match members["confirmed"]
+        .as_bool()
+        .filter(|_| stays(status, target))
+    {
+        Some(true) => Progress::Confirmed,
+        Some(false) => Progress::Pending,
+        None => Progress::Unverifiable,
+    }
+}
+
+fn stays(status: &Value, target: &[u64]) -> bool {
+    status["id"].as_u64().is_some_and(|id| target.contains(&id))
+}
+
+/// The status of the node with the newest term. The nodes in `preferred` come first.
+async fn newest_status(
+    cluster: &Cluster,
+    nodes: &[String],
+    preferred: &[u64],
+) -> Result<Value, Failure> {
+    let ask = Ask::status();
+    let answers = join_all(nodes.iter().map(|node| cluster.ask_only(node, &ask))).await;
+    let statuses = answers.iter().flatten().map(Answer::json);
+    let newest = statuses
+        .filter(|it| it["members"].is_object())
+        .max_by_key(|it| {
+            (
+                stays(it, preferred),
+                it["term"].as_u64(),
+                it["role"] == "leader",
+            )
+        });
+    Ok(newest.ok_or("no node has answered")?)
 }
 
 fn ids(list: &Value) -> Vec<u64> {
@@ -159,7 +220,26 @@ pub(crate) async fn restore(from: args::File) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn only_a_voter_that_stays_can_confirm_a_removal() {
+        for (id, voters, confirmed, expected) in [
+            (1, vec![1, 2, 3], Some(true), Progress::Pending),
+            (1, vec![1, 2], Some(false), Progress::Pending),
+            (1, vec![1, 2], Some(true), Progress::Confirmed),
+            (3, vec![1, 2], Some(false), Progress::Unverifiable),
+            // Nodes of older releases lack the field.
+            (1, vec![1, 2, 3], None, Progress::Pending),
+            (1, vec![1, 2], None, Progress::Unverifiable),
+        ] {
+            let status =
+                json!({ "id": id, "members": { "voters": voters, "confirmed": confirmed } });
+            assert_eq!(progress(&status, &[1, 2]), expected, "{status}");
+        }
+    }
 
     #[test]
     fn a_change_gives_the_whole_list_or_says_what_is_wrong_with_it() {

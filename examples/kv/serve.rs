@@ -193,7 +193,7 @@ fn status(node: &Node) -> Value {
         "commit": log.commit(),
         "snapshot": log.snapshot().map_or(0, |snapshot| snapshot.position.index),
     });
-    status["members"] = admin::members(state);
+    status["members"] = admin::members(state, &node.leadership());
     let differing = node
         .differing()
         .map(|(id, entry)| json!({ "id": id, "entry": entry }));

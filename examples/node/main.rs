@@ -195,7 +195,18 @@ fn obey(order: Order, node: &mut Node, started: Instant) -> Result<(), Failure> 
     }
     let durable = node.get_mut();
     match order {
-        Order::Nodes(nodes, _) => durable.get_mut().set_nodes(nodes)?,
+        Order::Nodes(nodes, _) => {
+            durable.get_mut().set_nodes(nodes.clone())?;
+            let confirmed = durable.leadership().wait_for_voters(nodes.clone());
+            tokio::spawn(async move {
+                match confirmed.await {
+                    Ok(()) => eprintln!(
+                        "the voters {nodes:?} are confirmed, so you may stop the removed nodes"
+                    ),
+                    Err(error) => eprintln!("the voters {nodes:?} are not confirmed: {error}"),
+                }
+            });
+        }
         Order::Transfer(to) => durable.get_mut().transfer(to)?,
         Order::Resign => durable.get_mut().resign(),
         Order::Priority(priority) => durable.get_mut().set_priority(priority),

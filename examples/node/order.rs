@@ -7,7 +7,8 @@ use streamraft::NodeId;
 use super::Failure;
 
 pub(crate) const HELP: &str = "\
-nodes ID..        make exactly these nodes the voters; ID=HOST:PORT also sets a node's address
+nodes ID..        make exactly these nodes the voters; ID=HOST:PORT also sets a node's address;
+                  run it on a voter that stays, and stop a removed node only after the confirmation
 transfer ID       hand leadership over to the node ID (only on the leader)
 resign            hand leadership over to the best successor
 priority NUMBER   the node with the highest priority leads, if it can

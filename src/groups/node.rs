@@ -232,6 +232,9 @@ impl<K: Id, I: Id> Groups<K, I> {
 
     /// Requests a new set of voters for a group; see [`TinyRaft::set_nodes`](crate::TinyRaft::set_nodes).
     ///
+    /// `wait_for_voters` does not work for a group. Keep a removed node running until every new voter has saved the list, as
+    /// [these steps](crate::groups#change-the-voters) describe.
+    ///
     /// # Errors
     /// Returns an error if the list is invalid, the group is unknown, or the node was stopped. Returns [`Error::NoSay`]
     /// if this node is not a voter of the group, or is about to leave it.

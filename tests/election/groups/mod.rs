@@ -17,6 +17,7 @@ mod mistakes;
 mod over;
 mod race;
 pub(crate) mod random;
+mod removal;
 mod scale;
 mod turns;
 mod wakes;

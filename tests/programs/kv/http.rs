@@ -195,6 +195,24 @@ fn clients_that_never_read_do_not_lock_others_out() {
     assert_eq!(node.ask(&get("/kv/none")).status, 404);
 }
 
+#[test]
+fn a_leader_that_removes_itself_can_be_killed_when_the_command_returns() {
+    let folder = Folder::new();
+    let mut nodes = Node::three(&folder);
+    while nodes.len() > 1 {
+        let leader = nodes.remove(Node::leader_of(&nodes));
+        let id = leader.ask(&get("/status")).json()["id"].to_string();
+        let arguments = ["members", "remove", &id, "--timeout=120s"];
+        let (code, _, errors) = run_at(&leader.http.to_string(), &arguments);
+        assert_eq!((code, &*errors), (Some(0), ""));
+    }
+    let (code, _, errors) = run_at(
+        &nodes[0].http.to_string(),
+        &["put", "key", "value", "--timeout=120s"],
+    );
+    assert_eq!(code, Some(0), "{errors}");
+}
+
 /// `tests/programs/kv/day` tests the other commands, with several nodes.
 #[test]
 fn operator_commands_report_what_they_did() {

@@ -226,7 +226,8 @@ impl<I: Id> Voter<I> {
         {
             // A pre-vote asks about the current state, so it needs a fresh read.
             let is_question = matches!(request.message.kind, MessageKind::PreVoteRequest { .. });
-            if is_question || self.known.is_none() {
+            // The first leader fills an empty register. Without a read, its successor would get no vote in the first handover.
+            if is_question || matches!(self.known, None | Some(None)) {
                 return self.begin(now, None);
             }
             self.judge(now);

@@ -1,8 +1,9 @@
 //! Changes the voters at random, and switches the removed nodes off as soon as the wait ends. Often the leader dies at that very
-//! moment. The remaining nodes must then have a leader with exactly the requested voters.
+//! moment. The remaining nodes must then have a leader with exactly the requested voters. Between the changes, disks are replaced one
+//! at a time.
 
 use futures::prelude::*;
-use streamraft::{Error, NodeType};
+use streamraft::{Command, Error, NodeType};
 use support::seeds::{is_repeated, seeds};
 use tokio::time::{sleep, timeout};
 
@@ -55,8 +56,41 @@ async fn run(kind: Kind, seed: u64, rule: Rule) -> Result<(), String> {
         change_under_faults(&world, &voters, &list, rule).await?;
         sleep(ms(world.pick(&[0, 0, 700]))).await;
         voters = list;
+        if rule == Rule::WaitForVoters && world.below(3) == 0 {
+            replace_disks(&world, &voters).await?;
+        }
     }
     Ok(())
+}
+
+/// Replaces a few disks, each as soon as the wait has ended on the node with the previous one.
+async fn replace_disks(world: &World, voters: &[u64]) -> Result<(), String> {
+    for _ in 0..3 {
+        let id = world.pick(&world.alive(voters));
+        world.replace_disk(id, voters).await;
+        let wait = world.node(id).view.wait_for_voters(voters.to_vec());
+        let result = timeout(ms(120_000), wait).await;
+        if result != Ok(Ok(())) {
+            return Err(format!(
+                "the wait for the new disk of {id} in {voters:?}: {result:?}"
+            ));
+        }
+    }
+    let has_leader = world.has_leader_of(voters).await;
+    has_leader
+        .then_some(())
+        .ok_or(format!("no leader of {voters:?} on new disks"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_handover_with_a_witness_is_as_fast_as_a_later_one() {
+    for age in [ms(0), ms(70_000)] {
+        let (world, leader, rest) = World::stable(Kind::Witness, 2).await;
+        sleep(age).await;
+        world.node(leader).handle.send(Command::Stop).await.unwrap();
+        sleep(ms(50)).await;
+        assert!(world.node(rest[0]).view.is_leader(), "after {age:?}");
+    }
 }
 
 /// Removes up to two nodes and adds up to two, so that three to five voters remain. At least one node with a process stays.

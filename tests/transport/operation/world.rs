@@ -207,6 +207,16 @@ impl World {
         node.inspect(|node| node.task.abort());
     }
 
+    /// Kills a node, and starts it on an empty disk with the list of these voters.
+    pub(super) async fn replace_disk(&self, id: u64, voters: &[u64]) {
+        self.kill(id);
+        sleep(ms(self.pick(&[1, 100, 2_000]))).await;
+        self.lock().disks.remove(&id);
+        self.lock().logs.remove(&id);
+        let list = Vec::from_iter(voters.iter().copied().filter(|id| *id != WITNESS));
+        self.start(id, &list);
+    }
+
     /// Switches a node off for good.
     pub(super) fn retire(&self, id: u64) {
         self.kill(id);

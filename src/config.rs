@@ -288,8 +288,15 @@ impl<I: Id> Config<I> {
 
     /// Sets whether this node may become the leader. Defaults to `true`.
     ///
-    /// With `false`, the node votes but never campaigns. Use that for a tie-breaker on a small machine, next to two
+    /// With `false`, the node votes but never leads. Use that for a tie-breaker on a small machine, next to two
     /// replicas that do the work. A single-node cluster requires `true`.
+    ///
+    /// In a `Raft` or `Replicated` cluster, such a node may be the only running voter that has the newest entries. So after about three
+    /// election timeouts without a leader, it is elected as a *stand-in*, which passes on its log until a voter that can lead has caught
+    /// up. A stand-in shows itself as a candidate, holds no lease or token, runs no job and serves no request as a leader.
+    ///
+    /// The other nodes cannot tell a stand-in from a leader. They name it in their logs, in [`leader`](crate::NodeState::leader), in
+    /// [`leaders`](crate::Leadership::leaders) and in `leader_address`, so only the stand-in warns that there is no leader.
     pub fn can_lead(mut self, value: bool) -> Self {
         self.can_lead = value;
         self
@@ -374,8 +381,11 @@ impl<I: Id> Config<I> {
     /// without waiting for `election_timeout`, and a majority of the nodes is enough to form the cluster. Has no effect
     /// if the node is restored with a term above zero.
     ///
-    /// If the node has no store, remove this setting after the first start. Otherwise the node votes immediately after
-    /// every restart, and two leaders can hold a lease at the same time.
+    /// **Remove this setting after the cluster's first start**, with or without a store. Otherwise there can be two leaders:
+    ///
+    /// - Nodes with empty stores found a second cluster if they are a majority of their list. That happens if you grow from one node to
+    ///   three while the first node is unreachable. A restored node logs a warning if the setting is still there.
+    /// - A node without a store votes immediately after every restart, while a lease may still rely on that node.
     pub fn bootstrap(mut self) -> Self {
         self.bootstrap = true;
         self

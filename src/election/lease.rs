@@ -55,6 +55,7 @@ impl<I: Id> Election<I> {
         self.has_failed = false;
         self.has_deferred = false;
         self.has_warned = false;
+        self.postpone_stand_in();
         self.discard_withheld();
     }
 
@@ -136,6 +137,9 @@ impl<I: Id> Election<I> {
             return;
         }
         if self.state.lease.is_none() {
+            if self.stands_in() {
+                return;
+            }
             // Nobody can respond to a leader while it saves a membership, so on a slow disk the lease would expire
             // before anyone saw it. The lease therefore only starts once the cluster is founded and a quorum has
             // responded since the last membership step.

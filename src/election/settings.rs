@@ -28,6 +28,8 @@ pub(crate) struct CommonSettings<I> {
     pub(super) witness: Option<I>,
     /// Whether this node may lead at all.
     pub(super) can_lead: bool,
+    /// Whether this node may not lead, but has a log that it may have to pass on.
+    pub(super) can_stand_in: bool,
     /// How long this node's followers withhold their votes from others, in milliseconds.
     pub(super) lease_ms: u32,
     /// The lowest term in which this node may found a cluster.
@@ -58,6 +60,7 @@ impl<I: Id> CommonSettings<I> {
             sure_millisecond: nanos(settings.sure_millisecond),
             drain_timeout: nanos(settings.drain_timeout),
             can_lead: settings.can_lead,
+            can_stand_in: false,
             witness: settings.witness.clone(),
             // Rounded up, so that voters withhold their votes for at least as long as the leader relies on it.
             lease_ms: u32::try_from(settings.lease_duration.as_nanos().div_ceil(1_000_000))

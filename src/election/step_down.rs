@@ -32,6 +32,8 @@ impl<I: Id> Election<I> {
         let term = led.term;
         if let Some(to) = led.transferring_to {
             self.trace_step_down(now, term, true, format_args!("handed over to {to:?}"));
+        } else if self.settings.can_stand_in {
+            self.trace_step_down(now, term, true, format_args!("{from:?} has a newer term"));
         } else if !self.membership().contains(&self.settings.me) {
             self.trace_step_down(now, term, false, format_args!("removed from the cluster"));
         } else {

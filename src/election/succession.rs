@@ -40,7 +40,8 @@ impl<I: Id> Peer<I> {
 impl<I: Id> Election<I> {
     /// Whether this node may campaign. The only gate to leadership, like etcd's `promotable`.
     pub(super) fn is_promotable(&self) -> bool {
-        !self.stopped && self.settings.can_lead && self.is_voter() && self.term() < MAX_TERM
+        let is_allowed = self.settings.can_lead || self.is_stand_in_due();
+        !self.stopped && is_allowed && self.is_voter() && self.term() < MAX_TERM
     }
 
     /// This node's priority as the others see it. `None` is lower than any other: the node is unfit, or never leads.

@@ -45,6 +45,7 @@ impl<I: Id> Election<I> {
             && self.is_up_to_date(membership_version, position);
         if let Some(peer) = self.peers.get(index).filter(|_| granted) {
             self.state.hard_state.voted_for = Some(peer.id.clone());
+            self.postpone_stand_in();
             // Gives the candidate the time to win.
             self.reset(now);
             if !is_successor {

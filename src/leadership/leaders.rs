@@ -28,8 +28,9 @@ impl<I: Id> Leadership<I> {
     /// }
     /// ```
     ///
-    /// The stream names its own node only while that node holds the lease. Another leader may have failed up to an election timeout
-    /// ago, so use the items to report and to route, and use [`each`](Self::each) to run a leader's work.
+    /// The stream names its own node only while that node holds the lease. It can name another node that is only a
+    /// [stand-in](crate::Config::can_lead), or a lost leader for the current lease duration, which is up to 8 s after a stall.
+    /// So use the items to report and to route, and use [`each`](Self::each) to run a leader's work.
     ///
     /// With a register, a follower's token is a lower bound, because the leader raises its token without a write when it restarts its
     /// job. The view of a share knows only whether its own replica is the owner.

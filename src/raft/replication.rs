@@ -29,7 +29,7 @@ use crate::election::{Election, LeaseEnd, trace_unsupported};
 use crate::types::error::Error;
 use crate::types::id::{Id, NodeId};
 use crate::types::message::{ClusterTag, Command, Inbound, LogPosition, MessageKind, MsgRouter};
-use crate::types::state::{HardState, NodeState, NodeType};
+use crate::types::state::{HardState, NodeState};
 
 use follow::FollowerState;
 use lead::LeaderState;
@@ -178,6 +178,7 @@ impl<I: Id> Replication<I> {
         };
         let mut election = Election::new(config, now)?;
         election.allow_membership_change(false);
+        election.allow_stand_in();
         let mut store = WriteBehind::new(saved, terms.last().index);
         if !terms.has(start) {
             // The node crashed after it had installed a snapshot, and before it removed the entries that conflict with
@@ -426,7 +427,7 @@ impl<I: Id> Replication<I> {
     fn follow_election(&mut self) {
         let state = self.election.state();
         // A cluster that is not founded yet can still be abandoned, and its entries would be lost. So it has no log yet.
-        let leads = state.node_type() == NodeType::Leader && self.election.is_settled();
+        let leads = self.election.leads() && self.election.is_settled();
         let term = state.term();
         match &mut self.role {
             LogRole::Leader(leader) if leads && leader.term == term => {

@@ -109,7 +109,7 @@ impl Supervisor {
     fn has_found_leader(&self, raft: &Raft<DiskLog>) -> bool {
         self.leaderless_ticks > 0
             && (self.unused.is_some() || self.settings.recovery.is_some())
-            && raft.state().leader().is_some()
+            && elected(raft).is_some()
     }
 
     fn log_start(&self, raft: &Raft<DiskLog>) {
@@ -147,7 +147,7 @@ impl Supervisor {
 
     /// Logs the position while there is no leader, because the one from the start is outdated by then.
     fn watch_outage(&mut self, raft: &Raft<DiskLog>) {
-        if raft.state().leader().is_some() {
+        if elected(raft).is_some() {
             (self.leaderless_ticks, self.logged) = (0, None);
             return;
         }
@@ -272,7 +272,7 @@ impl Supervisor {
             listed: &self.settings.listed,
             state: raft.state().hard_state(),
             last: raft.log().durable_position(),
-            leader: raft.state().leader(),
+            leader: elected(raft),
             has_listened: self.leaderless_ticks > OUTAGE_TICKS,
             origins: raft.origins().collect(),
         });
@@ -358,4 +358,12 @@ fn position(raft: &Raft<DiskLog>) -> Option<Position> {
         raft.state().hard_state(),
         raft.log().durable_position(),
     )
+}
+
+/// The leader, or this node while it stands in. Either one shows that the majority is not lost.
+fn elected(raft: &Raft<DiskLog>) -> Option<&NodeId> {
+    let state = raft.state();
+    state
+        .leader()
+        .or(state.is_elected().then(|| raft.node_id()))
 }

@@ -4,7 +4,7 @@ use super::clock::Clock;
 use super::protocol::Protocol;
 use super::timing::Timing;
 use crate::types::id::Id;
-use crate::types::state::{NodeState, NodeType};
+use crate::types::state::NodeState;
 
 #[derive(Debug)]
 pub(super) struct Node<P: Protocol> {
@@ -83,9 +83,9 @@ impl<P: Protocol> Node<P> {
         }
     }
 
-    /// The groups in which the node considers itself leader.
+    /// The groups in which the node considers itself elected. A stand-in counts, because it must keep the rules of a leader.
     pub(super) fn led(&self) -> impl Iterator<Item = (u64, &NodeState<P::Id>)> {
-        let led = self.shown.iter().filter(|(_, state)| leads(state));
+        let led = self.shown.iter().filter(|(_, state)| state.is_elected());
         led.map(|(group, state)| (*group, state))
     }
 
@@ -104,9 +104,10 @@ impl<P: Protocol> Node<P> {
         let (mut has_changed, mut elected, mut count) = (false, 0, 0);
         for (group, state) in running.states() {
             let before = self.shown.get(count).map(|(_, before)| before);
-            let led = before.is_some_and(|before| leads(before) && before.term() == state.term());
+            let led =
+                before.is_some_and(|before| before.is_elected() && before.term() == state.term());
             has_changed |= before.is_none_or(|before| !look_alike(before, state));
-            elected += u64::from(leads(state) && !led);
+            elected += u64::from(state.is_elected() && !led);
             let now = (group, state.clone());
             match self.shown.get_mut(count) {
                 Some(before) => *before = now,
@@ -117,10 +118,6 @@ impl<P: Protocol> Node<P> {
         self.shown.truncate(count);
         (has_changed, elected)
     }
-}
-
-fn leads<I: Id>(state: &NodeState<I>) -> bool {
-    state.node_type() == NodeType::Leader
 }
 
 /// Whether two states look the same in a chart. A lease that is merely extended does not count as a change.

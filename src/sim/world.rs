@@ -10,7 +10,7 @@ use super::summary::Summary;
 use super::timing::Timing;
 use crate::election::Election;
 use crate::types::membership::Membership;
-use crate::types::state::{HardState, NodeState};
+use crate::types::state::{HardState, NodeState, NodeType};
 
 /// One direction of the connection between two nodes.
 #[derive(Clone, Debug, Default)]
@@ -99,7 +99,7 @@ impl<P: Protocol> World<P> {
     #[must_use]
     pub fn leader(&self) -> Option<&P::Id> {
         let holder = self.all_lease_holders().next();
-        let leader = holder.or_else(|| self.all_leaders().next());
+        let leader = holder.or_else(|| self.shown_leaders().next());
         leader.map(|(id, ..)| id)
     }
 
@@ -114,7 +114,7 @@ impl<P: Protocol> World<P> {
     /// Returns the nodes that consider themselves the leader, with or without a lease. With several groups, this refers
     /// to group 0.
     pub fn leaders(&self) -> impl Iterator<Item = (&P::Id, &NodeState<P::Id>)> {
-        let leaders = self.all_leaders().filter(|(_, group, _)| *group == 0);
+        let leaders = self.shown_leaders().filter(|(_, group, _)| *group == 0);
         leaders.map(|(id, _, state)| (id, state))
     }
 
@@ -138,7 +138,13 @@ impl<P: Protocol> World<P> {
         })
     }
 
-    /// The leaders of all groups, each with its group.
+    /// The leaders that their applications see, which leaves out stand-ins.
+    fn shown_leaders(&self) -> impl Iterator<Item = (&P::Id, u64, &NodeState<P::Id>)> {
+        let leaders = self.all_leaders();
+        leaders.filter(|(_, _, state)| state.node_type() == NodeType::Leader)
+    }
+
+    /// The leaders and stand-ins of all groups, each with its group.
     pub(super) fn all_leaders(&self) -> impl Iterator<Item = (&P::Id, u64, &NodeState<P::Id>)> {
         self.nodes.iter().flat_map(|node| {
             let led = node.led();
@@ -156,7 +162,7 @@ impl<P: Protocol> World<P> {
         })
     }
 
-    /// The groups in which a node considers itself leader.
+    /// The groups that a node leads, or in which it stands in.
     pub(super) fn led_by(&self, id: &P::Id) -> impl Iterator<Item = (u64, &NodeState<P::Id>)> {
         self.find(id).into_iter().flat_map(Node::led)
     }

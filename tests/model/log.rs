@@ -8,6 +8,7 @@
 //! - What is committed at an index is the same everywhere and forever, in entries and snapshots alike. A quorum has it on disk.
 //! - A node acknowledges nothing, and gives no vote, that is not on its disk.
 //! - A learner gets its vote only after it has caught up, on the disk that gets the vote.
+//! - A voter that may not lead has no lease and accepts no request. As a stand-in, it counts as a leader in all other rules.
 //! - Reads see everything that was committed before them.
 //!
 //! Each run must also see the events that it is for.
@@ -182,6 +183,19 @@ fn transfer() -> Bounds {
             Sight::TwoTerms,
         ],
         ..three()
+    }
+}
+
+/// A voter that may not lead is elected, passes on its log and hands over.
+fn stand_in() -> Bounds {
+    Bounds {
+        tie_breakers: vec![3],
+        max_term: 3,
+        campaigns: vec![(3, vec![2])],
+        beats: 2,
+        hearers: vec![vec![2]; 2],
+        sights: vec![Sight::OlderCommit, Sight::StandInCommit, Sight::TakenOver],
+        ..Bounds::three("log-stand-in")
     }
 }
 
@@ -383,6 +397,16 @@ fn a_leader_that_hands_over_loses_nothing() {
     check(sized(transfer(), |transfer| Bounds {
         beats: 1,
         ..transfer
+    }));
+}
+
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn a_stand_in_serves_nobody_and_loses_nothing() {
+    check(sized(stand_in(), |stand_in| Bounds {
+        hearers: Vec::new(),
+        crashes: 1,
+        ..stand_in
     }));
 }
 

@@ -67,7 +67,7 @@ impl<I: Id> Replication<I> {
         if self.election.is_stopped() {
             return Err(ClientError::Stopped);
         }
-        let LogRole::Leader(leader) = &mut self.role else {
+        let (LogRole::Leader(leader), false) = (&mut self.role, self.election.stands_in()) else {
             return Err(self.not_leader());
         };
         let round = if has_lease { 0 } else { leader.reads.join() };

@@ -4,7 +4,7 @@ use super::{Event, Invariant, from_fn};
 use crate::sim::log::{Held, LogNode};
 use crate::types::id::Id;
 
-/// The log of a leader contains all entries that were committed in earlier terms.
+/// The log of a leader or a stand-in contains all entries that were committed in earlier terms.
 pub(super) fn invariant<I: Id>() -> impl Invariant<LogNode<I>> {
     // The last committed entry, and the term of the leader that committed it.
     let mut committed: Option<(u64, Held)> = None;
@@ -13,8 +13,8 @@ pub(super) fn invariant<I: Id>() -> impl Invariant<LogNode<I>> {
             return Ok(());
         };
         let leaders = || {
-            let leaders = world.leaders();
-            leaders.filter_map(|(id, state)| Some((id, state.term(), world.node(id)?)))
+            let leaders = world.all_leaders();
+            leaders.filter_map(|(id, _, state)| Some((id, state.term(), world.node(id)?)))
         };
         for (_, term, node) in leaders() {
             let commit = node.raft().commit();

@@ -6,7 +6,6 @@ use super::{Event, Invariant};
 use crate::sim::protocol::{Protocol, heartbeats};
 use crate::sim::world::World;
 use crate::types::id::Id;
-use crate::types::state::NodeType;
 
 /// At most one node leads a term, and no node names another leader of that term.
 #[derive(Debug)]
@@ -53,10 +52,11 @@ impl<P: Protocol> Invariant<P> for OneLeader<P::Id> {
             _ => return Ok(()),
         };
         for (group, state) in world.states(node) {
-            let (term, Some(leader)) = (state.term(), state.leader()) else {
+            let leader = state.leader().or(state.is_elected().then_some(node));
+            let (term, Some(leader)) = (state.term(), leader) else {
                 continue;
             };
-            if state.node_type() == NodeType::Leader {
+            if state.is_elected() {
                 self.leads(*group, term, leader)?;
                 continue;
             }

@@ -11,4 +11,5 @@ mod promotions;
 pub(crate) mod random;
 mod rules;
 mod snapshots;
+mod stand_in;
 mod successors;

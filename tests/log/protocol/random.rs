@@ -2,11 +2,12 @@
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use streamraft::sim::{Builder, Cluster, Conditions, Failure, LogInput, LogNode, World};
+use streamraft::sim::{Builder, Cluster, Conditions, Failure, Faults, LogInput, LogNode, World};
 use streamraft::{Command, NodeType};
 
 use crate::ms;
 use crate::protocol::promotions::LearnersCatchUp;
+use crate::protocol::stand_in;
 use support::cores::{on_all_cores, run_random};
 
 /// The number of runs in a plain `cargo test`, where `coverage.rs` checks the same invariants in more runs.
@@ -29,6 +30,26 @@ pub(crate) fn cluster(seed: u64) -> Builder<LogNode<u64>> {
 #[test]
 fn no_random_fault_breaks_an_invariant() {
     run_random("simulation of the log", FEW, cluster);
+}
+
+/// Three to five voters, some of which are tie-breakers. If those are the majority, a stand-in is elected far more often.
+#[test]
+fn voters_that_may_not_lead_break_no_invariant() {
+    run_random("simulation of the log with tie-breakers", FEW, |seed| {
+        let (tie_breakers, size) = [(1, 3), (2, 3), (2, 5), (3, 5)][seed as usize % 4];
+        let transient = Faults::none().crashes().cuts().pauses().clocks();
+        let faults = match tie_breakers > size / 2 {
+            // A disk that is lost or stalled for good could leave no node that can lead.
+            true => transient.conditions().inputs().steps(60, 160),
+            false => Faults::all(),
+        };
+        // A random list could consist of tie-breakers only.
+        stand_in::nodes(tie_breakers, size)
+            .faults(faults)
+            .joiners(size + 1..=size + seed / 4 % 2)
+            .invariant(LearnersCatchUp::default)
+            .last_inputs(|_, ids| Some(LogInput::All(Command::SetNodes(ids.to_vec()), 1_000)))
+    });
 }
 
 /// A voter loses its disk during a growth. Node 4 may start at about the same time, and node 5 never does.

@@ -15,12 +15,12 @@ use super::nodes::{CLIENT_SECRET, PATIENCE, PEERS_SECRET, Running, alone, cluste
 use super::upgrades::NewBank;
 use super::{Bank, deposit, pad};
 
-fn serving(config: &ReplicaConfig) -> Replicated<Bank> {
+pub(super) fn serving(config: &ReplicaConfig) -> Replicated<Bank> {
     let node = Replicated::new(config.clone()).unwrap();
     node.serve_clients("127.0.0.1:0", CLIENT_SECRET).unwrap()
 }
 
-fn client<'a, T: StateMachine>(
+pub(super) fn client<'a, T: StateMachine>(
     nodes: impl IntoIterator<Item = &'a Running>,
     secret: &str,
 ) -> RemoteClient<T> {

@@ -15,6 +15,7 @@ mod readiness;
 mod restarts;
 mod samples;
 mod slow_nodes;
+mod stand_in;
 mod testing;
 mod upgrades;
 

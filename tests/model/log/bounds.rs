@@ -28,6 +28,8 @@ pub(crate) struct Bounds {
     pub(crate) voters: Vec<u8>,
     /// Nodes that belong to no cluster yet.
     pub(crate) joiners: Vec<u8>,
+    /// Voters that may not lead, and so can only stand in.
+    pub(crate) tie_breakers: Vec<u8>,
     /// Nodes with slow disks. On any other disk, a flush ends as soon as it begins.
     pub(crate) slow: Vec<u8>,
     /// Whether a flush holds only one batch, so that others wait in memory. Not for runs with snapshots.
@@ -69,6 +71,7 @@ impl Bounds {
             name,
             voters: vec![1, 2, 3],
             joiners: Vec::new(),
+            tie_breakers: Vec::new(),
             slow: Vec::new(),
             narrow: false,
             cold: false,
@@ -117,6 +120,7 @@ impl Bounds {
             .random_timeout(Duration::from_nanos(1))
             .heartbeat_interval(TICK / 2)
             .max_clock_drift(1.0 - 1.99 / f64::from(TIMEOUT))
+            .can_lead(!self.tie_breakers.contains(&node))
             .seed(starts.into())
     }
 

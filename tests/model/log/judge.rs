@@ -26,6 +26,8 @@ pub(crate) enum Fault {
     NotOnQuorum,
     /// A learner gets its vote without an entry that was committed before it became a learner.
     PromotedEarly,
+    /// A voter that may not lead has a lease, or accepts a request.
+    TieBreakerServes,
     StaleRead,
     CommitFell,
     /// A node is wrong about the writes that it has handed over.
@@ -73,6 +75,10 @@ pub(crate) enum Sight {
     Demoted,
     /// A leader gives a learner its vote.
     Promoted,
+    /// A stand-in commits an entry.
+    StandInCommit,
+    /// A voter takes over from a stand-in, on its order.
+    TakenOver,
 }
 
 impl From<Sight> for u32 {
@@ -96,6 +102,8 @@ pub(crate) fn see(sights: &mut Sights, before: &Body, after: &Body, has_heard: b
     let leads = after.raft.state().node_type() == NodeType::Leader;
     sights.add_if(Sight::Confirmed, has_heard && are < were && leads);
     sights.add_if(Sight::ReadWaits, are > were);
+    let has_committed = after.raft.commit() > before.raft.commit();
+    sights.add_if(Sight::StandInCommit, has_committed && after.stands_in());
 }
 
 /// A committed entry, and the term in which the commit was first known.

@@ -15,7 +15,7 @@ use crate::log::judge::{Fault, Sight, see};
 use crate::log::letters::Letter;
 use crate::log::view::view;
 use crate::tables::{self, Core};
-use crate::view::TICK;
+use crate::view::{TICK, Value};
 
 /// An input to a node.
 #[derive(Clone, Copy, Debug)]
@@ -156,7 +156,7 @@ impl Core for Body {
         Facts {
             exact,
             term: state.term(),
-            leads: state.node_type() == NodeType::Leader,
+            leads: self.is_elected(),
             commit: self.raft.commit().max(self.replayed),
             log: self.whole().log(),
             disk: self.disk.log(),
@@ -238,6 +238,9 @@ impl Core for Body {
         body.settle(bounds, &mut step);
         body.answer(&mut step);
         step.fault = step.fault.or_else(|| body.judge(self, input));
+        if bounds.tie_breakers.contains(&body.id()) && body.serves() {
+            step.fault = step.fault.or(Some(Fault::TieBreakerServes));
+        }
         see(
             &mut step.sights,
             self,
@@ -446,6 +449,28 @@ impl Body {
         self.reads = reads;
     }
 
+    /// Whether the node leads or stands in. A stand-in shows itself as a candidate, but must keep all rules of a leader.
+    fn is_elected(&self) -> bool {
+        self.raft.state().node_type() == NodeType::Leader || self.stands_in()
+    }
+
+    pub(crate) fn stands_in(&self) -> bool {
+        self.raft.state().node_type() == NodeType::Candidate
+            && Value::of(&format!("{:?}", self.raft.election()))
+                .field("role")
+                .name()
+                == "Leader"
+    }
+
+    /// Whether the node shows itself as a leader, or would accept a request.
+    fn serves(&self) -> bool {
+        let (state, mut raft) = (self.raft.state(), self.raft.clone());
+        state.node_type() == NodeType::Leader
+            || state.lease().is_some()
+            || raft.propose(b"x").is_ok()
+            || raft.read(self.now).is_ok()
+    }
+
     /// Checks the rules that concern a single node.
     fn judge(&self, before: &Self, input: Input<'_>) -> Option<Fault> {
         let (log, old) = (self.whole().log(), before.whole().log());
@@ -459,10 +484,7 @@ impl Body {
         if matches!(input, Input::Crash(_) | Input::Swap) {
             return None;
         }
-        let leads = |body: &Self| {
-            let state = body.raft.state();
-            (state.node_type() == NodeType::Leader).then(|| state.term())
-        };
+        let leads = |body: &Self| body.is_elected().then(|| body.raft.state().term());
         let kept = |held: crate::log::disk::Held| log.covers(held);
         if leads(self).is_some() && leads(self) == leads(before) && !old.all().all(kept) {
             return Some(Fault::Rewritten);

@@ -251,7 +251,13 @@ impl Logs {
     fn elect(&self, world: &mut World, id: u8, hearers: Group) {
         let led = world.leaders();
         // A leader first notices that its leadership has expired. A node that was away first learns the current term.
-        for _ in 0..3 {
+        // A tie-breaker also skips two turns.
+        let turns = if self.bounds.tie_breakers.contains(&id) {
+            5
+        } else {
+            3
+        };
+        for _ in 0..turns {
             self.pass(world, TIMEOUT);
             self.pump(world, id, Input::Fire, hearers);
             if world.leaders().iter().any(|leader| !led.contains(leader)) {
@@ -353,6 +359,11 @@ impl Logs {
             Action::Beat(id, hearers) => {
                 world.count.beats += 1;
                 self.beat(world, id, hearers);
+                let is_stand_in = self.bounds.tie_breakers.contains(&id);
+                sights.add_if(
+                    Sight::TakenOver,
+                    is_stand_in && world.leaders().iter().any(is_new),
+                );
             }
             Action::Order(id, hearers) => {
                 let number = world.count.orders;

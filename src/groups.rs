@@ -121,6 +121,8 @@ pub struct Elections<K, I> {
     drops: DropLog,
     /// Limits the warnings of all groups about failed commands.
     lines: LineBudget,
+    /// One such warning is enough for all groups.
+    has_warned_of_bootstrap: bool,
 }
 
 /// An output, with the key of its group.
@@ -188,6 +190,7 @@ impl<K: Id, I: Id> Elections<K, I> {
             stats: Stats::default(),
             drops: DropLog::default(),
             lines: LineBudget::default(),
+            has_warned_of_bootstrap: false,
         })
     }
 
@@ -210,6 +213,9 @@ impl<K: Id, I: Id> Elections<K, I> {
         }
         let (settings, hard_state) = Settings::of_group(config)?;
         self.common.check_same(&settings)?;
+        if !self.has_warned_of_bootstrap {
+            self.has_warned_of_bootstrap = settings.warn_of_stale_bootstrap();
+        }
         let start = Start::new(&settings, hard_state);
         let common = &self.common;
         let settings = self

@@ -48,6 +48,8 @@ pub(crate) struct Settings<I> {
     pub(crate) seed: Option<u64>,
     /// The operator promises that the cluster has never run, and this node has not seen otherwise.
     pub(crate) bootstrap: bool,
+    /// `bootstrap` is set, although the saved state shows that the cluster has run.
+    has_stale_bootstrap: bool,
     /// The lowest term in which the node may found a cluster.
     pub(crate) first_term: u64,
     /// The disk has no id yet.
@@ -93,10 +95,23 @@ impl<I: Id> Settings<I> {
             priority: config.leader_priority,
             seed: config.seed,
             bootstrap: config.bootstrap && hard_state.term == 0,
+            has_stale_bootstrap: config.bootstrap && hard_state.term > 0,
             first_term: config.first_term.min(MAX_TERM - 1),
             is_new_disk,
         };
         Ok((settings, hard_state))
+    }
+
+    /// Warns if `bootstrap` was left on, and returns whether it was. The setting is harmless on this node, but new nodes will get it too.
+    pub(crate) fn warn_of_stale_bootstrap(&self) -> bool {
+        if self.has_stale_bootstrap {
+            tracing::warn!(
+                node = ?self.me,
+                "`bootstrap` is still set, although this node was restored from its store: remove the setting from all nodes, because \
+                 new nodes that have it can found a second cluster"
+            );
+        }
+        self.has_stale_bootstrap
     }
 }
 

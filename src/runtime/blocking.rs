@@ -110,6 +110,34 @@ impl Worker {
         Ok(Self(tasks))
     }
 
+    /// Starts a worker that also calls `check` once per `period`, between tasks and while it is idle.
+    #[cfg(feature = "raft-redb")]
+    pub(crate) fn with_check(
+        name: &str,
+        period: std::time::Duration,
+        mut check: impl FnMut() + Send + 'static,
+    ) -> io::Result<Self> {
+        use std::sync::mpsc::RecvTimeoutError;
+
+        use crate::runtime::clock::now;
+
+        let (tasks, queue) = sync_channel::<Task>(QUEUE);
+        run(name, move || {
+            loop {
+                let due = now() + period;
+                while let Some(left) = due.checked_duration_since(now()) {
+                    match queue.recv_timeout(left) {
+                        Ok(task) => task(),
+                        Err(RecvTimeoutError::Timeout) => break,
+                        Err(RecvTimeoutError::Disconnected) => return,
+                    }
+                }
+                check();
+            }
+        })?;
+        Ok(Self(tasks))
+    }
+
     /// Begins a task, or gives an error as the answer if the thread has ended by a panic.
     #[expect(clippy::disallowed_methods, reason = "the home of blocking work")]
     pub(crate) fn run<T: Send + 'static>(

@@ -6,6 +6,7 @@ mod closer;
 mod commit_file;
 mod database;
 mod error;
+mod file_watch;
 mod flush_count;
 mod folder;
 mod full_disk;
@@ -35,12 +36,14 @@ use closer::Closer;
 use commit_file::CommitWriter;
 use database::{LogDatabase, LogWriter, Opened};
 pub use error::DiskLogError;
+use file_watch::FileWatch;
 use full_disk::BlockedWrite;
 use snapshots::InstalledSnapshot;
 
 use super::{LogStore, LogStoreError, Recovered, SavedCommit, Snapshot, SnapshotPart, Write};
 use crate::raft::entry::Batch;
 use crate::runtime::blocking::{self, Answer, Worker};
+use crate::runtime::clock::now;
 use crate::types::id::{Id, NodeId};
 use crate::types::message::LogPosition;
 use crate::types::state::HardState;
@@ -165,13 +168,14 @@ impl<I: Id + Serialize + DeserializeOwned> DiskLog<I> {
 
 impl<I> DiskLog<I> {
     fn new(opened: Opened<I>) -> Result<Self, DiskLogError> {
-        let start = |name| {
-            let path = &opened.database.folder.path;
-            Worker::start(name).map_err(|error| DiskLogError::io(path, "starting a thread", error))
-        };
+        let folder = &opened.database.folder;
+        let not_started = |error| DiskLogError::io(&folder.path, "starting a thread", error);
+        let mut watch = FileWatch::new(folder, opened.writer.installed.is_some());
+        let check = move || watch.check(now());
+        let flusher = Worker::with_check("log-flush", file_watch::PERIOD, check);
         Ok(Self {
-            flusher: start("log-flush")?,
-            reader: start("log-read")?,
+            flusher: flusher.map_err(not_started)?,
+            reader: Worker::start("log-read").map_err(not_started)?,
             installed: opened.writer.installed.clone(),
             closer: Closer::new((None, Arc::clone(&opened.database))),
             database: opened.database,

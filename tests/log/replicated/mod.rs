@@ -8,6 +8,8 @@ mod callbacks;
 mod clients;
 mod copies;
 mod crowds;
+#[cfg(unix)] // Windows locks the files of an open log
+mod deleted_files;
 mod forwarding;
 mod nodes;
 mod operate;

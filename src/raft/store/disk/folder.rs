@@ -103,19 +103,9 @@ impl LogFolder {
     }
 
     /// The files of all complete snapshots.
-    #[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
     pub(super) fn snapshots(&self) -> Result<Vec<PathBuf>, DiskLogError> {
-        let list = || -> io::Result<Vec<PathBuf>> {
-            let mut found = Vec::new();
-            for entry in fs::read_dir(&self.path)? {
-                let entry = entry?;
-                if entry.file_name().to_string_lossy().starts_with("snapshot-") {
-                    found.push(entry.path());
-                }
-            }
-            Ok(found)
-        };
-        list().map_err(|error| DiskLogError::io(&self.path, "listing the directory", error))
+        snapshots_in(&self.path)
+            .map_err(|error| DiskLogError::io(&self.path, "listing the directory", error))
     }
 
     /// Renames a file that was synced, and makes the new name durable.
@@ -131,4 +121,16 @@ impl LogFolder {
         sync_directory(&self.path)
             .map_err(|error| DiskLogError::io(&self.path, "syncing the directory", error))
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
+pub(super) fn snapshots_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("snapshot-") {
+            found.push(entry.path());
+        }
+    }
+    Ok(found)
 }

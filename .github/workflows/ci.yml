@@ -1,0 +1,49 @@
+# `.ci/run --help` describes the stages. This workflow has been checked with actionlint, but has never run.
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+
+permissions:
+  contents: read
+
+jobs:
+  stage:
+    name: ${{ matrix.stage }}
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [lint, test, compat, long, servers]
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      # The limits in benches/peers/counts.txt hold for this compiler.
+      image: rust:1.95-trixie
+      # The tests create namespaces, and wait until orphaned processes have been reaped.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD"
+      - run: rustup component add clippy rustfmt
+      - if: matrix.stage == 'compat' || matrix.stage == 'servers'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: .ci/run --stage ${{ matrix.stage }}
+
+  platform:
+    name: ${{ matrix.os }}
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-latest, windows-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - run: cargo test --locked --no-fail-fast

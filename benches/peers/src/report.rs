@@ -70,7 +70,7 @@ impl Report {
         } else {
             markdown(&["question", "ahead of streamraft"], &self.ahead)
         };
-        let section = format!("\n## Where is a peer ahead?\n\n{list}");
+        let section = format!("\n## Where is another library ahead?\n\n{list}");
         print!("{section}");
         self.text.insert_str(0, &section);
     }
@@ -170,7 +170,8 @@ pub fn conditions() -> String {
     let cpu = cpu.map_or("unknown", |line| line.trim_start_matches(['\t', ' ', ':']));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let lock = include_str!("../Cargo.lock");
-    let versions = [
+    let [own, others @ ..] = [
+        "streamraft",
         "tokio",
         "raft-io",
         "raft",
@@ -189,7 +190,7 @@ pub fn conditions() -> String {
         )
     });
     format!(
-        "Measured on {cores} cores of {cpu}, {rustc}, release with thin LTO, {}.",
-        versions.join(", "),
+        "These tables measure {own} on {cores} cores of {cpu}, {rustc}, release with thin LTO, {}.",
+        others.join(", "),
     )
 }

@@ -45,7 +45,8 @@
 //!
 //! | I want to | page |
 //! |---|---|
-//! | plan for the handovers, outages and limits of a `Replica` | [`replica_details`] |
+//! | check the known faults and limits of the parts that I use | [`limits`] |
+//! | plan for the handovers and outages of a `Replica` | [`replica_details`] |
 //! | change this crate, or find the test behind a guarantee | [`contributing`] |
 
 #![allow(
@@ -76,6 +77,7 @@ page!(how_it_works);
 page!(jobs, "tcp", "file");
 page!(kubernetes, "tcp", "file");
 page!(leadership);
+page!(limits);
 page!(migration);
 page!(operations, "tcp", "file");
 page!(peer_list, "tcp", "file");

@@ -26,7 +26,7 @@ const READ_TIMEOUT: Duration = ms(1_000);
 /// The slowest takeover that the leases of the shares outlast (`replica_details.md`).
 const SHARES_OUTLAST: Duration = ms(1_500);
 
-/// How long a handover pauses the job if the register limits its writes without saying so (`replica_details.md`).
+/// How long a handover pauses the job if the register limits its writes without saying so (`limits.md`).
 const THROTTLED_HANDOVER: Duration = ms(3_000);
 
 impl Judge<'_> {

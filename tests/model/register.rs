@@ -521,5 +521,5 @@ fn the_model_of_a_register_detects_clocks_beyond_the_drift_limit() {
         rates: &[80, 120],
         ..two()
     };
-    detect(beyond, |_| true);
+    detect(beyond, |fault| fault.starts_with("two leases"));
 }

@@ -448,7 +448,8 @@ impl World {
         }
         for lease in leases {
             if lease != self.leased && lease.0 <= self.leased.0 {
-                self.broken = Some(format!("{lease:?} after {:?}", self.leased));
+                // Two leases at once also look like a falling token, which must not hide the overlap.
+                (self.broken).get_or_insert(format!("{lease:?} after {:?}", self.leased));
             }
             self.leased = lease;
         }

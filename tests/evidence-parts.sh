@@ -69,7 +69,10 @@ part_services() {
   if [ "${mode:?}" = changed ]; then
     if_full --test services -- new_seeds --ignored
   else
-    STREAMRAFT_SEED=${STREAMRAFT_SEED:-$fixed} with_seeds 42 10000 run --test services -- new_seeds --ignored --nocapture
+    local first=${STREAMRAFT_SEED:-$fixed} search=(--test services -- new_seeds --ignored --nocapture)
+    # Thousands of seeds need an optimized build, which has no debug assertions. So a release also tries a few without optimization.
+    if is medium; then STREAMRAFT_SEED=$first STREAMRAFT_SEEDS=42 tests/run "${search[@]}"; fi
+    STREAMRAFT_SEED=$first with_seeds 3000 10000 tests/run --release "${search[@]}"
   fi
 }
 

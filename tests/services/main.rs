@@ -97,7 +97,9 @@ fn new_seeds_are_safe_and_rarely_flawed() {
     };
     let tally = on_all_cores(42, run, Tally::add);
     let limit = tally.tolerated();
-    println!("evidence | whole services | new, of which {limit} may be flawed: {tally}");
+    println!(
+        "evidence | whole services | new, of which {limit} may be flawed or show a known fault: {tally}"
+    );
     assert_eq!(
         tally.verdict_on_new_seeds(),
         Verdict::Passed,

@@ -88,11 +88,17 @@ impl Tally {
     pub(crate) fn verdict_on_new_seeds(&self) -> Verdict {
         if !self.unsafe_seeds.is_empty() {
             Verdict::Unsafe
-        } else if self.flawed_seeds.len() > self.tolerated() {
+        } else if self.flawed_or_known() > self.tolerated() {
             Verdict::AboveRate
         } else {
             Verdict::Passed
         }
+    }
+
+    /// Known faults count towards the rate, because a change could otherwise make one of them common and still pass.
+    fn flawed_or_known(&self) -> usize {
+        let known = self.matches.iter().map(|(_, seed)| seed);
+        BTreeSet::from_iter(known.chain(&self.flawed_seeds)).len()
     }
 
     /// How many of the seeds may break a rule for times or log lines, if they are new.
@@ -202,8 +208,27 @@ mod tests {
     }
 
     #[test]
+    fn known_faults_count_towards_the_rate_once_per_seed() {
+        let both = [(STUCK, 20), (STUCK, 60)].as_slice();
+        let (known, unknown) = both.split_at(1);
+        let searches = [
+            (vec![known; 4], Verdict::AboveRate),
+            (vec![known, known, unknown, unknown], Verdict::AboveRate),
+            (vec![both; 3], Verdict::Passed),
+        ];
+        for (findings, verdict) in searches {
+            let (mut tally, mut rest) = (Tally::default(), findings.iter().copied());
+            for seed in 0..42 {
+                tally.add(&run(seed, true, rest.next().unwrap_or_default()));
+            }
+            assert_eq!(tally.verdict_on_new_seeds(), verdict, "{findings:?}");
+        }
+    }
+
+    #[test]
     fn the_limit_is_a_quantile_of_the_binomial_distribution() {
-        let limits = [0, 1, 42, 2_000, 10_000, 1_000_000].map(|it| binomial_limit(it, 0.005));
-        assert_eq!(limits, [0, 1, 3, 21, 73, 5219]);
+        let limits =
+            [0, 1, 42, 2_000, 3_000, 10_000, 1_000_000].map(|it| binomial_limit(it, 0.005));
+        assert_eq!(limits, [0, 1, 3, 21, 28, 73, 5219]);
     }
 }

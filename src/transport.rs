@@ -48,6 +48,8 @@ mod memory;
 #[cfg(feature = "tcp")]
 mod mesh;
 mod overflow;
+#[cfg(feature = "codec")]
+mod presence;
 mod queue;
 mod router;
 mod sink_fn;
@@ -66,7 +68,7 @@ pub use mesh::{Acceptor, Dialer, DialerHandle, PeerSocket};
 #[cfg(feature = "replicated")]
 pub(crate) use mesh::{ClientSecret, ClientSocket, DialError, accepts_keepalives};
 #[cfg(all(feature = "tcp", feature = "file"))]
-pub(crate) use mesh::{Guard, listen_everywhere};
+pub(crate) use mesh::{Guard, listen_at_name, listen_everywhere};
 #[cfg(feature = "tcp")]
 pub use mesh::{Mesh, MeshBuildError, MeshBuilder, MeshError, MeshHandle, MeshStats, PeerAddr};
 pub use router::Router;

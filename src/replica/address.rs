@@ -7,7 +7,7 @@ use std::net::{
 
 use super::config::invalid_setting;
 use super::{ReplicaConfig, ReplicaError};
-use crate::transport::listen_everywhere;
+use crate::transport::{listen_at_name, listen_everywhere};
 
 /// The setting `address`, corrected. What it leaves open is detected.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -105,7 +105,7 @@ impl Advertised {
             (Some(listen), _) => match listen.parse() {
                 // A bare port stands for this address, also on a kernel without IPv6.
                 Ok(SocketAddr::V6(any)) if any.ip().is_unspecified() => listen_everywhere(any),
-                _ => TcpListener::bind(listen),
+                _ => listen_at_name(listen),
             },
             (None, None) => bind_for(host, 0),
             (None, Some(port)) => bind_for(host, port).or_else(|error| {

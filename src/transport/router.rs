@@ -31,6 +31,8 @@ use super::driver::closing::{CloseTimeout, LAST_MESSAGES};
 use super::lossy::Lossy;
 use super::overflow::OverflowLog;
 use super::turns::poll_in_turn;
+use crate::diagnostics::notices::PeerBudget;
+use crate::runtime::clock::now;
 use crate::types::id::Id;
 use crate::types::message::{Message, MsgRouter, Payload};
 
@@ -124,6 +126,7 @@ pub struct Router<I, S: Sink<M>, M: Payload = Message<I>> {
     /// The next turn of failures begins after this peer. Otherwise a peer that fails again and again would hide the
     /// failures of the peers after it.
     last_failed: Option<I>,
+    failure_lines: PeerBudget<I>,
     unroutable: u64,
     overflows: OverflowLog,
     /// The task that waits in `poll_failed`.
@@ -139,6 +142,7 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
             last_sent: None,
             failed: BTreeMap::new(),
             last_failed: None,
+            failure_lines: PeerBudget::default(),
             unroutable: 0,
             overflows: OverflowLog::default(),
             watcher: None,
@@ -289,7 +293,9 @@ impl<I: Id, S: Sink<M> + Unpin, M: Payload> Router<I, S, M> {
             match poll(Pin::new(sink)) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => {
-                    tracing::warn!(peer = ?id, "the sink of a peer failed and was removed");
+                    if self.failure_lines.take(id, now()) {
+                        tracing::warn!(peer = ?id, "the sink of a peer failed and was removed");
+                    }
                     self.failed.insert(id.clone(), error);
                 }
                 Poll::Pending => all = Poll::Pending,

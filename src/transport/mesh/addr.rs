@@ -1,7 +1,7 @@
 //! Where a peer listens.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::Path;
 #[cfg(unix)]
 use std::path::PathBuf;
@@ -66,6 +66,22 @@ impl PeerAddr {
             _ => None,
         }
     }
+
+    /// Whether this text lacks the form `HOST:PORT`. That only explains a failed lookup, because a custom connector may accept any text.
+    pub(super) fn is_malformed(&self) -> bool {
+        let AddrKind::Name(name) = &self.0 else {
+            return false;
+        };
+        let Some((host, port)) = name.rsplit_once(':') else {
+            return true;
+        };
+        let is_name = host
+            .chars()
+            .all(|it| it.is_alphanumeric() || "-._".contains(it));
+        let without_zone = host.split_once('%').map_or(host, |(ip, _)| ip);
+        let is_host = !host.is_empty() && (is_name || without_zone.parse::<Ipv6Addr>().is_ok());
+        !is_host || port.parse::<u16>().is_err()
+    }
 }
 
 impl From<SocketAddr> for PeerAddr {
@@ -120,6 +136,30 @@ impl fmt::Display for PeerAddr {
             AddrKind::Name(name) => f.pad(name),
             #[cfg(unix)]
             AddrKind::Unix(path) => write!(f, "{UNIX}{}", path.display()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn typing_mistakes_are_told_from_names_that_may_resolve_later() {
+        for text in [
+            "a:1",
+            "a-0.b_c.:65535",
+            "10.0.0.1:1",
+            "[::1]:1",
+            "fe80::1%eth0:1",
+        ] {
+            assert!(!PeerAddr::from(text).is_malformed(), "{text:?}");
+        }
+        let incomplete = ["", "a", "7001", ":7001", "a:", "::1", "[::1]", "*:1"];
+        let decorated = [" a:1", "a:1\r", "\"a:1", "\u{feff}a:1", "tcp://a:1"];
+        let others = ["a:65536", "a=b:1", "a:1;b:2", "a:1/", "${HOST}:1"];
+        for text in [&incomplete[..], &decorated, &others].concat() {
+            assert!(PeerAddr::from(text).is_malformed(), "{text:?}");
         }
     }
 }

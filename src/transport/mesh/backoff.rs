@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt;
 
+use crate::diagnostics::notices::LineBudget;
+
 /// Pauses that double from the minimum to the maximum. Each is shortened at random, by up to a half.
 #[derive(Clone, Debug)]
 pub(super) struct Backoff {
@@ -53,6 +55,8 @@ pub(super) struct ListenerBackoff {
     paused_until: Option<Instant>,
     /// The failure of the listener was logged, and nothing has been accepted since.
     is_failing: bool,
+    /// At the limit of file descriptors, each client that leaves lets one `accept` succeed, and the next one fails again.
+    lines: LineBudget,
 }
 
 /// Classifies an error of `accept`.
@@ -71,6 +75,7 @@ impl ListenerBackoff {
             backoff,
             paused_until: None,
             is_failing: false,
+            lines: LineBudget::default(),
         }
     }
 
@@ -111,7 +116,9 @@ impl ListenerBackoff {
         if std::mem::replace(&mut self.is_failing, true) {
             return AcceptError::Repeated;
         }
-        tracing::warn!(%error, "cannot accept connections");
+        if self.lines.take(now).is_ok() {
+            tracing::warn!(%error, "cannot accept connections");
+        }
         AcceptError::First
     }
 }

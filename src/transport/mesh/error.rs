@@ -216,10 +216,13 @@ pub enum MeshBuildError {
 impl fmt::Display for MeshBuildError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Bind { address, source } => write!(
-                f,
-                "cannot listen on {address}: {source} (in use by another process, or not an address of this machine?)"
-            ),
+            Self::Bind { address, source } => {
+                write!(
+                    f,
+                    "cannot listen on {address}: {source}{}",
+                    bind_hint(address, source)
+                )
+            }
             Self::Hello {
                 source: CodecError::FrameTooLong { len, max },
             } => write!(
@@ -286,6 +289,20 @@ impl fmt::Display for MeshBuildError {
                 "this mesh was built without TLS: build it with MeshBuilder::tls, on all nodes",
             ),
         }
+    }
+}
+
+/// The likely cause of a listener's error. An address that does not resolve has its remedy in the error itself.
+fn bind_hint(address: &PeerAddr, error: &io::Error) -> &'static str {
+    match (error.kind(), address.as_unix_path()) {
+        (io::ErrorKind::AddrInUse | io::ErrorKind::AddrNotAvailable, _) => {
+            " (in use by another process, or not an address of this machine?)"
+        }
+        (io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied, Some(_)) => {
+            " (the directory must exist and be writable)"
+        }
+        (io::ErrorKind::PermissionDenied, None) => " (a reserved port, such as one below 1024?)",
+        _ => "",
     }
 }
 

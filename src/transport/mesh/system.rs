@@ -24,7 +24,7 @@ pub(super) fn listen(addr: &PeerAddr) -> io::Result<Sockets> {
             bound(listen_everywhere(*addr)?)
         }
         AddrKind::Socket(addr) => bound(std::net::TcpListener::bind(addr)?),
-        AddrKind::Name(name) => bound(std::net::TcpListener::bind(name)?),
+        AddrKind::Name(name) => bound(listen_at_name(name)?),
         #[cfg(unix)]
         AddrKind::Unix(path) => {
             let (listener, file) = unix::bind(path)?;
@@ -41,6 +41,19 @@ pub(super) fn listen(addr: &PeerAddr) -> io::Result<Sockets> {
             Ok(Sockets::listening(listener, addr.clone()))
         }
     }
+}
+
+/// Listens at `HOST:PORT`. If the text does not resolve, the error says how to correct it.
+pub(crate) fn listen_at_name(name: &str) -> io::Result<std::net::TcpListener> {
+    let addrs = route::resolve(name).map_err(|error| {
+        let remedy = if PeerAddr::from(name).is_malformed() {
+            format!("write {name:?} as HOST:PORT, such as 0.0.0.0:7001")
+        } else {
+            "correct the host name, or listen on 0.0.0.0".to_owned()
+        };
+        io::Error::new(error.kind(), format!("{error}: {remedy}"))
+    })?;
+    std::net::TcpListener::bind(&*addrs)
 }
 
 /// Listens on all IPv6 and IPv4 addresses. Some systems would take IPv6 alone, and some have only IPv4.

@@ -18,6 +18,7 @@ use super::peer::{End, Peer, TICKS};
 use crate::codec::{Frame, Wire};
 use crate::runtime::clock::{Alarm, now};
 use crate::transport::driver::ROUNDS;
+use crate::transport::presence::Presence;
 use crate::transport::turns::poll_in_turn;
 use crate::types::id::Id;
 use crate::types::message::{Message, MsgRouter};
@@ -85,6 +86,7 @@ where
     /// `None`: the stream has ended, or a close has begun.
     incoming: Option<Incoming<C>>,
     router: Router<I, Peer<S, M>, M>,
+    presence: Presence,
     /// The next turn of reading begins after this peer.
     last_read: Option<I>,
     /// This error follows the report that the stream has just returned.
@@ -117,6 +119,7 @@ where
         Connections {
             incoming: Some(Incoming::new(connections)),
             router: Router::new(),
+            presence: Presence::default(),
             last_read: None,
             lost: None,
             idle_timeout: Duration::from_secs(5),
@@ -167,6 +170,7 @@ where
     /// peer was connected. The stream does not report the disconnect.
     pub fn disconnect(&mut self, peer: &I) -> bool {
         let was_connected = self.router.remove(peer).is_some();
+        self.presence.remove(peer);
         // That may have been the last peer, which ends the stream.
         self.wake();
         was_connected
@@ -200,7 +204,7 @@ where
             let Some(incoming) = &mut self.incoming else {
                 return Ok(());
             };
-            let Poll::Ready(next) = incoming.poll_next(cx) else {
+            let Poll::Ready(next) = self.presence.share(|| incoming.poll_next(cx)) else {
                 return Ok(());
             };
             let Some((peer, socket)) = next else {
@@ -210,6 +214,7 @@ where
             if let Some(known) = self.router.get_mut(&peer) {
                 known.add(socket);
             } else if self.router.len() < self.max_peers {
+                self.presence.insert(&peer);
                 self.router.insert(peer, Peer::new(socket));
             } else {
                 let max_peers = self.max_peers;
@@ -231,6 +236,7 @@ where
             Ok(message) => return Poll::Ready(Ok((peer, message))),
             Err(end) => end,
         };
+        self.presence.remove(&peer);
         let report = self.router.remove(&peer).and_then(|it| it.report);
         let report = report.map(|report| (peer.clone(), report));
         let idle_timeout = self.idle_timeout;
@@ -316,6 +322,7 @@ where
 
     /// Queues the message for its peer. Drops it if the peer has no connection.
     fn start_send(mut self: Pin<&mut Self>, (to, message): (I, M)) -> Result<(), Infallible> {
+        self.presence.discovers_peers |= message.contacts::<I>().is_some();
         Pin::new(&mut self.router).start_send(MsgRouter::ToNode(to, message))
     }
 

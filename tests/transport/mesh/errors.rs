@@ -108,3 +108,20 @@ fn a_mesh_out_of_descriptors_reports_once_and_recovers() {
         assert!(socket.read(&mut [0; 8]).is_ok() || socket.peer_addr().is_err() || garbage == 0);
     });
 }
+
+#[test]
+fn only_a_taken_port_is_blamed_on_another_process() {
+    let error = |at: &str| builder(1).listen(at).build().unwrap_err().to_string();
+    let mut typos = vec!["http://host:7001", "7001", "127.0.0.1", "127.0.0.1:7001\r"];
+    // Other systems take an empty host for their own.
+    typos.extend(cfg!(target_os = "linux").then_some(":7001"));
+    for typo in typos {
+        let error = error(typo);
+        assert!(error.starts_with(&format!("cannot listen on {typo}: ")));
+        assert!(error.contains(&format!("{typo:?} as HOST:PORT")), "{error}");
+        assert!(!error.contains("another process"), "{error}");
+    }
+    let taken = std::net::TcpListener::bind(any_port()).unwrap();
+    let error = error(&taken.local_addr().unwrap().to_string());
+    assert!(error.contains("in use by another process"), "{error}");
+}

@@ -2,6 +2,7 @@
 //!
 //! Every wait has a generous limit. No test waits by sleeping.
 
+mod absence;
 mod certs;
 mod closing;
 mod connecting;
@@ -11,6 +12,8 @@ mod errors;
 mod exited;
 mod frames;
 mod groups;
+#[cfg(target_os = "linux")]
+mod mistakes;
 mod net;
 mod payloads;
 mod peers;

@@ -470,6 +470,7 @@ async fn only_a_lasting_contest_is_logged_as_a_duplicate_id() {
         let (log, _guard) = support::traces::listen(tracing::Level::WARN);
         let network = Network::default();
         let mut mesh = network.mesh::<RaftMessage<u64>>(CLUSTER, 3);
+        mesh.remove_peer(&2); // it never starts, which has its own warning
         mesh.feed((2, proven.clone())).await.unwrap();
         let polling = tokio::spawn(mesh.count());
         let dial = async || {

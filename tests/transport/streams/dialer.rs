@@ -71,7 +71,7 @@ async fn a_peer_is_dialed_again_only_when_its_connection_is_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_kind_of_failure_is_retried_with_backoff_and_logged_once() {
+async fn each_kind_of_failure_is_retried_with_backoff_and_logged_with_reminders() {
     let cases = [
         ("refuses", "INFO", "connection refused", Duration::ZERO),
         ("hangs", "INFO", "connecting timed out", 2 * SECOND),
@@ -82,7 +82,7 @@ async fn each_kind_of_failure_is_retried_with_backoff_and_logged_once() {
     for (addr, level, text, lasts) in cases {
         let (log, _guard) = listen(Level::INFO);
         let (mut dialer, attempts) = dialer([(1, addr)]);
-        assert!(next(&mut dialer, 120 * SECOND).await.is_none());
+        assert!(next(&mut dialer, 150 * SECOND).await.is_none());
         let gaps = attempts.gaps();
         assert!(gaps.len() > 30 && gaps[10..].iter().any(|gap| *gap != gaps[10]));
         for (index, gap) in gaps.iter().enumerate() {
@@ -90,8 +90,19 @@ async fn each_kind_of_failure_is_retried_with_backoff_and_logged_once() {
             let expected = lasts + whole / 2..=lasts + whole + MS;
             assert!(expected.contains(gap), "{addr}: {gaps:?}");
         }
-        let counts = (log.lines().len(), log.count(level), log.count(text));
-        assert_eq!(counts, (1, 1, 1), "{:?}", log.lines());
+        let lines = log.lines();
+        let reminders = if level == "INFO" { 2 } else { 1 };
+        assert!(lines[0].contains(level), "{lines:?}");
+        let counts = (
+            lines.len(),
+            log.count(text),
+            log.count("no connection with"),
+        );
+        assert_eq!(
+            counts,
+            (1 + reminders, 1 + reminders, reminders),
+            "{lines:?}"
+        );
 
         dialer.handle().set_peers([(1, "1")]);
         assert!(next(&mut dialer, MS).await.is_some(), "{addr}");

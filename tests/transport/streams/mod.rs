@@ -2,6 +2,7 @@
 
 mod acceptor;
 mod dialer;
+mod simulated;
 mod tcp;
 
 use std::io;

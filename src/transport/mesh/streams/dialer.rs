@@ -19,6 +19,7 @@ use super::{PeerSocket, erase};
 use crate::diagnostics::notices::Notices;
 use crate::runtime::clock::{now, seed};
 use crate::runtime::flag::Flag;
+use crate::transport::mesh::absence::AbsenceLog;
 use crate::transport::mesh::addr::PeerAddr;
 use crate::transport::mesh::builder::{
     DEFAULT_HANDSHAKE_TIMEOUT, DEFAULT_MAX_BACKOFF, DEFAULT_MIN_BACKOFF, MAX_TIMEOUT, MIN_TIMEOUT,
@@ -43,6 +44,8 @@ use peer::{DialContext, DialedPeer};
 /// - **Logs.** A failed handshake and an unexpected id are logged at `WARN`, once when they start and once when they have
 ///   cleared. A peer that is unreachable or does not answer in time is logged once at `INFO`. So is a peer whose connections keep closing right after the
 ///   handshake, with reminders at growing intervals.
+/// - **Absent peers.** A peer that stays unreachable gets the same [warnings](crate::guide::troubleshooting#connections-and-credentials)
+///   as in a `Mesh`. If `Connections` polls the dialer, they leave out peers that have dialed this node, and peers from a register.
 /// - **Wakeups.** Sockets, timers, dropped connections and [`DialerHandle`] wake the task that last polled the stream.
 ///   Polling requires a tokio runtime with the time driver enabled.
 /// - **Closing.** The stream never ends. Dropping the dialer cancels its attempts. Connections that it has yielded stay open.
@@ -125,6 +128,7 @@ impl<'a, I: Id, C> Dialer<'a, I, C> {
                 min_backoff: DEFAULT_MIN_BACKOFF,
                 max_backoff: DEFAULT_MAX_BACKOFF,
                 notices: Notices::new(DEFAULT_MAX_BACKOFF),
+                absences: AbsenceLog::new(),
                 rng: Xoshiro256PlusPlus::seed_from_u64(seed()),
             },
         }
@@ -154,6 +158,12 @@ impl<'a, I: Id, C> Dialer<'a, I, C> {
         context.min_backoff = min.clamp(MIN_TIMEOUT, MAX_TIMEOUT);
         context.max_backoff = max.clamp(context.min_backoff, MAX_TIMEOUT);
         context.notices = Notices::new(context.max_backoff);
+        self
+    }
+
+    /// Seeds the backoff jitter, so that a simulated run can be replayed. By default, each dialer has a random seed.
+    pub fn seed(mut self, seed: u64) -> Self {
+        self.context.rng = Xoshiro256PlusPlus::seed_from_u64(seed);
         self
     }
 

@@ -10,13 +10,16 @@ use rand::rngs::Xoshiro256PlusPlus;
 use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
 
-use crate::diagnostics::notices::Notices;
+use crate::diagnostics::notices::{Notices, escaped};
 use crate::runtime::clock::now;
+use crate::transport::mesh::absence::{Absence, AbsenceLog, FailedDial, MAX_ERROR_CHARS};
 use crate::transport::mesh::addr::PeerAddr;
 use crate::transport::mesh::backoff::Backoff;
+use crate::transport::mesh::cause::Cause;
 use crate::transport::mesh::route::Route;
 use crate::transport::mesh::sockets::{Opening, Sockets};
 use crate::transport::mesh::streams::{Handshake, PeerSocket};
+use crate::transport::presence::is_excused;
 use crate::types::id::Id;
 
 type BeginHandshake<'a, I, C> = Box<dyn FnMut(I, PeerSocket) -> Handshake<'a, (I, C)> + Send + 'a>;
@@ -29,6 +32,7 @@ pub(super) struct DialContext<'a, I, C> {
     pub(super) min_backoff: Duration,
     pub(super) max_backoff: Duration,
     pub(super) notices: Notices<I>,
+    pub(super) absences: AbsenceLog<I>,
     pub(super) rng: Xoshiro256PlusPlus,
 }
 
@@ -43,8 +47,7 @@ pub(super) struct DialedPeer<'a, I, C> {
     /// Completes when the latest socket is dropped.
     dropped: oneshot::Receiver<Infallible>,
     backoff: Backoff,
-    /// The address of the last failed attempt that was logged, until an attempt succeeds.
-    unreachable_at: Option<PeerAddr>,
+    absence: Absence,
     /// How many connections in a row were dropped sooner than the maximum backoff.
     brief_connections: u32,
 }
@@ -74,7 +77,7 @@ impl<'a, I: Id, C> DialedPeer<'a, I, C> {
             timer: Box::pin(sleep(context.handshake_timeout)),
             dropped: oneshot::channel().1,
             backoff: Backoff::new(context.min_backoff, context.max_backoff),
-            unreachable_at: None,
+            absence: Absence::default(),
             brief_connections: 0,
         }
     }
@@ -117,16 +120,18 @@ impl<'a, I: Id, C> DialedPeer<'a, I, C> {
                         let handshake = (context.handshake)(id.clone(), socket);
                         self.state = State::Handshaking(handshake);
                     }
-                    Poll::Ready(Err(error)) => self.on_unreachable(id, &error, context),
+                    Poll::Ready(Err(error)) => {
+                        self.on_failure(id, Cause::of_io(&error), &error, context);
+                    }
                     Poll::Pending => {
                         ready!(self.timer.as_mut().poll(cx));
-                        self.on_unreachable(id, &"connecting timed out", context);
+                        self.on_failure(id, Cause::Network, &"connecting timed out", context);
                     }
                 },
                 State::Handshaking(handshake) => {
                     let Poll::Ready(result) = handshake.as_mut().poll(cx) else {
                         ready!(self.timer.as_mut().poll(cx));
-                        self.on_unreachable(id, &"the handshake timed out", context);
+                        self.on_failure(id, Cause::Handshake, &"the handshake timed out", context);
                         continue;
                     };
                     if let Some(connection) = self.on_handshake(id, result, context) {
@@ -158,7 +163,7 @@ impl<'a, I: Id, C> DialedPeer<'a, I, C> {
                 tracing::debug!(peer = ?id, "connected");
                 context.notices.connected(id);
                 self.route.settle(true);
-                if self.unreachable_at.take().is_some() {
+                if self.absence.end() {
                     tracing::info!(peer = ?id, "connected to a peer that could not be reached");
                 }
                 self.state = State::Connected(now());
@@ -172,15 +177,29 @@ impl<'a, I: Id, C> DialedPeer<'a, I, C> {
             Err(error) => format!("the handshake with this peer at {addr} failed: {error}"),
         };
         context.notices.warn(Some(id), &problem, now());
-        self.retry_later(context);
+        self.on_failure(id, Cause::Mismatch, &problem, context);
         None
     }
 
-    fn on_unreachable(&mut self, id: &I, error: &dyn Display, context: &mut DialContext<'a, I, C>) {
-        // Logged once and not at every attempt, because a peer can be down for a long time.
-        if self.unreachable_at.as_ref() != Some(&self.addr) {
-            self.unreachable_at = Some(self.addr.clone());
-            tracing::info!(peer = ?id, addr = %self.addr, %error, "cannot reach a peer (will retry)");
+    fn on_failure(
+        &mut self,
+        id: &I,
+        cause: Cause,
+        error: &dyn Display,
+        context: &mut DialContext<'a, I, C>,
+    ) {
+        let addr = &self.addr;
+        let dial = FailedDial {
+            peer: id,
+            addr,
+            route: &self.route,
+            cause,
+            error,
+            listening_at: None,
+        };
+        if (context.absences).on_failure(&mut self.absence, &dial, is_excused(id), now()) {
+            let (addr, error) = (escaped(addr, usize::MAX), escaped(error, MAX_ERROR_CHARS));
+            tracing::info!(peer = ?id, %addr, %error, "cannot reach a peer (will retry)");
         }
         self.retry_later(context);
     }

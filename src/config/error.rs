@@ -31,7 +31,8 @@ pub enum ConfigError {
     /// `nodes` is empty, perhaps because discovery found no nodes. If each such node formed its own cluster, there
     /// would be many leaders.
     NoNodes,
-    /// `nodes` does not list `node_id`, and the node belongs to no cluster that it could leave.
+    /// `nodes` does not list `node_id`, and the node belongs to no cluster that it could leave. A warning in the log shows
+    /// the ids that were read.
     SelfMissing {
         /// The node's own id.
         node_id: String,

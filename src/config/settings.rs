@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Config, ConfigError};
-use crate::types::id::Id;
+use crate::types::id::{Id, quoted};
 use crate::types::membership::Membership;
 use crate::types::message::ClusterTag;
 use crate::types::state::{HardState, Request};
@@ -244,6 +244,12 @@ pub(super) fn check<I: Id>(config: &Config<I>) -> Result<(), ConfigError> {
         };
         if !config.nodes.contains(&config.node_id) && !config.restore.as_ref().is_some_and(belongs)
         {
+            // Programs match all fields of this error, so it cannot get one for the list.
+            tracing::warn!(
+                "this node's id {} is not among the ids that were read: {}",
+                quoted([&config.node_id]),
+                quoted(&config.nodes)
+            );
             return Err(ConfigError::SelfMissing {
                 node_id: format!("{:?}", config.node_id),
             });

@@ -1,5 +1,6 @@
 //! The name of a node: the [`Id`] that every type of this crate is generic over, and [`NodeId`], its default.
 
+use std::any::Any;
 use std::borrow::Borrow;
 use std::fmt;
 use std::hash::Hash;
@@ -91,4 +92,13 @@ impl PartialEq<&str> for NodeId {
     fn eq(&self, other: &&str) -> bool {
         self.as_str() == *other
     }
+}
+
+/// Lists ids with quotes and escapes around each name, which reveal a wrong separator, a stray quote or an invisible character.
+pub(crate) fn quoted<'a, I: Id>(ids: impl IntoIterator<Item = &'a I>) -> String {
+    let quote = |id: &I| match (id as &dyn Any).downcast_ref::<NodeId>() {
+        Some(name) => format!("{:?}", name.as_str()),
+        None => format!("{id:?}"),
+    };
+    ids.into_iter().map(quote).collect::<Vec<_>>().join(", ")
 }

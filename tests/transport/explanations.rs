@@ -248,3 +248,28 @@ async fn a_replica_does_not_repeat_what_the_node_inside_it_would_say() {
     let early = (1..7).map(|seconds| log.count(&format!("no leader for {seconds}s")));
     assert!(early.sum::<usize>() <= 1, "{:#?}", log.lines());
 }
+
+#[tokio::test]
+async fn a_missing_id_is_shown_beside_the_ids_that_were_read() {
+    let (log, _guard) = listen(Level::WARN);
+    TinyRaft::new(Config::new("a", ["\u{feff}a", "b;c\""]).unwrap()).unwrap_err();
+    let line = r#"id "a" is not among the ids that were read: "\u{feff}a", "b;c\"""#;
+    assert_eq!(log.count(line), 1, "{:?}", log.lines());
+
+    let folder = Folder::new();
+    let config = ReplicaConfig::new("orders", ["a.test:1", "b.test:1"], &*folder);
+    let error = Replica::new(config.id("a.test")).unwrap_err().to_string();
+    assert!(error.contains("a.test is missing"), "{error}");
+    assert_eq!(log.count(r#"that were read: "a", "b""#), 1);
+}
+
+#[tokio::test]
+async fn a_replica_that_is_to_listen_on_a_url_is_told_the_form() {
+    let folder = Folder::new();
+    let listed = ReplicaConfig::new("orders", ["a=127.0.0.1:1"], &*folder);
+    let register = format!("file:{}", folder.join("register").display());
+    for config in [listed, ReplicaConfig::with_register("orders", register)] {
+        let error = Replica::new(config.id("a").listen("http://host:7001")).unwrap_err();
+        assert!(error.to_string().contains("as HOST:PORT"), "{error}");
+    }
+}

@@ -161,11 +161,11 @@ impl<I: Id> Election<I> {
             return Err(Rejection::Stranger);
         }
         if !membership.contains(&self.settings.me) {
-            if is_worth_telling(self.stats().strangers) {
+            let warning = "a node in the peer list already belongs to a cluster: this new node waits until it is added to that cluster";
+            if is_worth_telling(self.stats().strangers) && !self.warn_as_group(warning) {
                 tracing::warn!(
                     node = ?self.settings.me, cluster_id = membership.cluster_id, voters = ?membership.voters,
-                    "a node in the peer list already belongs to a cluster: this new node waits until it is added to that \
-                     cluster"
+                    "{warning}"
                 );
             }
             if matches!(self.role, Role::Candidate(_)) {
@@ -276,14 +276,15 @@ impl<I: Id> Election<I> {
         let newest = peer.extra().lost_disk.max(peer.progress.acked);
         if is_current && sent <= lead.last_sent && Some(sent) > newest {
             let before = self.stats.as_ref().map_or(0, |stats| stats.other_disks);
-            if is_worth_telling(before) {
-                tracing::warn!(
-                    node = ?self.settings.me, voter = ?peer.id, before,
-                    "a voter's disk has changed, so the voter cannot vote until it has caught up: if this warning repeats \
-                     after that, two processes are running with the same node id"
-                );
-            }
             peer.update_extra(|extra| extra.lost_disk = Some(sent));
+            if is_worth_telling(before) {
+                let voter = peer.id.clone();
+                let warning = "a voter's disk has changed, so the voter cannot vote until it has caught up: if this warning repeats \
+                     after that, two processes are running with the same node id";
+                if !self.warn_as_group(&format!("{warning} voter={voter:?}")) {
+                    tracing::warn!(node = ?self.settings.me, ?voter, before, "{warning}");
+                }
+            }
             self.advance_membership(now);
         }
     }
@@ -423,11 +424,10 @@ impl<I: Id> Election<I> {
     /// Handles the loss of this node's cluster. The node becomes new again, as if its disk had been lost once more. It
     /// only keeps its term and its vote, so that the tokens of the next cluster are higher.
     fn begin_anew(&mut self, now: Timestamp) {
-        tracing::warn!(
-            node = ?self.settings.me, voters = ?self.membership().voters,
-            "all voters have lost their disks, so the cluster cannot be recovered: this node takes part in founding a new \
-             cluster"
-        );
+        let warning = "all voters have lost their disks, so the cluster cannot be recovered: this node takes part in founding a new cluster";
+        if !self.warn_as_group(warning) {
+            tracing::warn!(node = ?self.settings.me, voters = ?self.membership().voters, "{warning}");
+        }
         self.bootstrap = false;
         self.leave_cluster();
         self.start_on_new_disk(now);

@@ -6,6 +6,7 @@ use std::hash::{Hash, Hasher};
 use std::time::Instant;
 
 use super::Election;
+use super::receive::is_worth_telling;
 use super::timestamp::Timestamp;
 use crate::diagnostics::drop_log::{DropLog, Dropped};
 use crate::diagnostics::notices::LineBudget;
@@ -20,12 +21,17 @@ struct Trouble {
     drops: DropLog,
     /// The reason for dropping the last message of a group. All groups share one log, which takes it from here.
     of_group: Option<Dropped>,
-    /// A group's warnings about failed commands, which that log takes too.
+    /// A group's warnings, mostly about failed commands, which that log takes too.
     failed_commands: Vec<String>,
     /// On a bad network, a leadership can end every few seconds.
     budget: LineBudget,
     /// How many warnings the budget has refused since the last one.
     omitted: u64,
+    /// For the faults that a peer can repeat at any time.
+    #[cfg(feature = "raft")]
+    peer_faults: LineBudget,
+    /// How many memberships have conflicted with this node's, whether or not their senders were members.
+    conflicts: u64,
     /// The peers, by index, that were heard after a campaign had failed, and until when they count as running.
     running_peers: BTreeMap<usize, Timestamp>,
 }
@@ -64,6 +70,32 @@ impl<I: Id> Election<I> {
         } else {
             tracing::warn!(node = ?self.settings.me, "{warning}");
         }
+    }
+
+    /// Passes a group's warning to the log that all groups share. Returns `false` for any other election, which logs it with its fields.
+    #[cold]
+    pub(super) fn warn_as_group(&mut self, warning: &str) -> bool {
+        if self.settings.has_groups {
+            self.warn_of_command(warning.to_owned());
+        }
+        self.settings.has_groups
+    }
+
+    /// Asks for a warning about a fault that a peer can repeat at any time.
+    #[cold]
+    #[cfg(feature = "raft")]
+    pub(crate) fn allow_peer_warning(&mut self, now: Instant) -> bool {
+        let trouble = self.warnings.0.get_or_insert_default();
+        trouble.peer_faults.take(now).is_ok()
+    }
+
+    /// Counts a conflicting membership. Returns how many came before it, if this one is to be logged.
+    #[cold]
+    pub(super) fn count_conflict(&mut self) -> Option<u64> {
+        let trouble = self.warnings.0.get_or_insert_default();
+        let before = trouble.conflicts;
+        trouble.conflicts = before.saturating_add(1);
+        is_worth_telling(before).then_some(before)
     }
 
     /// Ends each call of a group: returns its warnings about commands, and frees their memory.

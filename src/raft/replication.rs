@@ -215,7 +215,7 @@ impl<I: Id> Replication<I> {
         let before = self.heard();
         let result = match message {
             RaftMessage::Election(message) => {
-                self.check_acknowledged(from, &message);
+                self.check_acknowledged(now, from, &message);
                 // Only a stopped node returns an error.
                 let _ = self
                     .election

@@ -22,7 +22,9 @@ use super::error::CompactError;
 use super::node::Raft;
 use super::session::{SessionLimits, SessionProposal, Sessions};
 use super::store::LogStore;
+use crate::diagnostics::notices::LineBudget;
 use crate::encoding::snapshot;
+use crate::runtime::clock::now;
 use crate::types::id::Id;
 
 /// A snapshot is made when the entries after the last one take this many bytes, or as many as that snapshot.
@@ -145,6 +147,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             run,
             new_bytes: 0,
             snapshot_len: 0,
+            stray_lines: LineBudget::default(),
+            snapshot_lines: LineBudget::default(),
             compacting: None,
             has_new_rules: false,
             panic: None,
@@ -179,6 +183,9 @@ struct StateMachine<I, T, F> {
     /// The size of the entries after the last snapshot.
     new_bytes: usize,
     snapshot_len: usize,
+    /// Any node can propose stray entries, or keep asking for a snapshot that fails.
+    stray_lines: LineBudget,
+    snapshot_lines: LineBudget,
     compacting: Option<Compacting>,
     /// A snapshot is due, because it tells releases without rules that they are too old.
     has_new_rules: bool,
@@ -225,11 +232,13 @@ where
         self.new_bytes += entry.data.len() + OVERHEAD;
         // Stopping here would stop every node, again after each restart.
         if SessionProposal::is_stray(&entry.data) {
-            tracing::warn!(
-                entry = entry.index,
-                len = entry.data.len(),
-                "skipped an entry that no session has created: create each command with `Session::request`"
-            );
+            if self.stray_lines.take(now()).is_ok() {
+                tracing::warn!(
+                    entry = entry.index,
+                    len = entry.data.len(),
+                    "skipped an entry that no session has created: create each command with `Session::request`"
+                );
+            }
             return Ok(());
         }
         let rules = self.sessions.rules();
@@ -283,9 +292,12 @@ where
             Ok(snapshot) => Bytes::from(snapshot),
             // The log still has everything, for a release with another type.
             Err(reason) => {
-                return tracing::error!(
-                    "failed to take a snapshot, so the log keeps growing: {reason}"
-                );
+                if self.snapshot_lines.take(now()).is_ok() {
+                    tracing::error!(
+                        "failed to take a snapshot, so the log keeps growing: {reason}"
+                    );
+                }
+                return;
             }
         };
         self.snapshot_len = snapshot.len();

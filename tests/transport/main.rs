@@ -8,6 +8,7 @@ mod connections;
 mod contract;
 mod durable;
 mod explanations;
+mod floods;
 mod memory;
 mod mesh;
 mod operation;

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures::prelude::*;
 use streamraft::codec::MessageCodec;
 use streamraft::register_election::{Message, ReplicaId};
-use streamraft::transport::{Contacts, Mesh, MeshBuilder};
+use streamraft::transport::{Contacts, MemoryNetwork, Mesh, MeshBuilder};
 use streamraft::{
     Command, Error, MsgRouter, RegisterMessage, RegisterNode, Replica, ReplicaConfig,
 };
@@ -213,4 +213,29 @@ async fn a_replica_with_a_custom_register_needs_no_environment_variable() {
     assert!(timeout(PATIENCE, leads).await.unwrap().unwrap());
     let record = register.0.lock().unwrap().pop().unwrap();
     assert!(String::from_utf8_lossy(&record).contains("\"service\":\"streamraft_unset\""));
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
+async fn a_link_to_the_leader_that_comes_and_goes_does_not_flood_the_log() {
+    let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+    let (register, network) = (Row::new(Vec::new()), MemoryNetwork::new());
+    let mut follower = None;
+    for name in ["a", "b"] {
+        let config = ReplicaConfig::named("orders")
+            .id(name)
+            .address(name)
+            .can_lead(name == "a");
+        let node = RegisterNode::new(&config, register.clone()).unwrap();
+        let transport = network.connect(follower.insert(node.node_id().clone()).clone());
+        tokio::spawn(node.over(transport).count());
+    }
+    for _ in 0..30 {
+        tokio::time::sleep(3 * SECOND).await;
+        network.partition(follower.as_slice());
+        tokio::time::sleep(15 * SECOND).await;
+        network.heal();
+    }
+    let lines = log.count("is unreachable");
+    assert!((16..20).contains(&lines), "{:#?}", log.lines());
 }

@@ -95,10 +95,12 @@ impl<I: Id> Replication<I> {
         let own_term = self.terms.term_at(previous.index);
         if own_term.is_some_and(|term| term != previous.term) {
             // Both entries are committed, and differ. One of the logs is damaged, or belongs to another cluster.
-            tracing::error!(
-                node = ?self.election.node_id(), leader = ?from, index = previous.index, ?own_term, leader_term = previous.term,
-                "the leader's log conflicts with a committed entry: ignoring the message"
-            );
+            if self.stats.malformed.saturating_add(1).is_power_of_two() {
+                tracing::error!(
+                    node = ?self.election.node_id(), leader = ?from, index = previous.index, ?own_term, leader_term = previous.term,
+                    "the leader's log conflicts with a committed entry: ignoring the message"
+                );
+            }
             return Err(Discarded::Malformed);
         }
         if let Some(uncommitted) = entries.and_then(|batch| batch.into_from(self.commit + 1)) {

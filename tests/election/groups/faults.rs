@@ -7,7 +7,7 @@ use streamraft::{Message, NodeType};
 use tokio::time::advance;
 
 use crate::cluster::ms;
-use crate::groups::hand::{ELECTION, Kind, LEASE, Machine, poll, sent, shown};
+use crate::groups::hand::{ELECTION, Kind, LEASE, Machine, config, poll, sent, shown};
 use crate::groups::world::{World, now};
 use crate::node::hand::drain;
 
@@ -318,4 +318,19 @@ async fn groups_are_led_only_with_a_quorum_of_nodes() {
         world.restart(count, count);
         world.rest(0..10).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_disk_is_not_logged_by_every_group() {
+    let mut world = World::new(3).filled(0..GROUPS, |config, _| config.restore(None));
+    world.rest(0..GROUPS).await;
+    let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+    drop(world.kill(3));
+    world.saved.retain(|(id, _), _| *id != 3);
+    world.restart(3, 3);
+    for key in 0..GROUPS {
+        world.insert(now(), 3, key, config(3, 3).restore(None));
+    }
+    world.run(ms(5_000)).await;
+    assert_eq!(log.count("a voter's disk has changed"), 2 * 16);
 }

@@ -270,6 +270,20 @@ async fn a_follower_restored_from_an_old_disk_copy_catches_up() {
         traced.count("is missing entries that it has acknowledged"),
         1
     );
+
+    // A start script that restores the copy each time must not flood the leader's log.
+    let copy = group.nodes[&3].store().log.clone();
+    group.until(client.propose("z")).await.unwrap();
+    for _ in 0..30 {
+        group.run(ms(500)).await;
+        let store = Troubled {
+            log: copy.clone(),
+            ..Troubled::default()
+        };
+        let back = Raft::new(config(3, 3), LogLimits::default(), store).unwrap();
+        group.nodes.insert(3, back);
+    }
+    assert_eq!(traced.count("is missing entries"), 16);
 }
 
 #[tokio::test(start_paused = true)]

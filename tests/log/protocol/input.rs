@@ -451,3 +451,13 @@ fn a_node_can_lead_when_its_log_has_no_index_for_proposals() {
         assert_eq!(node.raft.commit(), end + life);
     }
 }
+
+#[test]
+fn a_leader_whose_log_keeps_conflicting_does_not_flood_the_log() {
+    let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+    let mut node = follower();
+    for _ in 0..1_000 {
+        node.receive(2, node.append(at(4, 2), 0, None));
+    }
+    assert_eq!(log.count("conflicts with a committed entry"), 10);
+}

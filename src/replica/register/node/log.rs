@@ -91,6 +91,8 @@ pub(super) struct NodeLog {
     is_deletion_new: bool,
     /// Limits the warnings about failovers, deletions and missing standbys.
     incidents: LineBudget,
+    /// For a standby in a crash loop, and a leader behind a link that comes and goes.
+    peer_faults: LineBudget,
     /// When to log that a stopping replica is waiting for the register.
     pub(super) slow_stop_at: Option<Instant>,
 }
@@ -272,6 +274,9 @@ impl RegisterNode {
         let Some(removal) = removal.filter(|it| !is_listed(&it.standby)) else {
             return;
         };
+        if self.log.peer_faults.take(time).is_err() {
+            return;
+        }
         let took = removal_budget(removal.promise) + (time - removal.expired_at);
         let remedy = match promise_for_latency(took, self.settings.longest_promise()) {
             Some(promise) => format!("set {}={promise:?}", self.config.name("promise")),
@@ -319,8 +324,10 @@ impl RegisterNode {
             .status
             .postpone_warning(written_at + record.lifetime.min(self.settings.lifetime) * 2 / 3);
         if time >= unheard.since + self.log.status.grace()
-            && !std::mem::replace(&mut unheard.is_logged, true)
+            && !unheard.is_logged
+            && self.log.peer_faults.take(time).is_ok()
         {
+            unheard.is_logged = true;
             let lifetime = record.lifetime;
             let hint = if is_loopback(&leader.address) {
                 "if the leader runs on another machine, it needs the setting `address`"

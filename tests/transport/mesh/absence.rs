@@ -62,7 +62,7 @@ impl Network {
     }
 
     fn start(&self, id: u64, peers: impl IntoIterator<Item = u64>) -> Running {
-        self.start_as(CLUSTER, id, peers, Duration::from_millis(20))
+        self.start_as(CLUSTER, id, peers)
     }
 
     fn start_as(
@@ -70,7 +70,6 @@ impl Network {
         cluster: &'static str,
         id: u64,
         peers: impl IntoIterator<Item = u64>,
-        backoff: Duration,
     ) -> Running {
         let (network, incoming) = (self.clone(), self.listen(id));
         let dial = move |addr| future::ready(network.dial(&addr));
@@ -78,12 +77,8 @@ impl Network {
             .into_iter()
             .filter(|peer| *peer != id)
             .map(|peer| (peer, peer.to_string()));
-        let max_backoff = backoff.max(Duration::from_secs(1));
         if matches!(self.kind, Kind::Mesh) {
-            let mesh = Mesh::builder(cluster, id)
-                .seed(id)
-                .backoff(backoff, max_backoff)
-                .peers(peers);
+            let mesh = Mesh::builder(cluster, id).seed(id).peers(peers);
             let mesh = mesh.build_over(incoming.map(future::ok).map(Ok), dial);
             return Running(tokio::spawn(mesh.unwrap().count()));
         }
@@ -92,7 +87,7 @@ impl Network {
             greeted.map(|(peer, framed)| (peer, framed.map_codec(FrameCodec::new)))
         };
         let dialer = Dialer::with_connector(dial, move |_, socket| greet(socket));
-        let dialer = dialer.seed(id).backoff(backoff, max_backoff).peers(peers);
+        let dialer = dialer.seed(id).peers(peers);
         let both = stream::select(Acceptor::with_incoming(incoming.map(Ok), greet), dialer);
         Running(tokio::spawn(Router::from_connections(both).count()))
     }
@@ -225,12 +220,12 @@ async fn a_mismatch_that_comes_and_goes_neither_floods_the_log_nor_hides_another
     with_each_kind(Level::WARN, async |network, log| {
         let (_node, steady) = (network.start(1, [2, 3]), network.start(3, []));
         for cluster in ["bills", CLUSTER].repeat(50) {
-            let _peer = network.start_as(cluster, 2, [], SHORT);
+            let _peer = network.start_as(cluster, 2, []);
             wait(2).await;
         }
         assert_count(&log, "peer=2", 20);
         drop(steady);
-        let _wrong = network.start_as("bills", 3, [], SHORT);
+        let _wrong = network.start_as("bills", 3, []);
         wait(2).await;
         assert_count(&log, "peer=3", 1);
     })
@@ -241,8 +236,12 @@ async fn a_mismatch_that_comes_and_goes_neither_floods_the_log_nor_hides_another
 #[ignore = "second level: `tests/long` runs it"]
 async fn a_thousand_dead_peers_cause_at_most_30_lines_in_ten_minutes() {
     with_each_kind(Level::INFO, async |network, log| {
-        let _node = network.start_as(CLUSTER, 0, 1..=1_000, Duration::from_secs(100));
-        wait(600).await;
+        let _node = network.start(0, 1..=1_000);
+        // In large steps, the peers share their wakeups, which saves minutes.
+        for _ in 0..=60 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            tokio::time::advance(Duration::from_secs(10)).await;
+        }
         assert!(log.lines().len() <= 30, "{}", log.lines().len());
         assert!(log.count("rate_limited=true") > 0);
     })

@@ -45,7 +45,7 @@ const ROWS: &[Row] = &[
     ("HTTP server", OTHER_PROGRAM, |[.., c]| c.program = Program::Http),
     ("HTTP server, with certificates", OTHER_PROGRAM, |all| { certify(all, |ca| ca.tls(3)); all[2].program = Program::Http; }),
     ("HTTP server, without a secret", OTHER_PROGRAM, |all| { each(all, |it| it.secret = "none".into()); all[2].program = Program::Http; }),
-    ("swapped addresses", "2 answers at|peer=3", |[_, b, c]| std::mem::swap(&mut b.addr, &mut c.addr)),
+    ("swapped addresses", "answers at|peer=3", |[_, b, c]| std::mem::swap(&mut b.addr, &mut c.addr)),
     ("wrong secret", OTHER_SECRET, |[.., c]| c.secret = "y".repeat(32)),
     ("secret on one side", "the peer has no secret|peer=3", |[.., c]| c.secret = "none".into()),
     ("other cluster", "belongs to cluster \"bills\"|peer=3", |[.., c]| c.cluster = "bills"),

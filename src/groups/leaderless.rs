@@ -82,6 +82,7 @@ impl<K: Id> Leaderless<K> {
                         let election = &all.group(key)?.election;
                         let is_waiting = !election.is_candidate();
                         let reason = election.explain_failure();
+                        let reason = reason.map(|it| it.for_node(election.state().hard_state()));
                         Some((
                             key,
                             reason.or(is_waiting.then_some(NoLeader::WaitingForOthers))?,

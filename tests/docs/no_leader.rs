@@ -43,3 +43,14 @@ fn each_reason_has_one_row_and_each_row_one_reason() {
         assert_eq!(count, 1, "reasons for `{row}`");
     }
 }
+
+#[test]
+fn each_cause_of_a_missing_connection_has_a_row() {
+    let source = read("src/transport/mesh/cause.rs");
+    let page = read("src/guide/troubleshooting.md");
+    let arms: Vec<&str> = source.split("=> (").skip(1).collect();
+    assert!(!arms.is_empty());
+    for cause in arms.iter().filter_map(|arm| arm.split('"').nth(1)) {
+        assert!(page.contains(&format!("`{cause}`")), "{cause}");
+    }
+}

@@ -7,3 +7,4 @@ mod replicas;
 mod status_log;
 mod waits;
 mod world;
+mod wrong_lists;

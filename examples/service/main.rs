@@ -19,7 +19,7 @@
 //! ```
 //!
 //! Next to this file are a `deployment.yaml` for Kubernetes and a `Containerfile`. For a static peer list instead of a
-//! register, use `statefulset.yaml` or `orders.service`.
+//! register, use `statefulset.yaml` or `orders.service`. `alerts.yml` has alerting rules for Prometheus.
 
 use std::env;
 use std::error::Error;

@@ -18,6 +18,9 @@ use crate::runtime::clock::now;
 pub(crate) struct Jobs {
     /// `None`: the node is not a replica of a service.
     pub(crate) service: Option<Arc<str>>,
+    /// Unset: the node reports no metrics.
+    #[cfg(feature = "metrics")]
+    pub(crate) label: std::sync::OnceLock<crate::diagnostics::metrics::ServiceLabel>,
     /// How long a planned handover of the replica waits for its jobs.
     pub(crate) drain_timeout: std::sync::OnceLock<Duration>,
     /// Nobody has polled the replica yet, and no job has warned of that.
@@ -46,20 +49,31 @@ impl Jobs {
     #[cfg_attr(not(feature = "metrics"), expect(unused_variables))]
     pub(crate) fn count(&self, name: Option<&Arc<str>>, failure: Option<&Failure>) {
         #[cfg(feature = "metrics")]
-        if let Some(service) = &self.service {
+        if let Some(service) = self.label.get() {
             for (reason, is_counted) in [
                 ("error", matches!(failure, Some(Failure::Error(_)))),
                 ("panic", matches!(failure, Some(Failure::Panic(_)))),
                 ("timeout", matches!(failure, Some(Failure::Timeout(_)))),
             ] {
-                use metrics::Label;
-                let service = Label::new("service", Arc::clone(service));
-                let mut labels = vec![service, Label::new("reason", reason)];
+                let mut labels = service.with_reason(reason);
                 // Not `job`, which Prometheus uses for the scraped service.
-                labels.extend(name.map(|name| Label::new("name", Arc::clone(name))));
+                labels.extend(name.map(|name| metrics::Label::new("name", Arc::clone(name))));
                 metrics::counter!("streamraft_job_failures_total", labels)
                     .increment(is_counted.into());
             }
+        }
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn report_metrics(&self) {
+        self.report_returned(self.returned.load(Ordering::Relaxed));
+        self.count(None, None);
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn report_returned(&self, count: u64) {
+        if let Some(service) = self.label.get() {
+            metrics::gauge!("streamraft_jobs_returned", service.labels()).set(count as f64);
         }
     }
 

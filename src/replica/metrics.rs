@@ -1,11 +1,12 @@
-//! The metrics of a replica, for the `metrics` facade. The guide's page "Operate a service" lists them.
+//! The metrics of a replica, for the `metrics` facade: those of its election, mesh and jobs, and those that only a replica has.
+//! `src/replica.md` lists them.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use metrics::{Label, counter, gauge, histogram};
 
+use crate::diagnostics::metrics::ElectionReporter;
 use crate::leadership::Jobs;
 use crate::register_election::{Election, ReplicaId};
 use crate::runtime::clock::now;
@@ -14,139 +15,45 @@ use crate::types::id::{Id, NodeId};
 use crate::types::message::Payload;
 use crate::types::state::{NodeState, Stats};
 
-/// How often the gauges are set while nothing changes.
-const INTERVAL: Duration = Duration::from_secs(1);
-
 #[derive(Debug)]
 pub(crate) struct Reporter {
     jobs: Arc<Jobs>,
-    promise: Duration,
-    leader: Option<NodeId>,
-    /// Since when this replica has known no leader.
-    leaderless_since: Option<Instant>,
-    lease: Option<Instant>,
+    election: ElectionReporter<NodeId>,
     /// When the job stops, during an outage of the register.
     pub(super) outage_deadline: Option<Instant>,
-    /// When the gauges are set next.
-    due: Instant,
 }
 
 impl Reporter {
     pub(super) fn new(jobs: &Arc<Jobs>) -> Self {
-        let now = now();
         Self {
             jobs: Arc::clone(jobs),
-            promise: Duration::ZERO,
-            leader: None,
-            leaderless_since: Some(now),
-            lease: None,
+            election: ElectionReporter::new(jobs.label.get().cloned().unwrap_or_default()),
             outage_deadline: None,
-            due: now,
         }
     }
 
-    /// `promise` is how long the next leader would wait now, and `lease_span` how long a lease lasts after its heartbeat was sent.
-    ///
-    /// Returns whether the gauges were due.
+    /// Returns whether the gauges were due. See [`ElectionReporter::report`].
     pub(crate) fn report<I: Id, M: Payload>(
         &mut self,
         state: &NodeState,
-        (promise, lease_span): (Duration, Duration),
+        promise: (Duration, Duration),
         stats: &Stats,
         mesh: &Mesh<I, M>,
     ) -> bool {
-        let now = now();
-        if std::mem::replace(&mut self.promise, promise) != promise {
-            self.due = now;
-        }
-        let has_changed = self.report_leader(state, now);
-        if self.lease != state.lease() {
-            self.lease = state.lease();
-            // A lease ends one `lease_span` after its heartbeat was sent.
-            let sent = self.lease.and_then(|end| end.checked_sub(lease_span));
-            if let Some(sent) = sent {
-                let round_trip = now.saturating_duration_since(sent);
-                histogram!("streamraft_heartbeat_seconds", self.labels()).record(round_trip);
-            }
-        }
-        let is_due = has_changed || now >= self.due;
-        if is_due {
-            self.due = now + INTERVAL;
-            self.set_gauges(state, stats, now);
-            gauge!("streamraft_promise_seconds", self.labels()).set(self.promise);
-            self.set_connections(mesh);
-            self.set_jobs();
-        }
-        is_due
-    }
-
-    /// Records a change of the leader. Returns whether there was one.
-    fn report_leader(&mut self, state: &NodeState, now: Instant) -> bool {
-        if state.leader() == self.leader.as_ref() {
+        if !self.election.report(state, true, promise, stats) {
             return false;
         }
-        self.leader = state.leader().cloned();
-        if self.leader.is_none() {
-            self.leaderless_since.get_or_insert(now);
-        } else {
-            counter!("streamraft_leader_changes_total", self.labels()).increment(1);
-            if let Some(since) = self.leaderless_since.take() {
-                let time = now.saturating_duration_since(since);
-                histogram!("streamraft_leaderless_seconds", self.labels()).record(time);
-            }
-        }
-        true
-    }
-
-    fn set_gauges(&self, state: &NodeState, stats: &Stats, now: Instant) {
-        let lease = state.lease().map(|end| end.saturating_duration_since(now));
-        gauge!("streamraft_is_leader", self.labels()).set(u8::from(state.leads_at(now)));
-        gauge!("streamraft_lease_seconds", self.labels()).set(lease.unwrap_or_default());
         let left = self
             .outage_deadline
-            .map(|at| at.saturating_duration_since(now));
+            .map(|at| at.saturating_duration_since(now()));
         gauge!("streamraft_outage_remaining_seconds", self.labels()).set(left.unwrap_or_default());
-        gauge!("streamraft_term", self.labels()).set(state.term() as f64);
-        gauge!("streamraft_voters", self.labels()).set(state.voters().len() as f64);
-        for (reason, count) in [
-            ("foreign_cluster", stats.foreign_cluster),
-            ("strangers", stats.strangers),
-            ("other_disks", stats.other_disks),
-            ("malformed", stats.malformed),
-            ("unsupported", stats.unsupported),
-            ("conflicting", stats.conflicting),
-            ("stale", stats.stale),
-        ] {
-            self.set_dropped(reason, count);
-        }
-    }
-
-    fn set_connections<I: Id, M: Payload>(&self, mesh: &Mesh<I, M>) {
-        gauge!("streamraft_connected_peers", self.labels()).set(mesh.connected().count() as f64);
-        self.set_dropped("unroutable", mesh.stats().unroutable);
-        self.set_dropped("not_sent", mesh.stats().not_sent);
-        counter!("streamraft_refused_connections_total", self.labels())
-            .absolute(mesh.stats().refused());
-        #[cfg(feature = "tls")]
-        if let Some(left) = mesh.certificate_expires_in() {
-            gauge!("streamraft_certificate_expiry_seconds", self.labels()).set(left);
-        }
-    }
-
-    fn set_jobs(&self) {
-        let jobs = &self.jobs;
-        gauge!("streamraft_jobs_returned", self.labels()).set(jobs.returned.load(Relaxed) as f64);
-        jobs.count(None, None);
+        mesh.report_connections(self.election.service());
+        self.jobs.report_metrics();
+        true
     }
 
     pub(crate) fn labels(&self) -> Vec<Label> {
         labels(&self.jobs)
-    }
-
-    fn set_dropped(&self, reason: &'static str, count: u64) {
-        let mut labels = self.labels();
-        labels.push(Label::new("reason", reason));
-        counter!("streamraft_dropped_messages_total", labels).absolute(count);
     }
 }
 
@@ -203,8 +110,6 @@ pub(super) fn report_schedule(
     }
 }
 
-/// Two services in one process must not overwrite each other's values.
 fn labels(jobs: &Jobs) -> Vec<Label> {
-    let service = jobs.service.clone().unwrap_or_default();
-    vec![Label::new("service", service)]
+    jobs.label.get().cloned().unwrap_or_default().labels()
 }

@@ -186,6 +186,8 @@ pub(crate) fn span(service: &str) -> Span {
 pub(crate) fn name_jobs(leadership: &Leadership, service: &str) {
     let jobs = Jobs {
         service: Some(service.into()),
+        #[cfg(feature = "metrics")]
+        label: crate::diagnostics::metrics::ServiceLabel(service.into()).into(),
         ..Jobs::default()
     };
     leadership.belong_to(&Arc::new(jobs), None);

@@ -2,6 +2,7 @@
 //! tests need root or a server. Plain `cargo test` leaves it out. `tests/long` runs it, and so does `cargo test --test programs`.
 #![cfg(unix)]
 
+mod alerts;
 mod certs;
 mod disk;
 mod faults;

@@ -50,7 +50,7 @@ type Output = MsgRouter<ReplicaId, RegisterMessage, NodeState>;
 /// The node reads and writes the register while its stream is polled. It spawns no tasks, although the HTTP client of a
 /// Kubernetes or object store register does. It leaves connections to other nodes to a transport.
 /// A [`Replica`](crate::Replica) is this node running [over](Self::over) its
-/// [mesh](Self::with_mesh). The [guide](crate::guide::compose#the-register-node) shows how to drive it with `forward`.
+/// [mesh](Self::with_mesh). [Over a mesh](#over-a-mesh) shows how to drive it with `forward`.
 /// You can also run it [over your own sockets](#over-your-own-sockets).
 ///
 /// ```no_run

@@ -71,6 +71,9 @@ pub(super) struct MeshSettings<I> {
     pub(super) min_backoff: Duration,
     pub(super) max_backoff: Duration,
     pub(super) report_transient: bool,
+    /// `None`: the mesh reports no metrics by itself.
+    #[cfg(feature = "metrics")]
+    pub(super) label: Option<crate::diagnostics::metrics::ServiceLabel>,
     seed: Option<u64>,
 }
 
@@ -102,6 +105,8 @@ impl<I> MeshBuilder<I> {
             min_backoff: DEFAULT_MIN_BACKOFF,
             max_backoff: DEFAULT_MAX_BACKOFF,
             report_transient: false,
+            #[cfg(feature = "metrics")]
+            label: None,
             seed: None,
         };
         Self {
@@ -209,7 +214,8 @@ impl<I, M> MeshBuilder<I, M> {
         tls: MeshTls,
         name: impl Fn(&I) -> String + Send + Sync + 'static,
     ) -> Self {
-        self.settings.tls = Some(Authenticator::new(tls, Arc::new(name)));
+        let me = &self.settings.hello.node_id;
+        self.settings.tls = Some(Authenticator::new(tls, me, Arc::new(name)));
         self
     }
 

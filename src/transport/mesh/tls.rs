@@ -92,7 +92,7 @@ pub struct MeshTls {
     /// `None`: the caller's own settings, whose certificate is not known here.
     own: Option<OwnCertificate>,
     /// The files to read again for each new connection.
-    renewal: Option<Arc<Renewal>>,
+    files: Option<Arc<[PathBuf; 3]>>,
 }
 
 /// The certificate that a node shows to its peers.
@@ -109,8 +109,8 @@ impl MeshTls {
     /// - `certificate`: the node's certificate, followed by its intermediates if it has any.
     /// - `key`: the node's private key, as PKCS#8, SEC1 or PKCS#1, not encrypted.
     ///
-    /// The files are read only once. When they change, load them again and call
-    /// [`Mesh::set_tls`](crate::transport::Mesh::set_tls).
+    /// The files are read only once. To pick up renewed files, use [`follow_pem_files`](Self::follow_pem_files) instead, or load
+    /// them again and call [`Mesh::set_tls`](crate::transport::Mesh::set_tls).
     ///
     /// # Errors
     /// Returns a [`MeshBuildError`] that names the file, what it contains, and the fix.
@@ -136,28 +136,35 @@ impl MeshTls {
         Self::from_parts(&ca, &certificate, &Pem::new("the key", key))
     }
 
-    /// Like [`from_pem_files`](Self::from_pem_files), but new connections use renewed files if the certificate is still for `name`.
-    #[cfg_attr(not(feature = "file"), expect(dead_code, reason = "for replicas"))]
-    pub(crate) fn renewing(files: [PathBuf; 3], name: &str) -> Result<Self, MeshBuildError> {
-        let [ca, certificate, key] = &files;
-        let first = Self::from_pem_files(ca, certificate, key)?;
-        let renewal = Some(Arc::new(Renewal::new(
-            files,
-            name.to_owned(),
-            first.clone(),
-        )));
-        Ok(Self { renewal, ..first })
+    /// Like [`from_pem_files`](Self::from_pem_files), but the mesh reads the files again for each new connection. To renew the
+    /// certificate or change the CA, replace the files. This needs no access to the mesh, so it also works under `forward`.
+    ///
+    /// The mesh uses the new files as soon as they are valid, the key matches, and the certificate is for this node. Until then, it
+    /// keeps the last good ones, and logs the first error. Established connections are unaffected, and
+    /// [`Mesh::certificate_expires_in`](crate::transport::Mesh::certificate_expires_in) shows the new certificate within a minute.
+    ///
+    /// The task that polls the mesh reads the files, so keep them on a local disk or in a mounted Secret.
+    ///
+    /// # Errors
+    /// Fails as `from_pem_files` does if the files are not valid now.
+    #[doc(alias = "renewing", alias = "reload")]
+    pub fn follow_pem_files(
+        ca: impl AsRef<Path>,
+        certificate: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, MeshBuildError> {
+        let first = Self::from_pem_files(&ca, &certificate, &key)?;
+        // The program may change its working directory later.
+        let absolute = |file: &Path| std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+        let files = [ca.as_ref(), certificate.as_ref(), key.as_ref()].map(absolute);
+        let files = Some(Arc::new(files));
+        Ok(Self { files, ..first })
     }
 
-    fn current(&self) -> Cow<'_, Self> {
-        let renewed = self.renewal.as_ref().map(|it| Cow::Owned(it.current()));
-        renewed.unwrap_or(Cow::Borrowed(self))
-    }
-
-    /// Like [`current`](Self::current), but reads the files at most once a minute, because metrics ask all the time.
-    fn recent(&self) -> Cow<'_, Self> {
-        let renewed = self.renewal.as_ref().map(|it| Cow::Owned(it.recent()));
-        renewed.unwrap_or(Cow::Borrowed(self))
+    #[cfg(feature = "file")]
+    pub(crate) fn renewing(files: [PathBuf; 3], _name: &str) -> Result<Self, MeshBuildError> {
+        let [ca, certificate, key] = files;
+        Self::follow_pem_files(ca, certificate, key)
     }
 
     /// Checks that the certificate is for this name, if the certificate is known.
@@ -211,7 +218,7 @@ impl MeshTls {
             server: Arc::new(server),
             client: Arc::new(client),
             own: None,
-            renewal: None,
+            files: None,
         }
     }
 
@@ -245,6 +252,8 @@ impl fmt::Debug for MeshTls {
 #[derive(Clone)]
 pub(super) struct Authenticator<I> {
     tls: MeshTls,
+    /// `None`: the mesh does not follow its files.
+    renewal: Option<Arc<Renewal>>,
     /// The form of an id in certificates.
     name: Arc<dyn Fn(&I) -> String + Send + Sync>,
     /// The certificates that expire soon, and were traced.
@@ -252,8 +261,9 @@ pub(super) struct Authenticator<I> {
 }
 
 impl<I> Authenticator<I> {
-    pub(super) fn new(tls: MeshTls, name: Arc<dyn Fn(&I) -> String + Send + Sync>) -> Self {
+    pub(super) fn new(tls: MeshTls, me: &I, name: Arc<dyn Fn(&I) -> String + Send + Sync>) -> Self {
         Self {
+            renewal: Renewal::of(&tls, name(me)),
             tls,
             name,
             expiring: Arc::default(),
@@ -261,12 +271,22 @@ impl<I> Authenticator<I> {
     }
 
     /// An authenticator with another certificate and the same form of ids.
-    pub(super) fn with_tls(&self, tls: MeshTls) -> Self {
+    pub(super) fn with_tls(&self, tls: MeshTls, me: &I) -> Self {
         Self {
-            tls,
-            name: Arc::clone(&self.name),
             expiring: Arc::clone(&self.expiring),
+            ..Self::new(tls, me, Arc::clone(&self.name))
         }
+    }
+
+    fn current(&self) -> Cow<'_, MeshTls> {
+        let renewed = self.renewal.as_ref().map(|it| Cow::Owned(it.current()));
+        renewed.unwrap_or(Cow::Borrowed(&self.tls))
+    }
+
+    /// Like [`current`](Self::current), but reads the files at most once a minute, because metrics ask all the time.
+    fn recent(&self) -> Cow<'_, MeshTls> {
+        let renewed = self.renewal.as_ref().map(|it| Cow::Owned(it.recent()));
+        renewed.unwrap_or(Cow::Borrowed(&self.tls))
     }
 
     /// Traces each certificate that expires soon, once. After it has expired, peers refuse new connections of its node,
@@ -285,14 +305,14 @@ impl<I> Authenticator<I> {
         if expiring.insert(whose.to_owned(), expires) != Some(expires) {
             tracing::warn!(
                 days,
-                "{whose} expires soon: create a new one, and replace the files of a replica or call Mesh::set_tls"
+                "{whose} expires soon: create a new one, and replace the files of a replica or call Mesh::set_tls; with MeshTls::follow_pem_files, replacing the files is enough"
             );
         }
     }
 
     /// How long this node's certificate is still valid.
     pub(super) fn own_expires_in(&self) -> Option<Duration> {
-        let expires = self.tls.recent().own.as_ref()?.names.expires?;
+        let expires = self.recent().own.as_ref()?.names.expires?;
         let left = expires.as_secs().saturating_sub(UnixTime::now().as_secs());
         Some(Duration::from_secs(left))
     }
@@ -314,7 +334,7 @@ impl<I> Authenticator<I> {
         let id = (self.name)(peer);
         let server = ServerName::try_from(id.clone());
         let server = server.unwrap_or_else(|_| ServerName::from(Ipv4Addr::UNSPECIFIED));
-        let connector = TlsConnector::from(Arc::clone(&self.tls.current().client));
+        let connector = TlsConnector::from(Arc::clone(&self.current().client));
         let stream = connector.connect(server, io).await?;
         let names = peer_names(stream.get_ref().1.peer_certificates())?;
         names.check(&id)?;
@@ -329,7 +349,7 @@ impl<I> Authenticator<I> {
     ) -> Result<(Box<dyn Io>, CertificateNames), HandshakeError> {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), io).await?;
         progress.set_spoken();
-        let server = Arc::clone(&self.tls.current().server);
+        let server = Arc::clone(&self.current().server);
         let stream = begun.into_stream(server).await?;
         let names = peer_names(stream.get_ref().1.peer_certificates())?;
         Ok((Box::new(stream), names))
@@ -344,7 +364,7 @@ impl<I> Authenticator<I> {
         let id = (self.name)(claimed);
         certificate.check(&id)?;
         self.warn_if_expiring(&format!("the certificate of {id}"), certificate);
-        if let Some(own) = &self.tls.recent().own {
+        if let Some(own) = &self.recent().own {
             self.warn_if_expiring(&own.part, &own.names);
         }
         Ok(())

@@ -12,6 +12,7 @@ mod errors;
 mod exited;
 mod frames;
 mod groups;
+mod metrics;
 #[cfg(target_os = "linux")]
 mod mistakes;
 mod net;
@@ -27,6 +28,7 @@ mod strangers;
 mod tls;
 mod tls_files;
 mod tls_limits;
+mod tls_renewal;
 mod turns;
 #[cfg(unix)]
 mod unix;

@@ -1,7 +1,7 @@
 //! Certificates whose files are replaced while the node runs, as cert-manager and Vault do.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::MeshTls;
@@ -10,7 +10,7 @@ use crate::runtime::credentials::{self, LastGood};
 
 /// The files with the CA, the certificate and the key.
 pub(super) struct Renewal {
-    files: [PathBuf; 3],
+    files: Arc<[PathBuf; 3]>,
     /// The name that a renewed certificate must have.
     name: String,
     /// The last valid content, and the settings that it gave.
@@ -19,24 +19,25 @@ pub(super) struct Renewal {
 }
 
 impl Renewal {
-    pub(super) fn new(files: [PathBuf; 3], name: String, tls: MeshTls) -> Self {
+    /// `None`: these settings do not follow their files.
+    pub(super) fn of(tls: &MeshTls, name: String) -> Option<Arc<Self>> {
         // The files may have changed since `tls` was loaded, so the first connection loads them again.
         let contents = Default::default();
-        Self {
-            files: files.map(|file| std::path::absolute(&file).unwrap_or(file)),
+        Some(Arc::new(Self {
+            files: tls.files.clone()?,
             name,
             last: LastGood::new(
-                (contents, tls),
+                (contents, tls.clone()),
                 "new connections still use the previous certificate",
             ),
             read_at: Mutex::new(now()),
-        }
+        }))
     }
 
     /// The newest content that is valid and names the same node. Files are replaced one by one, so for a moment the key may not match.
     pub(super) fn current(&self) -> MeshTls {
         *self.read_at() = now();
-        let [ca, certificate, key] = &self.files;
+        let [ca, certificate, key] = &*self.files;
         // After an error, the next connection tries again, because a certificate that is not valid yet becomes so without any change.
         let (_, tls) = self.last.reload(|last| {
             let read = credentials::read;

@@ -1,0 +1,96 @@
+# Alerting rules for Prometheus. Add this file to `rule_files`, and adapt the values that the comments name.
+# The guide's page "Operations" explains each alert. An alert for a part that you do not use stays quiet.
+groups:
+  - name: streamraft
+    rules:
+      # Replace `orders` with the name of your service. The gauge is 1 only while a node holds the lease, so this alert also fires
+      # if the nodes name a leader that has no lease.
+      - alert: StreamraftNoLeader
+        expr: sum by (service) (streamraft_is_leader) == 0 or absent(streamraft_is_leader{service="orders"})
+        for: 1m
+        annotations:
+          summary: No node of {{ $labels.service }} holds the lease, or none reports metrics.
+
+      - alert: StreamraftSeveralLeaders
+        expr: sum by (service) (streamraft_is_leader) > 1
+        for: 1m
+        annotations:
+          summary: More than one node of {{ $labels.service }} reports a lease.
+
+      - alert: StreamraftJobFailing
+        expr: sum by (service) (increase(streamraft_job_failures_total[10m])) > 3 or streamraft_jobs_returned > 0
+        for: 1m
+        annotations:
+          summary: A job of {{ $labels.service }} keeps failing, or has exited on the leader.
+
+      - alert: StreamraftJobTimedOut
+        expr: increase(streamraft_job_failures_total{reason="timeout"}[10m]) > 0
+        for: 1m
+        annotations:
+          summary: A job of {{ $labels.service }} has timed out on {{ $labels.instance }}.
+
+      # The term is the fencing token.
+      - alert: StreamraftJobRestarting
+        expr: changes(max by (service) (streamraft_term)[10m:15s]) > 5
+        for: 1m
+        annotations:
+          summary: The job of {{ $labels.service }} keeps restarting.
+
+      # Raise the threshold if `ORDERS_PROMISE` or `Config::lease_duration` is 2 s or more.
+      - alert: StreamraftSlowFailover
+        expr: max_over_time(streamraft_promise_seconds[5m]) > 2
+        for: 1m
+        annotations:
+          summary: Stalls or a very slow network have increased the failover time of {{ $labels.service }}.
+
+      - alert: StreamraftIsolated
+        expr: streamraft_connected_peers == 0 and on (service) count by (service) (streamraft_term) > 1
+        for: 1m
+        annotations:
+          summary: Node {{ $labels.instance }} of {{ $labels.service }} cannot reach any of its peers.
+
+      # With a witness, subtract 2 instead of 1, because a witness votes but has no connection.
+      - alert: StreamraftPeerUnreachable
+        expr: streamraft_connected_peers < streamraft_voters - 1
+        for: 1m
+        annotations:
+          summary: Node {{ $labels.instance }} of {{ $labels.service }} cannot reach one of its peers.
+
+      # Lower the threshold if you renew certificates less than 14 days before they expire.
+      - alert: StreamraftCertificateExpiring
+        expr: streamraft_certificate_expiry_seconds < 14 * 24 * 3600
+        for: 1m
+        annotations:
+          summary: The certificate of node {{ $labels.instance }} of {{ $labels.service }} expires soon.
+
+      # This alert has no `for`, because the job may stop within seconds.
+      - alert: StreamraftRegisterUnreachable
+        expr: max_over_time(streamraft_outage_remaining_seconds[5m]) > 0
+        annotations:
+          summary: The leader of {{ $labels.service }} cannot reach the register.
+
+      # Raise the threshold if a run can take longer than 900 s.
+      - alert: StreamraftScheduleOverdue
+        expr: time() - max by (service, name) (streamraft_schedule_next_run_timestamp_seconds) > 900
+        for: 1m
+        annotations:
+          summary: The schedule {{ $labels.name }} of {{ $labels.service }} is overdue.
+
+      # Replace 20 with your number of shares.
+      - alert: StreamraftShareUnowned
+        expr: sum by (service) (streamraft_shares_owned) < 20
+        for: 1m
+        annotations:
+          summary: A share of {{ $labels.service }} has no owner.
+
+      - alert: StreamraftStateOutOfSync
+        expr: min_over_time(streamraft_log_lag_entries[5m]) > 1000 or streamraft_log_differing_replicas > 0
+        for: 1m
+        annotations:
+          summary: A node of {{ $labels.service }} lags, or its replicated state differs.
+
+      - alert: StreamraftSnapshotFailing
+        expr: streamraft_log_snapshot_failures > 0
+        for: 1m
+        annotations:
+          summary: Node {{ $labels.instance }} of {{ $labels.service }} cannot store its replicated state.

@@ -4,7 +4,7 @@
 //!
 //! | you have | transport |
 //! |---|---|
-//! | one connected socket | [`Router::from_connections`](crate::guide::transports#one-framed-socket) (feature `codec`) with a single connection |
+//! | connected sockets | `Router::from_connections` (feature `codec`), or no transport at all: [forward the node into them](crate::guide::transports#plain-framed-sockets) |
 //! | the addresses of the peers | `Mesh` (feature `tcp`) listens, dials, and replaces connections that break |
 //! | your own handshake or codec | `Acceptor` and `Dialer` (feature `tcp`) are streams of connections, which `Router::from_connections` (feature `codec`) takes |
 //! | a stream and a sink, such as a subscriber and a publisher | [`Both`] joins them |

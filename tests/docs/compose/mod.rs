@@ -69,7 +69,6 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     for name in [
         "mesh",
         "sockets",
-        "json",
         "udp",
         "service",
         "grow",
@@ -86,8 +85,19 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     let is_its_part = |it: &String| it.contains("async fn serve") && example.contains(it);
     assert!(guide.iter().any(is_its_part));
     let first = &snippets("src/guide/transports.md", "rust")[0];
-    assert!(read("examples/framed.rs").contains(first));
+    assert!(read("examples/plain.rs").contains(first));
+    let json = &snippets("src/guide/transports.md", "rust,ignore")[0];
+    assert!(program("json").replace("\n    ", "\n").contains(json));
     assert!(snippets("README.md", "rust").contains(&program("readme")));
+}
+
+#[test]
+fn the_lines_for_metrics_replace_lines_of_the_program_for_production() {
+    let lines = snippets("src/guide/compose.md", "rust,ignore").remove(0);
+    let call = r#".report_metrics("orders")"#;
+    let changed = lines.lines().filter(|line| line.contains(call));
+    let found = changed.map(|line| program("service").contains(&line.replace(call, "")));
+    assert_eq!(found.collect::<Vec<_>>(), [true, true]);
 }
 
 #[test]

@@ -107,3 +107,16 @@ pub(super) fn fail_over(module: &str, test: &str, program: fn() -> Result<(), Bo
     }
     roles.stable_leader();
 }
+
+/// Runs the program of this test without each of its environment variables in turn. Its error must name that variable.
+pub(super) fn assert_names_unset_variables(module: &str, test: &str, names: &[&str]) {
+    let harness = Harness::default();
+    for unset in names {
+        let mut command = own_test(module, test);
+        command.envs(names.iter().map(|name| (name, "127.0.0.1:0")));
+        command.env("STREAMRAFT_TEST_NODE", "yes").env_remove(unset);
+        let (status, output) = harness.start(&mut command).finish();
+        let error = format!("{unset}: environment variable not found");
+        assert!(!status.success() && output.contains(&error), "{output}");
+    }
+}

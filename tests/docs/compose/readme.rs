@@ -6,7 +6,8 @@ use streamraft::{Config, NodeId, Replica, TinyRaft};
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init(); // the log says who leads, or whom this node is waiting for
-    let (me, nodes) = (NodeId::new(env::var("ME")?)?, env::var("NODES")?);
+    let var = |name| env::var(name).map_err(|error| format!("{name}: {error}"));
+    let (me, nodes) = (NodeId::new(var("ME")?.trim())?, var("NODES")?);
     let nodes = nodes.split(',').map(|node| NodeId::new(node.trim()));
     let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
     let node = TinyRaft::new(Config::new(&me, &nodes)?.cluster("orders"))?;
@@ -15,6 +16,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mesh = Mesh::builder("orders", me.clone()).listen(me.as_str());
     let (to_peers, from_peers) = Adapter::new(&node, mesh.peers(peers).build()?).split();
     let (to_node, from_node) = node.split(); // Sink<Inbound> and Stream of MsgRouter
+    // `stop_on` has made the items `Result`s. A plain node needs `.map(Ok)` before `forward`.
     tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
     Ok(())
 }
@@ -43,4 +45,14 @@ fn the_first_process_says_whom_it_waits_for_and_accepts_spaces_in_the_list() {
     let _process = harness.start(command.env("STREAMRAFT_TEST_NODE", "yes"));
     let waits = format!("no answer from {others}");
     harness.find(&waits, |line| line.text.contains(&waits).then_some(()));
+}
+
+#[test]
+fn an_unset_environment_variable_is_named() {
+    let names = ["ME", "NODES"];
+    super::processes::assert_names_unset_variables(
+        module_path!(),
+        "three_processes_fail_over",
+        &names,
+    );
 }

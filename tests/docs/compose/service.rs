@@ -230,3 +230,9 @@ fn a_node_with_another_secret_stays_outside_and_logs_why() {
         token(&line.text).filter(|new| *new > newest)
     });
 }
+
+#[test]
+fn an_unset_environment_variable_is_named() {
+    let names = ["ME", "NODES", "SECRET_FILE"];
+    super::processes::assert_names_unset_variables(module_path!(), TEST, &names);
+}

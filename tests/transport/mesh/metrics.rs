@@ -158,6 +158,16 @@ async fn a_node_and_its_mesh_have_the_names_and_labels_of_a_replica() {
     let mut series = series_of(with_over(node(1, 1), mesh)).await;
     series.insert("streamraft_outage_remaining_seconds{service=\"1\"".to_owned());
     assert_eq!(series, of_replica);
+    let released = "is_leader lease_seconds term voters promise_seconds leader_changes_total leaderless_seconds heartbeat_seconds \
+        jobs_returned job_failures_total connected_peers refused_connections_total dropped_messages_total";
+    for name in released.split(' ') {
+        let name = format!("streamraft_{name}{{service=\"1\"");
+        assert!(series.iter().any(|it| it.starts_with(&name)), "{name}");
+    }
+    assert_eq!(
+        series.iter().filter(|it| it.contains("reason=")).count(),
+        12
+    );
 }
 
 #[tokio::test]
@@ -240,7 +250,7 @@ fn a_node_that_waits_to_be_added_still_needs_no_runtime() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopped_node_does_not_lead_and_leaves_the_label_to_its_replacement() {
+async fn a_stopped_or_dropped_node_does_not_lead_and_leaves_the_label_to_its_replacement() {
     let (exporter, _guard) = record();
     let (mut old, mut new) = (node(1, 1), node(1, 1));
     poll_for(SECOND / 10, &mut old).await;
@@ -252,6 +262,8 @@ async fn a_stopped_node_does_not_lead_and_leaves_the_label_to_its_replacement() 
     old.stop();
     drop(old);
     assert_eq!(exporter.sum("is_leader"), Some(1.0));
+    drop(new);
+    assert_eq!(exporter.sum("is_leader"), Some(0.0));
 }
 
 #[tokio::test]
@@ -283,7 +295,17 @@ async fn a_node_does_not_lead_before_its_vote_is_saved_or_after_its_store_has_fa
     let (exporter, _guard) = record();
     let answer = Cell::new(Poll::Pending);
     let mut node = node(1, 1).durable(Disk(&answer));
-    poll_for(5 * SECOND, &mut node).await;
+    // Lets one save at a time succeed, until the one that records the election hangs.
+    for _ in 0..10 {
+        poll_for(5 * SECOND, &mut node).await;
+        if node.get_ref().is_leader() {
+            break;
+        }
+        answer.set(Poll::Ready(Ok(())));
+        node.next().await;
+        answer.set(Poll::Pending);
+    }
+    assert!(node.get_ref().is_leader() && !node.is_leader());
     assert_eq!(exporter.sum("is_leader"), Some(0.0));
     answer.set(Poll::Ready(Ok(())));
     poll_for(5 * SECOND, &mut node).await;

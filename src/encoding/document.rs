@@ -160,6 +160,10 @@ impl Specimen {
                 values.extend(group.values());
             }
         }
+        // Splicing copies the whole state.
+        if values.is_empty() {
+            return records::fingerprint(&draft.body, &draft.notes.names);
+        }
         records::fingerprint(&splice(&draft.body, values, NIL), &draft.notes.names)
     }
 }

@@ -370,6 +370,15 @@ fn a_reordered_list_is_found_by_its_path_unless_it_is_a_known_set() {
 }
 
 #[test]
+fn the_fingerprint_of_a_state_without_defaults_needs_no_copy() {
+    let specimen = Specimen::new(&"x".repeat(100_000)).unwrap();
+    let used = allocation_counter::measure(|| {
+        specimen.fingerprint::<String>().unwrap();
+    });
+    assert!(used.bytes_max < 50_000, "{used:?}");
+}
+
+#[test]
 fn the_fingerprint_ignores_compatible_edits_and_sees_other_data() {
     let old = fingerprint(&OLD);
     assert_eq!(

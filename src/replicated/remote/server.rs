@@ -182,7 +182,7 @@ impl<T: StateMachine> Server<T> {
     }
 
     /// Runs a query on another thread, so that this one keeps serving clients. If the [`ReplyBudget`] discards the reply, the query runs
-    /// once more, with room for any reply.
+    /// again with room for that reply. If the reply has outgrown that room too, the last run has room for any reply.
     async fn run_query(
         &self,
         answer: QueryFn<T>,
@@ -223,7 +223,9 @@ impl<T: StateMachine> Server<T> {
                 exchange.room = room;
                 return Ok(reply);
             }
-            len = Some(MAX_RESPONSE);
+            // If second runs reserved the maximum, they would fill the budget, and get the replies of all new queries discarded in turn.
+            let known = self.reply_budget.estimate(id).filter(|_| len.is_none());
+            len = Some(known.unwrap_or(MAX_RESPONSE));
         }
     }
 

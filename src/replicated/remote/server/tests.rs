@@ -157,9 +157,7 @@ async fn a_query_runs_twice_only_if_its_reply_is_unexpectedly_large_and_has_no_r
         let server = server_with(LARGE).await;
         query(&server, "0", Duration::ZERO).await.unwrap();
         server.handle.write(len).await.unwrap();
-        let mut taken = Vec::from_iter(std::iter::from_fn(|| {
-            server.reply_budget.try_reserve(LARGE)
-        }));
+        let mut taken = take_all_room(&server);
         let began = Instant::now();
         let ask = async {
             (
@@ -176,6 +174,42 @@ async fn a_query_runs_twice_only_if_its_reply_is_unexpectedly_large_and_has_no_r
         assert_eq!(result, (Some(len), waits));
         assert_eq!(runs(&server).await - 1, expected_runs, "{name}, {len}");
     }
+}
+
+fn take_all_room(server: &Server<Length>) -> Vec<Room> {
+    std::iter::from_fn(|| server.reply_budget.try_reserve(LARGE)).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_queries_run_once_again_as_soon_as_their_replies_fit() {
+    let server = &server_with(LARGE).await;
+    let mut taken = take_all_room(server);
+    let clients = join_all((0..6).map(|client| async move {
+        for page in 0..10 {
+            assert_eq!(query(server, vec![client, page], SECOND).await, Some(LARGE));
+        }
+    }));
+    tokio::join!(clients, async {
+        sleep(SECOND).await;
+        // This is enough for the replies of all clients, but only for one reply of the largest size.
+        taken.drain(..8);
+    });
+    assert_eq!(runs(server).await, 60 + 6, "only the first pages run twice");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_whose_reply_keeps_growing_runs_at_most_three_times() {
+    let server = server_with(LARGE).await;
+    let mut taken = take_all_room(&server);
+    let (reply, ()) = tokio::join!(query(&server, "new", Duration::ZERO), async {
+        // Each step frees enough room for the previous reply, but not for the next one.
+        for len in [3, 5, 7, 8] {
+            sleep(SECOND).await;
+            server.handle.write(len * LARGE).await.unwrap();
+            taken.drain(..2);
+        }
+    });
+    assert_eq!((reply, runs(&server).await), (Some(8 * LARGE), 3));
 }
 
 #[tokio::test(start_paused = true)]

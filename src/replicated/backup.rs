@@ -48,7 +48,8 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     }
 
     /// Writes a [backup](Self::backup) of a state that [may be stale](Self::read_stale), for a node that has lost its majority. A warning
-    /// names the last entry that it contains, and how many later entries this node's log has.
+    /// names the last entry that it contains, and how many later entries this node's log has. On a node with a new disk, the state can be
+    /// very old until the node [is ready](Self::is_ready).
     ///
     /// Prefer [a recovery](crate::guide::replicated_cluster#recover-from-a-lost-majority), which keeps the node's whole log.
     ///

@@ -108,6 +108,7 @@ impl<T: StateMachine> Replicated<T> {
         // A node that was restored from a backup has a state, and may found a cluster with it.
         if raft.log().last().index == 0 {
             raft.forbid_founding(parts.founding_ban()?);
+            parts.warn_of_closed_logs();
         }
         let (leadership, drain_timeout) =
             (raft.leadership(), raft.log().election().drain_timeout());

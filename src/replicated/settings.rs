@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::recovery::Recovery;
@@ -178,6 +179,34 @@ impl NodeParts {
         self.election.get_cluster()
     }
 
+    /// The ids and directories of the other nodes in the data directory.
+    #[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
+    fn other_nodes(&self) -> BTreeMap<String, PathBuf> {
+        let other_node = |path: PathBuf| {
+            let id = path.file_name()?.to_str()?.strip_suffix(".node")?;
+            (id != self.election.node_id().as_str()).then(|| (id.to_owned(), path.clone()))
+        };
+        let entries = self.directory.parent().and_then(|it| fs::read_dir(it).ok());
+        let entries = entries.into_iter().flatten().flatten();
+        entries.filter_map(|it| other_node(it.path())).collect()
+    }
+
+    /// Names the directories that [`founding_ban`](Self::founding_ban) cannot look into. They cause no ban, because they may belong to
+    /// another service.
+    pub(super) fn warn_of_closed_logs(&self) {
+        let [_, id_setting] = &self.names;
+        for (id, path) in self.other_nodes() {
+            let found = path.join("log").try_exists();
+            if found.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+                tracing::warn!(
+                    "this node starts empty, and cannot tell whether {path:?} holds an earlier log of its service, because this user \
+                     may not enter that directory. To keep the data of such a log, stop the node, give its user the directory with \
+                     `chown -R`, and restore the id {id:?} in {id_setting} and in any peer list"
+                );
+            }
+        }
+    }
+
     /// Returns why this node may join a cluster but must not found one: the state of its service is in a log beside its own. That
     /// log's node may be listed, and yet run on another volume. It blocks while it reads such logs.
     ///
@@ -188,19 +217,14 @@ impl NodeParts {
         let (listed, me) = (&self.supervision.listed, self.election.node_id());
         let is_unlisted_local =
             |id: &str| id == LOCAL_ID && !listed.iter().any(|it| it.as_str() == id);
-        let used_log = |path: PathBuf| {
-            let id = path.file_name()?.to_str()?.strip_suffix(".node")?;
+        let mut logs = self.other_nodes();
+        logs.retain(|id, path| {
             // A log that cannot be read may be one of this service.
-            let is_ours = || DiskLog::is_owned_by(&path, id, self.cluster()).unwrap_or(true);
+            let is_ours = || DiskLog::is_owned_by(path, id, self.cluster()).unwrap_or(true);
             // An unused log may come from a mistyped peer list, or from another founder that shares this directory.
-            let was_used =
-                || listed.len() <= 1 || is_unlisted_local(id) || DiskLog::was_used(&path);
-            (id != me.as_str() && path.join("log").exists() && was_used() && is_ours())
-                .then(|| (id.to_owned(), path.clone()))
-        };
-        let entries = self.directory.parent().and_then(|it| fs::read_dir(it).ok());
-        let entries = entries.into_iter().flatten().flatten();
-        let logs: BTreeMap<_, _> = entries.filter_map(|it| used_log(it.path())).collect();
+            let was_used = || listed.len() <= 1 || is_unlisted_local(id) || DiskLog::was_used(path);
+            path.join("log").exists() && was_used() && is_ours()
+        });
         if logs.is_empty() {
             return Ok(None);
         }

@@ -263,3 +263,41 @@ async fn a_new_directory_is_closed_to_other_users_and_an_existing_one_keeps_its_
         }
     }
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_new_node_warns_of_a_directory_beside_its_own_that_is_closed_to_it() {
+    use std::os::unix::fs::PermissionsExt;
+
+    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    // Without its capabilities, root is bound by the mode too.
+    let mut sets = capabilities(None).unwrap();
+    sets.effective = CapabilitySet::empty();
+    set_capabilities(None, sets).unwrap();
+    let folder = Folder::new();
+    drop(Replicated::<Bank>::new(alone(&folder)).unwrap());
+    fs::write(folder.join("file.node"), "").unwrap();
+    for name in ["empty.node", "lost+found"] {
+        fs::create_dir(folder.join(name)).unwrap();
+    }
+    let set_mode = |mode| {
+        for name in ["local.node", "lost+found"] {
+            fs::set_permissions(folder.join(name), fs::Permissions::from_mode(mode)).unwrap();
+        }
+    };
+    set_mode(0o000);
+    let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+    // At its second start, the node has a cluster, and no reason to warn.
+    for _ in 0..2 {
+        let node = Running::start(&alone(&folder).id("a"));
+        node.bank.write(deposit(1)).await.unwrap();
+        node.stop().await;
+    }
+    set_mode(0o700);
+    let counts = ["cannot tell whether", "local.node"].map(|text| log.count(text));
+    assert_eq!(counts, [1, 1], "{:#?}", log.lines());
+}

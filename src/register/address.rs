@@ -297,6 +297,14 @@ impl Opened {
         }
     }
 
+    /// Keeps optional requests within the timeout of an election with this promise.
+    #[cfg(feature = "object-store")]
+    pub(crate) fn set_promise(&self, promise: std::time::Duration) {
+        if let Kind::Object(object) = &self.kind {
+            object.set_promise(promise);
+        }
+    }
+
     /// The register that this address gives under another name. `None`: the place does not depend on the name, or cannot have this one.
     pub(crate) fn renamed(&self, name: &str) -> Option<Self> {
         let mut other = Self::new(Arc::clone(&self.source), name).ok()?;

@@ -17,7 +17,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use object_store::{Error, ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
@@ -26,9 +25,6 @@ use tokio::time::{Instant, timeout};
 use self::store::Store;
 use super::source::Source;
 use super::{Register, RegisterError, Versioned};
-
-/// Reading a write back may take this much longer than the write itself.
-const READ_BACK_GRACE: Duration = Duration::from_secs(2);
 
 /// A register in an object of S3, Azure Blob Storage or Google Cloud Storage.
 pub(super) struct Object {
@@ -62,6 +58,11 @@ impl Object {
     pub(super) fn write_limit(&self) -> Option<super::WriteLimit> {
         let is_limited = self.store.load().client.throttling.is_limited();
         is_limited.then_some(throttling::LIMIT)
+    }
+
+    #[cfg(feature = "tcp")]
+    pub(super) fn set_promise(&self, promise: std::time::Duration) {
+        self.store.load().ids.promise.get_or_init(|| promise);
     }
 
     /// See [`Store::swap`].
@@ -126,7 +127,7 @@ impl Register for Store {
         if let Some(version) = self.ids.predict(before.as_deref(), &written) {
             return Ok(Some(version));
         }
-        let read = timeout(began.elapsed() + READ_BACK_GRACE, self.read()).await;
+        let read = timeout(began.elapsed() + self.ids.read_back_grace(), self.read()).await;
         if read.is_err() {
             self.ids.skip_next_read_back();
         }

@@ -12,10 +12,14 @@
 //!
 //! So a write returns the version that a read would, which is also what replicas of earlier releases expect.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+
+const DEFAULT_PROMISE: Duration = Duration::from_millis(500);
+const MAX_READ_BACK_GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq)]
 enum IdKind {
@@ -50,6 +54,8 @@ pub(super) struct VersionIds {
     last_pair: ArcSwapOption<(IdKind, IdKind)>,
     /// Whether the next write has time to be read back. A process's first write is its takeover, during which nobody renews the shares.
     may_read_back: AtomicBool,
+    /// The promise of the replica that uses this register.
+    pub(super) promise: OnceLock<Duration>,
 }
 
 impl VersionIds {
@@ -72,6 +78,12 @@ impl VersionIds {
             IdKind::Null if is_known => Some(format!("null {e_tag}")),
             _ => must_guess.then(|| written.to_owned()),
         }
+    }
+
+    /// How much longer than a write its read-back may take. The election waits for two promises or four times the usual latency, which
+    /// covers both requests. After that it would repeat the write and get a conflict, so the lease would depend on a read.
+    pub(super) fn read_back_grace(&self) -> Duration {
+        MAX_READ_BACK_GRACE.min(*self.promise.get().unwrap_or(&DEFAULT_PROMISE))
     }
 
     /// Keeps slow reads from making every write time out.

@@ -1,10 +1,13 @@
 //! A write and a read must return the same version, whatever version ids the store reports for them.
 
+use std::future::pending;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use streamraft::Register;
 use streamraft::register::{Opened, check, open};
+use streamraft::{Register, Replica, ReplicaConfig};
 use support::http::{Request, Response, serve};
+use support::{PATIENCE, until_async};
 
 use super::S3;
 use crate::servers::{Kind, Server};
@@ -65,6 +68,10 @@ struct Bucket {
     writes: usize,
     reads: usize,
     refuses_reads: bool,
+    /// A read hangs if it directly follows a successful write.
+    stalls_read_backs: bool,
+    /// The method of each request that has succeeded, or else `refused`.
+    history: String,
 }
 
 impl Bucket {
@@ -75,7 +82,14 @@ impl Bucket {
         }));
         let shared = Arc::clone(&bucket);
         let url = serve(move |request| {
-            let answer = shared.lock().unwrap().answer(request);
+            let mut bucket = shared.lock().unwrap();
+            let answer = bucket.answer(request);
+            bucket.history += " ";
+            bucket.history += answer.as_ref().map_or("refused", |_| &request.method);
+            if bucket.stalls_read_backs && bucket.history.ends_with("PUT GET") {
+                drop(bucket);
+                std::thread::sleep(PATIENCE);
+            }
             answer.unwrap_or_else(|status| Response {
                 status,
                 ..Response::default()
@@ -169,4 +183,29 @@ async fn a_write_succeeds_although_reads_fail_and_the_next_one_has_the_right_id(
         bucket.lock().unwrap().refuses_reads = false;
         version = renew(&writer, &address, version).await;
     }
+}
+
+/// The election repeats a write that takes too long. That causes a conflict, after which the leader depends on a read.
+#[tokio::test]
+async fn a_read_back_that_hangs_ends_before_the_election_repeats_the_write() {
+    support::clock::ignore_stalls();
+    let check = async |promise| {
+        let (bucket, address) = Bucket::start(SUSPENDED);
+        bucket.lock().unwrap().value = Some(String::new());
+        let config = ReplicaConfig::with_register("orders", address)
+            .listen("127.0.0.1:0")
+            .lifetime(Duration::from_secs(10))
+            .promise(Duration::from_millis(promise));
+        let replica = Replica::new(config).unwrap();
+        let leadership = replica.leadership();
+        bucket.lock().unwrap().stalls_read_backs = true;
+        tokio::spawn(replica.run(pending::<()>(), pending::<()>()));
+        until_async(PATIENCE, async || {
+            let history = &bucket.lock().unwrap().history;
+            let has_renewed = history.contains("PUT GET PUT") && leadership.is_leader();
+            (has_renewed.then_some(())).ok_or_else(|| format!("{promise} ms:{history}"))
+        })
+        .await;
+    };
+    tokio::join!(check(500), check(100));
 }

@@ -83,9 +83,12 @@
 //!   and because starting replicas look for it. If an answer is late or an error persists, the replica opens a second
 //!   connection, and closes the first one when the second one works. It also closes a connection if the server is
 //!   read-only, or has not answered for 15 s.
-//! - **A failing connection makes room for a new one** if the server is full, `pgbouncer` refuses the login, the login takes
-//!   more than 8 s or `connect_timeout`, or the service has moved to another schema. This does not apply to errors that are caused by load or
-//!   by a missing synchronous standby.
+//! - **A connection that may never work again makes room for a new one**, for example after its role was dropped or its
+//!   rights were revoked. It closes if the new login finds the server full, is refused by `pgbouncer` or exceeds
+//!   `connect_timeout`, if all logins have hung or been cut off for 8 s, or if the service has moved to another schema.
+//! - **A connection keeps its slot** if its statements fail because of a timeout, a lack of memory or disk space, or a
+//!   missing synchronous standby. It also keeps its slot while the database has no `streamraft_registers` table, unless
+//!   the `search_path` of its role or database has changed. The job resumes when the table is back.
 //! - **`pgbouncer` is supported**, including `pool_mode = transaction`, because each operation is one transaction. It
 //!   keeps one pool per database and role, so a register that uses the application's role waits behind the
 //!   application's queries. Give the register its own role.
@@ -171,7 +174,8 @@
 //! - **Use a bucket without versioning**, or expire old versions with a lifecycle rule. The leader's renewals create
 //!   8,640 versions a day, and some `MinIO` releases reject writes once an object has 10,000 versions.
 //! - **Suspended versioning and R2** report different version ids for a write and a read, so a leader reads its first
-//!   renewal back. If you switch a bucket from no versioning directly to suspended, restart the replicas. Otherwise the
+//!   renewal back. It postpones that check if the read takes one promise (500 ms by default, 2 s at most) longer than the write.
+//!   If you switch a bucket from no versioning directly to suspended, restart the replicas. Otherwise the
 //!   next failover can take a whole lifetime.
 //! - **Google Cloud Storage and Cloudflare R2** allow one write per second to an object. A throttled write (status 429)
 //!   is retried for 2 s, and the leader spaces its writes 1.1 s apart. A handover or failover that follows a write can

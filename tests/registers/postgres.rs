@@ -6,6 +6,7 @@ mod credentials;
 mod failover;
 mod failures;
 mod hosts;
+mod replacement;
 mod service;
 mod tables;
 mod traffic;

@@ -239,7 +239,7 @@ async fn on_a_full_server_a_retry_waits_for_the_connection_of_a_cancelled_operat
 }
 
 #[tokio::test]
-async fn overload_costs_no_connection_unless_a_new_one_works_or_the_server_is_read_only() {
+async fn overload_costs_no_connection_unless_a_new_one_works() {
     let server = Server::require("");
     let ((nat, address), admin) = (Nat::start(&server).await, admin(&server).await);
     let register = with_last_connection(&admin, &address).await;
@@ -268,38 +268,6 @@ async fn overload_costs_no_connection_unless_a_new_one_works_or_the_server_is_re
     let fix = "alter user app connection limit -1; alter user app set work_mem = '9MB'";
     run(&admin, fix).await;
     write().await.unwrap().expect("nobody else writes");
-
-    run(
-        &admin,
-        "alter system set default_transaction_read_only = on",
-    )
-    .await;
-    run(&admin, "select pg_reload_conf()").await;
-    until_async(PATIENCE, async || register.read().await.is_err()).await;
-    let sessions = "pg_stat_activity where usename = 'app'";
-    until_async(PATIENCE, async || count(&admin, sessions).await == 0).await;
-}
-
-#[tokio::test]
-async fn the_connection_of_a_dropped_role_frees_its_slot_for_the_next_role() {
-    let server = Server::require("");
-    let (admin, file) = (admin(&server).await, server.folder.join("address"));
-    let owner = open(&address(&server, "test"), "orders").unwrap();
-    owner.read().await.unwrap();
-    drop(owner);
-    let issue = async |role: &str| {
-        let sql = format!("create user {role}; grant all on streamraft_registers to {role}");
-        run(&admin, &sql).await;
-        fs::write(&file, address(&server, role)).unwrap();
-    };
-    issue("monday").await;
-    let register = Opened::from_file(&file, "orders").unwrap();
-    register.read().await.unwrap();
-    // The administrator has the other connection.
-    run(&admin, "alter database postgres connection limit 2").await;
-    issue("tuesday").await;
-    run(&admin, "drop owned by monday; drop role monday").await;
-    until_async(PATIENCE, async || register.read().await.is_ok()).await;
 }
 
 #[tokio::test]

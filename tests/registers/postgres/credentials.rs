@@ -92,6 +92,14 @@ async fn a_new_user_must_find_the_same_row() {
     run(&admin, "delete from a.streamraft_registers").await;
     let error = register.swap(None, vec![2]).await.unwrap_err().to_string();
     assert!(error.contains("restart the replicas"), "{error}");
+
+    // Without any table, the connection stays even on a full server, so it can repeat the error.
+    let migration = "drop schema a, b cascade; alter user b connection limit 0";
+    run(&admin, migration).await;
+    for _ in 0..3 {
+        let error = register.read().await.unwrap_err().to_string();
+        assert!(error.contains("restart the replicas"), "{error}");
+    }
 }
 
 #[tokio::test]

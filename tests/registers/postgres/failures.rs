@@ -11,7 +11,8 @@ use super::connections::pgbouncer;
 use super::{address, admin, assert_cure, count, run};
 
 const SESSIONS: &str = "pg_stat_activity where application_name = 'streamraft'";
-const COLUMNS: &str = "(name text primary key, version text not null, value bytea not null)";
+pub(super) const COLUMNS: &str =
+    "(name text primary key, version text not null, value bytea not null)";
 
 /// Waits until the server has noticed the closed connections, and asserts that one is left.
 async fn assert_one_connection(admin: &Client) {
@@ -53,8 +54,56 @@ async fn a_new_replica_detects_one_whose_statements_and_logins_fail() {
     assert_fails(&register, "search_path").await;
     run(&admin, "alter user app nologin").await;
     assert_fails(&register, "not permitted to log in").await;
-    run(&admin, "alter user app login").await;
+    run(&admin, "alter user app login connection limit 1").await;
+    assert_fails(&register, "too many connections").await;
+    run(&admin, "alter user app connection limit -1").await;
     assert_new_replica_waits(&server, &admin).await;
+}
+
+#[tokio::test]
+async fn a_new_replica_detects_one_whose_table_was_revoked_and_then_dropped() {
+    let server = Server::require("");
+    let admin = admin(&server).await;
+    let setup = format!(
+        "create user app; create table streamraft_registers {COLUMNS}; grant all on streamraft_registers to app"
+    );
+    run(&admin, &setup).await;
+    let register = open(&address(&server, "app"), "orders").unwrap();
+    register.read().await.unwrap();
+    run(&admin, "revoke all on streamraft_registers from app").await;
+    for _ in 0..3 {
+        assert_fails(&register, "permission denied").await;
+    }
+    run(&admin, "drop table streamraft_registers").await;
+    assert_new_replica_waits(&server, &admin).await;
+}
+
+#[tokio::test]
+async fn without_a_table_a_connection_frees_its_slot_only_for_a_new_search_path() {
+    let server = Server::require("");
+    let admin = admin(&server).await;
+    for (options, change, is_kept) in [
+        ("", "", true),
+        ("", "alter user app set work_mem = '9MB'", true),
+        ("", "alter user app set search_path = app", false),
+        ("", "alter user app reset search_path", false),
+        ("?schema=old", "alter user app set search_path = app", true),
+        ("", "alter database postgres set search_path = app", true),
+        ("", "revoke select on pg_settings from public", false),
+    ] {
+        let setup = r#"create user app; alter user app set search_path = old, "My shop";
+            create schema authorization app; create schema old authorization app"#;
+        run(&admin, setup).await;
+        let register = open(&(address(&server, "app") + options), "orders").unwrap();
+        register.read().await.unwrap();
+        let migration = "drop schema old cascade; alter user app connection limit 0";
+        run(&admin, &format!("{migration}; {change}")).await;
+        assert_fails(&register, "search_path").await;
+        assert_fails(&register, "too many connections").await;
+        run(&admin, "create schema old authorization app").await;
+        assert_eq!(register.read().await.is_ok(), is_kept, "{options} {change}");
+        run(&admin, "drop owned by app; drop user app").await;
+    }
 }
 
 #[tokio::test]

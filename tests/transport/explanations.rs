@@ -260,6 +260,7 @@ async fn a_missing_id_is_shown_beside_the_ids_that_were_read() {
     let config = ReplicaConfig::new("orders", ["a.test:1", "b.test:1"], &*folder);
     let error = Replica::new(config.id("a.test")).unwrap_err().to_string();
     assert!(error.contains("a.test is missing"), "{error}");
+    assert!(error.ends_with(r#"which has "a", "b""#), "{error}");
     assert_eq!(log.count(r#"that were read: "a", "b""#), 1);
 }
 

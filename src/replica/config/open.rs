@@ -12,7 +12,7 @@ use crate::tiny_raft::TinyRaft;
 #[cfg(feature = "tls")]
 use crate::transport::MeshTls;
 use crate::transport::{Mesh, MeshBuildError, MeshBuilder};
-use crate::types::id::NodeId;
+use crate::types::id::{NodeId, quoted};
 use crate::types::membership::Membership;
 
 impl ReplicaConfig {
@@ -293,9 +293,10 @@ impl ReplicaConfig {
             ConfigError::SelfMissing { node_id } => invalid_setting(
                 self.name("peers"),
                 format!(
-                    "this replica's id {} is missing: add it to the list, or set {} to an id from the list",
+                    "this replica's id {} is missing: add it to the list, or set {} to an id from the list, which has {}",
                     node_id.escape_debug(),
-                    self.name("id")
+                    self.name("id"),
+                    quoted(self.parse_peers().iter().flatten().map(|peer| &peer.id))
                 ),
             ),
             ConfigError::DuplicateNode { node } => invalid_setting(

@@ -353,5 +353,6 @@ fn certificates(folder: &Path, me: &str) -> Result<MeshTls, MeshBuildError> {
             format!("{me}.key"),
         ],
     };
-    MeshTls::renewing(files.map(|file| folder.join(file)), me)
+    let [ca, certificate, key] = files.map(|file| folder.join(file));
+    MeshTls::follow_pem_files(ca, certificate, key)
 }

@@ -161,12 +161,6 @@ impl MeshTls {
         Ok(Self { files, ..first })
     }
 
-    #[cfg(feature = "file")]
-    pub(crate) fn renewing(files: [PathBuf; 3], _name: &str) -> Result<Self, MeshBuildError> {
-        let [ca, certificate, key] = files;
-        Self::follow_pem_files(ca, certificate, key)
-    }
-
     /// Checks that the certificate is for this name, if the certificate is known.
     fn check_name(&self, name: &str) -> Result<(), MeshBuildError> {
         let Some(own) = &self.own else {

@@ -175,7 +175,7 @@
 //!   8,640 versions a day, and some `MinIO` releases reject writes once an object has 10,000 versions.
 //! - **Suspended versioning and R2** report different version ids for a write and a read, so a leader reads its first
 //!   renewal back. It postpones that check if the read takes one promise (500 ms by default, 2 s at most) longer than the write.
-//!   If you switch a bucket from no versioning directly to suspended, restart the replicas. Otherwise the
+//!   If you suspend a bucket's versioning while replicas run, restart the replicas. Otherwise the
 //!   next failover can take a whole lifetime.
 //! - **Google Cloud Storage and Cloudflare R2** allow one write per second to an object. A throttled write (status 429)
 //!   is retried for 2 s, and the leader spaces its writes 1.1 s apart. A handover or failover that follows a write can

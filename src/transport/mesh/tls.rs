@@ -30,6 +30,8 @@ use super::error::MeshBuildError;
 use super::handshake::HandshakeError;
 use super::pending::Progress;
 use super::sockets::Io;
+use crate::diagnostics::notices::LineBudget;
+use crate::runtime::clock::now;
 use names::CertificateNames;
 use pem::Pem;
 use renewal::Renewal;
@@ -251,7 +253,15 @@ pub(super) struct Authenticator<I> {
     /// The form of an id in certificates.
     name: Arc<dyn Fn(&I) -> String + Send + Sync>,
     /// The certificates that expire soon, and were traced.
-    expiring: Arc<Mutex<BTreeMap<String, UnixTime>>>,
+    expiring: Arc<Mutex<BTreeMap<String, ExpiryLog>>>,
+}
+
+/// The warnings about one node's certificate.
+#[derive(Debug, Default)]
+struct ExpiryLog {
+    logged: Option<UnixTime>,
+    /// Two processes with the same id can present two certificates in turn.
+    lines: LineBudget,
 }
 
 impl<I> Authenticator<I> {
@@ -296,7 +306,9 @@ impl<I> Authenticator<I> {
         }
         let expiring = self.expiring.lock();
         let mut expiring = expiring.unwrap_or_else(PoisonError::into_inner);
-        if expiring.insert(whose.to_owned(), expires) != Some(expires) {
+        let log = expiring.entry(whose.to_owned()).or_default();
+        if log.logged != Some(expires) && log.lines.take(now()).is_ok() {
+            log.logged = Some(expires);
             tracing::warn!(
                 days,
                 "{whose} expires soon: create a new one, and replace the files of a replica or call Mesh::set_tls; with MeshTls::follow_pem_files, replacing the files is enough"

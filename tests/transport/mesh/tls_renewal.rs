@@ -114,3 +114,17 @@ async fn after_set_tls_the_expiry_follows_the_files_without_a_new_connection() {
     tokio::time::advance(Duration::from_secs(60)).await;
     assert!(mesh.certificate_expires_in().unwrap().as_secs() > 89 * DAY);
 }
+
+#[tokio::test(start_paused = true)]
+async fn two_expiring_certificates_in_turn_do_not_flood_the_log() {
+    let (files, (log, _guard)) = (Files::new(), listen(tracing::Level::WARN));
+    let both = [3_600, 7_200].map(|seconds| {
+        files.write_expiring(seconds);
+        files.read_once().unwrap()
+    });
+    let mut mesh = secure(1, both[1].clone()).build().unwrap();
+    for tls in both.iter().cycle().take(100) {
+        mesh.set_tls(tls.clone()).unwrap();
+    }
+    assert_eq!(log.count("expires soon"), 16);
+}

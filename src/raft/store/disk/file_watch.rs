@@ -39,7 +39,8 @@ impl FileWatch {
         self.notices.expire(now);
         if let Some(path) = self.find_lost() {
             let detail = format_args!(
-                "{} is missing or was replaced, so a restart loses this node's data: take a backup now, before you stop any node",
+                "{} is missing or was replaced, so a restart loses this node's data: stop the writes and take a backup now (with \
+                 `backup_stale` if there is no leader), before you stop any node",
                 path.display()
             );
             let topic = "the files of the running log were deleted";

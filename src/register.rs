@@ -88,7 +88,8 @@
 //!   `connect_timeout`, if all logins have hung or been cut off for 8 s, or if the service has moved to another schema.
 //! - **A connection keeps its slot** if its statements fail because of a timeout, a lack of memory or disk space, or a
 //!   missing synchronous standby. It also keeps its slot while the database has no `streamraft_registers` table, unless
-//!   the `search_path` of its role or database has changed. The job resumes when the table is back.
+//!   the `search_path` of its role or database has changed. The job resumes when the table is back, which can take
+//!   a lifetime and need a new login.
 //! - **`pgbouncer` is supported**, including `pool_mode = transaction`, because each operation is one transaction. It
 //!   keeps one pool per database and role, so a register that uses the application's role waits behind the
 //!   application's queries. Give the register its own role.

@@ -109,7 +109,7 @@ impl Cause {
             ),
             Self::Mismatch => (
                 "the handshake still fails",
-                "compare the settings of the two nodes",
+                "compare the settings of the two nodes, and check that the peer runs behind this port",
             ),
         }
     }

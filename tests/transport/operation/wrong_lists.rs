@@ -35,6 +35,7 @@ async fn both_remedies_for_a_mistyped_voter_work() {
         run(&mut nodes, 10).await;
         assert_eq!(nodes[0].get_ref().state().voters(), [1, 2, 33]);
         assert_count(&log, "voters are [1, 2, 33], but the list has [1, 2, 3]", 3);
+        assert_count(&log, "if the voters are right, correct only", 3);
         let reminders = log.count("this node is not a member");
         assert!(reminders > 0);
         assert_count(&log, "stop all nodes together", 3 + reminders);

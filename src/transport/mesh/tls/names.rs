@@ -56,7 +56,7 @@ impl CertificateNames {
 impl fmt::Display for CertificateNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &*self.names {
-            [] => f.write_str("nobody (it has no subject alternative name of type DNS or URI)"),
+            [] => f.write_str("nobody (it has no subject alternative name of type DNS or URI, or only invalid ones, such as a DNS name with a port)"),
             names => f.write_str(&names.join(", ")),
         }
     }

@@ -246,8 +246,7 @@ pub(super) fn check<I: Id>(config: &Config<I>) -> Result<(), ConfigError> {
         {
             // Programs match all fields of this error, so it cannot get one for the list.
             tracing::warn!(
-                "this node's id {} is not among the ids that were read: {}",
-                quoted([&config.node_id]),
+                "this node's id is not among the ids that were read: {}",
                 quoted(&config.nodes)
             );
             return Err(ConfigError::SelfMissing {

@@ -38,7 +38,7 @@ impl FileWatch {
     pub(super) fn check(&mut self, now: Instant) {
         self.notices.expire(now);
         if let Some(path) = self.find_lost() {
-            let detail = format_args!(
+            let detail = format!(
                 "{} is missing or was replaced, so a restart loses this node's data: stop the writes and take a backup now (with \
                  `backup_stale` if there is no leader), before you stop any node",
                 path.display()

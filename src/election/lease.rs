@@ -55,7 +55,6 @@ impl<I: Id> Election<I> {
         self.has_failed = false;
         self.has_deferred = false;
         self.has_warned = false;
-        self.postpone_stand_in();
         self.discard_withheld();
     }
 

@@ -7,11 +7,14 @@
 //! A voter does not wait until it has refused a candidate, because the other nodes may be learners, as they are during a recovery.
 
 use super::Election;
+#[cfg(feature = "raft")]
 use super::peer::{Delivery, Peer, Request};
 use super::timer::Timer;
 use super::timestamp::Timestamp;
 use crate::diagnostics::no_leader::NoLeader;
 use crate::types::id::Id;
+#[cfg(feature = "raft")]
+use crate::types::message::MessageKind;
 use crate::types::state::NodeType;
 
 /// How many of its turns to campaign a voter leaves to the nodes that may lead.
@@ -60,14 +63,19 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Orders the peer that has just responded to campaign, if it is the best voter that has caught up.
+    /// Orders the sender of a heartbeat response to campaign, if it is the best voter that has caught up.
     ///
-    /// Call this before the response updates the peer's position. Otherwise, two voters that catch up in the same heartbeat round could
-    /// both get the order, and split the votes.
+    /// A stand-in's log calls this before the response updates the peer's position. Otherwise, two voters that catch up in the same
+    /// heartbeat round could both get the order, and split the votes.
     ///
     /// An unfit voter responds like one that never leads. So both get the order if no fit voter is ready, and the latter ignores it.
     #[cold]
-    pub(super) fn order_takeover(&mut self, index: usize) {
+    #[cfg(feature = "raft")]
+    pub(crate) fn order_takeover(&mut self, from: &I, kind: &MessageKind<I>) {
+        let (Some(index), MessageKind::HeartbeatResponse { .. }) = (self.index_of(from), kind)
+        else {
+            return;
+        };
         let is_ready = |peer: &Peer<I>| {
             peer.is_live_voter()
                 && peer.membership == Delivery::Confirmed

@@ -161,7 +161,10 @@ impl<I: Id> PendingRequests<I> {
 
     /// Retries what had to wait for the log, the disk or an election.
     pub(super) fn retry(&mut self, core: &mut Replication<I>, now: Instant) {
-        self.renew_reads(core, now);
+        let oldest = self.reads.front();
+        if oldest.is_some_and(|(read, _)| read.term != core.state().term()) {
+            self.renew_reads(core, now);
+        }
         if let Some(request) = self.blocked.take() {
             self.accept(core, now, request);
         }
@@ -184,6 +187,9 @@ impl<I: Id> PendingRequests<I> {
     }
 
     /// A leader that was elected again must confirm its reads in the new term.
+    // Inlined, the setup of this loop runs in every poll, which shows in the instructions of a proposal.
+    #[cold]
+    #[inline(never)]
     fn renew_reads(&mut self, core: &mut Replication<I>, now: Instant) {
         let term = core.state().term();
         for (read, _) in &mut self.reads {

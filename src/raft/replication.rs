@@ -216,6 +216,9 @@ impl<I: Id> Replication<I> {
         let result = match message {
             RaftMessage::Election(message) => {
                 self.check_acknowledged(now, from, &message);
+                if self.election.stands_in() {
+                    self.election.order_takeover(from, &message.kind);
+                }
                 // Only a stopped node returns an error.
                 let _ = self
                     .election

@@ -97,6 +97,7 @@ impl<I: Id> Election<I> {
     ///
     /// In a new cluster, this step makes the id that the first leader chose permanent: a node that learns this version
     /// belongs to the cluster for good.
+    #[cold]
     pub(super) fn list_disks(&self) -> Option<Membership<I>> {
         // A new version during a transfer would leave the successor behind.
         let is_handing_over = matches!(&self.role, Role::Leader(lead) if lead.is_handing_over);

@@ -210,10 +210,16 @@ impl<I: Id> Election<I> {
     /// Forgets what was withheld: a leader is alive, or this node's role has changed.
     pub(super) fn discard_withheld(&mut self) {
         if self.timers.get(Timer::Withheld).is_some() {
-            self.timers.stop(Timer::Withheld);
-            for index in 0..self.peers.len() {
-                self.take_withheld(index);
-            }
+            self.clear_withheld();
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn clear_withheld(&mut self) {
+        self.timers.stop(Timer::Withheld);
+        for index in 0..self.peers.len() {
+            self.take_withheld(index);
         }
     }
 

@@ -59,7 +59,7 @@ impl Exporter {
     }
 }
 
-/// Node `id` of so many, with its id as its label.
+/// One node of the cluster, with its id as its label.
 fn node(id: u64, of: u64) -> TinyRaft<u64> {
     let config = Config::with_id(id, 1..=of).unwrap().cluster(CLUSTER);
     TinyRaft::new(config)

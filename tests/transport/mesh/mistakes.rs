@@ -60,7 +60,7 @@ const ROWS: &[Row] = &[
 /// Longer than a row runs, in seconds.
 const FOREVER: u64 = 99;
 
-/// What has a host's port.
+/// The program that listens on a host's port.
 #[derive(PartialEq)]
 enum Program {
     Node,

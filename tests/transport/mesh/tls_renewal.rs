@@ -26,7 +26,7 @@ impl Files {
         std::fs::write(self.0.join("key"), &issued.key).unwrap();
     }
 
-    /// Writes a certificate that is valid for so many seconds.
+    /// Writes a certificate that is valid for the given number of seconds.
     fn write_expiring(&self, seconds: u64) {
         let end = SystemTime::now() + Duration::from_secs(seconds);
         self.write(&self.1.issue([dns(1)], |it| it.not_after = end.into()));

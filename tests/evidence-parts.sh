@@ -97,7 +97,7 @@ model() { # FILTER OR --skip=FILTER ..
 search=(tests/model/{Cargo.toml,main.rs,run.rs})
 election=("${search[@]}" tests/model/{clocks,post,tables,view}.rs 'src/config*' 'src/election*' 'src/types/membership*' 'src/types/message*' 'src/types/state*')
 
-part model-election shared 'the model check of one election; full: all four models take three CPU-hours' "${election[@]}" \
+part model-election shared 'the model check of one election; full: all four models take 3.5 CPU-hours' "${election[@]}" \
   tests/model ':!tests/model/groups*' ':!tests/model/log*' ':!tests/model/register*'
 part_model_election() { model --skip=groups:: --skip=log:: --skip=register::; }
 

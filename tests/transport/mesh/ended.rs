@@ -140,7 +140,7 @@ pub(crate) async fn led(net: &mut Net, lease_duration: Duration) -> u64 {
 async fn a_leader_that_is_gone_is_replaced_when_its_lease_is_over() {
     let mut net = Net::of([1, 2, 3].map(builder));
     let first = led(&mut net, QUICK).await;
-    let began = Instant::now();
+    let began = tokio::time::Instant::now();
     net.0.retain(|site| site.id() != first);
     net.until("another leader", |net| net.leader().is_some())
         .await;

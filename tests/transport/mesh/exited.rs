@@ -183,7 +183,7 @@ async fn an_exited_leader_is_replaced_before_its_lease_ends() {
     let mut net = Net::of([1, 2, 3].map(|id| builder(id).no_proxies()));
     let proxies = Proxy::between(&mut net).await;
     let first = led(&mut net, CALM).await;
-    let began = Instant::now();
+    let began = tokio::time::Instant::now();
     let index = net.0.iter().position(|site| site.id() == first).unwrap();
     let _never_polled_again = net.0.remove(index);
     Proxy::cut_off(&proxies, first);

@@ -105,6 +105,10 @@ impl Site {
     }
 
     pub(crate) fn is_leader(&self) -> bool {
+        assert!(
+            tokio::runtime::Handle::try_current().is_ok(),
+            "the lease is on the runtime's clock: call `Runtime::enter` first"
+        );
         self.node.as_ref().is_some_and(TinyRaft::is_leader)
     }
 

@@ -155,6 +155,8 @@ fn stalled_tls_handshakes_depose_no_leader_and_take_bounded_memory() {
         .enable_all()
         .build()
         .unwrap();
+    // Outside the runtime, `is_leader` would check the lease against the real clock, which counts stalls.
+    let _entered = runtime.enter();
     let ca = Ca::new();
     let mut net = runtime.block_on(cluster(&ca, CALM));
     let (leader, term) = (net.leader(), net.term());

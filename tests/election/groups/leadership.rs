@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::future::{Future, pending};
 use std::pin::pin;
 use std::task::{Context, Poll};
-use std::time::Instant;
 
 use futures::{FutureExt, SinkExt, StreamExt, stream};
 use futures_test::task::new_count_waker;
@@ -16,6 +15,7 @@ use crate::cluster::ms;
 use crate::groups::hand::{ELECTION, HEARTBEAT, LEASE, Machine, alone, config, hear, poll, shown};
 use crate::groups::membership::joining;
 use crate::groups::world::{World, now};
+use crate::leadership::view::assert_expires_while_blocked;
 use crate::node::hand::{drain, heartbeat};
 use crate::one::ask_vote_marked;
 
@@ -419,9 +419,7 @@ fn no_thread_sees_an_expired_leadership_of_blocked_groups() {
     };
     let mut world = World::tuned(3, tune).filled(0..9, |config, _| tune(config));
     let view = world.machine(1).leadership(&0).expect("it is there");
-    let begun = Instant::now();
-    // Wait until link heartbeats alone extend the lease.
-    while !view.is_leader() || world.spoke.contains(&0) {
+    assert_expires_while_blocked(&view, || {
         world.spoke.clear();
         runtime.block_on(async {
             for _ in 0..30 {
@@ -430,25 +428,9 @@ fn no_thread_sees_an_expired_leadership_of_blocked_groups() {
             }
             world.settle(now());
         });
-        assert!(begun.elapsed() < 60 * ELECTION, "it never leads at rest");
-    }
-    let end = view.lease().expect("it leads");
-    let seen = std::thread::scope(|scope| {
-        let reader = scope.spawn(|| {
-            let mut last_seen = None;
-            while Instant::now() < end + ms(50) {
-                // Read the clock before the view: a leadership that is seen was valid at this instant or later.
-                let before = Instant::now();
-                if view.is_leader() {
-                    last_seen = Some(before);
-                }
-            }
-            last_seen
-        });
-        reader.join().expect("the reader does not panic")
+        // Wait until link heartbeats alone extend the lease.
+        view.lease().filter(|_| !world.spoke.contains(&0))
     });
-    let last = seen.expect("it led when the reader began");
-    assert!(last < end, "seen {:?} after the lease's end", last - end);
 }
 
 #[tokio::test(start_paused = true)]

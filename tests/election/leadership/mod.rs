@@ -6,5 +6,5 @@ mod job_state;
 mod load_retry;
 mod routing;
 mod state;
-mod view;
+pub(crate) mod view;
 mod work;

@@ -11,8 +11,8 @@ const TICK: Duration = Duration::from_millis(2);
 ///
 /// On the real clock, an overloaded host ends a lease or a handshake that the test expects to last. A paused clock is no remedy, because
 /// it jumps to the next timeout while bytes are still in the kernel. This clock advances by one small tick per turn of the runtime,
-/// and never faster than real time. Other threads do not see it, and code between two calls of `block_on` needs `Runtime::enter` to see it.
-/// If the clock is already paused, this does nothing.
+/// and never faster than real time. Other threads do not see this clock, and code between two calls of `block_on` sees it only after
+/// `Runtime::enter`. If the clock is already paused, this function does nothing.
 pub fn ignore_stalls() {
     if is_paused() {
         return;

@@ -428,7 +428,7 @@ fn no_thread_sees_an_expired_leadership_of_blocked_groups() {
             }
             world.settle(now());
         });
-        // Wait until link heartbeats alone extend the lease.
+        // The group is ready once link heartbeats alone extend its lease.
         view.lease().filter(|_| !world.spoke.contains(&0))
     });
 }

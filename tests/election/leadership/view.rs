@@ -293,8 +293,8 @@ fn no_thread_sees_an_expired_leadership_of_a_blocked_node() {
 
 /// Checks that another thread never sees the leadership after its lease, while the node's own thread is blocked.
 ///
-/// `drive` runs the node briefly, and returns the end of its lease if it is ready to be blocked. A loaded machine can delay
-/// the reader for a whole lease, so the node runs until the reader has seen it lead.
+/// `drive` runs the node briefly, and returns when the lease expires, or `None` if the node is not ready to be blocked. An
+/// overloaded host can delay the reader for a whole lease, so the node runs until the reader has seen it lead.
 pub(crate) fn assert_expires_while_blocked(
     leadership: &Leadership<u64>,
     mut drive: impl FnMut() -> Option<Instant>,
@@ -319,6 +319,7 @@ pub(crate) fn assert_expires_while_blocked(
         let end = (0..1_000).find_map(|_| drive().filter(|_| was_seen.load(Ordering::Relaxed)));
         let end = end.expect("the node is ready, and the reader has seen it lead");
         thread::sleep((end + ms(50)).saturating_duration_since(Instant::now()));
+        assert!(!leadership.is_leader(), "the lease has expired");
         drop(running);
         (end, reader.join().expect("the reader does not panic"))
     });

@@ -76,7 +76,7 @@ fn a_mesh_out_of_descriptors_reports_once_and_recovers() {
         while let Ok(socket) = std::net::TcpStream::connect(addr) {
             sockets.push(socket);
         }
-        let began = Instant::now();
+        let began = tokio::time::Instant::now();
         net.until("the error", |net| !net.0[0].errors.is_empty())
             .await;
         let mut polls = 0;

@@ -15,7 +15,6 @@ use crate::cluster::ms;
 use crate::groups::hand::{ELECTION, HEARTBEAT, LEASE, Machine, alone, config, hear, poll, shown};
 use crate::groups::membership::joining;
 use crate::groups::world::{World, now};
-use crate::leadership::view::assert_expires_while_blocked;
 use crate::node::hand::{drain, heartbeat};
 use crate::one::ask_vote_marked;
 
@@ -400,37 +399,6 @@ async fn a_view_never_shows_a_longer_lease_than_its_node() {
         world.run(LEASE + HEARTBEAT).await;
         assert_eq!(view.is_leader(), count == 3, "{count}");
     }
-}
-
-/// The thread that drives three machines is blocked, and another thread reads the view. This is the only test here on the real
-/// clock.
-#[test]
-fn no_thread_sees_an_expired_leadership_of_blocked_groups() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()
-        .expect("a runtime");
-    let tune = |config: streamraft::Config<u64>| {
-        config
-            .election_timeout(ms(200))
-            .random_timeout(ms(50))
-            .heartbeat_interval(ms(10))
-            .bootstrap()
-    };
-    let mut world = World::tuned(3, tune).filled(0..9, |config, _| tune(config));
-    let view = world.machine(1).leadership(&0).expect("it is there");
-    assert_expires_while_blocked(&view, || {
-        world.spoke.clear();
-        runtime.block_on(async {
-            for _ in 0..30 {
-                world.settle(now());
-                tokio::time::sleep(ms(5)).await;
-            }
-            world.settle(now());
-        });
-        // The group is ready once link heartbeats alone extend its lease.
-        view.lease().filter(|_| !world.spoke.contains(&0))
-    });
 }
 
 #[tokio::test(start_paused = true)]

@@ -21,4 +21,4 @@ mod removal;
 mod scale;
 mod turns;
 mod wakes;
-mod world;
+pub(crate) mod world;

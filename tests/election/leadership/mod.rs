@@ -1,10 +1,11 @@
 //! `Leadership`: the rest of a program works only while its node has a lease.
 
+mod blocked;
 mod cancelled;
 mod failing_work;
 mod job_state;
 mod load_retry;
 mod routing;
 mod state;
-pub(crate) mod view;
+mod view;
 mod work;

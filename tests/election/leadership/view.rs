@@ -3,10 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::future::{Future, Ready, pending, ready};
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::{Either, select};
 use futures::stream::FusedStream;
@@ -275,56 +273,6 @@ async fn a_view_knows_a_second_voter_before_the_state_reports_it() {
     assert!(leadership.is_leader());
     tokio::time::advance(ms(100)).await;
     assert!(!leadership.is_leader());
-}
-
-#[test]
-fn no_thread_sees_an_expired_leadership_of_a_blocked_node() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()
-        .expect("a runtime");
-    let mut nodes = runtime.block_on(cluster(1..=2));
-    let leadership = nodes[0].leadership();
-    assert_expires_while_blocked(&leadership, || {
-        runtime.block_on(drive_all(&mut nodes, ms(10)));
-        leadership.lease()
-    });
-}
-
-/// Checks that another thread never sees the leadership after its lease, while the node's own thread is blocked.
-///
-/// `drive` runs the node briefly, and returns when the lease expires, or `None` if the node is not ready to be blocked. An
-/// overloaded host can delay the reader for a whole lease, so the node runs until the reader has seen it lead.
-pub(crate) fn assert_expires_while_blocked(
-    leadership: &Leadership<u64>,
-    mut drive: impl FnMut() -> Option<Instant>,
-) {
-    let was_seen = AtomicBool::new(false);
-    let (end, last_seen) = thread::scope(|scope| {
-        // Dropping the sender stops the reader, also if this thread panics.
-        let (running, stopped) = mpsc::channel::<()>(1);
-        let was_seen = &was_seen;
-        let reader = scope.spawn(move || {
-            let mut last_seen = None;
-            while !stopped.is_closed() {
-                // Read the clock before the view: a leadership that is seen was valid at this instant or later.
-                let before = Instant::now();
-                if leadership.is_leader() {
-                    last_seen = Some(before);
-                    was_seen.store(true, Ordering::Relaxed);
-                }
-            }
-            last_seen
-        });
-        let end = (0..1_000).find_map(|_| drive().filter(|_| was_seen.load(Ordering::Relaxed)));
-        let end = end.expect("the node is ready, and the reader has seen it lead");
-        thread::sleep((end + ms(50)).saturating_duration_since(Instant::now()));
-        assert!(!leadership.is_leader(), "the lease has expired");
-        drop(running);
-        (end, reader.join().expect("the reader does not panic"))
-    });
-    let last = last_seen.expect("the node ran until it was seen to lead");
-    assert!(last < end, "seen {:?} after the lease's end", last - end);
 }
 
 #[tokio::test(start_paused = true)]

@@ -107,7 +107,7 @@ impl Site {
     pub(crate) fn is_leader(&self) -> bool {
         assert!(
             tokio::runtime::Handle::try_current().is_ok(),
-            "the lease is on the runtime's clock: call `Runtime::enter` first"
+            "checking a lease requires tokio's clock: call `Runtime::enter` first"
         );
         self.node.as_ref().is_some_and(TinyRaft::is_leader)
     }

@@ -164,7 +164,7 @@ fn ten_thousand_connections_leave_leader_and_memory_as_they_were() {
         .enable_all()
         .build()
         .unwrap();
-    // Outside the runtime, `is_leader` would check the lease against the real clock, which counts stalls.
+    // Enter the runtime so that `is_leader` reads tokio's paused clock instead of the real one.
     let _entered = runtime.enter();
     let mut net = Net::cluster([1, 2, 3], CALM, |builder| builder.max_pending(8));
     runtime.block_on(net.until("a leader", |net| {

@@ -155,7 +155,7 @@ fn stalled_tls_handshakes_depose_no_leader_and_take_bounded_memory() {
         .enable_all()
         .build()
         .unwrap();
-    // Outside the runtime, `is_leader` would check the lease against the real clock, which counts stalls.
+    // Enter the runtime so that `is_leader` reads tokio's paused clock instead of the real one.
     let _entered = runtime.enter();
     let ca = Ca::new();
     let mut net = runtime.block_on(cluster(&ca, CALM));

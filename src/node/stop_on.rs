@@ -4,6 +4,7 @@ mod handle;
 
 use std::fmt;
 use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -11,6 +12,7 @@ use std::task::{Context, Poll, Waker, ready};
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
 use pin_project::{pin_project, pinned_drop};
+use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 
 use crate::node::contract::{AsNode, Node};
@@ -50,7 +52,8 @@ const LOG_TARGET: &str = "streamraft::stop_on";
 /// ```
 ///
 /// - **Stopping.** When the signal resolves, with any output, the node keeps exchanging messages while its job drains for up to
-///   [`drain_timeout`](crate::Config::drain_timeout). A leader then hands over, and both `forward`s complete.
+///   [`drain_timeout`](crate::Config::drain_timeout). A leader then hands over, and both `forward`s complete. Without an
+///   adapter, end the input with [`stopped`](Self::stopped).
 ///   [`Command::Stop`](crate::Command::Stop) does the same, and skips the drain if the node is already stopping. With
 ///   `Groups`, that command stops only one group.
 /// - **Commands.** Send them through a [`handle`](Self::handle), which returns the node's answer. Do not merge a channel into the
@@ -83,6 +86,8 @@ pub struct StopOn<N: Node, F> {
     // The node has refused the input that the sink is about to get.
     is_refusing: bool,
     has_ended: bool,
+    // Dropped when the stream ends, which resolves `stopped`. It carries no value that a panic could leave half written.
+    running: AssertUnwindSafe<Option<watch::Sender<()>>>,
 }
 
 #[pinned_drop]
@@ -111,6 +116,7 @@ impl<N: Node, F: Future> StopOn<N, F> {
             is_stop_requested: Arc::default(),
             is_refusing: false,
             has_ended: false,
+            running: AssertUnwindSafe(Some(watch::Sender::new(()))),
         }
     }
 
@@ -160,6 +166,7 @@ impl<N: Node, F: Future> StopOn<N, F> {
         *this.has_ended = true;
         *this.signal = None;
         this.requests.end();
+        this.running.0 = None;
     }
 }
 
@@ -168,6 +175,37 @@ impl<N: Node, F> StopOn<N, F> {
     #[must_use]
     pub fn handle(&self) -> NodeHandle<N::Command> {
         self.handle.clone()
+    }
+
+    /// Returns a future that resolves when the node's stream has ended, or when the node is dropped. It keeps working after `split`.
+    ///
+    /// Use it to end the input from your own sockets, so that the incoming `forward` completes. The stop signal would end that input
+    /// too early, because a leader needs its peers' messages while its job drains. An [`Adapter`](crate::transport::Adapter) does
+    /// not need this.
+    ///
+    /// ```
+    /// use futures::prelude::*;
+    /// use streamraft::{Config, TinyRaft};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (from_peers, to_peers, signal) = (stream::pending(), sink::drain(), future::ready(()));
+    /// let node = TinyRaft::new(Config::with_id(1, [1])?)?.stop_on(signal);
+    /// let from_peers = from_peers.take_until(node.stopped());
+    /// let (to_node, from_node) = node.split();
+    /// tokio::try_join!(from_node.forward(to_peers), from_peers.map(Ok).forward(to_node))?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The future resolves only after the stream has yielded all its messages, or its error, so keep polling the node. Any number of
+    /// these futures can wait in any tasks, and each is woken. Dropping one has no effect on the node.
+    pub fn stopped(&self) -> impl Future<Output = ()> + Send + Sync + 'static + use<N, F> {
+        let running = self.running.as_ref().map(watch::Sender::subscribe);
+        async move {
+            if let Some(mut running) = running {
+                // Nothing is ever sent, so this returns when the sender is dropped.
+                let _ = running.changed().await;
+            }
+        }
     }
 
     /// Returns a reference to the node.

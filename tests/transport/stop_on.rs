@@ -4,18 +4,21 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures::channel::mpsc;
 use futures::future::pending;
 use futures::prelude::*;
 use streamraft::raft::{LogLimits, MemoryLog, Raft};
 use streamraft::store::{MemoryStore, VoteStore};
-use streamraft::transport::{Adapter, Both, Mesh};
+use streamraft::transport::{Adapter, Both, Mesh, Router};
 use streamraft::{
-    Command, Config, Error, Leadership, RegisterNode, Replica, ReplicaConfig, TinyRaft,
+    Command, Config, Error, Inbound, Leadership, Message, RegisterNode, Replica, ReplicaConfig,
+    TinyRaft,
 };
 use support::PATIENCE;
 use support::folder::Folder;
 use support::row::Row;
 use support::traces::listen;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tracing::Level;
 
@@ -256,4 +259,57 @@ async fn the_mesh_of_a_log_carries_entries_above_the_default_frame_length() {
         }
     };
     timeout(PATIENCE, commit).await.expect("a commit");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopped_ends_the_input_from_plain_channels_after_the_drain() {
+    let [(to_1, at_1), (to_2, at_2)] = [(); 2].map(|()| mpsc::channel(64));
+    let run = |id, inbox: mpsc::Receiver<Message<u64>>, outlet, signal| {
+        let config = Config::with_id(id, [1, 2]).unwrap().leader_priority(2 - id);
+        let node = TinyRaft::new(config.drain_timeout(20 * SECOND)).unwrap();
+        let (view, node) = (node.leadership(), node.stop_on(sleep(signal)));
+        let mut to_peer = Router::<_, mpsc::Sender<_>>::new();
+        to_peer.insert(3 - id, outlet);
+        let from_peer = inbox.map(move |message| Ok(Inbound::FromNode(3 - id, message)));
+        let from_peer = from_peer.take_until(node.stopped());
+        let (to_node, from_node) = node.split();
+        let running = future::try_join(from_node.forward(to_peer), from_peer.forward(to_node));
+        (view, tokio::spawn(running))
+    };
+    // The test keeps a sender, so the first node's input never ends by itself.
+    let (view, first) = run(1, at_1, to_2, MINUTE);
+    let _second = run(2, at_2, to_1.clone(), 60 * MINUTE);
+    let has_drained = Cell::new(false);
+    let all = future::join(first, job(view, 5 * SECOND, &has_drained));
+    let (ended, ()) = timeout(MINUTE + 6 * SECOND, all).await.expect("all end");
+    assert!(ended.unwrap().is_ok() && has_drained.get());
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopped_wakes_every_task_when_the_stream_ends_or_fails_or_the_node_is_dropped() {
+    for cause in ["stop", "failure", "drop"] {
+        let disk = MemoryStore::new();
+        let node = TinyRaft::new(alone().restore(None)).unwrap();
+        let mut node = node.durable(disk.clone()).stop_on(pending::<()>());
+        let waiting = [(); 2].map(|()| tokio::spawn(node.stopped()));
+        drop(node.stopped());
+        assert!(timeout(MINUTE, node.by_ref().count()).await.is_err());
+        let command = match cause {
+            "failure" => Command::SetNodes(vec![1, 2]),
+            _ => Command::Stop,
+        };
+        if cause == "failure" {
+            disk.fail();
+        }
+        node.feed(Inbound::FromSelf(command)).await.unwrap();
+        sleep(SECOND).await;
+        assert!(!waiting.iter().any(JoinHandle::is_finished), "{cause}");
+        let mut node = (cause != "drop").then_some(node);
+        if let Some(node) = &mut node {
+            node.count().await;
+            assert!(node.stopped().now_or_never().is_some(), "{cause}");
+        }
+        let all = future::try_join_all(waiting);
+        assert!(timeout(SECOND, all).await.is_ok(), "{cause}");
+    }
 }

@@ -86,7 +86,7 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     assert!(guide.iter().any(is_its_part));
     let first = &snippets("src/guide/transports.md", "rust")[0];
     assert!(read("examples/plain.rs").contains(first));
-    let json = &snippets("src/guide/transports.md", "rust,ignore")[0];
+    let json = &snippets("src/guide/transports.md", "rust,ignore")[1];
     assert!(program("json").replace("\n    ", "\n").contains(json));
     assert!(snippets("README.md", "rust").contains(&program("readme")));
 }

@@ -100,6 +100,7 @@
 //! | you want to | look at |
 //! |---|---|
 //! | configure a Raft node, or read its state | [`Config`] and [`NodeState`] |
+//! | run a job or consume a stream on the leader | [`Leadership::each`], [`Term::gate`] and [`Leadership::terms`] |
 //! | connect nodes | [`transport`]: `Mesh` over TCP, TLS and Unix sockets, or your own connections |
 //! | poll a node with its transport | [`StopOn`] and [`Adapter`](transport::Adapter) for `forward`, or [`Over`] for a stream of states |
 //! | keep votes on disk | [`store`]: `FileStore`, or a custom [`VoteStore`](store::VoteStore) |
@@ -186,7 +187,9 @@ mod witness;
 
 pub use config::{Config, ConfigError};
 pub use election::Election;
-pub use leadership::{Leaders, Leadership, ManualLeadership, Term, Token, WhileLeader};
+pub use leadership::{
+    Gate, Leaders, Leadership, ManualLeadership, Term, Terms, Token, WhileLeader,
+};
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub use leadership::{Route, RouteError, RouteGuard, StateGuard, StateRoute, Stateful};
 pub use node::contract::Node;

@@ -20,7 +20,7 @@ macro_rules! log {
 }
 pub(super) use log;
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(super) struct JobLog {
     lease: Arc<LeaseCell>,
     name: Option<Arc<str>>,

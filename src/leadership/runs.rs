@@ -5,8 +5,8 @@ use std::future::{Future, poll_fn};
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use super::job_log::{Cause, JobLog, log};
 use super::jobs::Failure;
 use super::publisher::LeaseCell;
 use super::scheduled_runs::Blocked;
+use super::unsupervised::{Hold, Unsupervised};
 use super::{Leadership, Term, Token};
 use crate::types::id::Id;
 use crate::types::state::NodeState;
@@ -51,7 +52,7 @@ pub(super) struct Run {
     /// When the previous leader's program has certainly exited. It is fixed once, because a later stall lengthens the promise, and
     /// would hold back a scheduled run that has already been claimed.
     #[cfg(all(feature = "process", target_os = "linux"))]
-    pub(super) programs_from: std::sync::OnceLock<Instant>,
+    pub(super) programs_from: OnceLock<Instant>,
     /// The current attempt is an at-most-once run, and has not started a program yet.
     #[cfg(any(
         all(feature = "tcp", feature = "file"),
@@ -67,6 +68,7 @@ pub(super) struct Run {
     pub(super) was_told_to_finish: AtomicBool,
     /// The work was told that an outage of the register is about to end the lease.
     pub(super) has_had_notice: AtomicBool,
+    pub(super) terms: Busy,
     /// The threads on which it does blocking work.
     pub(super) threads: Busy,
     /// The end of the time for the present round, and its length.
@@ -76,6 +78,8 @@ pub(super) struct Run {
     pub(super) is_scheduled: AtomicBool,
     /// The work has ended by itself, or logs its own cancellation.
     pub(super) is_accounted_for: AtomicBool,
+    /// Set if the run comes from [`Leadership::terms`].
+    pub(super) unsupervised: OnceLock<Unsupervised>,
 }
 
 impl Run {
@@ -95,9 +99,16 @@ impl Run {
     }
 
     /// Every call but the first takes one count back. The end of the work calls this without having added one.
-    fn release(&self, lease: &LeaseCell) {
+    pub(super) fn release(&self, lease: &LeaseCell) {
         if self.is_held.swap(true, Ordering::AcqRel) {
             lease.jobs.fetch_sub(1, Ordering::AcqRel);
+        }
+    }
+
+    /// Warns if work that nothing can cancel has outlived its lease.
+    pub(super) fn warn_if_outlived(&self, lease: &LeaseCell) {
+        if let Some(unsupervised) = self.unsupervised.get() {
+            unsupervised.warn_if_outlived(lease);
         }
     }
 
@@ -303,14 +314,41 @@ impl<I: Id> Runs<I> {
         }
         self.last.is_accounted_for.store(true, Ordering::Relaxed);
         drop(working);
+        self.after_return(token).await;
+        None
+    }
+
+    /// Leaves the work of the run that has just begun to the caller. Pass the result to [`follow`](Self::follow).
+    pub(super) fn hand_out(&self, token: Token) -> Hold {
+        let unsupervised = || Unsupervised::new(self.log.clone(), token);
+        self.last.unsupervised.get_or_init(unsupervised);
+        Hold::new(&self.last, &self.leadership.lease)
+    }
+
+    /// Like [`attempt`](Self::attempt), for work that the caller polls. That work counts as returned when its last `Term` is dropped.
+    pub(super) async fn follow(&self, hold: Hold) {
+        drop(hold);
+        let Some(token) = self.token else { return };
+        let work = async {
+            self.last.terms.idle().await;
+            self.last.threads.idle().await;
+            self.after_return(token).await;
+        };
+        self.leadership.until_lost(token, work).await;
+        if !self.last.terms.are_idle() {
+            self.last.warn_if_outlived(&self.leadership.lease);
+        }
+    }
+
+    /// The work has returned. Completes only if it has stopped for an outage of the register, once that outage is over.
+    async fn after_return(&self, token: Token) {
         let jobs = &self.leadership.lease.owner().jobs;
         if self.last.has_had_notice.load(Ordering::Relaxed) {
             log!(info, self.log, %token, "the job has stopped ahead of its lease, and restarts after the outage of the register");
-            jobs.await_end_of_outage().await;
-            return None;
+            return jobs.await_end_of_outage().await;
         }
         let _returned = self.has_left(token).then(|| jobs.count_returned());
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// The work has returned. Says whether that leaves the job undone, and warns then.
@@ -320,7 +358,7 @@ impl<I: Id> Runs<I> {
             || self.last.was_told_to_finish.load(Ordering::Relaxed)
             || self.leadership.token() != Some(token);
         // Another task may have the `Term`, and go on with the work.
-        let has_left = !is_planned && Arc::strong_count(&self.last) == 1;
+        let has_left = !is_planned && self.last.terms.are_idle() && self.last.threads.are_idle();
         if has_left {
             log!(warn, self.log, %token, "the job has returned, and will not run again until the next leadership");
         }

@@ -24,12 +24,13 @@ use crate::types::state::NodeState;
 /// A century, for periods that no clock can measure.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-/// One term of leadership, as seen by the work that runs in it. [`Leadership::each`] passes it to your work.
+/// One term of leadership, as seen by the work that runs in it. [`Leadership::each`] passes it to your work, and
+/// [`Leadership::terms`] yields it.
 ///
 /// In a planned handover, the leader waits for up to [`drain_timeout`](crate::Config::drain_timeout) while any `Term`
 /// exists. It hands over within one heartbeat interval after the last `Term` is dropped.
 ///
-/// Work that blocks its thread belongs in [`spawn_blocking`](Self::spawn_blocking).
+/// To consume a stream, use [`gate`](Self::gate). Work that blocks its thread belongs in [`spawn_blocking`](Self::spawn_blocking).
 #[must_use = "dropping this value lets a planned handover go ahead"]
 pub struct Term<I = NodeId> {
     token: Token,
@@ -58,6 +59,7 @@ impl<I: Id> Term<I> {
     ) -> Self {
         lease.jobs.fetch_add(1, Ordering::AcqRel);
         lease.owner().job_terms.begin();
+        run.terms.begin();
         Self {
             token,
             lease: Arc::clone(lease),
@@ -154,6 +156,17 @@ impl<I: Id> Term<I> {
         }
     }
 
+    /// Returns another `Term` of the same run, with its own ticks and without a round timeout.
+    pub(crate) fn duplicate(&self) -> Self {
+        let mut term = Self::create(self.token, &self.lease, &self.states, &self.run);
+        term.caller.clone_from(&self.caller);
+        term
+    }
+
+    pub(super) fn leadership(&self) -> Leadership<I> {
+        Leadership::new(Arc::clone(&self.lease), self.states.clone())
+    }
+
     pub(crate) fn jobs(&self) -> &Arc<Jobs> {
         &self.lease.owner().jobs
     }
@@ -169,7 +182,12 @@ impl<I: Id> Term<I> {
     ///
     /// Work that exceeds the limit is dropped, and another fit replica takes over. If there is none, the work is
     /// retried on this replica with a new token.
+    ///
+    /// Nothing can drop the work of a term from [`Leadership::terms`], so for such a term, this method only logs a warning.
     pub fn set_round_timeout(&mut self, limit: Duration) {
+        if let Some(unsupervised) = self.run.unsupervised.get() {
+            unsupervised.warn_of_round_timeout();
+        }
         self.round_timeout = Some(limit);
         drop(Break::new(&self.run, limit));
     }
@@ -251,7 +269,7 @@ impl<I: Id> Term<I> {
         F: FnOnce(Self) -> T + Send + 'static,
     {
         let caller = Arc::new(());
-        let mut term = Self::create(self.token, &self.lease, &self.states, &self.run);
+        let mut term = self.duplicate();
         term.caller = Some(Arc::downgrade(&caller));
         let busy = Thread::begin(&self.run, &self.lease);
         let runtime = Handle::try_current();
@@ -385,10 +403,6 @@ impl<I: Id> Term<I> {
         self.run.is_accounted_for.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn duplicate(&self) -> Self {
-        Self::create(self.token, &self.lease, &self.states, &self.run)
-    }
-
     /// Runs work of the job with this name, and returns its error, panic or timeout. The metrics count each.
     pub(crate) async fn catch(
         &self,
@@ -493,6 +507,8 @@ impl<I> Drop for Term<I> {
         if self.round_timeout.is_some() {
             self.run.round.send_replace(None);
         }
+        self.run.warn_if_outlived(&self.lease);
+        self.run.terms.end();
         self.lease.jobs.fetch_sub(1, Ordering::AcqRel);
         if !self.is_keeper {
             self.lease.owner().job_terms.end();

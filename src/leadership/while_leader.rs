@@ -18,6 +18,9 @@ impl<I: Id> Leadership<I> {
     /// has more items. It polls `stream` only during that time. If the node is dropped before it becomes the leader,
     /// the returned stream waits forever.
     ///
+    /// **A planned handover does not wait for the item in progress**, so the next leader can start while this node is still working.
+    /// To consume a queue, use [`Term::gate`](super::Term::gate) inside [`each`](Self::each) instead, which also gives each item its token.
+    ///
     /// ```
     /// use futures::{StreamExt, stream};
     /// use streamraft::{Config, TinyRaft};

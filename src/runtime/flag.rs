@@ -29,7 +29,19 @@ impl Flag {
     #[inline]
     pub(crate) fn take(&self, cx: &Context<'_>) -> bool {
         // Register first, or a flag that is raised between the two steps would wake nobody.
+        self.register(cx);
+        self.lower()
+    }
+
+    /// The next [`raise`](Self::raise) wakes the task of `cx`.
+    #[inline]
+    pub(crate) fn register(&self, cx: &Context<'_>) {
         self.task.register(cx.waker());
+    }
+
+    /// Lowers the flag, and returns whether it was raised.
+    #[inline]
+    pub(crate) fn lower(&self) -> bool {
         self.is_raised.load(Ordering::Acquire) && self.is_raised.swap(false, Ordering::AcqRel)
     }
 

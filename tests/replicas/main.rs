@@ -33,5 +33,6 @@ mod run_chances;
 mod service;
 mod stored;
 mod strangers;
+mod streams;
 mod typed_settings;
 mod with_register;

@@ -418,3 +418,35 @@ async fn failed_work_of_a_group_is_tried_again_with_another_token() {
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
     assert!(view.is_leader());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_gate_outlasts_quiescence_and_warns_that_a_group_does_not_drain() {
+    let (mut world, view) = led().await;
+    let (log, _listening) = support::traces::listen(tracing::Level::WARN);
+    let (mut sender, receiver) = futures::channel::mpsc::channel(1);
+    let mut terms = view.terms();
+    let mut gate = terms.next().await.expect("it leads").gate(receiver);
+    tokio::select! {
+        () = world.run(20 * ELECTION) => {}
+        _ = gate.next() => unreachable!("shared heartbeats extend the lease"),
+    }
+    for _ in 0..2 {
+        sender.try_send(()).expect("there is room");
+    }
+    let (term, ()) = gate.next().await.expect("an item");
+    assert_eq!(view.token(), Some(term.token()));
+
+    world.machine(1).resign(&0);
+    world.settle(now());
+    assert!(term.is_ending() && gate.next().await.is_none());
+    assert_eq!(log.count("had not finished"), 1, "{:?}", log.lines());
+    assert_eq!(log.count("`drain_timeout` is zero"), 1, "{:?}", log.lines());
+
+    world.run(2 * ELECTION).await;
+    let successor = world.leader(now(), 0).expect("another node leads");
+    let transfer = world.machine(successor).transfer(&0, 1);
+    transfer.expect("a voter");
+    world.run(2 * ELECTION).await;
+    let next = terms.next().now_or_never().flatten().expect("a new term");
+    assert!(next.token() > term.token());
+}

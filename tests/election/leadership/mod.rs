@@ -3,9 +3,12 @@
 mod blocked;
 mod cancelled;
 mod failing_work;
+mod gate;
+mod gate_fairness;
 mod job_state;
 mod load_retry;
 mod routing;
 mod state;
+mod terms;
 mod view;
 mod work;

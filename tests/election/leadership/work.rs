@@ -21,7 +21,7 @@ use crate::leadership::view::{alone, cluster, drain, drive, drive_all};
 use support::traces;
 
 /// A cluster of three whose first node leads, and lets its work finish for up to this long.
-async fn draining(time: Duration) -> Vec<TinyRaft<u64>> {
+pub(crate) async fn draining(time: Duration) -> Vec<TinyRaft<u64>> {
     let node = |id| {
         let config = Config::with_id(id, 1..=3).expect("good settings");
         let config = config.election_timeout(ms(100)).heartbeat_interval(ms(10));

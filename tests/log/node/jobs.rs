@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use streamraft::raft::{LogLimits, Raft};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -61,13 +61,16 @@ async fn every_kind_of_job_starts_as_soon_as_all_earlier_commands_are_applied() 
             Some(seen())
         };
         let mut items = leadership.while_leader(stream::repeat_with(seen));
+        let terms = leadership.terms();
+        let gated = terms.flat_map(|term| term.gate(stream::repeat_with(seen)));
+        let mut gated = gated.map(|(_, item)| item);
         let meanwhile = async {
             sleep(ms(3_000)).await;
             assert!(leadership.is_leader(), "only the jobs wait");
         };
-        let all = async { tokio::join!(each, run, elected, items.next(), meanwhile) };
-        let (each, run, elected, item, ()) = group.until(all).await;
-        assert_eq!([each, run, elected, item], [Some((500, replay)); 4]);
+        let all = async { tokio::join!(each, run, elected, items.next(), gated.next(), meanwhile) };
+        let (each, run, elected, item, gated, ()) = group.until(all).await;
+        assert_eq!([each, run, elected, item, gated], [Some((500, replay)); 5]);
     }
 }
 
@@ -80,4 +83,37 @@ async fn a_job_does_not_wait_for_a_plain_stream_of_entries() {
     let (mut applied, leadership) = (node.applied(0), node.leadership());
     let entry = group.until(leadership.run(|_| applied.next())).await;
     assert!(entry.flatten().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gated_consumer_commits_its_last_item_during_a_handover() {
+    let mut group = restarted(3).await;
+    let (node, limits) = (group.nodes.remove(&1).unwrap(), LogLimits::default());
+    let config = config(1, 3).leader_priority(1).drain_timeout(ms(20_000));
+    let mut node = Raft::new(config, limits, node.into_store()).unwrap();
+    let (state, applying) = node.state_machine(0, count);
+    tokio::spawn(applying);
+    let (leadership, client) = (node.leadership(), node.client());
+    group.nodes.insert(1, node);
+    let terms = leadership.terms();
+    let mut items = terms.flat_map(|term| term.gate(stream::repeat("")));
+    let (term, command) = group.until(items.next()).await.unwrap();
+    let mut session = group.until(client.session()).await.unwrap();
+
+    group.nodes.get_mut(&1).unwrap().stop();
+    group.run(ms(3_000)).await;
+    let request = session.request(command);
+    group.until(client.run(&request)).await.unwrap();
+    assert!(term.is_ending() && leadership.token() == Some(term.token()));
+    assert_eq!(*state.borrow(), 501);
+
+    drop(term);
+    assert!(items.next().now_or_never().is_none());
+    group.run(ms(500)).await;
+    assert!(
+        group
+            .nodes
+            .range(2..)
+            .any(|it| it.1.state().lease().is_some())
+    );
 }

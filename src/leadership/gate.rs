@@ -1,0 +1,146 @@
+//! [`Gate`]: a stream that lasts for one term of leadership.
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_core::{FusedStream, Stream};
+use pin_project::pin_project;
+
+use super::Term;
+use super::burst::Burst;
+use crate::types::id::{Id, NodeId};
+
+impl<I: Id> Term<I> {
+    /// Takes items from `stream` until this term [is ending](Self::is_ending), and yields each of them with a `Term` of its own.
+    ///
+    /// When a handover is planned, the gate ends, so the rest of your pipeline finishes its items and flushes its sink. The handover
+    /// waits for that, up to [`drain_timeout`](crate::Config::drain_timeout), as it does after [`shutdown_signal`](Self::shutdown_signal).
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use futures::{channel::mpsc, prelude::*};
+    /// use streamraft::ManualLeadership;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)] async fn main() {
+    /// let manual = ManualLeadership::new();
+    /// let (mut queue, mut orders) = mpsc::channel(16);
+    /// let job = manual.leadership().each(async |term| {
+    ///     let ship = async |(term, order): (streamraft::Term, &str)| {
+    ///         tokio::time::sleep(Duration::from_secs(5)).await;
+    ///         println!("shipped the {order} with token {}", term.token());
+    ///     };
+    ///     term.gate(&mut orders).for_each_concurrent(8, ship).await;
+    /// });
+    /// let script = async move {
+    ///     manual.grant();
+    ///     queue.send("book").await.unwrap();
+    ///     tokio::time::sleep(Duration::from_secs(1)).await;
+    ///     assert!(manual.hand_over(Duration::from_secs(20)).await, "the book is shipped first");
+    /// };
+    /// tokio::join!(job, script);
+    /// # }
+    /// ```
+    ///
+    /// Open a subscription, a query or an interval once per term, so that a follower holds none, and so that no reply to an old request
+    /// arrives under a new token. Lend a local channel with `&mut`. The guide has [more about streams](crate::guide::leadership#consume-a-stream).
+    ///
+    /// Waiting for an item does not end a round, so call [`set_round_timeout`](Self::set_round_timeout) on an item's `Term`, not on this one.
+    pub fn gate<S: Stream>(&self, stream: S) -> Gate<S, I> {
+        let (leadership, token) = (self.leadership(), self.token());
+        let signal = self.shutdown_signal();
+        // The signal alone would miss a lease that expires while nobody polls the node.
+        let ending = Box::pin(async move {
+            leadership.until_lost(token, signal).await;
+        });
+        let open = Open {
+            stream,
+            term: self.duplicate(),
+            ending,
+            burst: Burst::new(),
+        };
+        Gate { open: Some(open) }
+    }
+}
+
+/// A stream that yields the items of its input, each with a [`Term`], until that term is ending. Created by [`Term::gate`].
+///
+/// - **Order.** Items keep their order, and the gate buffers none. It checks the term before each poll of its input.
+/// - **End.** The gate ends for good with its term or its input, and then drops the input. Until then, it counts as a `Term`, so a
+///   planned handover waits for a gate that nobody polls.
+/// - **Wakeups.** The input, a planned handover and the loss of the lease wake the task that polled last.
+/// - **Fairness.** If the input is always ready, the gate returns `Pending` now and then until its task has yielded, so that a node in
+///   that task keeps its lease. `now_or_never` can therefore miss an item that is ready.
+/// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing an item. However, a request that the
+///   input has in flight at the end of the term is cancelled, so the source must deliver that item again.
+#[pin_project]
+#[must_use = "streams do nothing unless polled"]
+pub struct Gate<S, I = NodeId> {
+    /// `None` once the gate has ended.
+    #[pin]
+    open: Option<Open<S, I>>,
+}
+
+#[pin_project]
+struct Open<S, I> {
+    /// Declared before `term`, so that a subscription is closed before the handover can go ahead.
+    #[pin]
+    stream: S,
+    term: Term<I>,
+    /// Wakes the task when the term is ending.
+    ending: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
+    burst: Burst,
+}
+
+impl<S: Stream, I: Id> Open<S, I> {
+    fn poll_item(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<(Term<I>, S::Item)>> {
+        let this = self.project();
+        if this.term.is_ending() {
+            return Poll::Ready(None);
+        }
+        ready!(this.burst.poll_proceed(cx));
+        let Poll::Ready(item) = this.stream.poll_next(cx) else {
+            this.burst.on_pending();
+            return this.ending.as_mut().poll(cx).map(|()| None);
+        };
+        this.burst.on_item();
+        Poll::Ready(item.map(|item| (this.term.duplicate(), item)))
+    }
+}
+
+impl<S: Stream, I: Id> Stream for Gate<S, I> {
+    type Item = (Term<I>, S::Item);
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let mut state = self.project().open;
+        let Some(open) = state.as_mut().as_pin_mut() else {
+            return Poll::Ready(None);
+        };
+        let item = ready!(open.poll_item(cx));
+        if item.is_none() {
+            state.set(None);
+        }
+        Poll::Ready(item)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        let open = self.open.as_ref();
+        (0, open.map_or(Some(0), |open| open.stream.size_hint().1))
+    }
+}
+
+impl<S: Stream, I: Id> FusedStream for Gate<S, I> {
+    /// Returns `true` once the stream has returned `None`.
+    fn is_terminated(&self) -> bool {
+        self.open.is_none()
+    }
+}
+
+impl<S, I> fmt::Debug for Gate<S, I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gate")
+            .field("term", &self.open.as_ref().map(|open| &open.term))
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,109 @@
+//! [`Terms`]: the terms of leadership as a stream.
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_core::{FusedStream, Stream};
+
+use super::runs::Runs;
+use super::unsupervised::Hold;
+use super::{Leadership, Term};
+use crate::types::id::{Id, NodeId};
+
+impl<I: Id> Leadership<I> {
+    /// Returns a stream that yields a [`Term`] each time this node becomes the leader or gets a new token.
+    ///
+    /// **Prefer [`each`](Self::each) unless you need a stream**, as in a `select!` loop or in `poll_next`. Unlike `each`, a stream cannot
+    /// cancel your work when the lease is lost, or enforce [`set_round_timeout`](Term::set_round_timeout).
+    ///
+    /// With [`Term::gate`], it makes one stream of items for all leaderships:
+    ///
+    /// ```
+    /// use futures::prelude::*;
+    /// use streamraft::ManualLeadership;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)] async fn main() {
+    /// # let subscribe = || stream::repeat("book");
+    /// let manual = ManualLeadership::new();
+    /// let mut orders = manual.leadership().terms().flat_map(|term| term.gate(subscribe()));
+    /// for _ in 0..2 {
+    ///     let token = manual.grant();
+    ///     let (term, order) = orders.next().await.unwrap();
+    ///     assert_eq!((term.token(), order), (token, "book"));
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// Behind `flat_map`, nothing marks the end of a term. So put `chunks`, `peekable`, `timeout` and `throttle` inside the closure, and let
+    /// buffered or concurrent work keep its `Term`. The guide has [more about streams](crate::guide::leadership#consume-a-stream).
+    #[track_caller]
+    pub fn terms(&self) -> Terms<I> {
+        let first = next_term(Runs::new(self, false), None);
+        Terms {
+            next: Some(Box::pin(first)),
+        }
+    }
+}
+
+/// A stream of one node's terms of leadership. Created by [`Leadership::terms`].
+///
+/// - **Order.** Tokens increase, and each one is yielded at most once. A term that is already ending when you poll is skipped. The stream
+///   ends when the node is dropped.
+/// - **Handovers.** A planned handover waits, up to [`drain_timeout`](crate::Config::drain_timeout), until you have dropped every `Term`
+///   and have polled this stream again or dropped it. The log warns if the lease ends before that, or if that happens while the term
+///   is not ending, which leaves the leader without work.
+/// - **Wakeups.** A new term and the drop of the node wake the task that polled last.
+/// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing a term.
+#[must_use = "streams do nothing unless polled"]
+pub struct Terms<I = NodeId> {
+    /// `None` once the stream has ended.
+    next: Option<Pin<Box<dyn Future<Output = Option<Begun<I>>> + Send + Sync>>>,
+}
+
+/// A term, and the state from which the stream continues after it.
+struct Begun<I> {
+    term: Term<I>,
+    runs: Runs<I>,
+    hold: Hold,
+}
+
+/// `previous` is released when this future is first polled, which is when the consumer asks for another term.
+async fn next_term<I: Id>(mut runs: Runs<I>, previous: Option<Hold>) -> Option<Begun<I>> {
+    if let Some(hold) = previous {
+        runs.follow(hold).await;
+    }
+    let term = runs.next().await?;
+    let hold = runs.hand_out(term.token());
+    Some(Begun { term, runs, hold })
+}
+
+impl<I: Id> Stream for Terms<I> {
+    type Item = Term<I>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Term<I>>> {
+        let Some(next) = &mut self.next else {
+            return Poll::Ready(None);
+        };
+        let Some(Begun { term, runs, hold }) = ready!(next.as_mut().poll(cx)) else {
+            self.next = None;
+            return Poll::Ready(None);
+        };
+        self.next = Some(Box::pin(next_term(runs, Some(hold))));
+        Poll::Ready(Some(term))
+    }
+}
+
+impl<I: Id> FusedStream for Terms<I> {
+    /// Returns `true` once the stream has returned `None`.
+    fn is_terminated(&self) -> bool {
+        self.next.is_none()
+    }
+}
+
+impl<I> fmt::Debug for Terms<I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Terms").finish_non_exhaustive()
+    }
+}

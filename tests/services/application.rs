@@ -81,6 +81,7 @@ impl App {
         let mut keepers = Vec::new();
         let router = self.router(shares, &mut keepers);
         let mut jobs = self.leader_jobs(&mut node, settings, &router);
+        jobs.extend(self.consumer());
         jobs.extend(self.share_job(&router));
         jobs.extend(keepers);
         self.process.router.replace(Some(router));

@@ -31,6 +31,7 @@ pub(crate) enum Subject {
     Load,
     /// A save.
     State,
+    Consumer,
 }
 
 /// A piece of work. `None` stands for the leadership, in place of a share or key.
@@ -384,8 +385,10 @@ impl Ledger {
     /// From now on, every job, share, schedule and key must succeed once more.
     pub(crate) fn expect_progress(&self, features: &Features) {
         let (leader, keys): (_, Vec<_>) = ([None], (0..KEYS).map(Some).collect());
+        let consumer = features.consumer.and(Some(Work::Quick));
         let expected = [
-            (Subject::Job, features.job, &leader[..]),
+            (Subject::Consumer, consumer, &leader[..]),
+            (Subject::Job, features.job, &leader),
             (Subject::Schedule, features.schedule, &leader),
             (Subject::Request, features.leader_requests, &leader),
             (Subject::ShareJob, features.share_job, &keys),

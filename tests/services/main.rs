@@ -7,6 +7,7 @@ mod allowances;
 mod application;
 mod coincidences;
 mod common_causes;
+mod consumer;
 mod departures;
 mod executor;
 mod expiry;

@@ -7,6 +7,7 @@ use rand::rngs::Xoshiro256PlusPlus as Rng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
+use crate::consumer::{self, Consumer};
 use crate::register::{Access, Outage};
 use crate::{common_causes, lasting_causes};
 
@@ -33,6 +34,7 @@ pub(crate) struct Features {
     pub(crate) job: Option<Work>,
     /// A job whose closure drops its `Term`.
     pub(crate) careless_job: Option<Work>,
+    pub(crate) consumer: Option<Consumer>,
     pub(crate) schedule: Option<Work>,
     pub(crate) share_job: Option<Work>,
     pub(crate) leader_requests: Option<Work>,
@@ -177,6 +179,10 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn random(seed: u64) -> Self {
+        consumer::add(Self::with_lasting_causes(seed))
+    }
+
+    pub(crate) fn with_lasting_causes(seed: u64) -> Self {
         lasting_causes::add(Self::with_common_causes(seed))
     }
 
@@ -312,6 +318,7 @@ impl Plan {
         });
         let work = features.work().filter(|it| *it != Work::Broken);
         flags
+            .chain(features.consumer.map(|it| format!("consumer in {it:?}")))
             .chain(events)
             .chain(work.map(|it| format!("{it:?}")))
             .collect()

@@ -19,6 +19,10 @@ pub(crate) enum Safety {
     EarlyRun,
     RepeatedRun,
     RepeatedJob,
+    /// The consumer has skipped an item, or committed one out of order.
+    LostItem,
+    /// The queue had to deliver an item again, although all handovers were planned.
+    RepeatedItem,
     NoProgress,
     /// The script kills a process that does not exit, which would excuse its lost writes.
     NoExit,

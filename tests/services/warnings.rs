@@ -237,6 +237,7 @@ fn words_for_cut(subject: Subject, share: Option<u32>) -> Vec<String> {
     let of_subject: &[&str] = match subject {
         Subject::Job => &["WARN", "cancel", "invoices"],
         Subject::CarelessJob => &["cancel", "import"],
+        Subject::Consumer => &["WARN", "finished", "consumer"],
         Subject::Schedule => &["WARN", "cancel", "report"],
         Subject::ShareJob => &["WARN", "job was cancel"],
         Subject::Request => &["WARN", "requests"],

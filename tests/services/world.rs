@@ -14,6 +14,7 @@ use support::traces::listen;
 use tracing::Level;
 
 use crate::application::{self, Database};
+use crate::consumer::Queue;
 use crate::executor::{Executor, Pid};
 use crate::ledger::Ledger;
 use crate::network::{self, Listener};
@@ -62,6 +63,7 @@ pub(crate) struct World {
     pub(crate) executor: Executor,
     pub(crate) ledger: Ledger,
     pub(crate) database: Database,
+    pub(crate) queue: Queue,
     pub(crate) register: Connection,
     pub(crate) settings: Cell<Settings>,
     /// Work fails and hangs only while this is set.
@@ -82,6 +84,7 @@ impl World {
                 executor: Executor::default(),
                 ledger: Ledger::new(),
                 database: Database::default(),
+                queue: Queue::default(),
                 register: Connection::to(Store::new(Fault::None), plan.has_write_limit),
                 settings: Cell::new(plan.settings),
                 is_troubled: Cell::new(false),

@@ -1,5 +1,6 @@
 //! The programs of the guide's page on composing, word for word, and tests that run them.
 
+mod consumer;
 mod embed;
 mod grow;
 mod health;

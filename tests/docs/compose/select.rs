@@ -2,15 +2,17 @@ use futures::{prelude::*, stream::FusedStream};
 use std::{error::Error, time::Duration};
 use streamraft::transport::{Adapter, Mesh};
 use streamraft::{MsgRouter, TinyRaft, store::Durable, store::FileStore};
+use tokio_stream::wrappers::IntervalStream;
 use tokio_util::sync::CancellationToken;
 
 type Node = Durable<TinyRaft, FileStore>;
 
 async fn serve(node: Node, mesh: Mesh, stop: CancellationToken) -> Result<(), Box<dyn Error>> {
-    let leadership = node.leadership();
+    let ticks = || IntervalStream::new(tokio::time::interval(Duration::from_millis(100)));
+    let terms = node.leadership().terms();
+    let mut work = terms.flat_map(|term| term.gate(ticks()));
     let mut node = node.stop_on(stop.cancelled());
     let mut peers = Adapter::new(&node, mesh);
-    let mut tick = tokio::time::interval(Duration::from_millis(100));
     loop {
         tokio::select! {
             item = node.try_next() => {
@@ -22,7 +24,7 @@ async fn serve(node: Node, mesh: Mesh, stop: CancellationToken) -> Result<(), Bo
                 Some(input) => node.send(input?).await?,
                 None => node.close().await?, // the transport has ended, so stop the node
             },
-            _ = tick.tick() => if let Some(token) = leadership.token() { println!("token {token}") },
+            Some((term, _)) = work.next() => println!("one round, with token {}", term.token()),
         }
     }
     peers.close().await?; // sends the last messages

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use tokio::task::coop::has_budget_remaining;
-
 use crate::runtime::clock::now;
 use crate::runtime::flag::Flag;
 
@@ -24,6 +22,8 @@ const YIELDS_PER_PAUSE: u8 = 2;
 ///
 /// Returning `Pending` once is not enough: `ready_chunks` and `select!` loops poll again without yielding, and tokio polls a task
 /// that wakes itself dozens of times before it looks at timers and sockets. So a pause lasts until the runtime has done that.
+///
+/// For the same reason, an empty input does not end a burst. Another thread can refill it while the consumer blocks on a batch.
 pub(super) struct Burst {
     began_at: Instant,
     items: u32,
@@ -48,10 +48,8 @@ impl Burst {
     }
 
     /// Ready if the stream may take another item.
-    pub(super) fn poll_proceed(&mut self, cx: &Context<'_>) -> Poll<()> {
-        let now = now();
+    pub(super) fn poll_proceed(&mut self, now: Instant, cx: &Context<'_>) -> Poll<()> {
         if self.has_yielded.lower() {
-            self.items = 0;
             self.yields_due = self.yields_due.saturating_sub(1);
         }
         if self.items == 0 {
@@ -63,25 +61,13 @@ impl Burst {
             return Poll::Ready(());
         }
         self.has_yielded.register(cx);
-        // Every poll asks again, because the runtime forgets the request when a call of `block_on` returns.
-        self.watch_for_yield();
+        // The runtime raises the flag once it has polled its timers and sockets, or at once if other threads do that. Every poll asks
+        // again, because the runtime forgets the request when a call of `block_on` returns.
+        let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&self.waker));
         Poll::Pending
     }
 
     pub(super) fn on_item(&mut self) {
         self.items += 1;
-    }
-
-    /// The input has no item. If the task now yields, the next item begins a new burst without a pause.
-    pub(super) fn on_pending(&self) {
-        // Without budget, even a full channel returns `Pending`, and the node has not had its turn.
-        if self.items > 0 && has_budget_remaining() {
-            self.watch_for_yield();
-        }
-    }
-
-    /// Has the runtime raise `has_yielded` once it has polled its timers and sockets. Outside tokio, the flag is raised at once.
-    fn watch_for_yield(&self) {
-        let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&self.waker));
     }
 }

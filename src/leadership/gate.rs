@@ -10,13 +10,14 @@ use pin_project::pin_project;
 
 use super::Term;
 use super::burst::Burst;
+use crate::runtime::clock::now;
 use crate::types::id::{Id, NodeId};
 
 impl<I: Id> Term<I> {
     /// Takes items from `stream` until this term [is ending](Self::is_ending), and yields each of them with a `Term` of its own.
     ///
-    /// When a handover is planned, the gate ends, so the rest of your pipeline finishes its items and flushes its sink. The handover
-    /// waits for that, up to [`drain_timeout`](crate::Config::drain_timeout), as it does after [`shutdown_signal`](Self::shutdown_signal).
+    /// When a handover is planned, the gate ends, so the rest of your pipeline finishes its items and flushes its sink. Inside
+    /// [`each`](super::Leadership::each), the handover waits until your closure returns, up to [`drain_timeout`](crate::Config::drain_timeout).
     ///
     /// ```
     /// use std::time::Duration;
@@ -46,7 +47,14 @@ impl<I: Id> Term<I> {
     /// Open a subscription, a query or an interval once per term, so that a follower holds none, and so that no reply to an old request
     /// arrives under a new token. Lend a local channel with `&mut`. The guide has [more about streams](crate::guide::leadership#consume-a-stream).
     ///
-    /// Waiting for an item does not end a round, so call [`set_round_timeout`](Self::set_round_timeout) on an item's `Term`, not on this one.
+    /// **The end of a gate does not mean that its input is exhausted.** If the work must be complete, as in a scheduled run, check
+    /// [`is_ending`](Self::is_ending) afterwards, and do not report success if it returns `true`.
+    ///
+    /// Waiting for an item does not end a round. If you handle one item at a time, call [`set_round_timeout`](Self::set_round_timeout) on
+    /// that item's `Term`. Limit concurrent items with `tokio::time::timeout`.
+    ///
+    /// # Panics
+    /// Like a timer, the gate panics if it has to wait outside a tokio runtime that has time enabled.
     pub fn gate<S: Stream>(&self, stream: S) -> Gate<S, I> {
         let (leadership, token) = (self.leadership(), self.token());
         let signal = self.shutdown_signal();
@@ -69,9 +77,11 @@ impl<I: Id> Term<I> {
 /// - **Order.** Items keep their order, and the gate buffers none. It checks the term before each poll of its input.
 /// - **End.** The gate ends for good with its term or its input, and then drops the input. Until then, it counts as a `Term`, so a
 ///   planned handover waits for a gate that nobody polls.
-/// - **Wakeups.** The input, a planned handover and the loss of the lease wake the task that polled last.
-/// - **Fairness.** If the input is always ready, the gate returns `Pending` now and then until its task has yielded, so that a node in
-///   that task keeps its lease. `now_or_never` can therefore miss an item that is ready.
+/// - **Wakeups.** The input, a planned handover and the loss of the lease wake the task that polled last. In
+///   [blocking work](Term::spawn_blocking), a caller that gives up wakes nobody, so the gate ends only at its next poll.
+/// - **Fairness.** The gate can return `Pending` before any item until its task has yielded to the runtime, so that a node in that task
+///   keeps its lease. So `now_or_never` can miss an item that is ready, and `biased` gives the gate no strict priority in `select!`.
+///   As with tokio's channels, do not drive it with a nested executor on one of the runtime's threads.
 /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing an item. However, a request that the
 ///   input has in flight at the end of the term is cancelled, so the source must deliver that item again.
 #[pin_project]
@@ -96,12 +106,13 @@ struct Open<S, I> {
 impl<S: Stream, I: Id> Open<S, I> {
     fn poll_item(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<(Term<I>, S::Item)>> {
         let this = self.project();
-        if this.term.is_ending() {
+        // One reading serves both checks, because the clock accounts for a fifth of the cost of an item.
+        let now = now();
+        if this.term.is_ending_at(now) {
             return Poll::Ready(None);
         }
-        ready!(this.burst.poll_proceed(cx));
+        ready!(this.burst.poll_proceed(now, cx));
         let Poll::Ready(item) = this.stream.poll_next(cx) else {
-            this.burst.on_pending();
             return this.ending.as_mut().poll(cx).map(|()| None);
         };
         this.burst.on_item();

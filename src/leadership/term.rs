@@ -102,7 +102,7 @@ impl<I: Id> Term<I> {
     ///
     /// After this call, a planned handover waits until the work has returned, even if the `Term` and this future have
     /// been dropped, so await your server inside the work. [`drain_timeout`](crate::Config::drain_timeout) still limits
-    /// the wait.
+    /// the wait. For a term from [`Leadership::terms`], the work counts as returned when that stream is polled again.
     ///
     /// ```
     /// # async fn serve_until(_: impl Future<Output = ()> + Send + Sync + 'static) {}
@@ -196,21 +196,33 @@ impl<I: Id> Term<I> {
     /// or the caller of this [blocking work](Self::spawn_blocking) no longer awaits its result.
     #[must_use]
     pub fn is_ending(&self) -> bool {
+        self.is_ending_at(now())
+    }
+
+    pub(super) fn is_ending_at(&self, now: std::time::Instant) -> bool {
         let is_first = self.run.is_scheduled() && self.lease.have_schedules_ended(self.token);
         if is_first || self.states.borrow().is_draining() {
             self.run.was_told_to_finish.store(true, Ordering::Relaxed);
             return true;
         }
-        self.lease().is_none()
+        self.lease_at(now).is_none()
     }
 
     /// The end of the lease. `None`: it is over, or nobody waits for this blocking work any more.
+    #[cfg(any(
+        all(feature = "tcp", feature = "file"),
+        all(feature = "process", target_os = "linux")
+    ))]
     pub(crate) fn lease(&self) -> Option<std::time::Instant> {
+        self.lease_at(now())
+    }
+
+    fn lease_at(&self, now: std::time::Instant) -> Option<std::time::Instant> {
         let is_abandoned = self
             .caller
             .as_ref()
             .is_some_and(|caller| caller.strong_count() == 0);
-        let (token, end) = self.lease.held_at(now())?;
+        let (token, end) = self.lease.held_at(now)?;
         (token == self.token && !is_abandoned).then_some(end)
     }
 

@@ -38,6 +38,9 @@ impl<I: Id> Leadership<I> {
     ///
     /// Behind `flat_map`, nothing marks the end of a term. So put `chunks`, `peekable`, `timeout` and `throttle` inside the closure, and let
     /// buffered or concurrent work keep its `Term`. The guide has [more about streams](crate::guide::leadership#consume-a-stream).
+    ///
+    /// # Panics
+    /// Like a timer, the stream panics if it has to wait outside a tokio runtime that has time enabled.
     #[track_caller]
     pub fn terms(&self) -> Terms<I> {
         let first = next_term(Runs::new(self, false), None);
@@ -52,8 +55,8 @@ impl<I: Id> Leadership<I> {
 /// - **Order.** Tokens increase, and each one is yielded at most once. A term that is already ending when you poll is skipped. The stream
 ///   ends when the node is dropped.
 /// - **Handovers.** A planned handover waits, up to [`drain_timeout`](crate::Config::drain_timeout), until you have dropped every `Term`
-///   and have polled this stream again or dropped it. The log warns if the lease ends before that, or if that happens while the term
-///   is not ending, which leaves the leader without work.
+///   and have polled this stream again or dropped it. The log warns if the lease ends before that. It also warns if you poll
+///   again and drop every `Term` while the term is not ending, because the leader then has no work.
 /// - **Wakeups.** A new term and the drop of the node wake the task that polled last.
 /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing a term.
 #[must_use = "streams do nothing unless polled"]

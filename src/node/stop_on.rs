@@ -52,10 +52,9 @@ const LOG_TARGET: &str = "streamraft::stop_on";
 /// ```
 ///
 /// - **Stopping.** When the signal resolves, with any output, the node keeps exchanging messages while its job drains for up to
-///   [`drain_timeout`](crate::Config::drain_timeout). A leader then hands over, and both `forward`s complete. Without an
-///   adapter, end the input with [`stopped`](Self::stopped).
+///   [`drain_timeout`](crate::Config::drain_timeout). A leader then hands over, and both `forward`s complete.
 ///   [`Command::Stop`](crate::Command::Stop) does the same, and skips the drain if the node is already stopping. With
-///   `Groups`, that command stops only one group.
+///   `Groups`, that command stops only one group. Without an adapter, end the input with [`stopped`](Self::stopped).
 /// - **Commands.** Send them through a [`handle`](Self::handle), which returns the node's answer. Do not merge a channel into the
 ///   incoming stream, because that `forward` would then not complete while the channel is open.
 /// - **Errors.** The only error is a final failure of the store. It is the stream's last item, and it also ends the adapter's

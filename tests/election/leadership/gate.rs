@@ -254,7 +254,7 @@ async fn a_gate_allocates_nothing_per_item() {
             .filter_map(|_| gate.next().now_or_never())
             .count()
     };
-    // The first wait creates the timer, and makes room in the runtime's list of yields.
+    // The first wait creates the timer.
     take(2);
     let allocations = allocation_counter::measure(|| assert_eq!(take(200), 100));
     assert_eq!(allocations.count_total, 0);

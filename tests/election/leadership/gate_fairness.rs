@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use futures::prelude::*;
 use streamraft::transport::{Adapter, MemoryNetwork};
 use streamraft::{Config, Term, TinyRaft};
 use tokio::task::coop::poll_proceed;
-use tokio::task::yield_now;
+use tokio::task::{block_in_place, yield_now};
 use tokio::time::{Instant, advance, sleep};
 
 use crate::cluster::ms;
@@ -58,6 +59,19 @@ async fn keeps_lease(
     has_kept.unwrap()
 }
 
+/// Like a channel that runs empty, but that another thread refills while the consumer blocks.
+fn refilled() -> impl Stream<Item = ()> {
+    let mut polls = 0;
+    stream::poll_fn(move |cx| {
+        polls += 1;
+        if polls % 10 == 0 {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        Poll::Ready(Some(()))
+    })
+}
+
 /// Blocks for this long per item, until `end`.
 fn work<S>(items: S, time: Duration, end: Instant) -> BoxFuture<'static, ()>
 where
@@ -85,19 +99,8 @@ async fn a_combinator_that_polls_again_after_pending_does_not_cost_the_lease() {
     };
     assert!(keeps_lease(slow_input).await);
 
-    // Another thread refills a channel while the consumer blocks.
-    let refilled_input = |term: Term<u64>, end| {
-        let mut polls = 0;
-        let input = stream::poll_fn(move |cx| {
-            polls += 1;
-            if polls % 10 == 0 {
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            Poll::Ready(Some(()))
-        });
-        work(term.gate(input).ready_chunks(100), ms(5), end)
-    };
+    let refilled_input =
+        |term: Term<u64>, end| work(term.gate(refilled()).ready_chunks(100), ms(5), end);
     assert!(keeps_lease(refilled_input).await);
 }
 
@@ -131,17 +134,32 @@ async fn cheap_items_pass_in_whole_batches_but_not_forever() {
     assert!(gate.next().await.is_some());
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_item_that_arrives_after_a_wait_passes_at_once() {
-    let (_manual, term) = granted();
-    let (mut sender, receiver) = futures::channel::mpsc::channel(1);
-    let mut gate = term.gate(receiver);
-    for _ in 0..3 {
-        sender.try_send(()).unwrap();
-        assert!(gate.next().now_or_never().is_some());
-        assert!(gate.next().now_or_never().is_none());
-        sleep(ms(50)).await;
-    }
+/// In both places, tokio wakes a yielding task before that task has returned `Pending`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn blocking_batches_leave_turns_in_block_on_and_with_block_in_place() {
+    let longest_wait = async || {
+        let (_manual, term) = granted();
+        let (batches, mut longest) = (AtomicUsize::new(0), 0);
+        let gated = term.gate(refilled()).ready_chunks(100).take(20);
+        let consumer = gated.for_each(|_| {
+            block_in_place(|| std::thread::sleep(ms(2)));
+            longest = longest.max(batches.fetch_add(1, Ordering::Relaxed) + 1);
+            ready(())
+        });
+        let node = future::poll_fn(|_| {
+            batches.store(0, Ordering::Relaxed);
+            Poll::<()>::Pending
+        });
+        future::select(consumer, node).await;
+        longest
+    };
+    assert!(longest_wait().await <= 2);
+    assert!(
+        tokio::spawn(async move { longest_wait().await })
+            .await
+            .unwrap()
+            <= 2
+    );
 }
 
 #[test]

@@ -106,7 +106,7 @@ struct Open<S, I> {
 impl<S: Stream, I: Id> Open<S, I> {
     fn poll_item(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<(Term<I>, S::Item)>> {
         let this = self.project();
-        // One reading serves both checks, because the clock accounts for a fifth of the cost of an item.
+        // Both checks share one reading of the clock, which saves an eighth of the instructions per item.
         let now = now();
         if this.term.is_ending_at(now) {
             return Poll::Ready(None);

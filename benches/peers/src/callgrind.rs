@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::process::{Command, Output};
 use std::thread;
 
-use crate::{election, log, streams};
+use crate::{election, items, log, streams};
 
 /// How often each workload runs under valgrind. These figures do not vary.
 pub const TIMES: usize = 200;
@@ -22,6 +22,9 @@ pub fn measured(work: &mut dyn FnMut()) {
 pub fn repeat(work: &str, name: &str, nodes: u64) -> bool {
     if work == "propose" {
         return log::repeat(name, nodes, TIMES);
+    }
+    if work == "item" {
+        return items::repeat(name, TIMES);
     }
     if name == "streamraft-streams" {
         return streams::repeat(work, nodes, TIMES);

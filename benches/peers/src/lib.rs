@@ -3,6 +3,7 @@
 
 pub mod callgrind;
 pub mod election;
+pub mod items;
 pub mod log;
 pub mod streams;
 

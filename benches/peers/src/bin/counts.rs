@@ -28,6 +28,9 @@ const WORKS: [(&str, &str); 13] = [
 
 const SIZES: [u64; 2] = [3, 5];
 
+/// The workloads that do not depend on the number of nodes.
+const ITEMS: [(&str, &str, u64); 2] = [("item", "while-leader", 1), ("item", "gate", 1)];
+
 /// By how many percent a newly written limit exceeds the count.
 const SLACK: u64 = 5;
 
@@ -66,7 +69,7 @@ fn repeat(work: &str, name: &str, nodes: &str) -> ExitCode {
 
 fn works() -> Vec<(&'static str, &'static str, u64)> {
     let sized = |nodes| WORKS.map(|(work, name)| (work, name, nodes));
-    SIZES.into_iter().flat_map(sized).collect()
+    SIZES.into_iter().flat_map(sized).chain(ITEMS).collect()
 }
 
 /// Whether every count is within its limit. Each line of the file is WORK NAME NODES LIMIT.
@@ -87,6 +90,10 @@ fn check(path: &str) -> io::Result<bool> {
         // Each row of `forward` follows the row of `over` that it is compared with.
         if name.contains("forward") {
             limit = limit.min(previous + previous * FORWARD_ALLOWANCE / 100);
+        }
+        // The row of the gate follows that of `while_leader`.
+        if *name == "gate" {
+            limit = limit.min(previous);
         }
         previous = count;
         let within = count <= limit;

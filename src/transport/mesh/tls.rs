@@ -3,6 +3,7 @@
 //! Absent here: what is said on the connections.
 #![expect(clippy::disallowed_types, reason = "connections share certificates")]
 
+mod expiry;
 mod names;
 mod pem;
 mod refusal;
@@ -19,9 +20,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::server::{Acceptor, NoServerSessionStorage};
-use tokio_rustls::rustls::{self, ClientConfig, ServerConfig};
+use tokio_rustls::rustls::{ClientConfig, ServerConfig};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 pub(super) use refusal::{ForeignCertificate, explain_refusal};
@@ -32,9 +33,11 @@ use super::pending::Progress;
 use super::sockets::Io;
 use crate::diagnostics::notices::LineBudget;
 use crate::runtime::clock::now;
+use expiry::Expiry;
 use names::CertificateNames;
 use pem::Pem;
 use renewal::Renewal;
+use verify::TrustedCa;
 
 /// A certificate with fewer days left is traced as a warning.
 const EXPIRES_SOON: u64 = 14;
@@ -71,7 +74,8 @@ const EXPIRES_SOON: u64 = 14;
 ///   is for the node's id.
 ///
 /// A certificate that expires within 14 days is logged once at `WARN`. The mesh checks its own certificate when it is
-/// built, and the certificates of both sides at every handshake.
+/// built, and the certificates of both sides at every handshake. A certificate also expires with any intermediate that it
+/// needs to reach the CA. The dates in the CA's own file are never checked.
 ///
 /// Refused connections are counted in [`MeshStats`](crate::transport::MeshStats) and logged with the reason.
 /// [`handshake_timeout`](crate::transport::MeshBuilder::handshake_timeout) and
@@ -93,6 +97,8 @@ pub struct MeshTls {
     client: Arc<ClientConfig>,
     /// `None`: the caller's own settings, whose certificate is not known here.
     own: Option<OwnCertificate>,
+    /// `None`: the caller's own settings, whose CA is not known here.
+    ca: Option<Arc<TrustedCa>>,
     /// The files to read again for each new connection.
     files: Option<Arc<[PathBuf; 3]>>,
 }
@@ -176,19 +182,25 @@ impl MeshTls {
         own.names.check(name).map_err(foreign)
     }
 
+    /// The names in the peer's certificate. The caller's own settings of rustls may have accepted a peer without one.
+    fn peer_names(&self, chain: Option<&[CertificateDer<'_>]>) -> io::Result<CertificateNames> {
+        CertificateNames::of(chain.unwrap_or_default(), self.ca.as_deref())
+            .map_err(io::Error::other)
+    }
+
     fn from_parts(ca: &Pem, certificate: &Pem, key: &Pem) -> Result<Self, MeshBuildError> {
-        let trusted_ca = verify::TrustedCa::new(ca)?;
+        let trusted_ca = TrustedCa::new(ca)?;
         let chain = trusted_ca.in_order(certificate.certificates()?, key);
+        // Before the chain is verified, so that an intermediate that expires between the two steps is refused instead of overlooked.
+        let names = CertificateNames::of(&chain, Some(&trusted_ca));
         let (server, client) = trusted_ca.configs(&chain, certificate, key)?;
-        let names = chain
-            .first()
-            .and_then(|first| CertificateNames::of(first).ok());
         let own = OwnCertificate {
             part: certificate.to_string(),
             names: names.unwrap_or_default(),
         };
         Ok(Self {
             own: Some(own),
+            ca: Some(Arc::new(trusted_ca)),
             ..Self::from_configs(server, client)
         })
     }
@@ -202,7 +214,7 @@ impl MeshTls {
     ///   nor an IP address. Turn off `enable_sni` in the client configuration, or a DNS name is sent in plain text.
     ///
     /// The mesh does not check that the certificate is for this node. If it is for another node, all peers refuse this
-    /// node's connections.
+    /// node's connections. The mesh warns only when a peer's own certificate expires soon, not when its intermediates do.
     #[must_use]
     pub fn from_configs(mut server: ServerConfig, mut client: ClientConfig) -> Self {
         server.max_early_data_size = 0;
@@ -214,6 +226,7 @@ impl MeshTls {
             server: Arc::new(server),
             client: Arc::new(client),
             own: None,
+            ca: None,
             files: None,
         }
     }
@@ -259,7 +272,7 @@ pub(super) struct Authenticator<I> {
 /// The warnings about one node's certificate.
 #[derive(Debug, Default)]
 struct ExpiryLog {
-    logged: Option<UnixTime>,
+    logged: Option<Expiry>,
     /// Two processes with the same id can present two certificates in turn.
     lines: LineBudget,
 }
@@ -296,31 +309,32 @@ impl<I> Authenticator<I> {
     /// Traces each certificate that expires soon, once. After it has expired, peers refuse new connections of its node,
     /// and a restarted cluster elects no leader.
     fn warn_if_expiring(&self, whose: &str, certificate: &CertificateNames) {
-        let Some(expires) = certificate.expires else {
+        let Some(expiry) = certificate.expiry else {
             return;
         };
-        let left = expires.as_secs().saturating_sub(UnixTime::now().as_secs());
-        let days = left / (24 * 60 * 60);
+        let days = expiry.left().as_secs() / (24 * 60 * 60);
         if days >= EXPIRES_SOON {
             return;
         }
         let expiring = self.expiring.lock();
         let mut expiring = expiring.unwrap_or_else(PoisonError::into_inner);
         let log = expiring.entry(whose.to_owned()).or_default();
-        if log.logged != Some(expires) && log.lines.take(now()).is_ok() {
-            log.logged = Some(expires);
+        if log.logged != Some(expiry) && log.lines.take(now()).is_ok() {
+            log.logged = Some(expiry);
+            let fix = match expiry.is_of_intermediate {
+                true => ", because an intermediate CA in its chain does: renew that CA",
+                false => ": create a new one",
+            };
             tracing::warn!(
                 days,
-                "{whose} expires soon: create a new one, and replace the files of a replica or call Mesh::set_tls; with MeshTls::follow_pem_files, replacing the files is enough"
+                "{whose} expires soon{fix}, and replace the files of a replica or call Mesh::set_tls; with MeshTls::follow_pem_files, replacing the files is enough"
             );
         }
     }
 
-    /// How long this node's certificate is still valid.
+    /// How long peers will still accept this node's certificate.
     pub(super) fn own_expires_in(&self) -> Option<Duration> {
-        let expires = self.recent().own.as_ref()?.names.expires?;
-        let left = expires.as_secs().saturating_sub(UnixTime::now().as_secs());
-        Some(Duration::from_secs(left))
+        Some(self.recent().own.as_ref()?.names.expiry?.left())
     }
 
     /// Checks that this node's certificate is for its id, if the certificate is known.
@@ -340,9 +354,10 @@ impl<I> Authenticator<I> {
         let id = (self.name)(peer);
         let server = ServerName::try_from(id.clone());
         let server = server.unwrap_or_else(|_| ServerName::from(Ipv4Addr::UNSPECIFIED));
-        let connector = TlsConnector::from(Arc::clone(&self.current().client));
+        let tls = self.current();
+        let connector = TlsConnector::from(Arc::clone(&tls.client));
         let stream = connector.connect(server, io).await?;
-        let names = peer_names(stream.get_ref().1.peer_certificates())?;
+        let names = tls.peer_names(stream.get_ref().1.peer_certificates())?;
         names.check(&id)?;
         Ok((Box::new(stream), names))
     }
@@ -355,9 +370,9 @@ impl<I> Authenticator<I> {
     ) -> Result<(Box<dyn Io>, CertificateNames), HandshakeError> {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), io).await?;
         progress.set_spoken();
-        let server = Arc::clone(&self.current().server);
-        let stream = begun.into_stream(server).await?;
-        let names = peer_names(stream.get_ref().1.peer_certificates())?;
+        let tls = self.current();
+        let stream = begun.into_stream(Arc::clone(&tls.server)).await?;
+        let names = tls.peer_names(stream.get_ref().1.peer_certificates())?;
         Ok((Box::new(stream), names))
     }
 
@@ -375,14 +390,6 @@ impl<I> Authenticator<I> {
         }
         Ok(())
     }
-}
-
-/// The names in the peer's certificate. The caller's own settings of rustls may have accepted a peer without one.
-fn peer_names(chain: Option<&[CertificateDer<'_>]>) -> Result<CertificateNames, io::Error> {
-    let Some(certificate) = chain.and_then(<[_]>::first) else {
-        return Err(io::Error::other(rustls::Error::NoCertificatesPresented));
-    };
-    CertificateNames::of(certificate).map_err(io::Error::other)
 }
 
 impl<I> fmt::Debug for Authenticator<I> {

@@ -1,10 +1,11 @@
 //! A CA for tests, with valid and invalid certificates.
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair, SanType, date_time_ymd,
 };
 use std::sync::Arc;
+use std::time::SystemTime;
 use streamraft::transport::MeshTls;
 use streamraft::transport::rustls::client::WebPkiServerVerifier;
 use streamraft::transport::rustls::crypto::{CryptoProvider, ring};
@@ -32,6 +33,16 @@ impl Ca {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
         Self(CertifiedIssuer::self_signed(params, key).unwrap())
+    }
+
+    /// A certificate of this CA for an intermediate CA. Two with the same name and key can replace each other.
+    pub(crate) fn intermediate(&self, name: &str, key: &KeyPair, end: SystemTime) -> Self {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.not_after = end.into();
+        let key = KeyPair::from_pem(&key.serialize_pem()).unwrap();
+        Self(CertifiedIssuer::signed_by(params, key, &self.0).unwrap())
     }
 
     pub(crate) fn pem(&self) -> String {
@@ -79,6 +90,12 @@ impl Ca {
 }
 
 impl Issued {
+    /// Appends the certificates of these CAs.
+    pub(crate) fn with_chain(mut self, chain: &[&Ca]) -> Self {
+        self.certificate.extend(chain.iter().map(|it| it.pem()));
+        self
+    }
+
     pub(crate) fn tls(&self, ca: &str) -> MeshTls {
         let (certificate, key) = (self.certificate.as_bytes(), self.key.as_bytes());
         MeshTls::from_pem(ca.as_bytes(), certificate, key).unwrap()

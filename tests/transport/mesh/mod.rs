@@ -26,6 +26,7 @@ mod slow_peers;
 mod sockets;
 mod strangers;
 mod tls;
+mod tls_chains;
 mod tls_files;
 mod tls_limits;
 mod tls_renewal;

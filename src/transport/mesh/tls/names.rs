@@ -3,42 +3,36 @@
 //! Absent here: whether a certificate is trusted.
 
 use std::fmt;
-use std::time::Duration;
 
-use tokio_rustls::rustls::pki_types::{CertificateDer, DnsName, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, DnsName};
 use tokio_rustls::rustls::{CertificateError, Error};
-use webpki::{EndEntityCert, KeyUsage};
+use webpki::EndEntityCert;
 
+use super::expiry::Expiry;
 use super::refusal::ForeignCertificate;
-
-/// The end of the year 9999, the last one that a certificate can name.
-const FAR_OFF: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(253_402_300_799));
+use super::verify::TrustedCa;
 
 /// The subject alternative names of a certificate that can be ids: DNS names and URIs, each as OpenSSL writes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::transport::mesh) struct CertificateNames {
     names: Vec<String>,
     /// When the certificate expires, if that is known.
-    pub(super) expires: Option<UnixTime>,
+    pub(super) expiry: Option<Expiry>,
 }
 
 impl CertificateNames {
-    pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Self, Error> {
+    /// Reads the first certificate of a chain. Without the CA, it is unknown which intermediates matter, so their dates are ignored.
+    pub(super) fn of(chain: &[CertificateDer<'_>], ca: Option<&TrustedCa>) -> Result<Self, Error> {
+        let certificate = chain.first().ok_or(Error::NoCertificatesPresented)?;
         let certificate = EndEntityCert::try_from(certificate)
             .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
-        // webpki checks the expiry first, and names the date only in that error. So this asks for the year 9999.
-        let usage = KeyUsage::client_auth();
-        let checked = certificate.verify_for_usage(&[], &[], &[], FAR_OFF, usage, None, None);
-        let expires = match checked {
-            Err(webpki::Error::CertExpired { not_after, .. }) => Some(not_after),
-            _ => None,
-        };
         let dns = certificate.valid_dns_names().map(dns);
         let uris = certificate
             .valid_uri_names()
             .map(|name| format!("URI:{name}"));
         let names = dns.chain(uris).collect();
-        Ok(Self { names, expires })
+        let expiry = Expiry::of(chain, ca);
+        Ok(Self { names, expiry })
     }
 
     /// Checks that one of the names is exactly this id. `A` and `a` are the same DNS name, but two nodes.
@@ -93,7 +87,7 @@ mod tests {
         let mut params = CertificateParams::default();
         params.subject_alt_names = alt_names;
         let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-        CertificateNames::of(certificate.der()).unwrap()
+        CertificateNames::of(&[certificate.into()], None).unwrap()
     }
 
     fn dns_name(name: &str) -> SanType {
@@ -140,7 +134,7 @@ mod tests {
             .distinguished_name
             .push(rcgen::DnType::CommonName, "a");
         let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-        let names = CertificateNames::of(certificate.der()).unwrap();
+        let names = CertificateNames::of(&[certificate.into()], None).unwrap();
         assert!(names.check("a").unwrap_err().to_string().contains("nobody"));
     }
 
@@ -172,6 +166,6 @@ mod tests {
     #[test]
     fn reading_names_from_an_invalid_certificate_fails() {
         let nothing = CertificateDer::from(vec![1, 2, 3]);
-        assert!(CertificateNames::of(&nothing).is_err());
+        assert!(CertificateNames::of(&[nothing], None).is_err());
     }
 }

@@ -19,7 +19,7 @@ pub(in crate::transport::mesh) fn explain_refusal(
     };
     match problem {
         E::Expired | E::ExpiredContext { .. } => {
-            f.write_str("it has expired (create a new one, or set the clock)")
+            f.write_str("it has expired, or its intermediate CA has (create a new one, or set the clock)")
         }
         E::NotValidYet | E::NotValidYetContext { .. } => {
             f.write_str("it is not valid yet (wait, or set the clock)")

@@ -77,7 +77,7 @@ impl TrustedCa {
         certificate: &Pem,
         key: &Pem,
     ) -> Result<(ServerConfig, ClientConfig), MeshBuildError> {
-        self.check(chain)
+        self.check(chain, UnixTime::now())
             .map_err(|source| MeshBuildError::Certificate {
                 part: certificate.to_string(),
                 ca: self.ca.clone(),
@@ -108,12 +108,11 @@ impl TrustedCa {
         Ok((server, client))
     }
 
-    /// Checks that peers accept the certificate, as a client's and as a server's.
-    fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+    /// Checks that peers accept the certificate at this time, as a client's and as a server's.
+    pub(super) fn check(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         let Some((certificate, intermediates)) = chain.split_first() else {
             return Err(Error::NoCertificatesPresented);
         };
-        let now = UnixTime::now();
         let chain = Chain {
             certificate,
             intermediates,

@@ -5,14 +5,11 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
 use streamraft::Config;
-use streamraft::raft::{
-    Client, ClientError, DiskLog, DiskLogError, LeaderFinder, LogLimits, Raft, Session,
-};
+use streamraft::raft::{Client, ClientError, DiskLog, LeaderFinder, LogLimits, Raft, Session};
 use streamraft::transport::Mesh;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -31,13 +28,7 @@ struct Node {
 async fn start(id: u64, others: &BTreeMap<u64, Node>, folder: &Path) -> Result<Node, Failure> {
     let folder = folder.join(id.to_string());
     std::fs::create_dir_all(&folder)?;
-    let store = loop {
-        match DiskLog::open(&folder, &id, "orders") {
-            // The killed node has not closed its log yet.
-            Err(DiskLogError::Locked { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,
-            opened => break opened?,
-        }
-    };
+    let store = DiskLog::open(&folder, &id, "orders")?;
     let config = Config::with_id(id, 1..=3)?.cluster("orders");
     let mut raft = Raft::new(config, LogLimits::default(), store)?;
     let client = raft.client();

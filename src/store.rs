@@ -9,6 +9,8 @@ mod error;
 #[cfg(feature = "file")]
 mod file;
 #[cfg(any(feature = "file", feature = "raft-redb"))]
+pub(crate) mod file_lock;
+#[cfg(any(feature = "file", feature = "raft-redb"))]
 pub(crate) mod files;
 pub(crate) mod last_write;
 mod memory;

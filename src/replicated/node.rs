@@ -92,6 +92,9 @@ impl<T: StateMachine> Replicated<T> {
 
     /// Creates a node with the given settings. This function blocks while it opens and verifies the log. It does not need a runtime.
     ///
+    /// To restart a node in the same process, drop the old one first, or abort and await its task. This call then waits up to 10 s for
+    /// the old log to close.
+    ///
     /// # Errors
     /// Fails if a setting is invalid or names a register, if the data directory or its log is unusable, or if the listener cannot be
     /// bound. A node that would found a cluster [beside another node's log](super#a-log-that-no-node-uses) fails here or in

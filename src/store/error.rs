@@ -25,8 +25,8 @@ pub enum FileStoreError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// Another `FileStore` holds the lock on the file, in this process or another. A dropped store holds the lock until
-    /// its last write has finished.
+    /// Another `FileStore` holds the lock on the file, in this process or another. A store that this process has dropped
+    /// causes this error only if its last write takes more than 10 s.
     Locked {
         /// The vote file.
         path: PathBuf,

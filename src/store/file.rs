@@ -13,7 +13,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 
-use super::files::{FileLock, open_patiently, sync_directory, with_suffix};
+use super::file_lock::{FileLock, InUse};
+use super::files::{open_patiently, sync_directory, with_suffix};
 use super::{FileStoreError, VoteStore, record};
 use crate::runtime::blocking::{Answer, Worker};
 use crate::types::id::{Id, NodeId};
@@ -64,6 +65,7 @@ use crate::types::state::HardState;
 /// is durable, and on platforms that cannot sync directories (Windows).
 #[derive(Debug)]
 pub struct FileStore<I = NodeId> {
+    _in_use: InUse,
     file: Arc<VoteFile>,
     cluster: String,
     node_id: I,
@@ -91,6 +93,9 @@ impl<I: Id + Serialize + DeserializeOwned> FileStore<I> {
     ///
     /// This function blocks while it reads the file and syncs the directory. It does not need a runtime. The directory
     /// must already exist, because a node whose volume is not mounted would otherwise appear never to have voted.
+    ///
+    /// If this process has dropped a store of the same file, the call waits up to 10 s for that store's last write. If the
+    /// file is still in use, the call fails at once.
     ///
     /// # Errors
     /// Returns any [`FileStoreError`] except `NotRestored` and `NoRuntime`, which only a save returns. The vote file is
@@ -120,6 +125,7 @@ impl<I: Id + Serialize + DeserializeOwned> FileStore<I> {
         let worker = Worker::start("vote-file");
         let store = Self {
             worker: worker.map_err(|error| file.error("starting the writer thread", error))?,
+            _in_use: file.lock.in_use(),
             file: Arc::new(file),
             cluster,
             node_id,
@@ -227,7 +233,7 @@ struct VoteFile {
     folder: PathBuf,
     /// The lock is on a file of its own, since every save replaces the vote file. A running write shares it: the next store on
     /// this file must not start before that write has finished.
-    _lock: FileLock,
+    lock: FileLock,
 }
 
 impl VoteFile {
@@ -247,7 +253,7 @@ impl VoteFile {
             temp: with_suffix(&file, ".tmp"),
             folder: file.parent().unwrap_or(&file).to_owned(),
             path: file,
-            _lock: lock,
+            lock,
         })
     }
 

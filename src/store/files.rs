@@ -1,7 +1,7 @@
 //! Blocking file system helpers for the vote file, the log and backups.
 #![expect(clippy::disallowed_methods, reason = "at startup or on a disk thread")]
 
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
@@ -13,35 +13,6 @@ const RETRY: Duration = Duration::from_millis(100);
 
 const RAISE_LIMIT: &str =
     "raise the limit of open files (`ulimit -n`, or `LimitNOFILE` in systemd)";
-
-/// An exclusive lock on a file, which is released when it is dropped.
-#[derive(Debug)]
-pub(crate) struct FileLock(File);
-
-impl FileLock {
-    /// Creates the file if necessary, and locks it. Returns `None` if another store holds the lock.
-    pub(crate) fn acquire(path: &Path) -> io::Result<Option<Self>> {
-        let mut options = File::options();
-        let file = options
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(path)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Some(Self(file))),
-            Err(TryLockError::WouldBlock) => Ok(None),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
-    }
-}
-
-impl Drop for FileLock {
-    /// Closing the file is not enough. If another thread is starting a child process, that child shares the lock until
-    /// it calls `exec`.
-    fn drop(&mut self) {
-        let _ = self.0.unlock();
-    }
-}
 
 /// Opens a file, retrying while the process is out of file descriptors. The node treats the wait as a stalled disk, and acknowledges
 /// nothing until it ends. Unlike a failed sync, a failed open has no side effects, so it is safe to retry.

@@ -44,6 +44,7 @@ use super::{LogStore, LogStoreError, Recovered, SavedCommit, Snapshot, SnapshotP
 use crate::raft::entry::Batch;
 use crate::runtime::blocking::{self, Answer, Worker};
 use crate::runtime::clock::now;
+use crate::store::file_lock::InUse;
 use crate::types::id::{Id, NodeId};
 use crate::types::message::LogPosition;
 use crate::types::state::HardState;
@@ -100,6 +101,8 @@ use crate::types::state::HardState;
 #[doc = include_str!(concat!(env!("OUT_DIR"), "/src/raft/store/disk.md"))]
 #[derive(Debug)]
 pub struct DiskLog<I = NodeId> {
+    /// The first field, so that the store counts as dropped while `closer` waits for the disk.
+    _in_use: InUse,
     database: Arc<LogDatabase>,
     recovered: Recovered<I>,
     /// The writes since the last flush began. The node bounds their size.
@@ -153,6 +156,9 @@ impl<I: Id + Serialize + DeserializeOwned> DiskLog<I> {
     /// This function blocks the calling thread, and does not need a runtime. The directory must already exist. It is
     /// never created, because a node whose volume is not mounted would then look like a new node.
     ///
+    /// If this process has dropped a store of the same directory, the call waits up to 10 s for that store to close. If the
+    /// directory is still in use, the call fails at once.
+    ///
     /// # Errors
     /// The error names the file and the fix. A failure loses no intact data, but it can change the files: the database rewrites
     /// its header in `log` before the owner is checked, and it discards a damaged newest commit before the damage is reported. To
@@ -174,6 +180,7 @@ impl<I> DiskLog<I> {
         let check = move || watch.check(now());
         let flusher = Worker::with_check("log-flush", file_watch::PERIOD, check);
         Ok(Self {
+            _in_use: folder.lock.in_use(),
             flusher: flusher.map_err(not_started)?,
             reader: Worker::start("log-read").map_err(not_started)?,
             installed: opened.writer.installed.clone(),

@@ -107,6 +107,23 @@ async fn one_node_needs_only_a_directory_and_keeps_its_state() {
 }
 
 #[tokio::test]
+async fn a_node_restarts_right_after_its_task_was_aborted_during_writes() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    let folder = Folder::new();
+    for total in 1..=5 {
+        let node = Running::start(&alone(&folder));
+        assert_eq!(node.bank.write(deposit(1)).await, Ok(total));
+        let notes = (0..8).map(|_| Box::pin(node.bank.write(Command::Note("x".repeat(50_000)))));
+        let (first, _, _unfinished) = futures::future::select_all(notes).await;
+        first.unwrap();
+        node.task.abort();
+        assert!(node.task.await.unwrap_err().is_cancelled());
+    }
+}
+
+#[tokio::test]
 async fn a_node_does_not_start_empty_beside_the_log_that_it_had_under_other_settings() {
     if !support::program::in_own_process(256) {
         return;

@@ -10,7 +10,7 @@ use streamraft::NodeId;
 use streamraft::store::{FileStore, FileStoreError};
 
 use super::*;
-use support::folder::Folder;
+use support::folder::{Folder, StalledDisk};
 use support::program::own_test;
 
 /// A folder on a real disk.
@@ -319,28 +319,20 @@ fn a_dropped_store_can_be_reopened_while_other_threads_start_processes() {
 }
 
 #[test]
-fn a_write_outlives_its_store_and_keeps_the_lock_until_it_is_over() {
+fn a_write_outlives_its_store_and_the_next_store_waits_for_it() {
     let folder = folder_for("outlives");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .max_blocking_threads(1)
-        .enable_time()
-        .start_paused(true) // then the pool does the writing
-        .build()
-        .unwrap();
-    let _inside = runtime.enter();
-    let (go, gone) = std::sync::mpsc::channel::<()>();
-    let _stalled = runtime.spawn_blocking(move || gone.recv());
+    let disk = StalledDisk::start();
+    let _inside = disk.runtime.enter();
     let (mut store, _) = open(&file(&folder)).unwrap();
-    assert!(
-        Pin::new(&mut store)
-            .poll_save(&mut noop_context(), &vote(1, Some(1)))
-            .is_pending()
-    );
+    let saving = Pin::new(&mut store).poll_save(&mut noop_context(), &vote(1, Some(1)));
+    assert!(saving.is_pending());
     drop(store);
-    let error = open_at_once(&file(&folder)).unwrap_err();
-    assert!(matches!(error, FileStoreError::Locked { .. }), "{error}");
-    go.send(()).unwrap();
-    assert_eq!(saved_in(&folder), Some(vote(1, Some(1))));
+    let lock = fs::File::open(folder.join("a.vote.lock")).unwrap();
+    assert!(lock.try_lock().is_err());
+    let (_, saved) = disk
+        .resume_during(|| open_at_once(&folder.join("./a.vote")))
+        .unwrap();
+    assert_eq!(saved, Some(vote(1, Some(1))));
 }
 
 /// A service may fill the blocking pool with its own work. If a vote waited for that, the cluster could not elect its

@@ -34,8 +34,8 @@ pub enum DiskLogError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The directory is in use by another process or another `DiskLog`. A `DiskLog` that was dropped may need a moment to
-    /// close.
+    /// The directory is in use by another process or another `DiskLog`. A `DiskLog` that this process has dropped causes
+    /// this error only if it takes more than 10 s to close.
     Locked {
         /// The directory.
         path: PathBuf,

@@ -8,7 +8,8 @@ use super::error::DiskLogError;
 use super::flush_count::FlushCount;
 use super::reserve::Reserve;
 use crate::raft::Snapshot;
-use crate::store::files::{FileLock, sync_directory};
+use crate::store::file_lock::FileLock;
+use crate::store::files::sync_directory;
 
 /// The first bytes of every redb file.
 const MAGIC: [u8; 9] = *b"redb\x1a\x0a\xa9\x0d\x0a";
@@ -33,7 +34,7 @@ pub(super) struct LogFolder {
     pub(super) part: PathBuf,
     pub(super) reserve: Reserve,
     /// A flush can outlive its store. The lock is held until then, so that no other store can open the directory.
-    _lock: FileLock,
+    pub(super) lock: FileLock,
 }
 
 impl LogFolder {
@@ -56,7 +57,7 @@ impl LogFolder {
             part: folder.join("snapshot.part"),
             reserve: Reserve::open(&folder),
             path: folder,
-            _lock: lock,
+            lock,
         })
     }
 

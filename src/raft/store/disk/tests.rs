@@ -359,7 +359,8 @@ fn dropping_a_store_does_not_wait_forever_for_a_disk_that_hangs() {
         done.send(())
     });
     dropped.recv_timeout(Duration::from_secs(120)).unwrap();
-    assert!(LogFolder::open(&folder).is_err(), "it is still locked");
+    let lock = std::fs::File::open(folder.join("lock")).unwrap();
+    assert!(lock.try_lock().is_err(), "it is still locked");
     drop(hanging);
     while LogFolder::open(&folder).is_err() {
         std::thread::sleep(Duration::from_millis(1));

@@ -10,7 +10,9 @@
 //! A restored log holds the snapshot at its original position, but belongs to no cluster. So the nodes found a cluster with a new id, whose
 //! first term comes from wall-clock time. That keeps fencing tokens increasing and session ids unique.
 
-use std::fs::{self, File};
+mod part;
+
+use std::fs;
 use std::future::poll_fn;
 use std::io::{self, Write};
 use std::path::Path;
@@ -25,8 +27,8 @@ use crate::election::Election;
 use crate::raft::{DiskLog, LogStore, Snapshot, SnapshotPart};
 use crate::replica::{ReplicaConfig, ReplicaError};
 use crate::runtime::blocking;
-use crate::runtime::clock::{now, seed, seeded};
-use crate::store::files::{open_patiently, sync_directory, with_suffix};
+use crate::runtime::clock::{now, seeded};
+use crate::store::files::{sync_directory, with_suffix};
 use crate::types::message::LogPosition;
 
 const MAGIC: [u8; 8] = *b"SRBACKP1";
@@ -39,6 +41,10 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// commands while the state is encoded, unless the state has a [cheap copy](StateMachine::cheap_copy). If the future is dropped, the
     /// backup may still complete.
     ///
+    /// The backup is first written to `streamraft-<random>.part` in the same directory, and a process that exits meanwhile leaves that
+    /// file behind. Once its own file is durable, this call removes all such files in the directory, except those of running backups.
+    /// If it cannot remove one, it logs a warning and still succeeds.
+    ///
     /// # Errors
     /// Fails if no leader confirms the state in time, if the state cannot be stored, or if the file cannot be written. An existing file
     /// is then unchanged.
@@ -49,7 +55,7 @@ impl<T: StateMachine> ReplicatedHandle<T> {
 
     /// Writes a [backup](Self::backup) of a state that [may be stale](Self::read_stale), for a node that has lost its majority. A warning
     /// names the last entry that it contains, and how many later entries this node's log has. On a node with a new disk, the state can be
-    /// very old until the node [is ready](Self::is_ready).
+    /// very old until the node [is ready](Self::is_ready). This call leaves the files of interrupted backups in place.
     ///
     /// Prefer [a recovery](crate::guide::replicated_cluster#recover-from-a-lost-majority), which keeps the node's whole log.
     ///
@@ -114,31 +120,22 @@ fn write_backup(
     let mut checksum = crc32fast::Hasher::new();
     checksum.update(&header);
     checksum.update(snapshot);
-    // Two backups can be written to the same path at once.
-    let partial = with_suffix(file, &format!(".{:016x}.part", seed()));
-    let mut options = File::options();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options.write(true).create_new(true);
-    let mut to = open_patiently(&partial, |path| options.open(path))?;
-    let parts = [&header, snapshot, &checksum.finalize().to_le_bytes()];
-    let written = parts.into_iter().try_for_each(|part| to.write_all(part));
-    let written = written.and_then(|()| to.sync_all());
-    drop(to);
-    written
-        .and_then(|()| rename(&partial, file))
-        .inspect_err(|_| {
-            // The first error is the one to report.
-            let _ = fs::remove_file(&partial);
-        })
+    let pieces = [&header, snapshot, &checksum.finalize().to_le_bytes()];
+    let directory = directory_of(file);
+    part::replace(directory, file, |to| {
+        pieces.iter().try_for_each(|it| to.write_all(it))
+    })?;
+    sync_directory(directory)?;
+    // An abandoned part may hold newer data than a stale backup.
+    if may_replace {
+        part::remove_abandoned(directory);
+    }
+    Ok(())
 }
 
-/// Renames a file or a directory, and makes the new name durable.
-#[expect(clippy::disallowed_methods, reason = "in a backup or a restore")]
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    let parent = to.parent().filter(|parent| *parent != Path::new(""));
-    sync_directory(parent.unwrap_or(Path::new(".")))
+fn directory_of(file: &Path) -> &Path {
+    let parent = file.parent().filter(|parent| *parent != Path::new(""));
+    parent.unwrap_or(Path::new("."))
 }
 
 impl<T: StateMachine> Replicated<T> {
@@ -173,7 +170,8 @@ impl<T: StateMachine> Replicated<T> {
         let written = write_log(&parts, &partial, position, snapshot).await;
         // Only an empty directory can be removed, so a node that has started meanwhile keeps its log.
         let moved = written.and_then(|()| Ok(fs::remove_dir(directory)?));
-        let moved = moved.and_then(|()| Ok(rename(&partial, directory)?));
+        let moved = moved.and_then(|()| Ok(fs::rename(&partial, directory)?));
+        let moved = moved.and_then(|()| Ok(sync_directory(directory_of(directory))?));
         moved.map_err(|error| failed(format!("{}: {error}", directory.display())))?;
         tracing::info!(entry = position.index, ?file, "restored the backup");
         Ok(())

@@ -122,6 +122,36 @@ async fn a_restore_overwrites_no_log_and_takes_no_damaged_file() {
         .unwrap();
 }
 
+#[tokio::test]
+async fn only_a_successful_backup_removes_parts_and_only_abandoned_ones() {
+    if !support::program::in_own_process(256) {
+        return;
+    }
+    let [data, folder] = [Folder::new(), Folder::new()];
+    let node = Running::start(&alone(&data));
+    let bank = &node.bank;
+    bank.write(deposit(1)).await.unwrap();
+    let abandoned = folder.join("streamraft-00000000000000aa.part");
+    let running = folder.join("streamraft-00000000000000bb.part");
+    let of_older_release = folder.join("backup.00000000000000cc.part");
+    let directory = folder.join("streamraft-00000000000000dd.part");
+    for file in [&abandoned, &running, &of_older_release] {
+        fs::write(file, "part").unwrap();
+    }
+    fs::create_dir(&directory).unwrap();
+    let lock = fs::File::options().write(true).open(&running).unwrap();
+    lock.lock().unwrap();
+
+    bank.backup_stale(folder.join("stale")).await.unwrap();
+    bank.backup(&directory).await.unwrap_err();
+    assert!(abandoned.exists());
+    bank.backup(folder.join("backup")).await.unwrap();
+    assert!(!abandoned.exists());
+    assert!(running.exists() && of_older_release.exists() && directory.exists());
+    assert_eq!(fs::read_dir(&*folder).unwrap().count(), 5);
+    node.stop().await;
+}
+
 /// The sample holds a snapshot with its sessions, so it also fixes those formats.
 #[tokio::test]
 async fn a_stored_backup_still_restores() {

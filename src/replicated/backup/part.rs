@@ -1,0 +1,262 @@
+//! Parts: the temporary files to which backups are written.
+//!
+//! A backup locks its part until it has renamed it. The system releases the lock when the process exits, so a part without a lock is
+//! abandoned. Releases before 0.1.11 did not lock their parts, so the names must differ from theirs, `<file>.<random>.part`.
+#![expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
+
+use std::ffi::OsStr;
+use std::fs::{self, DirEntry, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::runtime::blocking;
+use crate::runtime::clock::seed;
+use crate::store::files::open_patiently;
+
+/// The name of a part has 16 hexadecimal digits between these. It lacks the name of the backup, which often contains a date that no
+/// later backup shares.
+const PREFIX: &str = "streamraft-";
+const SUFFIX: &str = ".part";
+
+/// How often a backup tries to write its part, or to rename it.
+const ATTEMPTS: u32 = 10;
+
+/// The pause between two attempts to rename a part.
+const RETRY: Duration = Duration::from_millis(50);
+
+/// Replaces a file in `directory` atomically with what `write` writes. The caller must sync the directory.
+///
+/// The cleanup of another backup can mistake the part for an abandoned one: in the moment before it is locked, or at any time on a
+/// network file system whose locks do not reach other machines. The file is then written again.
+pub(super) fn replace(
+    directory: &Path,
+    file: &Path,
+    mut write: impl FnMut(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    for _ in 0..ATTEMPTS {
+        if Part::create(directory)?.complete(file, &mut write)? {
+            return Ok(());
+        }
+        tracing::info!(
+            ?file,
+            "the temporary file of a backup was removed: writing it again"
+        );
+    }
+    Err(io::Error::other(
+        "another program keeps removing its temporary file: choose another directory",
+    ))
+}
+
+/// A part that is not locked yet.
+struct Part {
+    path: PathBuf,
+    file: File,
+}
+
+impl Part {
+    fn create(directory: &Path) -> io::Result<Self> {
+        let path = directory.join(format!("{PREFIX}{:016x}{SUFFIX}", seed()));
+        let mut options = File::options();
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        options.write(true).create_new(true);
+        let file = open_patiently(&path, |path| options.open(path))?;
+        Ok(Self { path, file })
+    }
+
+    /// Locks, writes and renames the part. Returns `false` if a cleanup has taken it.
+    fn complete(
+        self,
+        target: &Path,
+        write: impl FnOnce(&mut File) -> io::Result<()>,
+    ) -> io::Result<bool> {
+        let Self { path, mut file } = self;
+        // Any other error means that the file system has no locks. A cleanup cannot lock the part then either.
+        if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+            let _ = fs::remove_file(&path);
+            return Ok(false);
+        }
+        let written = write(&mut file).and_then(|()| file.sync_all());
+        let Err(error) = written.and_then(|()| rename(file, &path, target)) else {
+            return Ok(true);
+        };
+        match fs::remove_file(&path) {
+            Err(missing) if missing.kind() == ErrorKind::NotFound => Ok(false),
+            _ => Err(error),
+        }
+    }
+}
+
+/// Renames a part while it is locked, and closes it.
+fn rename(file: File, from: &Path, to: &Path) -> io::Result<()> {
+    let renamed = fs::rename(from, to);
+    // On Windows, the lock would keep programs from reading the backup, and closing a file does not release it at once.
+    let _ = file.unlock();
+    drop(file);
+    // Some shared file systems cannot rename an open file.
+    let mut renamed = renamed.or_else(|_| fs::rename(from, to));
+    // Windows may refuse to replace a file that a concurrent backup has renamed, but not closed yet.
+    let is_busy = |error: &io::Error| cfg!(windows) && error.kind() == ErrorKind::PermissionDenied;
+    for _ in 0..ATTEMPTS {
+        if !renamed.as_ref().is_err_and(is_busy) {
+            break;
+        }
+        blocking::pause(RETRY);
+        renamed = fs::rename(from, to);
+    }
+    renamed
+}
+
+/// Removes the parts in a directory that no backup has locked. A failure is only logged.
+pub(super) fn remove_abandoned(directory: &Path) {
+    let warn = |path: &Path, error: io::Error| {
+        // If the part is missing, its backup has renamed it, or another cleanup has removed it.
+        if error.kind() != ErrorKind::NotFound {
+            tracing::warn!(?path, %error, "cannot clean up after interrupted backups");
+        }
+    };
+    let entries = match fs::read_dir(directory) {
+        Ok(entries) => entries,
+        Err(error) => return warn(directory, error),
+    };
+    // Opening a named pipe would block.
+    let is_file = |entry: &DirEntry| entry.file_type().is_ok_and(|it| it.is_file());
+    for entry in entries {
+        match entry {
+            Ok(entry) if is_part(&entry.file_name()) && is_file(&entry) => {
+                let path = entry.path();
+                remove_unless_locked(&path).unwrap_or_else(|error| warn(&path, error));
+            }
+            Ok(_) => {}
+            Err(error) => return warn(directory, error),
+        }
+    }
+}
+
+fn is_part(name: &OsStr) -> bool {
+    let random = name
+        .to_str()
+        .and_then(|it| it.strip_prefix(PREFIX)?.strip_suffix(SUFFIX));
+    random.is_some_and(|it| it.len() == 16 && it.bytes().all(|digit| digit.is_ascii_hexdigit()))
+}
+
+fn remove_unless_locked(path: &Path) -> io::Result<()> {
+    let file = File::open(path)?;
+    // The part may have become a backup since it was opened. On Windows, an exclusive lock would keep programs from reading that.
+    match file.try_lock_shared() {
+        Ok(()) => fs::remove_file(path)?,
+        Err(TryLockError::WouldBlock) => return Ok(()),
+        Err(TryLockError::Error(error)) => return Err(error),
+    }
+    tracing::info!(?path, "removed the temporary file of an interrupted backup");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::thread;
+
+    use super::*;
+    use crate::test_folder::Folder;
+
+    fn files(folder: &Path) -> Vec<PathBuf> {
+        let entries = fs::read_dir(folder).unwrap();
+        entries.map(|it| it.unwrap().path()).collect()
+    }
+
+    fn write(to: &mut File) -> io::Result<()> {
+        to.write_all(b"state")
+    }
+
+    #[test]
+    fn only_the_names_of_this_release_are_parts() {
+        assert!(is_part("streamraft-0123456789abcdef.part".as_ref()));
+        for name in [
+            "backup.0123456789abcdef.part",
+            "streamraft-.0123456789abcdef.part",
+            "streamraft-0123456789abcdef.0123456789abcdef.part",
+            "streamraft-0123456789abcdef",
+            "streamraft-0.1.11.tar.gz.xz.part",
+            "streamraft-1.part",
+        ] {
+            assert!(!is_part(name.as_ref()), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_cleanup_removes_an_interrupted_part_and_leaves_a_running_one() {
+        let folder = Folder::new();
+        drop(Part::create(&folder).unwrap());
+        let (file, running) = (folder.join("backup"), Part::create(&folder).unwrap());
+        let completed = running.complete(&file, |to| {
+            remove_abandoned(&folder);
+            write(to)
+        });
+        assert!(completed.unwrap());
+        assert_eq!(files(&folder), [file]);
+    }
+
+    #[test]
+    fn a_part_that_a_cleanup_takes_before_it_is_locked_is_given_up() {
+        let folder = Folder::new();
+        let (file, removed) = (folder.join("backup"), Part::create(&folder).unwrap());
+        remove_abandoned(&folder);
+        assert!(!removed.complete(&file, write).unwrap());
+
+        let locked = Part::create(&folder).unwrap();
+        let cleanup = File::open(&locked.path).unwrap();
+        cleanup.lock_shared().unwrap();
+        assert!(!locked.complete(&file, write).unwrap());
+        drop(cleanup);
+        assert!(files(&folder).is_empty());
+    }
+
+    #[test]
+    fn a_backup_whose_part_is_removed_is_written_again_a_limited_number_of_times() {
+        for removals in [ATTEMPTS - 1, ATTEMPTS] {
+            let (folder, mut writes) = (Folder::new(), 0);
+            let file = folder.join("backup");
+            let replaced = replace(&folder, &file, |to| {
+                writes += 1;
+                if writes <= removals {
+                    fs::remove_file(&files(&folder)[0])?;
+                }
+                write(to)
+            });
+            let expected = (removals < ATTEMPTS).then(|| b"state".to_vec());
+            assert_eq!((replaced.is_ok(), writes), (expected.is_some(), ATTEMPTS));
+            assert_eq!(fs::read(file).ok(), expected);
+        }
+    }
+
+    #[test]
+    fn a_failed_write_leaves_the_old_file_and_no_part() {
+        let folder = Folder::new();
+        let file = folder.join("backup");
+        fs::write(&file, "old").unwrap();
+        let error = replace(&folder, &file, |_| Err(ErrorKind::StorageFull.into())).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::StorageFull);
+        assert_eq!(fs::read(&file).unwrap(), b"old");
+        assert_eq!(files(&folder), [file]);
+    }
+
+    #[test]
+    fn concurrent_backups_to_one_file_all_succeed() {
+        let folder = Folder::new();
+        let file = folder.join("backup");
+        thread::scope(|scope| {
+            for _ in 0..3 {
+                scope.spawn(|| {
+                    for _ in 0..4 {
+                        replace(&folder, &file, write).unwrap();
+                        remove_abandoned(&folder);
+                    }
+                });
+            }
+        });
+        assert_eq!(fs::read(&file).unwrap(), b"state");
+        assert_eq!(files(&folder), [file]);
+    }
+}

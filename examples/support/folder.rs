@@ -30,6 +30,10 @@ static PLACE: LazyLock<PathBuf> = LazyLock::new(|| {
 
 /// Removes the folders of test runs that were killed.
 fn remove_abandoned(place: &Path) {
+    // Without /proc, every running test would look as if it had been killed.
+    if !Path::new("/proc/self").exists() {
+        return;
+    }
     for entry in place.read_dir().into_iter().flatten().flatten() {
         let name = entry.file_name();
         let process = name

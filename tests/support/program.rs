@@ -23,13 +23,15 @@ pub fn own_test(module: &str, test: &str) -> Command {
     command
 }
 
+/// The environment variable that tells a test that it has its own process.
+pub const INSIDE: &str = "STREAMRAFT_TEST_OWN_PROCESS";
+
 /// Runs the calling test again, in its own process that may open at most `files` files. Returns `true` in that process.
 ///
 /// All tests of a program share one limit, which is 256 on macOS. So a test with many sockets needs its own process.
 /// Windows has no such limit, but tests also rely on having their own statics and global subscriber.
 #[must_use]
 pub fn in_own_process(files: u32) -> bool {
-    const INSIDE: &str = "STREAMRAFT_TEST_OWN_PROCESS";
     if std::env::var_os(INSIDE).is_some() {
         return true;
     }

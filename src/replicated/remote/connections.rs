@@ -8,9 +8,6 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// The limit of open files that is assumed where it is unknown.
-const USUAL_FILES: usize = 1_024;
-
 /// A new connection stays for this long while the node has any room left. Without it, busy clients that slightly outnumber the limit
 /// would displace each other at every request.
 const MIN_STAY: Duration = Duration::from_secs(1);
@@ -28,15 +25,9 @@ pub(in crate::replicated) struct Limits {
 }
 
 impl Limits {
-    /// Reads the process's limit of open files.
-    #[expect(clippy::disallowed_methods, reason = "/proc is not on a disk")]
+    /// Derives the limits from the process's limit of open files.
     pub(in crate::replicated) fn of_process() -> Self {
-        let text = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
-        let line = text
-            .lines()
-            .find_map(|it| it.strip_prefix("Max open files"));
-        let files = line.and_then(|it| it.split_whitespace().next()?.parse().ok());
-        let kept = (files.unwrap_or(USUAL_FILES) / 4).clamp(16, 4_096);
+        let kept = (max_open_files() / 4).clamp(16, 4_096);
         Self {
             kept,
             open: kept + kept / 8,
@@ -45,6 +36,23 @@ impl Limits {
             closing: kept / 4,
         }
     }
+}
+
+/// The soft limit, which is the one that the system enforces.
+#[cfg(unix)]
+fn max_open_files() -> usize {
+    use rustix::process::{Resource, getrlimit};
+
+    let limit = getrlimit(Resource::Nofile).current;
+    limit
+        .and_then(|it| it.try_into().ok())
+        .unwrap_or(usize::MAX)
+}
+
+/// Windows has no such limit, so a node behaves as under the common limit of Linux.
+#[cfg(not(unix))]
+fn max_open_files() -> usize {
+    1_024
 }
 
 /// Sorts the idle connections: the time from which one may be closed, and a unique number.

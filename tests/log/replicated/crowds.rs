@@ -105,8 +105,8 @@ async fn a_thousand_clients_share_a_node() {
     }
 }
 
-/// Only on Linux does a node know its limit of open files. With 256 of them, it keeps 64 connections, and is full with 72.
-#[cfg(target_os = "linux")]
+/// Only Unix has a limit of open files. With 256 of them, a node keeps 64 connections, and is full with 72.
+#[cfg(unix)]
 mod limit {
     use super::super::nodes::{PEERS_SECRET, cluster};
     use super::*;
@@ -175,6 +175,25 @@ mod limit {
             support::clock::ignore_stalls();
             serve_bursts(6, 1, 16).await;
         }
+    }
+
+    /// As on macOS and the BSDs.
+    #[cfg(target_os = "linux")]
+    #[test]
+    #[ignore = "second level: `tests/long` runs it"]
+    fn a_node_knows_its_limit_without_proc() {
+        if !support::can_unshare("-rm mount -t tmpfs tmpfs /proc") {
+            return;
+        }
+        let test = "a_node_is_full_only_while_its_clients_wait_and_says_so";
+        let test = support::program::own_test(module_path!(), test);
+        let script = "mount -t tmpfs tmpfs /proc && ulimit -n 256 && exec \"$0\" \"$@\"";
+        let mut command = std::process::Command::new("unshare");
+        command.args(["-rm", "sh", "-c", script]);
+        command.arg(test.get_program()).args(test.get_args());
+        let output = command.env(support::program::INSIDE, "1").output().unwrap();
+        let has_run = String::from_utf8_lossy(&output.stdout).contains("1 passed");
+        assert!(output.status.success() && has_run, "{output:?}");
     }
 
     #[tokio::test]

@@ -198,6 +198,7 @@ mod tests {
         assert_eq!(files(&folder), [file]);
     }
 
+    #[cfg(unix)] // Wine and some file systems of Windows remove a file only when it is closed
     #[test]
     fn a_part_that_a_cleanup_takes_before_it_is_locked_is_given_up() {
         let folder = Folder::new();
@@ -213,6 +214,7 @@ mod tests {
         assert!(files(&folder).is_empty());
     }
 
+    #[cfg(unix)] // Wine and some file systems of Windows remove a file only when it is closed
     #[test]
     fn a_backup_whose_part_is_removed_is_written_again_a_limited_number_of_times() {
         for removals in [ATTEMPTS - 1, ATTEMPTS] {

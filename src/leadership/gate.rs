@@ -82,8 +82,9 @@ impl<I: Id> Term<I> {
 /// - **Fairness.** The gate can return `Pending` before any item until its task has yielded to the runtime, so that a node in that task
 ///   keeps its lease. So `now_or_never` can miss an item that is ready, and `biased` gives the gate no strict priority in `select!`.
 ///   As with tokio's channels, do not drive it with a nested executor on one of the runtime's threads.
-/// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing an item. However, a request that the
-///   input has in flight at the end of the term is cancelled, so the source must deliver that item again.
+/// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing an item. However, at the end of the
+///   term, the input's requests in flight and the items that it has prefetched are dropped with it, so the source must deliver those
+///   [again](crate::guide::leadership#prefetching-and-redelivery).
 #[pin_project]
 #[must_use = "streams do nothing unless polled"]
 pub struct Gate<S, I = NodeId> {

@@ -155,11 +155,7 @@ pub enum ConfigError {
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::InvalidId { field, id, len } => write!(
-                f,
-                "{field}: {id:?} ({len} bytes): it must have 1 to {} bytes and no white space",
-                NodeId::MAX_LEN
-            ),
+            Self::InvalidId { field, id, len } => write_invalid_id(f, field, id, *len),
             Self::DuplicateNode { node } => write!(
                 f,
                 "nodes: {node} is listed twice: each node must be listed once"
@@ -277,3 +273,19 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 debug_as_display!(ConfigError);
+
+fn write_invalid_id(f: &mut fmt::Formatter<'_>, field: &str, id: &str, len: usize) -> fmt::Result {
+    let max = NodeId::MAX_LEN;
+    let fitting = (0..=max).rev().find_map(|end| id.get(..end));
+    let id = fitting.unwrap_or_default();
+    write!(
+        f,
+        "{field}: {id:?} ({len} bytes): it must have 1 to {max} bytes and no white space"
+    )?;
+    if len > max {
+        f.write_str(
+            "; choose a shorter id, and if the id is also the address, use a short host name, such as POD.SERVICE in Kubernetes",
+        )?;
+    }
+    Ok(())
+}

@@ -17,6 +17,8 @@ fn a_name_is_1_to_63_bytes_without_white_space() {
             let start: String = name.chars().take(63).collect();
             let value = format!("{start:?} ({} bytes)", name.len());
             explains(&error, [field, &value, "1 to 63 bytes and no white space"]);
+            let has_remedy = error.to_string().contains("use a short host name");
+            assert_eq!(has_remedy, name == long, "{error}");
             let expected = ConfigError::InvalidId {
                 field,
                 id: start,

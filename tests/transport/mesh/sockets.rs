@@ -93,6 +93,18 @@ async fn meshes_connect_over_pipes_and_disconnect_when_one_closes() {
     .await;
 }
 
+/// The security page says so, because an alert on any refusal would fire at each start.
+#[tokio::test(start_paused = true)]
+async fn a_healthy_start_counts_a_refusal_if_both_nodes_dial() {
+    let builders = [(1, 2), (2, 1)]
+        .map(|(id, peer)| plain(id).secret("x".repeat(32)).peer(peer, "the other one"));
+    let mut net = net(builders, Pipes::pair());
+    net.during("the start", tokio::time::sleep(SHORT * 2)).await;
+    assert!(net.all_connected());
+    let stats: Vec<_> = net.0.iter().map(|site| site.mesh.stats()).collect();
+    assert!(stats.iter().any(|it| it.refused() > 0), "{stats:?}");
+}
+
 /// A tokio socket seems empty to a task that has used up its budget.
 #[tokio::test(start_paused = true)]
 async fn a_busy_task_gets_the_last_message_of_a_peer_before_a_failed_write() {

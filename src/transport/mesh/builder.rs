@@ -158,7 +158,7 @@ impl<I, M> MeshBuilder<I, M> {
     /// [`PeerAddr`] lists the supported formats. [`build`](Self::build) binds the listener, and blocks while it
     /// resolves a host name. With port 0, the operating system chooses a free port, which [`Mesh::local_addr`] returns.
     /// Debian and Ubuntu resolve a host's own name to `127.0.1.1`, which other hosts cannot reach, so listen on
-    /// `0.0.0.0:PORT` there.
+    /// `[::]:PORT` there. That address serves both IPv6 and IPv4, and also works on a host without IPv6.
     ///
     /// For a Unix socket, `build` creates the file, and the mesh removes it when it is closed or dropped:
     /// - A stale socket file that a dead process left behind is replaced.

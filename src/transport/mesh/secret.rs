@@ -73,7 +73,7 @@ impl<I, M> MeshBuilder<I, M> {
     /// use streamraft::transport::Mesh;
     ///
     /// let secret = std::fs::read_to_string("/run/secrets/peers")?;
-    /// let mesh = Mesh::builder("orders", NodeId::new("a")?).listen("0.0.0.0:7000").secret(secret).build()?;
+    /// let mesh = Mesh::builder("orders", NodeId::new("a")?).listen("[::]:7000").secret(secret).build()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn secret(mut self, secret: impl AsRef<str>) -> Self {

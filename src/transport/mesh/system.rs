@@ -47,9 +47,9 @@ pub(super) fn listen(addr: &PeerAddr) -> io::Result<Sockets> {
 pub(crate) fn listen_at_name(name: &str) -> io::Result<std::net::TcpListener> {
     let addrs = route::resolve(name).map_err(|error| {
         let remedy = if PeerAddr::from(name).is_malformed() {
-            format!("write {name:?} as HOST:PORT, such as 0.0.0.0:7001")
+            format!("write {name:?} as HOST:PORT, such as [::]:7001")
         } else {
-            "correct the host name, or listen on 0.0.0.0".to_owned()
+            "correct the host name, or listen on [::]".to_owned()
         };
         io::Error::new(error.kind(), format!("{error}: {remedy}"))
     })?;

@@ -3,6 +3,8 @@
 //! Every wait has a generous limit. No test waits by sleeping.
 
 mod absence;
+#[cfg(target_os = "linux")]
+mod any_address;
 mod certs;
 mod closing;
 mod connecting;
@@ -15,6 +17,8 @@ mod groups;
 mod metrics;
 #[cfg(target_os = "linux")]
 mod mistakes;
+#[cfg(target_os = "linux")]
+mod namespace;
 mod net;
 mod payloads;
 mod peers;

@@ -1,4 +1,4 @@
-//! Tells a `Dialer` which failed dials deserve no warning. Only the log depends on this.
+//! Tells a `Dialer` which failed dials and lost connections deserve no warning. Only the log depends on this.
 //!
 //! A dialer sees neither the connections that peers have opened nor the node's messages, whereas the `Connections` that polls it sees
 //! both. Any combinator may sit between the two, so the knowledge is passed in a task-local value for the duration of a poll.
@@ -39,6 +39,12 @@ impl Presence {
 pub(super) fn is_excused(peer: &impl Hash) -> bool {
     let is_excused = |it: &Presence| it.discovers_peers || it.connected.contains(&hash(peer));
     CURRENT.try_with(is_excused).unwrap_or(false)
+}
+
+/// Whether the transport that is polling the caller finds its peers in a register.
+#[cfg(feature = "tcp")]
+pub(super) fn discovers_peers() -> bool {
+    CURRENT.try_with(|it| it.discovers_peers).unwrap_or(false)
 }
 
 fn hash(peer: &impl Hash) -> u64 {

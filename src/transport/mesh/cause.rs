@@ -74,6 +74,14 @@ impl Cause {
         )
     }
 
+    /// Whether something has accepted the connection at the peer's address.
+    pub(super) fn is_port_open(self) -> bool {
+        !matches!(
+            self,
+            Self::Malformed | Self::Unresolved | Self::Refused | Self::Network
+        )
+    }
+
     /// The cause in words, and the remedy.
     pub(super) fn texts(self) -> (&'static str, &'static str) {
         match self {
@@ -91,11 +99,11 @@ impl Cause {
             ),
             Self::Network => (
                 "its address cannot be reached",
-                "check the address, the peer's host, the route and the firewalls",
+                "check that the peer runs, and check its address, the route and the firewalls",
             ),
             Self::Handshake => (
                 "its port is open, but no node answers",
-                "check whether the port belongs to another program, or the peer is stalled",
+                "check that the peer runs and what it logs, and whether it is stalled or the port belongs to another program",
             ),
             #[cfg(feature = "tls")]
             Self::PeerCertificate => (

@@ -447,7 +447,7 @@ impl<M> Drop for Connection<M> {
 /// `false` for other sockets, which cannot do that.
 fn reset_on_drop(io: &dyn Io) -> bool {
     #[cfg(feature = "__rustls")]
-    if let Some(below) = super::key::below(io).or(super::peek::below(io)) {
+    if let Some(below) = super::key::below(io) {
         return reset_on_drop(below);
     }
     let io: &dyn Any = io;

@@ -165,6 +165,13 @@ pub(super) fn below(io: &dyn Io) -> Option<&dyn Io> {
     below.map(|io| &**io)
 }
 
+/// The connection that TLS encrypts, if this node has accepted it.
+pub(super) fn below_accepted(io: &mut dyn Io) -> Option<&mut Box<dyn Io>> {
+    let io: &mut dyn Any = io;
+    let stream = io.downcast_mut::<server::TlsStream<Box<dyn Io>>>()?;
+    Some(stream.get_mut().0)
+}
+
 /// Lets a peer show any key, and checks that the peer can sign with it.
 #[derive(Debug)]
 struct AnyKey(WebPkiSupportedAlgorithms);

@@ -1,4 +1,4 @@
-//! When a mesh or a dialer warns about a peer without a connection, and when it stays quiet.
+//! When a mesh or a dialer warns about a peer without a lasting connection, and when it stays quiet.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -11,7 +11,7 @@ use streamraft::codec::FrameCodec;
 use streamraft::register_election::ReplicaId;
 use streamraft::transport::{Acceptor, Contacts, Dialer, PeerAddr, PeerSocket, Router};
 use support::traces::{Log, listen};
-use tokio::io::{DuplexStream, duplex};
+use tokio::io::{DuplexStream, copy_bidirectional, duplex};
 use tokio::task::JoinHandle;
 use tracing::Level;
 
@@ -19,6 +19,7 @@ use crate::mesh::certs::{Ca, name};
 use crate::mesh::net::*;
 
 const ABSENT: &str = "no connection with a peer";
+const CLOSING: &str = "connections with a peer keep closing";
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -31,6 +32,8 @@ enum Kind {
 struct Network {
     kind: Kind,
     listeners: Arc<Mutex<BTreeMap<String, mpsc::UnboundedSender<DuplexStream>>>>,
+    /// A proxy cuts each connection after this time.
+    cuts_after: Option<Duration>,
 }
 
 /// A node that is killed when this value is dropped.
@@ -52,8 +55,17 @@ impl Network {
         incoming
     }
 
+    fn pipe(&self) -> (DuplexStream, DuplexStream) {
+        let Some(time) = self.cuts_after else {
+            return duplex(4096);
+        };
+        let ((here, mut near), (mut far, there)) = (duplex(4096), duplex(4096));
+        tokio::spawn(async move { timeout(time, copy_bidirectional(&mut near, &mut far)).await });
+        (here, there)
+    }
+
     fn dial(&self, addr: &PeerAddr) -> io::Result<DuplexStream> {
-        let ((here, there), listeners) = (duplex(4096), self.listeners.lock().unwrap());
+        let ((here, there), listeners) = (self.pipe(), self.listeners.lock().unwrap());
         let sent = listeners
             .get(&addr.to_string())
             .and_then(|it| it.unbounded_send(there).ok());
@@ -97,7 +109,15 @@ impl Network {
 async fn with_each_kind(level: Level, scenario: impl AsyncFn(Network, Log)) {
     for kind in [Kind::Mesh, Kind::Dialer] {
         let ((log, _guard), listeners) = (listen(level), Arc::default());
-        scenario(Network { kind, listeners }, log).await;
+        scenario(
+            Network {
+                kind,
+                listeners,
+                cuts_after: None,
+            },
+            log,
+        )
+        .await;
     }
 }
 
@@ -144,6 +164,55 @@ async fn rolling_restarts_and_port_scans_cause_no_warning() {
             nodes.pop_front();
             wait(12).await;
             nodes.push_back(network.start(id, 1..=3));
+        }
+        assert_count(&log, "WARN", 0);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_that_keep_closing_are_reported_at_growing_intervals() {
+    for millis in [60, 1_500] {
+        with_each_kind(Level::WARN, async |mut network, log| {
+            network.cuts_after = Some(Duration::from_millis(millis));
+            let _nodes = (network.start(1, [2]), network.start(2, [1]));
+            wait(19).await;
+            assert_count(&log, "WARN", 0);
+            wait(21).await;
+            assert_count(&log, "peer=1", 1);
+            assert_count(&log, "peer=2", 1);
+            wait(300).await;
+            assert_count(&log, CLOSING, 4);
+            assert_count(&log, "WARN", 4);
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_that_close_rarely_or_belong_to_an_unlisted_node_cause_no_warning() {
+    with_each_kind(Level::WARN, async |mut network, log| {
+        network.cuts_after = Some(Duration::from_secs(30));
+        let _nodes = (network.start(1, [2]), network.start(2, [1]));
+        wait(600).await;
+        assert_count(&log, "WARN", 0);
+        network.cuts_after = Some(Duration::from_millis(60));
+        let _unlisted = network.start(3, [1]);
+        wait(60).await;
+        assert_count(&log, "peer=1", 1);
+        assert_count(&log, "peer=3", 0);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn quick_restarts_do_not_count_as_connections_that_keep_closing() {
+    with_each_kind(Level::WARN, async |network, log| {
+        let _node = network.start(1, [2]);
+        for _ in 0..30 {
+            wait(2).await;
+            let _peer = network.start(2, [1]);
+            wait(3).await;
         }
         assert_count(&log, "WARN", 0);
     })

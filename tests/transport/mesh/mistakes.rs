@@ -2,23 +2,23 @@
 //!
 //! This prints the warnings of each row: `cargo test --test transport mistakes:: -- --include-ignored --nocapture`.
 
-use std::process::Command;
-use std::{env, fs, thread};
+use std::thread;
 
 use futures::future;
 use streamraft::transport::MeshTls;
-use support::folder::Folder;
 use support::traces::listen;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, copy_bidirectional};
 use tokio::time::sleep;
 use tracing::{Instrument, Level};
 
 use crate::mesh::certs::{Ca, name};
+use crate::mesh::namespace::is_isolated;
 use crate::mesh::net::*;
 
 const REFUSED: &str = "nothing listens at its address";
 const MALFORMED: &str = "for 0s: its address is malformed";
 const LOOPBACK: &str = "for 0s: |this node listens only on loopback";
+const ONLY_IPV4: &str = "this node listens only on IPv4|listen on [::]";
 const OTHER_SECRET: &str = "the peer has a different secret|peer=3";
 const OTHER_CA: &str = "rejects the peer's certificate|this node's CA|peer=3";
 const OTHER_PROGRAM: &str = "the port belongs to another program|peer=3";
@@ -32,13 +32,17 @@ const ROWS: &[Row] = &[
     ("no mistake, with certificates", "", |all| certify(all, |ca| ca.tls(3))),
     ("restart of 12 s", "", |[.., c]| c.runs = &[(0, 5), (12, FOREVER)]),
     ("one node can only dial out", "", |[.., c]| c.listen = "127.0.0.1:0".into()),
+    ("late start behind sidecars", "", |all| { each(all, Host::add_sidecar); all[2].runs = &[(2, FOREVER)]; }),
     ("not started", REFUSED, |[.., c]| c.runs = &[]),
     ("goes down for good", REFUSED, |[.., c]| c.runs = &[(0, 5)]),
     ("wrong port", REFUSED, |all| each(all, |it| it.listen = it.listen.replace(":7", ":8"))),
     ("two nodes can only dial out", REFUSED, |all| each(&mut all[1..], |it| it.listen = "0.0.0.0:0".into())),
     ("listens on loopback", LOOPBACK, |all| each(all, |it| it.move_to("10.9.0.1"))),
     ("own name is 127.0.1.1", LOOPBACK, |all| each(all, |it| { it.move_to("peer.test"); it.listen = it.addr.replace("peer", "own"); })),
-    ("packets are dropped", "cannot be reached|timed out|firewall|peer=3", |[.., c]| c.program = Program::Drops),
+    ("peers have only IPv6", ONLY_IPV4, |all| each(all, |it| { it.listen = it.addr.replace("127.0.0.1", "0.0.0.0"); it.move_to("six.test"); })),
+    ("packets are dropped", "cannot be reached|timed out|the peer runs|firewall|peer=3", |[.., c]| c.program = Program::Drops),
+    ("not started, and no route to its other address", REFUSED, |[.., c]| { c.move_to("dual.test"); c.runs = &[]; }),
+    ("not started, and its other address drops packets", REFUSED, |[.., c]| { c.move_to("two.test"); c.listen = c.listen.replace(".1:", ".2:"); c.program = Program::Drops; }),
     ("unknown name", "its host name does not resolve", |all| each(all, |it| it.move_to("nowhere.test"))),
     ("no port", MALFORMED, |all| each(all, |it| it.addr = format!("127.0.0.{}", it.id))),
     ("URL", MALFORMED, |all| each(all, |it| it.addr.insert_str(0, "http://"))),
@@ -79,6 +83,8 @@ struct Host {
     /// Seconds down, then seconds up.
     runs: &'static [(u64, u64)],
     program: Program,
+    /// A proxy at `addr` forwards to `listen`.
+    has_sidecar: bool,
 }
 
 fn each(hosts: &mut [Host], change: fn(&mut Host)) {
@@ -104,11 +110,33 @@ impl Host {
             tls: None,
             runs: &[(0, FOREVER)],
             program: Program::Node,
+            has_sidecar: false,
         }
     }
 
     fn move_to(&mut self, host: &str) {
         self.addr = self.addr.replace("127.0.0.1", host);
+    }
+
+    fn add_sidecar(&mut self) {
+        self.move_to("10.9.0.1");
+        self.has_sidecar = true;
+    }
+
+    fn start_sidecar(&self) {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(self.addr.parse().unwrap()).unwrap();
+        let (listener, node) = (
+            socket.listen(16).unwrap(),
+            self.listen.parse::<SocketAddr>().unwrap(),
+        );
+        tokio::spawn(async move {
+            while let Ok((mut client, _)) = listener.accept().await {
+                tokio::spawn(async move {
+                    copy_bidirectional(&mut client, &mut TcpStream::connect(node).await?).await
+                });
+            }
+        });
     }
 
     async fn run(&self, all: &[Self]) {
@@ -156,6 +184,8 @@ async fn is_explained(number: u64, (mistake, parts, change): Row) -> bool {
     let (log, _guard) = listen(Level::INFO);
     let mut all = [1, 2, 3].map(|id| Host::new(number, id));
     change(&mut all);
+    let proxied = all.iter().filter(|it| it.has_sidecar);
+    proxied.for_each(Host::start_sidecar);
     let runs = all
         .iter()
         .zip(1..)
@@ -178,47 +208,16 @@ async fn is_explained(number: u64, (mistake, parts, change): Row) -> bool {
     warnings.iter().any(is_true) && !warnings.iter().any(blames_wrongly)
 }
 
-/// Runs the test again in namespaces with a second address, their own host names, and no DNS. Returns `true` there.
-fn is_isolated(test: &str) -> bool {
-    const INSIDE: &str = "STREAMRAFT_TEST_MISTAKES";
-    const SETUP: &str = "ip link set lo up; ip addr add 10.9.0.1/32 dev lo; mount --bind hosts /etc/hosts
-        if [ -e /etc/nsswitch.conf ]; then mount --bind nsswitch /etc/nsswitch.conf; fi; exec \"$0\" \"$@\"";
-    if env::var_os(INSIDE).is_some() {
-        return true;
-    }
-    if support::can_unshare("-rnm ip link set lo up") {
-        let (folder, own) = (
-            Folder::new(),
-            support::program::own_test(module_path!(), test),
-        );
-        fs::write(
-            folder.join("hosts"),
-            "127.0.1.1 own.test\n10.9.0.1 peer.test\n",
-        )
-        .unwrap();
-        fs::write(folder.join("nsswitch"), "hosts: files\n").unwrap();
-        let mut command = Command::new("unshare");
-        command
-            .args(["-rnm", "sh", "-ec", SETUP])
-            .arg(own.get_program())
-            .args(own.get_args());
-        let output = command
-            .env(INSIDE, "1")
-            .current_dir(&*folder)
-            .output()
-            .unwrap();
-        let [stdout, stderr] =
-            [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-        println!("{stdout}");
-        assert!(stdout.contains("ok. 1 passed"), "{stderr}");
-    }
-    false
-}
+/// A second address, host names of its own, and no DNS. There is no route to `fd00::1`.
+const SETUP: &str = "ip addr add 10.9.0.1/32 dev lo
+    printf '%s %s.test\\n' 127.0.1.1 own 10.9.0.1 peer ::1 six 127.0.0.1 dual fd00::1 dual 127.0.0.1 two 127.0.0.2 two > hosts
+    mount --bind hosts /etc/hosts; export RESOLV_MULTI=on
+    if [ -e /etc/nsswitch.conf ]; then echo 'hosts: files' > nsswitch; mount --bind nsswitch /etc/nsswitch.conf; fi";
 
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn a_warning_names_the_cause_of_each_mistake() {
-    if !is_isolated("a_warning_names_the_cause_of_each_mistake") {
+    if !is_isolated(SETUP) {
         return;
     }
     let start =

@@ -22,6 +22,7 @@ mod namespace;
 mod net;
 mod payloads;
 mod peers;
+mod proxy_header;
 mod second;
 mod secret;
 mod secret_settings;

@@ -44,9 +44,9 @@ use peer::{DialContext, DialedPeer};
 /// - **Logs.** A failed handshake and an unexpected id are logged at `WARN`, once when they start and once when they have
 ///   cleared. A peer that is unreachable or does not answer in time is logged once at `INFO`. So is a peer whose connections keep closing right after the
 ///   handshake, with reminders at growing intervals.
-/// - **Absent peers.** A peer that stays unreachable gets the same [warnings](crate::guide::troubleshooting#connections-and-credentials)
+/// - **Absent peers.** A peer that stays unreachable, or whose connections keep closing, gets the same [warnings](crate::guide::troubleshooting#connections-and-credentials)
 ///   as in a `Mesh`, except those about the listener.
-///   If `Connections` polls the dialer, they leave out peers that have dialed this node, and peers from a register.
+///   If `Connections` polls the dialer, peers from a register get no warning, and a peer that has dialed this node is not absent.
 /// - **Wakeups.** Sockets, timers, dropped connections and [`DialerHandle`] wake the task that last polled the stream.
 ///   Polling requires a tokio runtime with the time driver enabled.
 /// - **Closing.** The stream never ends. Dropping the dialer cancels its attempts. Connections that it has yielded stay open.

@@ -19,7 +19,7 @@ use crate::transport::mesh::cause::Cause;
 use crate::transport::mesh::route::Route;
 use crate::transport::mesh::sockets::{Opening, Sockets};
 use crate::transport::mesh::streams::{Handshake, PeerSocket};
-use crate::transport::presence::is_excused;
+use crate::transport::presence::{discovers_peers, is_excused};
 use crate::types::id::Id;
 
 type BeginHandshake<'a, I, C> = Box<dyn FnMut(I, PeerSocket) -> Handshake<'a, (I, C)> + Send + 'a>;
@@ -214,6 +214,9 @@ impl<'a, I: Id, C> DialedPeer<'a, I, C> {
         self.brief_connections = times;
         if times > 1 && times.is_power_of_two() {
             tracing::info!(peer = ?id, times, "every connection closes right after the handshake: see the log of this peer");
+        }
+        if self.is_listed && !discovers_peers() {
+            (context.absences).on_loss(&mut self.absence, id, &self.addr, None, now());
         }
         self.retry_later(context);
     }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use metrics::{Label, counter, gauge, histogram};
 
+use crate::diagnostics::help::describe_metrics;
 use crate::runtime::clock::now;
 use crate::types::id::Id;
 use crate::types::state::{NodeState, Stats};
@@ -137,6 +138,7 @@ impl<I: Id> ElectionReporter<I> {
     }
 
     fn set_gauges(&self, state: &NodeState<I>, stats: &Stats) {
+        describe_metrics();
         gauge!("streamraft_promise_seconds", self.labels()).set(self.promise);
         gauge!("streamraft_term", self.labels()).set(state.term() as f64);
         gauge!("streamraft_voters", self.labels()).set(state.voters().len() as f64);

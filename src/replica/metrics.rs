@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use metrics::{Label, counter, gauge, histogram};
 
+use crate::diagnostics::help::describe_metrics;
 use crate::diagnostics::metrics::ElectionReporter;
 use crate::leadership::Jobs;
 use crate::register_election::{Election, ReplicaId};
@@ -77,6 +78,7 @@ impl ShareReporter {
         let (gaps, labels) = (election.take_share_gaps(), || self.labels.clone());
         let has_changed = self.counts.replace((owned, free)) != Some((owned, free));
         if has_changed {
+            describe_metrics();
             gauge!("streamraft_shares_owned", labels()).set(owned as f64);
             gauge!("streamraft_shares_free", labels()).set(free.unwrap_or(0) as f64);
         }
@@ -97,6 +99,7 @@ pub(super) fn report_schedule(
     due: Option<u64>,
     succeeded_at: Option<u64>,
 ) {
+    describe_metrics();
     let mut labels = labels(jobs);
     labels.push(Label::new("name", Arc::clone(name)));
     let seconds = |time: u64| time as f64 / 1_000.0;

@@ -3,6 +3,7 @@
 mod compose;
 mod links;
 mod log_targets;
+mod metrics;
 mod no_leader;
 mod package;
 mod paper;

@@ -154,6 +154,7 @@ impl<I: Id + Send + Sync + 'static> Snapshots<I> {
     fn report(&self) {
         #[cfg(feature = "metrics")]
         {
+            crate::diagnostics::help::describe_metrics();
             let service = self.leadership.jobs().service.clone().unwrap_or_default();
             let labels = vec![metrics::Label::new("service", service)];
             metrics::gauge!("streamraft_log_snapshot_failures", labels).set(self.failures);

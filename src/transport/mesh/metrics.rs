@@ -6,6 +6,7 @@ use std::time::Instant;
 use metrics::{counter, gauge};
 
 use super::{Mesh, MeshBuilder};
+use crate::diagnostics::help::describe_metrics;
 use crate::diagnostics::metrics::{INTERVAL, ServiceLabel};
 use crate::runtime::clock::{OptionalAlarm, now};
 use crate::types::message::Payload;
@@ -52,6 +53,7 @@ impl MeshReporter {
             return Poll::Pending;
         }
         self.due = Some(now() + INTERVAL);
+        describe_metrics();
         Poll::Ready(self.service.clone())
     }
 }

@@ -4,13 +4,14 @@
 groups:
   - name: streamraft
     rules:
-      # Replace `orders` with the name of your service and `production` with its namespace, and repeat the second line for each
-      # further namespace. If your metrics have no namespace, leave `production` as it is.
+      # Replace `orders` with the name of your service and `production` with its namespace, and repeat the last line for each
+      # further namespace. That line has no effect if your metrics have no namespace.
       # The gauge is 1 only while a node holds the lease, so this alert also fires if the nodes name a leader that has no lease.
       - alert: StreamraftNoLeader
         expr: |
           sum by (namespace, service) (streamraft_is_leader) == 0
-          or absent(streamraft_is_leader{service="orders", namespace="production"}) unless on (service) streamraft_is_leader{namespace=""}
+          or absent(streamraft_is_leader{service="orders"})
+          or absent(streamraft_is_leader{service="orders", namespace="production"}) and on (service) streamraft_is_leader{namespace!=""}
         for: 1m
         annotations:
           summary: No node of {{ $labels.service }} holds the lease, or none reports metrics.
@@ -54,10 +55,9 @@ groups:
           summary: Node {{ $labels.instance }} of {{ $labels.service }} cannot reach any of its peers.
 
       # With a witness, subtract 2 instead of 1, because a witness votes but has no connection.
-      # The wait outlasts a rollout, during which one peer after another is down.
+      # Fires if a peer was missing for more than 5 of the last 10 minutes, as in a crash loop, but not in two rollouts.
       - alert: StreamraftPeerUnreachable
-        expr: streamraft_connected_peers < streamraft_voters - 1
-        for: 5m
+        expr: count_over_time((streamraft_connected_peers < streamraft_voters - 1)[10m:15s]) > 20
         annotations:
           summary: Node {{ $labels.instance }} of {{ $labels.service }} cannot reach one of its peers.
 
@@ -66,7 +66,7 @@ groups:
         expr: streamraft_certificate_expiry_seconds < 14 * 24 * 3600
         for: 1m
         annotations:
-          summary: The certificate of node {{ $labels.instance }} of {{ $labels.service }} expires soon.
+          summary: The certificate of node {{ $labels.instance }} of {{ $labels.service }}, or its intermediate CA, expires soon.
 
       # This alert has no `for`, because the job may stop within seconds.
       - alert: StreamraftRegisterUnreachable
@@ -81,10 +81,10 @@ groups:
         annotations:
           summary: The schedule {{ $labels.name }} of {{ $labels.service }} is overdue.
 
-      # Replace 20 with your number of shares. The wait outlasts a rollout, in which new replicas own shares before they are scraped.
+      # Replace 20 with your number of shares. Fires if a share was missing for more than 7 of the last 10 minutes, because
+      # in a rollout, new replicas own shares before they are scraped.
       - alert: StreamraftShareUnowned
-        expr: sum by (namespace, service) (streamraft_shares_owned) < 20
-        for: 5m
+        expr: count_over_time((sum by (namespace, service) (streamraft_shares_owned) < 20)[10m:15s]) > 28
         annotations:
           summary: A share of {{ $labels.service }} has no owner.
 

@@ -40,12 +40,13 @@ const HEALTHY: &str = "
 
 /// A situation, all alerts that fire at any time, and the series that differ from the healthy ones.
 #[rustfmt::skip]
-const CASES: [(&str, &str, &str); 27] = [
+const CASES: [(&str, &str, &str); 29] = [
     ("a healthy cluster", "", ""),
     ("a register, whose followers have fewer connections", "", "abc voters 0x20; bc connected_peers 1x20"),
     ("a restart of the leader", "", "a is_leader 1x4 0x15; b is_leader 0x5 1x14; abc term 7x5 8x14; bc connected_peers 2x4 1 2x14"),
     ("one failed run and a brief lag", "", "a job_failures_total,reason='error' 0x9 1x10; b log_lag_entries 0x9 5000 5000 0x8"),
     ("one node is killed", "PeerUnreachable", "c connected_peers 2x9 stale; c is_leader 0x9 stale; ab connected_peers 2x9 1x10"),
+    ("a peer in a crash loop", "PeerUnreachable", "ab connected_peers 2x4 1x2 2 1x2 2 1x2 2 1x2 2"),
     ("two nodes are killed", "NoLeader PeerUnreachable",
         "ab connected_peers 2x9 stale; ab term 7x9 stale; a is_leader 1x9 stale; b is_leader 0x9 stale; c connected_peers 2x9 0x10"),
     ("no node reports its role", "NoLeader", "a is_leader 1x9 stale; bc is_leader 0x9 stale"),
@@ -66,6 +67,7 @@ const CASES: [(&str, &str, &str); 27] = [
     ("an outage has just begun", "RegisterUnreachable", "a outage_remaining_seconds 0x19 12"),
     ("a stuck schedule", "ScheduleOverdue", "abc schedule_next_run_timestamp_seconds,name='mail' 60x20"),
     ("a lost share", "ShareUnowned", "c shares_owned 6x9 5x10"),
+    ("a share keeps losing its owner", "ShareUnowned", "c shares_owned 6x4 5x3 6 5x3 6 5x3 6 5"),
     ("a lagging node", "StateOutOfSync", "c log_lag_entries 0+500x20"),
     ("differing states", "StateOutOfSync", "a log_differing_replicas 0x9 1x10"),
     ("a stuck follower that lacks a few entries", "FollowerStuck", "a log_stuck_followers 0x9 1x10"),
@@ -175,7 +177,7 @@ fn another_namespace_neither_hides_nor_causes_an_alert() {
     evaluate("1m", &[&faults[..], &others].concat());
 }
 
-/// The samples, 15 s apart, while the nodes restart in this order, one per `period` of samples. Each node misses three scrapes. It
+/// The samples, 15 s apart, while the nodes restart in this order, one per `period` of samples. Each node misses four scrapes. It
 /// leads when it is stopped, which causes the most elections.
 fn rollouts(order: &str, period: usize) -> String {
     const FIRST: usize = 20;
@@ -183,7 +185,7 @@ fn rollouts(order: &str, period: usize) -> String {
     let mut lines = BTreeMap::<_, String>::new();
     for sample in 0..=80_usize {
         let stopped = sample.checked_sub(FIRST).map_or(0, |it| it / period + 1);
-        let is_between = stopped == 0 || (sample - FIRST) % period >= 3;
+        let is_between = stopped == 0 || (sample - FIRST) % period >= 4;
         let down = (!is_between).then(|| order.get(stopped - 1)).flatten();
         let mut successors = order.iter().cycle().skip(stopped.min(order.len()));
         let leader = successors.find(|it| Some(*it) != down);
@@ -210,7 +212,7 @@ fn rollouts(order: &str, period: usize) -> String {
 
 #[test]
 fn two_rollouts_within_ten_minutes_fire_nothing() {
-    let plans = [("cbacba", 3), ("abccba", 3), ("cbacba", 4), ("cbacba", 6)];
+    let plans = [("cbacba", 4), ("abccba", 4), ("cbacba", 5), ("cbacba", 6)];
     let groups = plans.map(|(order, period)| {
         let series = input_series("production", &rollouts(order, period));
         test_group(&format!("{order}, {period}"), "15s", &series, "", "")

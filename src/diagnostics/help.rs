@@ -34,7 +34,7 @@ const METRICS: &[(Kind, &str, &str)] = &[
     (Kind::Gauge, "streamraft_log_snapshot_failures", "The snapshots in a row that have failed on this node."),
     (Kind::Gauge, "streamraft_voters", "The voters in the peer list, including a witness."),
     (Kind::Gauge, "streamraft_connected_peers", "The peers with which this node has a connection."),
-    (Kind::Gauge, "streamraft_certificate_expiry_seconds", "The time until this node's certificate expires."),
+    (Kind::Gauge, "streamraft_certificate_expiry_seconds", "The time until this node's certificate, or an intermediate CA that it needs, expires."),
     (Kind::Counter, "streamraft_dropped_messages_total", "Discarded messages, by reason."),
     (Kind::Counter, "streamraft_refused_connections_total", "Refused connections."),
 ];

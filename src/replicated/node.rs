@@ -128,7 +128,7 @@ impl<T: StateMachine> Replicated<T> {
         })
     }
 
-    /// Serves [`RemoteClient`](super::RemoteClient)s that know `secret`, on an address such as `0.0.0.0:7001` or on a port.
+    /// Serves [`RemoteClient`](super::RemoteClient)s that know `secret`, on an address such as `[::]:7001` or on a port.
     ///
     /// The connections are encrypted. The secret lets a client write and read, but not vote, so it must differ from that of the peers. To
     /// rotate it, list the old and the new one, separated by a comma. If many clients connect, idle connections

@@ -54,7 +54,7 @@ const EXPIRES_SOON: u64 = 14;
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let tls = MeshTls::from_pem_files("tls/ca.pem", "tls/a.pem", "tls/a.key")?;
 /// let mesh = Mesh::builder("orders", NodeId::new("a")?)
-///     .listen("0.0.0.0:7000")
+///     .listen("[::]:7000")
 ///     .peer(NodeId::new("b")?, "b.internal:7000")
 ///     .tls(tls)
 ///     .build()?;

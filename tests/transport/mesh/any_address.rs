@@ -36,7 +36,8 @@ fn has_ipv6() -> bool {
     if !has_ipv6 {
         support::skip("ipv6", "the kernel needs IPv6");
     }
-    has_ipv6
+    // A container can allow namespaces, but mount `/proc/sys` read-only.
+    has_ipv6 && support::can_unshare("-rn sh -c 'echo 0 > /proc/sys/net/ipv6/bindv6only'")
 }
 
 #[test]

@@ -137,7 +137,7 @@ impl<I: Id> Election<I> {
             }
             (true, false) => {
                 if !self.is_blank() {
-                    self.invite(from, message);
+                    self.invite(now, from, message);
                 }
                 Err(Rejection::Stranger)
             }
@@ -207,11 +207,15 @@ impl<I: Id> Election<I> {
         Ok(())
     }
 
-    /// A new node asks whether it could found a cluster. Tells it that there is one.
-    fn invite(&mut self, from: &I, message: &Message<I>) {
+    /// Tells a new node that asks for a pre-vote that a cluster already exists.
+    fn invite(&mut self, now: Timestamp, from: &I, message: &Message<I>) {
         let MessageKind::PreVoteRequest { round, .. } = message.kind else {
             return;
         };
+        if self.index_of(from).is_some() {
+            // This member has lost its disk, and may be the only voter that can lead.
+            self.note_lagging_candidate(now);
+        }
         let removed = self.peers.iter().filter(|peer| peer.removed).count();
         let index = match self.peers.binary_search_by(|peer| peer.id.cmp(from)) {
             Ok(index) => index,

@@ -4,21 +4,34 @@
 //! requests, and shows itself as a candidate. It orders a voter to take over as soon as that voter has caught up. The rules for granting
 //! votes and for committing entries apply unchanged.
 //!
-//! A voter does not wait until it has refused a candidate, because the other nodes may be learners, as they are during a recovery.
+//! A stand-in blocks the election of every voter that it cannot reach, because its followers withhold their votes. So a voter campaigns
+//! only while it hears a node that needs its log, or while the voters must change, as they do during a recovery.
 
-use super::Election;
+use super::peer::{Delivery, Reply};
 #[cfg(feature = "raft")]
-use super::peer::{Delivery, Peer, Request};
+use super::peer::{Peer, Request};
 use super::timer::Timer;
 use super::timestamp::Timestamp;
+use super::{Election, Role};
 use crate::diagnostics::no_leader::NoLeader;
 use crate::types::id::Id;
 #[cfg(feature = "raft")]
 use crate::types::message::MessageKind;
 use crate::types::state::NodeType;
 
-/// How many of its turns to campaign a voter leaves to the nodes that may lead.
-const TURNS_TO_SKIP: u8 = 2;
+/// The first turn to campaign that a voter may use to stand in. It leaves the earlier ones to the nodes that may lead.
+const FIRST_TURN: u8 = 3;
+
+/// What a voter that may not lead has seen since it last heard a leader or cast a vote.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct StandIn {
+    /// How often its turn to campaign has come, up to [`FIRST_TURN`].
+    turns: u8,
+    /// Whether it has refused a member with an older log since its last turn.
+    has_refused: bool,
+    /// Whether it may campaign until its next turn.
+    is_due: bool,
+}
 
 impl<I: Id> Election<I> {
     /// Allows this node to [stand in](Self::stands_in). The log above it must refuse requests meanwhile.
@@ -34,22 +47,80 @@ impl<I: Id> Election<I> {
     }
 
     pub(super) fn is_stand_in_due(&self) -> bool {
-        self.skipped_turns >= TURNS_TO_SKIP
+        self.stand_in.is_due
     }
 
-    /// Counts a turn in which this node was not allowed to campaign, and waits for the next one.
-    pub(super) fn skip_turn(&mut self, now: Timestamp) {
+    /// Whether this node could stand in: it may not lead, but has a vote and a log.
+    fn is_stand_in_eligible(&self) -> bool {
         let has_log = self.position.index > 0 && self.is_settled();
-        if self.settings.can_stand_in && has_log && self.is_voter() && !self.is_stand_in_due() {
-            self.skipped_turns += 1;
-            let wait = self.campaign_delay + self.patience();
-            self.timers.set(Timer::Campaign, now + wait);
+        self.settings.can_stand_in && has_log && self.is_voter()
+    }
+
+    /// Decides whether this node uses the turn that begins to stand in.
+    ///
+    /// A refusal counts for one turn only, because a node that needs the log keeps asking. Otherwise, a voter that has lost its link to that
+    /// node would campaign forever, and win the next failover.
+    pub(super) fn decide_stand_in(&mut self, now: Timestamp) {
+        if !self.is_stand_in_eligible() {
+            return;
+        }
+        let turns = (self.stand_in.turns + 1).min(FIRST_TURN);
+        // The nodes that need the log may be learners, or may not have started yet. Neither kind asks for a vote.
+        let must_change_voters =
+            self.is_alone() || self.has_request() || !self.membership().is_at_target();
+        let is_due = turns == FIRST_TURN && (self.stand_in.has_refused || must_change_voters);
+        self.stand_in = StandIn {
+            turns,
+            has_refused: false,
+            is_due,
+        };
+        if !is_due {
+            self.skip_turn(now);
+        }
+    }
+
+    /// Ends this node's campaign, if it has one, and waits for the next turn.
+    fn skip_turn(&mut self, now: Timestamp) {
+        if matches!(self.role, Role::Candidate(_)) {
+            self.reset(now);
+        }
+        let wait = self.campaign_delay + self.patience();
+        self.timers.set(Timer::Campaign, now + wait);
+        if self.stand_in.turns == FIRST_TURN {
+            self.remind_voters();
+        }
+    }
+
+    /// Sends the membership to the other voters, because a node asks for votes only if it knows that it is one. It may have missed its
+    /// promotion, or have restarted without its disk and without a peer list.
+    ///
+    /// The membership is attached to a refused vote. A candidate would mistake a refused pre-vote for a late response, and so for a
+    /// slow network.
+    fn remind_voters(&mut self) {
+        for index in 0..self.peers.len() {
+            if let Some(peer) = self.peers.get_mut(index).filter(|peer| peer.voter) {
+                peer.membership = Delivery::Pending;
+                self.reply(index, Reply::Vote { granted: false });
+            }
+        }
+    }
+
+    /// Records that this node has refused a member whose log is older. If this node has only been waiting for that, its next turn
+    /// comes at once, so that a standby that starts late does not wait for another election timeout.
+    pub(super) fn note_lagging_candidate(&mut self, now: Timestamp) {
+        if !self.is_stand_in_eligible() || self.stand_in.has_refused {
+            return;
+        }
+        self.stand_in.has_refused = true;
+        if self.stand_in.turns == FIRST_TURN && !self.stand_in.is_due {
+            let due = now + self.short_turn();
+            self.timers.set(Timer::Campaign, due);
         }
     }
 
     /// Restarts the wait, because another node leads or is about to.
     pub(super) fn postpone_stand_in(&mut self) {
-        self.skipped_turns = 0;
+        self.stand_in = StandIn::default();
     }
 
     /// Shows this elected node as a candidate without a leader, so that its owner starts no work and keeps warning of the outage.

@@ -96,6 +96,9 @@ impl<I: Id> Election<I> {
             self.reply(index, Reply::PreVote { round, granted });
             return granted;
         }
+        if request.position < self.position {
+            self.note_lagging_candidate(now);
+        }
         let outranks = self.outranks(&request);
         let granted = !outranks && self.would_vote_for(index, &request);
         let wins_tie = granted && self.wins_tie(index, &request);

@@ -3,8 +3,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use streamraft::Command;
+use streamraft::raft::LogLimits;
 use streamraft::sim::{Builder, Cluster, Event, Failure, Invariant, LogInput, LogNode, World};
+use streamraft::{Command, NodeType};
 use support::seeds::seeds;
 
 use crate::ms;
@@ -38,9 +39,20 @@ impl Invariant<LogNode<u64>> for NeverLead {
     }
 }
 
-/// The tie-breakers have the lowest ids, so they are the first in line to campaign.
+/// Nodes whose clients write at random times.
 pub(super) fn nodes(tie_breakers: u64, size: u64) -> Builder<LogNode<u64>> {
-    Cluster::logs(1..=size)
+    with_tie_breakers(Cluster::logs(1..=size), tie_breakers)
+}
+
+/// Nodes without clients, so that a node that is cut off keeps the newest log until the test writes.
+pub(super) fn idle_nodes(tie_breakers: u64, size: u64) -> Builder<LogNode<u64>> {
+    let nodes = Cluster::of(1..=size, |boot| LogNode::new(boot, LogLimits::default()));
+    with_tie_breakers(nodes, tie_breakers)
+}
+
+/// The tie-breakers have the lowest ids, so they are the first in line to campaign.
+fn with_tie_breakers(nodes: Builder<LogNode<u64>>, tie_breakers: u64) -> Builder<LogNode<u64>> {
+    nodes
         .config(move |config| {
             let can_lead = *config.node_id() > tie_breakers;
             config.can_lead(can_lead)
@@ -50,6 +62,29 @@ pub(super) fn nodes(tie_breakers: u64, size: u64) -> Builder<LogNode<u64>> {
 
 fn term(cluster: &Logs, id: u64) -> u64 {
     cluster.world().state(&id).unwrap().term()
+}
+
+fn role(cluster: &Logs, id: u64) -> NodeType {
+    cluster.world().state(&id).unwrap().node_type()
+}
+
+fn voters(cluster: &Logs, id: u64) -> &[u64] {
+    cluster.world().state(&id).unwrap().voters()
+}
+
+fn set_nodes(cluster: &mut Logs, id: u64, nodes: &[u64]) -> Result<(), Failure> {
+    let request = LogInput::Command(Command::SetNodes(nodes.to_vec()));
+    assert_eq!(cluster.ask(&id, request)?, Some(true));
+    cluster.run(ms(300))
+}
+
+/// Two tie-breakers and the leader 3, whose change to `target` waits for node 4. So a tie-breaker stands in even if no other node runs.
+fn waiting_for_joiner(seed: u64, target: &[u64]) -> Result<Logs, Failure> {
+    let mut cluster = nodes(2, 3).joiners([4]).build(seed)?;
+    cluster.crash(&4)?;
+    cluster.settle(LIMIT)?;
+    set_nodes(&mut cluster, 3, target)?;
+    Ok(cluster)
 }
 
 /// Commits entries without any standby, and crashes the leader. Returns the standbys, which are still down.
@@ -118,7 +153,7 @@ fn a_tie_breaker_leaves_the_election_to_a_standby_that_can_win() -> Result<(), F
 
 #[test]
 fn a_stand_in_refuses_requests_and_keeps_its_term_until_a_replica_returns() -> Result<(), Failure> {
-    let mut cluster = nodes(2, 3).build(0)?;
+    let mut cluster = waiting_for_joiner(0, &[1, 2, 3, 4])?;
     lose_replicas(&mut cluster, 3..=3)?;
     let before = term(&cluster, 1);
     cluster.run(LIMIT)?;
@@ -137,9 +172,7 @@ fn a_stand_in_refuses_requests_and_keeps_its_term_until_a_replica_returns() -> R
 /// The simulator's invariants judge this run, so it also shows that they see a stand-in.
 #[test]
 fn a_stand_in_needs_all_committed_entries_and_a_quorum() -> Result<(), Failure> {
-    let mut cluster = nodes(2, 3).build(0)?;
-    cluster.settle(LIMIT)?;
-    cluster.run(ms(300))?;
+    let mut cluster = waiting_for_joiner(0, &[1, 2, 3, 4])?;
     cluster.isolate(&1);
     lose_replicas(&mut cluster, 3..=3)?;
     cluster.heal();
@@ -147,4 +180,124 @@ fn a_stand_in_needs_all_committed_entries_and_a_quorum() -> Result<(), Failure> 
     assert_eq!(cluster.world().state(&1).unwrap().leader(), Some(&2));
     cluster.isolate(&2);
     cluster.run(LIMIT)
+}
+
+#[test]
+fn a_tie_breaker_that_is_cut_off_leaves_the_failover_to_the_standby() -> Result<(), Failure> {
+    for seed in seeds(4) {
+        let mut cluster = idle_nodes(3, 5).build(seed)?;
+        let leader = cluster.settle(LIMIT)?;
+        cluster.run(ms(300))?;
+        cluster.disconnect(&1, &4);
+        cluster.disconnect(&1, &5);
+        cluster.run(ms(2_000))?;
+        let before = term(&cluster, 2);
+        cluster.lose_power(&leader)?;
+        cluster.run(ms(2_000))?;
+        assert_eq!(role(&cluster, 9 - leader), NodeType::Leader);
+        assert_eq!(term(&cluster, 2), before + 1);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_tie_breaker_campaigns_only_while_it_hears_a_node_that_needs_its_log() -> Result<(), Failure> {
+    for seed in seeds(4) {
+        let mut cluster = idle_nodes(3, 5).build(seed)?;
+        let standby = lose_replicas(&mut cluster, 4..=5)?[0];
+        cluster.crash(&2)?;
+        cluster.crash(&3)?;
+        cluster.run(ms(2_000))?;
+        assert_eq!(role(&cluster, 1), NodeType::Follower);
+        cluster.start(&standby)?;
+        cluster.run(ms(1_000))?;
+        let has_given_up = |it: &World<_>| it.state(&1).unwrap().node_type() != NodeType::Candidate;
+        assert_eq!(cluster.run_until(ms(2_000), has_given_up)?, None);
+
+        cluster.disconnect(&1, &standby);
+        cluster.run(ms(1_000))?;
+        assert_eq!(role(&cluster, 1), NodeType::Follower);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_tie_breaker_that_has_waited_stands_in_as_soon_as_a_standby_asks() -> Result<(), Failure> {
+    for seed in seeds(8) {
+        let mut cluster = idle_nodes(1, 3).build(seed)?;
+        let standby = lose_replicas(&mut cluster, 2..=3)?[0];
+        cluster.run(ms(2_000 + 20 * (seed % 8)))?;
+        cluster.start(&standby)?;
+        let before = term(&cluster, 1);
+        let asks = |it: &World<_>| it.state(&standby).unwrap().node_type() == NodeType::Candidate;
+        let is_elected = |it: &World<_>| it.state(&1).unwrap().term() > before;
+        cluster.run_until(LIMIT, |it| asks(it) || is_elected(it))?;
+        // The standby gives way after one heartbeat interval of 40 ms, whereas a turn lasts 150 ms.
+        assert!(cluster.run_until(ms(100), is_elected)?.is_some());
+    }
+    Ok(())
+}
+
+#[test]
+fn a_stand_in_restores_the_only_replica_after_it_has_lost_its_disk() -> Result<(), Failure> {
+    for seed in seeds(4) {
+        let mut cluster = nodes(2, 3).build(seed)?;
+        lose_replicas(&mut cluster, 3..=3)?;
+        cluster.wipe(&3)?;
+        cluster.start(&3)?;
+        assert_eq!(cluster.settle(LIMIT)?, 3);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_stand_in_replaces_the_only_replica_on_request() -> Result<(), Failure> {
+    for seed in seeds(4) {
+        let mut cluster = nodes(2, 3).joiners([4]).build(seed)?;
+        lose_replicas(&mut cluster, 3..=3)?;
+        cluster.run(ms(2_000))?;
+        set_nodes(&mut cluster, 1 + seed % 2, &[1, 2, 4])?;
+        assert_eq!(cluster.settle(LIMIT)?, 4);
+        cluster.run(ms(1_000))?;
+        assert_eq!(voters(&cluster, 4), [1, 2, 4]);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_stand_in_keeps_a_silent_voter_until_its_replacement_votes() -> Result<(), Failure> {
+    for seed in seeds(4) {
+        let mut cluster = waiting_for_joiner(seed, &[1, 2, 4])?;
+        cluster.crash(&3)?;
+        cluster.run(ms(2_000))?;
+        assert_eq!(voters(&cluster, 1), [1, 2, 3]);
+        cluster.start(&3)?;
+        assert_eq!(cluster.settle(LIMIT)?, 3);
+
+        cluster.crash(&3)?;
+        cluster.start(&4)?;
+        assert_eq!(cluster.settle(LIMIT)?, 4);
+        cluster.run(ms(1_000))?;
+        assert_eq!(voters(&cluster, 4), [1, 2, 4]);
+    }
+    Ok(())
+}
+
+/// A learner never campaigns, so the tie-breaker has nobody to refuse.
+#[test]
+fn a_tie_breaker_tells_a_learner_of_the_promotion_that_it_has_missed() -> Result<(), Failure> {
+    for seed in seeds(4) {
+        let mut cluster = idle_nodes(1, 2).joiners([3]).build(seed)?;
+        cluster.settle(LIMIT)?;
+        cluster.ask(&2, LogInput::Command(Command::SetNodes(vec![1, 2, 3])))?;
+        cluster.run_until(LIMIT, |it| it.state(&2).unwrap().voters().contains(&3))?;
+        cluster.crash(&3)?;
+        cluster.run(ms(300))?;
+        cluster.crash(&2)?;
+        cluster.run(ms(2_000))?;
+        cluster.start(&3)?;
+        assert_eq!(role(&cluster, 3), NodeType::Learner);
+        assert_eq!(cluster.settle(LIMIT)?, 3);
+    }
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! Random faults in clusters with a log. `tests/support/cores.rs` says how to choose the runs.
 
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use streamraft::sim::{Builder, Cluster, Conditions, Failure, Faults, LogInput, LogNode, World};
 use streamraft::{Command, NodeType};
@@ -50,6 +51,90 @@ fn voters_that_may_not_lead_break_no_invariant() {
             .invariant(LearnersCatchUp::default)
             .last_inputs(|_, ids| Some(LogInput::All(Command::SetNodes(ids.to_vec()), 1_000)))
     });
+}
+
+/// The pairs of nodes that cannot reach each other.
+#[derive(Debug, Default)]
+struct Cuts(Vec<[u64; 2]>);
+
+impl Cuts {
+    /// Whether a node reaches a majority, if only the nodes that `counts` accepts take part.
+    fn has_majority(&self, id: u64, size: u64, counts: impl Fn(u64) -> bool) -> bool {
+        let is_cut = |to| self.0.contains(&[id, to]) || self.0.contains(&[to, id]);
+        (1..=size).filter(|to| !is_cut(*to) && counts(*to)).count() as u64 > size / 2
+    }
+}
+
+/// Cuts random links of a cluster with tie-breakers, and then loses its leader. Returns whether a new leader was required.
+///
+/// That is the case wherever an election without stand-ins has a winner: a voter that may lead reaches a majority whose logs are no newer
+/// than its own.
+fn lose_leader_after_cuts(seed: u64) -> Result<bool, Failure> {
+    let (mut rng, limit) = (StdRng::seed_from_u64(seed), ms(10_000));
+    let size = *[2, 3, 4, 4, 5, 5, 5, 5].choose(&mut rng).unwrap();
+    let tie_breakers = size - rng.random_range(1..=3.min(size - 1));
+    let mut cluster = stand_in::idle_nodes(tie_breakers, size).build(seed)?;
+    let leader = cluster.settle(limit)?;
+    let term = cluster.world().state(&leader).unwrap().term();
+    cluster.run(ms(300))?;
+
+    // A node that is down until the leader is lost can lag although its links are intact.
+    let down = Some(rng.random_range(1..=2 * size)).filter(|id| *id != leader && size > 2);
+    down.iter().try_for_each(|id| cluster.crash(id))?;
+    let (mut cuts, mut has_quorum) = (Cuts::default(), true);
+    for _ in 0..rng.random_range(1..=size + 1) {
+        let a = rng.random_range(1..=size);
+        let b = (a + rng.random_range(0..size - 1)) % size + 1;
+        cuts.0.push([a, b]);
+        cluster.disconnect(&a, &b);
+        has_quorum = cuts.has_majority(leader, size, |id| Some(id) != down);
+        if !has_quorum {
+            break;
+        }
+        if rng.random_bool(0.3) {
+            cluster.ask(&leader, LogInput::ProposeMany(seed, 1))?;
+        }
+        cluster.run(ms(rng.random_range(50..1_000)))?;
+    }
+    if !has_quorum {
+        // The last cut has cost the leader its quorum.
+        cluster.run_until(limit, |it| it.leaders().all(|(id, _)| *id != leader))?;
+    }
+    down.iter().try_for_each(|id| cluster.start(id))?;
+
+    let returns = rng.random_bool(0.5);
+    let takes_part = |id| returns || id != leader;
+    let last = |id| cluster.world().node(&id).unwrap().raft().last();
+    let is_required = (tie_breakers + 1..=size).any(|id| {
+        takes_part(id) && cuts.has_majority(id, size, |it| takes_part(it) && last(it) <= last(id))
+    });
+    let absence = match returns {
+        true => ms(rng.random_range(500..3_000)),
+        false => limit * 2,
+    };
+    match rng.random_range(0..4) {
+        0 if returns && !has_quorum => {}
+        0 | 1 => cluster.crash(&leader)?,
+        2 => cluster.lose_power(&leader)?,
+        _ => cluster.pause(&leader, absence),
+    }
+    let is_led = |it: &World<_>| it.lease_holders().any(|(_, state)| state.term() > term);
+    if returns && cluster.run_until(absence, is_led)?.is_none() {
+        cluster.start(&leader)?;
+    }
+    assert!(
+        cluster.run_until(limit, is_led)?.is_some() || !is_required,
+        "no leader after {leader}, with {tie_breakers} tie-breakers of {size} and {cuts:?}\n{}",
+        cluster.chart()
+    );
+    Ok(is_required)
+}
+
+#[test]
+fn cut_links_let_no_stand_in_block_a_voter_that_can_win() {
+    let run = |seed| u64::from(lose_leader_after_cuts(seed).unwrap());
+    let required = on_all_cores(5 * FEW, run, |sum, one| *sum += one);
+    println!("evidence | simulation of the log with cut links | leaders_required={required}");
 }
 
 /// A voter loses its disk during a growth. Node 4 may start at about the same time, and node 5 never does.

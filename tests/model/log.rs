@@ -9,6 +9,7 @@
 //! - A node acknowledges nothing, and gives no vote, that is not on its disk.
 //! - A learner gets its vote only after it has caught up, on the disk that gets the vote.
 //! - A voter that may not lead has no lease and accepts no request. As a stand-in, it counts as a leader in all other rules.
+//! - Such a voter stands in only if another voter needs its log, or the voters must change. It removes no voter while a learner is pending.
 //! - Reads see everything that was committed before them.
 //!
 //! Each run must also see the events that it is for.
@@ -194,8 +195,28 @@ fn stand_in() -> Bounds {
         campaigns: vec![(3, vec![2])],
         beats: 2,
         hearers: vec![vec![2]; 2],
-        sights: vec![Sight::OlderCommit, Sight::StandInCommit, Sight::TakenOver],
+        sights: vec![
+            Sight::OlderCommit,
+            Sight::StandInCommit,
+            Sight::TakenOver,
+            Sight::TieBreakerWaits,
+        ],
         ..Bounds::three("log-stand-in")
+    }
+}
+
+/// The only voter that may lead falls silent while its replacement has not started.
+fn stand_in_during_change() -> Bounds {
+    Bounds {
+        joiners: vec![4],
+        tie_breakers: vec![2, 3],
+        proposals: 0,
+        orders: vec![Command::SetNodes(vec![2, 3, 4])],
+        campaigns: vec![(3, vec![2])],
+        beats: 3,
+        hearers: vec![vec![2, 3], vec![2], vec![2], vec![2]],
+        sights: vec![Sight::StandInCommit, Sight::TieBreakerWaits],
+        ..Bounds::three("log-stand-in-change")
     }
 }
 
@@ -408,6 +429,12 @@ fn a_stand_in_serves_nobody_and_loses_nothing() {
         crashes: 1,
         ..stand_in
     }));
+}
+
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn a_stand_in_keeps_the_voters_while_a_learner_is_pending() {
+    check(stand_in_during_change());
 }
 
 #[test]

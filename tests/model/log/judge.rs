@@ -28,6 +28,10 @@ pub(crate) enum Fault {
     PromotedEarly,
     /// A voter that may not lead has a lease, or accepts a request.
     TieBreakerServes,
+    /// A voter stands in although no voter needs its log, and the voters need not change.
+    NeedlessStandIn,
+    /// A stand-in removes a voter while a learner is pending.
+    RemovedEarly,
     StaleRead,
     CommitFell,
     /// A node is wrong about the writes that it has handed over.
@@ -79,6 +83,8 @@ pub(crate) enum Sight {
     StandInCommit,
     /// A voter takes over from a stand-in, on its order.
     TakenOver,
+    /// The turns of a voter that may not lead pass while no stand-in is needed.
+    TieBreakerWaits,
 }
 
 impl From<Sight> for u32 {
@@ -170,7 +176,7 @@ pub(crate) fn look(keeps_voters: bool, after: &mut World, was: &Node) -> Sights 
     sights
 }
 
-/// Checks the voters that a leader has added. A learner may lack the newest entries, but the first one is older than every change.
+/// Checks the voters that a leader has added or removed. A learner may lack the newest entries, but the first one is older than every change.
 fn judge_voters(after: &mut World, was: &Node, node: &Node, sights: &mut Sights) {
     if !(was.leads && node.leads) || was.voters == node.voters {
         return;
@@ -186,6 +192,9 @@ fn judge_voters(after: &mut World, was: &Node, node: &Node, sights: &mut Sights)
     let promoted = node.voters.iter().find(|id| !was.voters.contains(id));
     sights.add_if(Sight::Promoted, promoted.is_some());
     let fault = promoted.is_some_and(lags).then_some(Fault::PromotedEarly);
+    let is_removed = |id| !node.voters.contains(id) && !learners().any(|it| it == id);
+    let is_early = learners().next().is_some() && was.voters.iter().any(is_removed);
+    let fault = fault.or((is_early && node.body.stands_in()).then_some(Fault::RemovedEarly));
     after.fault = after.fault.or(fault);
 }
 

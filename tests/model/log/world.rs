@@ -126,6 +126,21 @@ impl World {
         leaders.map(|node| (node.id, node.term)).collect()
     }
 
+    /// The voters whose logs are older than this node's.
+    fn lagging_voters(&self, id: u8) -> Group {
+        let last = |id| self.node(id).map(|node| node.log.last().position);
+        let voters = self.node(id).into_iter().flat_map(|node| &node.voters);
+        let lagging = voters.filter(|voter| last(**voter) < last(id));
+        lagging.fold(0, |group, voter| group | 1 << voter)
+    }
+
+    /// Whether this node has a reason to stand in: a voter needs its log, or the voters must change.
+    fn needs_stand_in(&self, id: u8) -> bool {
+        // The node may only learn of the change while it waits for its turn.
+        let mut states = self.nodes.iter().flatten().map(|it| it.body.raft.state());
+        self.lagging_voters(id) != 0 || states.any(|it| it.voters() != it.target())
+    }
+
     /// Puts in flight the new messages of this step about the log, and returns them.
     fn put(&mut self, sent: &[&'static Letter]) -> Vec<&'static Letter> {
         self.post.put(sent, |letter| {
@@ -252,16 +267,27 @@ impl Logs {
         let led = world.leaders();
         // A leader first notices that its leadership has expired. A node that was away first learns the current term.
         // A tie-breaker also skips two turns.
-        let turns = if self.bounds.tie_breakers.contains(&id) {
-            5
-        } else {
-            3
-        };
+        let is_tie_breaker = self.bounds.tie_breakers.contains(&id);
+        let turns = if is_tie_breaker { 5 } else { 3 };
         for _ in 0..turns {
             self.pass(world, TIMEOUT);
+            if is_tie_breaker {
+                self.ask_tie_breaker(world, id, hearers);
+            }
             self.pump(world, id, Input::Fire, hearers);
             if world.leaders().iter().any(|leader| !led.contains(leader)) {
                 return;
+            }
+        }
+    }
+
+    /// Lets the hearers of a tie-breaker campaign, and all voters that need its log. Only the tie-breaker hears them, and its responses
+    /// are lost, so that none of them wins.
+    fn ask_tie_breaker(&self, world: &mut World, id: u8, hearers: Group) {
+        for other in members(hearers | world.lagging_voters(id)) {
+            let asked = self.step(world, other, Input::Fire);
+            for letter in asked.into_iter().filter(|letter| letter.to == id) {
+                self.pump(world, id, Input::Letter(letter), 0);
             }
         }
     }
@@ -351,10 +377,16 @@ impl Logs {
                 self.pass(world, 1);
             }
             Action::Elect(id, hearers) => {
+                let must_wait = self.bounds.tie_breakers.contains(&id) && !world.needs_stand_in(id);
                 self.elect(world, id, hearers);
                 world.count.campaigns += u8::from(!self.bounds.campaigns.is_empty());
+                let has_won = world.leaders().iter().any(is_new);
+                let fault = (must_wait && has_won).then_some(Fault::NeedlessStandIn);
+                world.fault = world.fault.or(fault);
+                sights.add_if(Sight::TieBreakerWaits, must_wait);
+                self.tables.saw(sights);
                 // Elections that nobody wins are left out.
-                return world.leaders().iter().any(is_new);
+                return has_won;
             }
             Action::Beat(id, hearers) => {
                 world.count.beats += 1;

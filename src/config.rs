@@ -89,7 +89,7 @@ pub struct Config<I = NodeId> {
     #[cfg_attr(feature = "serde", serde(skip))]
     first_term: u64,
     #[cfg_attr(feature = "serde", serde(skip))]
-    has_store: bool,
+    pub(crate) has_store: bool,
     /// Nobody has chosen `drain_timeout`: it is the default of a `ReplicaConfig`.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub(crate) has_default_drain: bool,

@@ -2,15 +2,16 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use streamraft::raft::{LogLimits, MemoryLog, RaftMessage};
+use streamraft::raft::{LogLimits, MemoryLog, Raft, RaftMessage, Recovered, Replication};
 use streamraft::sim::{Cluster, Conditions, Failure, LogInput, LogNode, World};
-use streamraft::{Command, MessageKind};
+use streamraft::{Command, Config, MessageKind};
 
 use crate::ms;
 use crate::protocol::one::One;
 use support::seeds::seeds;
+use support::traces::listen;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -261,4 +262,35 @@ fn a_late_founder_keeps_the_disk_from_which_it_answered_first() {
         assert_ne!(membership(&node).disks.get(3), Some(&204));
     }
     assert!(membership(&node).version.number > 2, "it lists the disk");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_replication_with_peers_warns_that_restore_is_missing() {
+    let (log, _guard) = listen(tracing::Level::WARN);
+    let of = |size| Config::with_id(1_u64, 1..=size).unwrap();
+    let start = |config, hard_state| {
+        let mut recovered = Recovered::default();
+        recovered.hard_state = hard_state;
+        Replication::new(config, LogLimits::default(), recovered, Instant::now()).unwrap()
+    };
+    let saved = |config| Some(start(config, None).state().hard_state().clone());
+    let (with_disk, without_disk) = (saved(of(3).restore(None)), saved(of(3)));
+    for (config, hard_state, warnings) in [
+        (of(2), None, 1),
+        (Config::join(1), None, 1),
+        (of(3), with_disk.clone(), 1),
+        (of(3), without_disk, 1),
+        (of(1), None, 0),
+        (of(3).restore(None), None, 0),
+        (of(3).restore(None), with_disk, 0),
+    ] {
+        log.take();
+        let case = format!("{config:?} with {hard_state:?}");
+        start(config, hard_state);
+        let count = log.count("`Config::restore` was not called");
+        assert_eq!(count, warnings, "{case}");
+    }
+    log.take();
+    let _node = Raft::new(of(3), LogLimits::default(), MemoryLog::new()).unwrap();
+    assert_eq!(log.take(), [""; 0]);
 }

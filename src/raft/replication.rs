@@ -4,6 +4,7 @@
 //! reach, that the leader is alive, and whether the membership may change. The election decides who leads, in which term, and
 //! who votes.
 
+pub(super) mod arrears;
 mod committed;
 mod follow;
 mod lead;

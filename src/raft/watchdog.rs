@@ -55,16 +55,19 @@ impl Watchdog {
         command
     }
 
+    /// Returns whether a check was due.
     #[inline]
     pub(super) fn watch<I: Id>(
         &mut self,
         now: Instant,
         core: &mut Replication<I>,
         applied: &AppliedIndex,
-    ) {
-        if now >= self.next_check {
+    ) -> bool {
+        let is_due = now >= self.next_check;
+        if is_due {
             self.check(now, core, applied.get());
         }
+        is_due
     }
 
     #[cold]

@@ -165,6 +165,10 @@ impl Backend for LogBackend {
                 "streamraft_log_differing_replicas",
                 raft.differing().count() as u64,
             ),
+            (
+                "streamraft_log_stuck_followers",
+                raft.stuck_followers() as u64,
+            ),
         ] {
             metrics::gauge!(name, reporter.labels()).set(value as f64);
         }

@@ -12,7 +12,9 @@ use pin_project::pin_project;
 
 use super::VoteStore;
 use super::last_write::LastWrite;
+use crate::diagnostics::store_watch::{Awaited, StoreWatch};
 use crate::node::stop_on::StopOn;
+use crate::runtime::clock::{OptionalAlarm, now};
 use crate::transport::driver::over::{Node, Over};
 use crate::types::error::Error;
 use crate::types::id::Id;
@@ -45,7 +47,8 @@ use crate::types::state::{HardState, NodeState};
 /// - **A stalled store.** While a save is pending, the inner node is not polled, so it neither campaigns nor sends
 ///   heartbeats. It still accepts input. A leader whose disk stalls is replaced after the election timeout, and
 ///   steps down as soon as the disk responds. A stall has no effect while there is nothing to save, and a leader
-///   only saves when its membership changes or when it is deposed.
+///   only saves when its membership changes or when it is deposed. The node [warns](crate::guide::troubleshooting#slow-stores-and-stuck-followers)
+///   if its store is slow or hangs.
 /// - **Startup.** The first state is saved like any other. If the store is empty, that state contains the newly
 ///   generated disk id. A `FileStore` that already holds the state skips the write.
 /// - **Wakeups.** The inner node wakes the task that polls the stream, and so does the store while a save is
@@ -68,6 +71,10 @@ pub struct Durable<N: Node, S> {
     // The state that the stream yielded last.
     shown: NodeState<N::Id>,
     last_write: LastWrite,
+    watch: StoreWatch,
+    // Wakes the task for the checks of `watch`.
+    alarm: OptionalAlarm,
+    has_store_failed: bool,
 }
 
 /// ```text
@@ -108,7 +115,15 @@ where
             store,
             shown,
             last_write: LastWrite::default(),
+            watch: StoreWatch::default(),
+            alarm: OptionalAlarm::default(),
+            has_store_failed: false,
         }
+    }
+
+    /// Replaces the default watch with one that knows the node's id and settings.
+    pub(crate) fn watched_by(self, watch: StoreWatch) -> Self {
+        Self { watch, ..self }
     }
 
     /// Stops the node gracefully when `signal` resolves, and prepares it for two plain `forward`s. See [`StopOn`].
@@ -156,6 +171,11 @@ impl<N: Node, S> Durable<N, S> {
     fn has_failed(&self) -> bool {
         matches!(self.save, Save::Failed | Save::Ended)
     }
+
+    /// Returns whether a stop must not reach the inner node, which would log it as the reason for its unfinished work.
+    pub(crate) fn ignores_stop(&self) -> bool {
+        self.has_store_failed
+    }
 }
 
 impl<N: Node + AsRef<NodeState<N::Id>>, S> Durable<N, S> {
@@ -197,11 +217,22 @@ where
                 Save::Running(state) => {
                     let hard_state = state.hard_state();
                     if this.saved.as_ref() != Some(hard_state) {
+                        let called_at = now();
+                        this.watch.begin(called_at, Awaited::Vote, state);
                         let Poll::Ready(saved) = this.store.as_mut().poll_save(cx, hard_state)
                         else {
                             // A draining node would never stop by itself, because it is not polled during a save.
                             let ready = ready!(this.node.as_mut().poll_ready(cx));
                             if ready != Err(Error::Stopped) && !this.node.is_stopping() {
+                                let (now, present) = (now(), this.node.state().unwrap_or(state));
+                                this.watch.count_call(called_at, now);
+                                this.watch.check(now, Awaited::Vote, present);
+                                let due = this.watch.next_check();
+                                if due.and_then(|at| this.alarm.poll(at, cx))
+                                    == Some(Poll::Ready(()))
+                                {
+                                    cx.waker().wake_by_ref();
+                                }
                                 return Poll::Pending;
                             }
                             ready!(this.last_write.poll_overdue(cx));
@@ -209,15 +240,19 @@ where
                             *this.save = Save::Ended;
                             return Poll::Ready(None);
                         };
+                        *this.alarm = OptionalAlarm::default();
                         if let Err(error) = saved {
                             tracing::error!(
                                 term = hard_state.term(),
                                 "failed to save the vote, so the node stops"
                             );
                             this.node.on_store_failure();
-                            *this.save = Save::Failed;
+                            (*this.save, *this.has_store_failed) = (Save::Failed, true);
                             return Poll::Ready(Some(Err(error)));
                         }
+                        let (now, present) = (now(), this.node.state().unwrap_or(state));
+                        this.watch.count_call(called_at, now);
+                        this.watch.end(now, Awaited::Vote, present);
                         *this.saved = Some(hard_state.clone());
                         if this.node.as_mut().poll_ready(cx) == Poll::Ready(Ok(())) {
                             // A save during the drain must not use up the time for the last one.
@@ -279,6 +314,9 @@ impl<N: Node, S> Sink<Inbound<N::Id, N::Message, N::Command>> for Durable<N, S> 
 
     /// Stops the node and returns `Ready` immediately. Keep polling the stream to send the last messages.
     fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        if self.ignores_stop() {
+            return Poll::Ready(Ok(()));
+        }
         self.project().node.poll_close(cx)
     }
 }
@@ -311,6 +349,8 @@ where
     }
 
     fn begin_stop(self: Pin<&mut Self>, cx: &mut Context<'_>) {
-        self.project().node.begin_stop(cx);
+        if !self.ignores_stop() {
+            self.project().node.begin_stop(cx);
+        }
     }
 }

@@ -8,11 +8,12 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use crate::{files, read, root};
 
 /// The cores, and the modules that they use.
-const PURE: [&str; 8] = [
+const PURE: [&str; 9] = [
     "diagnostics::drop_log",
     "diagnostics::no_leader",
     "diagnostics::notices",
     "diagnostics::outage_log",
+    "diagnostics::store_watch",
     "election",
     "raft::replication",
     "register_election",

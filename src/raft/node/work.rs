@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 
 use super::replay::Replay;
 use super::{Raft, relaying};
+use crate::diagnostics::store_watch::Awaited;
 use crate::raft::error::ClientError;
 use crate::raft::feed::FeedError;
 use crate::raft::store::{LogStore, LogStoreError};
@@ -107,8 +108,18 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
                 break;
             }
             match self.store.poll_flush(cx) {
-                Poll::Pending => break,
+                Poll::Pending => {
+                    let (awaited, state) = (self.awaited(), self.core.state());
+                    self.store_watch.begin(now, awaited, state);
+                    self.store_watch.check(now, awaited, state);
+                    break;
+                }
                 Poll::Ready(Ok(())) => {
+                    if self.store_watch.is_timing() {
+                        self.store_watch.end(now, self.awaited(), self.core.state());
+                    } else {
+                        self.store_watch.cancel();
+                    }
                     let failures = self.flusher.succeed();
                     if failures > 0 {
                         // Logged as a warning, so that every log that shows the error also shows the recovery.
@@ -118,6 +129,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
                     self.check_room(now);
                 }
                 Poll::Ready(Err(error)) => {
+                    self.store_watch.cancel();
                     self.core.flush_failed(now);
                     self.flusher.fail(now + self.core.leadership_timeout());
                     return Err(error);
@@ -126,6 +138,13 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             self.pending.retry(&mut self.core, now);
         }
         self.core.read_from(&mut self.store, cx)
+    }
+
+    fn awaited(&self) -> Awaited {
+        match self.core.is_saved() {
+            true => Awaited::Log,
+            false => Awaited::Vote,
+        }
     }
 
     /// Asks for snapshots while the disk is nearly full. Only a snapshot frees the room of data that clients have deleted.
@@ -176,7 +195,10 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         }
         self.end_drain_if_idle(now);
         self.check_state_machine();
-        self.watchdog.watch(now, &mut self.core, &self.applied);
+        if self.watchdog.watch(now, &mut self.core, &self.applied) {
+            let is_writing = self.flusher.unflushed_since().is_some();
+            self.stuck.check(now, &mut self.core, is_writing);
+        }
         self.accept_requests(now, cx);
         let had_room = self.pending.has_room();
         let result = self.drive_store(now, cx);

@@ -201,6 +201,14 @@ impl<I> FollowerProgress<I> {
         matches!(self.state, ProgressState::Snapshot(_))
     }
 
+    /// The end of the snapshot that is on its way to the follower, and how many bytes the follower has acknowledged.
+    pub(super) fn snapshot_progress(&self) -> Option<(LogPosition, u64)> {
+        let ProgressState::Snapshot(sender) = &self.state else {
+            return None;
+        };
+        Some((sender.snapshot.position, sender.received.unwrap_or(0)))
+    }
+
     /// Whether there can be a message for the follower. A cheap check, because usually there is none.
     #[inline]
     pub(super) fn may_have_message(&self, log: &LogView<'_>) -> bool {

@@ -277,6 +277,8 @@ pub(crate) struct Group {
     pub(crate) deaf: Option<u64>,
     /// This node receives no `AppendEntries`.
     pub(crate) starved: Option<u64>,
+    /// This node receives no message above this size.
+    pub(crate) mtu: Option<(u64, usize)>,
     pub(crate) slow: Option<SlowLink>,
 }
 
@@ -337,6 +339,12 @@ impl Group {
             }
             for (from, to, message) in letters {
                 if self.starved == Some(to) && matches!(message, RaftMessage::AppendEntries(_)) {
+                    continue;
+                }
+                if self
+                    .mtu
+                    .is_some_and(|(id, max)| id == to && message.size() > max)
+                {
                     continue;
                 }
                 if !goes_on(to, &message) {

@@ -5,3 +5,4 @@ mod lagging;
 mod load;
 mod slow;
 mod stuck;
+mod warnings;

@@ -18,6 +18,7 @@ mod restarts;
 mod samples;
 mod slow_nodes;
 mod stand_in;
+mod stuck_follower;
 mod testing;
 mod upgrades;
 

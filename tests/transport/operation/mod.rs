@@ -4,6 +4,7 @@ mod dangers;
 mod leaders;
 mod procedures;
 mod replicas;
+mod slow_stores;
 mod status_log;
 mod waits;
 mod world;

@@ -1,0 +1,187 @@
+//! What a node logs about a vote store that is slow, hangs or fails.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures::stream::{SelectAll, select_all};
+use futures::{FutureExt, Stream, StreamExt};
+use streamraft::store::{Durable, MemoryStore, VoteStore};
+use streamraft::transport::{MemoryNetwork, MemoryTransport};
+use streamraft::{Config, HardState, Over, TinyRaft};
+use support::traces::listen;
+use tokio::time::{Sleep, advance, sleep, timeout};
+use tracing::Level;
+
+const SLOW: &str = "this node's store is slow: saving the vote";
+
+/// A store whose saves take this many milliseconds.
+#[derive(Default)]
+struct Disk {
+    millis: Cell<u64>,
+    /// Only the next save is slow.
+    is_once: Cell<bool>,
+    save: Option<Pin<Box<Sleep>>>,
+}
+
+impl VoteStore<u64> for Disk {
+    type Error = Infallible;
+
+    fn poll_save(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        _: &HardState<u64>,
+    ) -> Poll<Result<(), Infallible>> {
+        if self.save.is_none() && self.millis.get() > 0 {
+            self.save = Some(Box::pin(sleep(Duration::from_millis(self.millis.get()))));
+            if self.is_once.take() {
+                self.millis.set(0);
+            }
+        }
+        if let Some(save) = &mut self.save {
+            ready!(save.poll_unpin(cx));
+        }
+        self.save = None;
+        Poll::Ready(Ok(()))
+    }
+}
+
+type Cluster<S> = SelectAll<Over<Durable<TinyRaft<u64>, S>, MemoryTransport<u64>>>;
+
+fn node(id: u64, of: u64) -> TinyRaft<u64> {
+    TinyRaft::new(Config::with_id(id, 1..=of).unwrap().seed(id)).unwrap()
+}
+
+fn cluster<S: VoteStore<u64> + Unpin>(store: impl Fn() -> S) -> Cluster<S> {
+    let network = MemoryNetwork::new();
+    select_all((1..=3).map(|id| node(id, 3).durable(store()).over(network.connect(id))))
+}
+
+async fn run(nodes: &mut (impl Stream + Unpin), seconds: u64) {
+    let _ = timeout(Duration::from_secs(seconds), nodes.count()).await;
+}
+
+/// The leader, or a follower.
+fn find<S: VoteStore<u64> + Unpin>(
+    nodes: &mut Cluster<S>,
+    leads: bool,
+) -> &mut Durable<TinyRaft<u64>, S> {
+    let mut nodes = nodes.iter_mut().map(Over::get_mut);
+    nodes.find(|it| it.is_leader() == leads).unwrap()
+}
+
+/// Makes one save of the leader or of a follower take this long, and returns the warnings.
+async fn warnings_after_one_save(of_leader: bool, millis: u64) -> Vec<String> {
+    let mut nodes = cluster(Disk::default);
+    run(&mut nodes, 10).await;
+    let (log, _guard) = listen(Level::WARN);
+    let disk = find(&mut nodes, of_leader).store();
+    disk.millis.set(millis);
+    disk.is_once.set(true);
+    find(&mut nodes, true).get_mut().set_nodes(1..=4).unwrap();
+    run(&mut nodes, 20).await;
+    let lines = log.lines().into_iter();
+    lines
+        .filter(|it| !it.contains("the change of the voters"))
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_slow_save_is_reported_only_if_it_costs_the_lease() {
+    assert_eq!(warnings_after_one_save(false, 3_000).await, [""; 0]);
+    assert_eq!(warnings_after_one_save(true, 100).await, [""; 0]);
+    for (millis, text) in [(700, "0.7s"), (3_000, "3.0s")] {
+        let lines = warnings_after_one_save(true, millis).await;
+        let line = format!("{SLOW} took {text}");
+        assert!(lines.iter().any(|it| it.contains(&line)), "{lines:#?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_node_on_a_throttled_volume_names_its_store_in_a_short_log() {
+    for millis in [600, 1_500] {
+        let (log, _guard) = listen(Level::WARN);
+        let mut nodes = cluster(|| Disk {
+            millis: millis.into(),
+            ..Disk::default()
+        });
+        run(&mut nodes, 20).await;
+        for id in 1..=3 {
+            let is_own = |it: &String| it.contains(SLOW) && it.contains(&format!("node={id}"));
+            assert!(log.lines().iter().any(is_own), "{id}: {:#?}", log.lines());
+        }
+        run(&mut nodes, 240).await;
+        assert!(log.count(SLOW) <= 3 * 17, "{}", log.count(SLOW));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_store_is_reported_at_growing_intervals_without_any_input() {
+    let (log, _guard) = listen(Level::WARN);
+    let store = MemoryStore::new();
+    store.stall();
+    let mut node = Durable::new(node(1, 3), store.clone());
+    node.get_mut().force_nodes([1]).unwrap();
+    run(&mut node, 600).await;
+    let count = log.count(&format!("{SLOW} has not finished after"));
+    assert!((3..=5).contains(&count), "{:#?}", log.lines());
+    store.recover();
+    run(&mut node, 1).await;
+    assert_eq!(log.count(&format!("{SLOW} took 600.0s")), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_process_that_is_paused_during_a_save_does_not_blame_its_store() {
+    let (log, _guard) = listen(Level::WARN);
+    let disk = Disk {
+        millis: 5.into(),
+        ..Disk::default()
+    };
+    let mut node = node(1, 3).durable(disk);
+    assert!(node.next().now_or_never().is_none());
+    advance(Duration::from_secs(30)).await;
+    run(&mut node, 1).await;
+    assert_eq!(log.count(SLOW), 0, "{:#?}", log.lines());
+}
+
+/// A store that blocks its thread, which the paused clock shows as a jump.
+struct Blocking;
+
+impl VoteStore<u64> for Blocking {
+    type Error = Infallible;
+
+    fn poll_save(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        _: &HardState<u64>,
+    ) -> Poll<Result<(), Infallible>> {
+        let _ = advance(Duration::from_secs(2)).now_or_never();
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_blocks_its_thread_is_reported() {
+    let (log, _guard) = listen(Level::WARN);
+    node(1, 3).durable(Blocking).next().await;
+    assert_eq!(log.count(&format!("{SLOW} took 2.0s")), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_successor_that_failed_to_save_its_vote_does_not_call_that_harmless() {
+    let (log, _guard) = listen(Level::WARN);
+    let mut nodes = cluster(MemoryStore::new);
+    run(&mut nodes, 10).await;
+    let successor = find(&mut nodes, false);
+    successor.store().fail();
+    let id = *successor.get_ref().node_id();
+    find(&mut nodes, true).get_mut().transfer(id).unwrap();
+    while nodes.next().await.unwrap().is_ok() {}
+    let mut all = nodes.iter_mut().map(Over::get_mut);
+    all.find(|it| *it.get_ref().node_id() == id).unwrap().stop();
+    drop(nodes);
+    let counts = ["failed to save the vote", "harmless"].map(|it| log.count(it));
+    assert_eq!(counts, [1, 0], "{:#?}", log.lines());
+}

@@ -11,13 +11,14 @@ use streamraft::ReplicaConfig;
 use streamraft::replicated::{Replicated, StateMachine};
 use support::folder::Folder;
 use support::until_async;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
 use super::nodes::{PATIENCE, PEERS_SECRET};
 
-const MAX_READ: usize = 10_000;
+/// More than a TLS record, because a heartbeat can share its record with the beginning of an entry.
+const MAX_BYTES: u64 = 40_000;
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Sink;
@@ -29,23 +30,17 @@ impl StateMachine for Sink {
     fn apply(&mut self, _: String, _rules: u32) {}
 }
 
-async fn copy_small(
-    mut from: impl AsyncRead + Unpin,
+async fn copy_some(
+    from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; MAX_READ];
-    loop {
-        let len = from.read(&mut buffer).await?;
-        to.write_all(&buffer[..len]).await?;
-        if len == 0 || len == MAX_READ {
-            // A heartbeat in front of the large message still gets its response.
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            return Ok(());
-        }
-    }
+    tokio::io::copy(&mut from.take(MAX_BYTES), &mut to).await?;
+    // A heartbeat in front of the large entry still gets its response.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    Ok(())
 }
 
-/// Starts a proxy that closes a connection at its first large message, and returns its address.
+/// Starts a proxy that closes each connection after `MAX_BYTES`, and returns its address.
 async fn narrow_path(to: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -55,8 +50,8 @@ async fn narrow_path(to: SocketAddr) -> SocketAddr {
                 let (from_server, to_server) = TcpStream::connect(to).await?.into_split();
                 let (from_client, to_client) = client.into_split();
                 tokio::select! {
-                    ended = copy_small(from_client, to_server) => ended,
-                    ended = copy_small(from_server, to_client) => ended,
+                    ended = copy_some(from_client, to_server) => ended,
+                    ended = copy_some(from_server, to_client) => ended,
                 }
             });
         }
@@ -113,7 +108,10 @@ async fn the_gauge_shows_a_follower_that_keeps_reconnecting() {
     };
     handles[2].caught_up().await.unwrap();
     until_async(PATIENCE, async || nodes_that_show(0) == 3).await;
-    handles[0].write("x".repeat(10 * MAX_READ)).await.unwrap();
+    handles[0]
+        .write("x".repeat(2 * MAX_BYTES as usize))
+        .await
+        .unwrap();
     until_async(PATIENCE, async || [0, 1].map(nodes_that_show) == [2, 1]).await;
     let threads: Vec<_> = running.into_iter().map(|(_, thread)| thread).collect();
     for thread in threads {

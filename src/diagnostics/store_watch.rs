@@ -140,6 +140,12 @@ impl StoreWatch {
         write.checked_at.checked_add(self.limits.check_interval())
     }
 
+    /// How long the unfinished write has kept the node waiting, if that is long enough to make its timers and messages late.
+    pub(crate) fn delay(&self) -> Option<Duration> {
+        let waited = self.write.as_ref()?.waited;
+        (waited >= self.limits.check_interval()).then_some(waited)
+    }
+
     /// Warns if the unfinished write hangs, or is costing an election.
     pub(crate) fn check<I: Id>(&mut self, now: Instant, awaited: Awaited, state: &NodeState<I>) {
         let Some(mut write) = self.write else {

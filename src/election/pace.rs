@@ -138,6 +138,8 @@ impl<I: Id> Election<I> {
         let is_step = extra > self.wanted() + step;
         let extra = extra.min(self.max_extra());
         let (calm_at, has_groups) = (now + self.calm_period(), self.settings.has_groups);
+        // A slow store has its own warning.
+        let cause = cause.filter(|_| self.store_wait(Some(now)).is_none());
         let Some(pace) = self.pace_mut(now) else {
             return;
         };

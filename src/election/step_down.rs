@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Election;
 use super::timestamp::Timestamp;
+use crate::diagnostics::no_leader::NoLeader;
 use crate::types::id::Id;
 
 /// The leadership that a node had before it took a message.
@@ -46,8 +47,8 @@ impl<I: Id> Election<I> {
         }
     }
 
-    /// Logs an involuntary loss of leadership. If the owner was stalled, the line names the stall, because neither the
-    /// other nodes nor the network are at fault.
+    /// Logs an involuntary loss of leadership. If the owner has waited for its store or was stalled, the line says so, because
+    /// neither the other nodes nor the network are at fault.
     pub(super) fn trace_loss(
         &mut self,
         now: Timestamp,
@@ -55,6 +56,12 @@ impl<I: Id> Election<I> {
         pause: Option<Duration>,
         reason: fmt::Arguments<'_>,
     ) {
+        if let Some(waited) = self.store_wait(Some(now))
+            && waited >= self.lease_span() / 2
+        {
+            let reason = NoLeader::StoreIsSlow(waited);
+            return self.trace_step_down(now, term, false, format_args!("{reason}"));
+        }
         match pause {
             Some(pause) => {
                 let reason = format_args!("this node stalled for {pause:?}");

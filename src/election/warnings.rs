@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Election;
 use super::receive::is_worth_telling;
-use super::timestamp::Timestamp;
+use super::timestamp::{Timestamp, nanos};
 use crate::diagnostics::drop_log::{DropLog, Dropped};
 use crate::diagnostics::notices::LineBudget;
 use crate::types::id::Id;
@@ -34,6 +34,8 @@ struct Trouble {
     conflicts: u64,
     /// The peers, by index, that were heard after a campaign had failed, and until when they count as running.
     running_peers: BTreeMap<usize, Timestamp>,
+    /// How long the owner has waited for its store, and until when that explains a delay.
+    store_wait: Option<(Duration, Timestamp)>,
 }
 
 impl Trouble {
@@ -42,6 +44,7 @@ impl Trouble {
     fn expire(&mut self, now: Timestamp, origin: Instant) {
         self.drops.expire(|| now.instant(origin));
         self.running_peers.retain(|_, until| now < *until);
+        self.store_wait.take_if(|(_, until)| *until <= now);
     }
 }
 
@@ -124,6 +127,21 @@ impl<I: Id> Election<I> {
 
     pub(super) fn is_peer_running(&self, index: usize) -> bool {
         (self.warnings.0.as_ref()).is_some_and(|it| it.running_peers.contains_key(&index))
+    }
+
+    /// The owner has waited this long for its store so far. It sends nothing meanwhile, so timers and answers are late, although
+    /// neither the CPU nor the peers are at fault.
+    #[cold]
+    pub(crate) fn note_store_wait(&mut self, now: Instant, waited: Duration) {
+        let aftermath = nanos(waited).min(self.settings.election_timeout) * 2;
+        let until = self.timestamp(now) + aftermath;
+        self.warnings.0.get_or_insert_default().store_wait = Some((waited, until));
+    }
+
+    /// The wait for the store that explains a delay at `now`. Without `now`, that is the time of the last input or timeout.
+    pub(super) fn store_wait(&self, now: Option<Timestamp>) -> Option<Duration> {
+        let (waited, until) = self.warnings.0.as_ref()?.store_wait?;
+        (now < Some(until)).then_some(waited)
     }
 
     /// Logs the problems that have ended. It needs no timer, because every input and timeout calls it.

@@ -5,6 +5,7 @@
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
@@ -72,6 +73,8 @@ pub struct Durable<N: Node, S> {
     shown: NodeState<N::Id>,
     last_write: LastWrite,
     watch: StoreWatch,
+    // Tells the inner node how long it has waited for the store, so that its log does not blame the CPU or the peers.
+    on_delay: fn(Pin<&mut N>, Duration),
     // Wakes the task for the checks of `watch`.
     alarm: OptionalAlarm,
     has_store_failed: bool,
@@ -116,14 +119,19 @@ where
             shown,
             last_write: LastWrite::default(),
             watch: StoreWatch::default(),
+            on_delay: |_, _| {},
             alarm: OptionalAlarm::default(),
             has_store_failed: false,
         }
     }
 
     /// Replaces the default watch with one that knows the node's id and settings.
-    pub(crate) fn watched_by(self, watch: StoreWatch) -> Self {
-        Self { watch, ..self }
+    pub(crate) fn watched_by(self, watch: StoreWatch, on_delay: fn(Pin<&mut N>, Duration)) -> Self {
+        Self {
+            watch,
+            on_delay,
+            ..self
+        }
     }
 
     /// Stops the node gracefully when `signal` resolves, and prepares it for two plain `forward`s. See [`StopOn`].
@@ -227,6 +235,9 @@ where
                                 let (now, present) = (now(), this.node.state().unwrap_or(state));
                                 this.watch.count_call(called_at, now);
                                 this.watch.check(now, Awaited::Vote, present);
+                                if let Some(delay) = this.watch.delay() {
+                                    (this.on_delay)(this.node.as_mut(), delay);
+                                }
                                 let due = this.watch.next_check();
                                 if due.and_then(|at| this.alarm.poll(at, cx))
                                     == Some(Poll::Ready(()))
@@ -252,7 +263,11 @@ where
                         }
                         let (now, present) = (now(), this.node.state().unwrap_or(state));
                         this.watch.count_call(called_at, now);
+                        let delay = this.watch.delay();
                         this.watch.end(now, Awaited::Vote, present);
+                        if let Some(delay) = delay {
+                            (this.on_delay)(this.node.as_mut(), delay);
+                        }
                         *this.saved = Some(hard_state.clone());
                         if this.node.as_mut().poll_ready(cx) == Poll::Ready(Ok(())) {
                             // A save during the drain must not use up the time for the last one.

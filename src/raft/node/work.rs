@@ -112,6 +112,11 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
                     let (awaited, state) = (self.awaited(), self.core.state());
                     self.store_watch.begin(now, awaited, state);
                     self.store_watch.check(now, awaited, state);
+                    if let Some(delay) = self.store_watch.delay()
+                        && awaited == Awaited::Vote
+                    {
+                        self.core.note_store_wait(now, delay);
+                    }
                     break;
                 }
                 Poll::Ready(Ok(())) => {

@@ -143,6 +143,11 @@ impl<I: Id> Replication<I> {
         self.follow_election();
     }
 
+    /// See [`Election::note_store_wait`](crate::election::Election::note_store_wait).
+    pub(in crate::raft) fn note_store_wait(&mut self, now: Instant, waited: Duration) {
+        self.election.note_store_wait(now, waited);
+    }
+
     /// When a leader must step down because its flush takes too long. Its heartbeats do not need the disk, so no other
     /// node would notice (hashicorp/raft#503).
     pub(super) fn flush_deadline(&self) -> Option<Instant> {

@@ -186,3 +186,20 @@ async fn a_successor_whose_store_has_failed_does_not_call_that_harmless() {
     let counts = ["the log store has failed", "harmless"].map(|it| log.count(it));
     assert_eq!(counts, [1, 0], "{:#?}", log.lines());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_does_not_blame_its_peers_while_it_saves_a_membership() {
+    let (mut group, log, _guard) = start(LogLimits::default()).await;
+    disk(&group, 1).flush_time = ms(3_000);
+    group.nodes.get_mut(&1).unwrap().set_nodes(1..=4).unwrap();
+    group.run(ms(2_900)).await;
+    let lines = log.lines();
+    let own: Vec<_> = lines
+        .iter()
+        .filter(|it| it.contains("node=1") || it.contains("no leader"))
+        .collect();
+    assert!(
+        !own.is_empty() && own.iter().all(|it| it.contains("store")),
+        "{lines:#?}"
+    );
+}

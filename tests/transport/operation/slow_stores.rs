@@ -185,3 +185,53 @@ async fn a_successor_that_failed_to_save_its_vote_does_not_call_that_harmless() 
     let counts = ["failed to save the vote", "harmless"].map(|it| log.count(it));
     assert_eq!(counts, [1, 0], "{:#?}", log.lines());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_blames_neither_its_cpu_nor_its_peers_for_a_slow_save() {
+    for millis in [300, 700, 3_000, 12_000] {
+        let lines = warnings_after_one_save(true, millis).await;
+        let of_others = |it: &&String| it.contains("no leader for") && !it.contains("store");
+        let mut own = lines.iter().filter(|it| !of_others(it));
+        assert!(own.all(|it| it.contains("store")), "{millis}: {lines:#?}");
+        let has_stepped_down = |it: &String| it.contains("stepped down: this node has waited");
+        assert_eq!(
+            lines.iter().any(has_stepped_down),
+            millis > 500,
+            "{lines:#?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_store_is_the_reason_for_no_leader_only_just_after_a_slow_save() {
+    let (log, _guard) = listen(Level::WARN);
+    let mut nodes = cluster(|| Disk {
+        millis: 1_500.into(),
+        ..Disk::default()
+    });
+    run(&mut nodes, 20).await;
+    assert!(
+        log.count("s: this node has waited for its store for 1.5s") > 0,
+        "{:#?}",
+        log.lines()
+    );
+    assert_eq!(
+        log.count("CPU request") + log.count("this node stalled"),
+        0,
+        "{:#?}",
+        log.lines()
+    );
+
+    let mut alone = node(1, 3).durable(Disk {
+        millis: 1_500.into(),
+        ..Disk::default()
+    });
+    run(&mut alone, 5).await;
+    log.take();
+    run(&mut alone, 60).await;
+    assert!(
+        log.count("no answer from 2, 3") > 0 && log.count("store") == 0,
+        "{:#?}",
+        log.lines()
+    );
+}

@@ -12,10 +12,12 @@ use crate::types::state::{NodeState, NodeType};
 
 const LOG_TARGET: &str = "streamraft::store_watch";
 
-/// A write hangs if it is unfinished after this time, and after this many checks. The whole process may have been paused between two
-/// checks.
+/// A write hangs if it is unfinished after this time.
 const PATIENCE: Duration = Duration::from_secs(10);
-const MIN_CHECKS: u32 = 4;
+
+/// One late check suggests that the whole process was paused, including the write. After this many, the gaps count as the store's time,
+/// because a node on a starved host or without a timer is always late.
+const MIN_LATE_CHECKS: u32 = 4;
 
 /// This many slow writes in a row are reported even if they have cost nothing yet.
 const MIN_STREAK: u32 = 3;
@@ -74,6 +76,7 @@ pub(crate) struct StoreWatch {
     /// The field `node` of each line.
     node: Option<Box<str>>,
     write: Option<Write>,
+    has_written: bool,
     /// How many writes in a row were slow.
     streak: u32,
     /// When the next write may be reported.
@@ -89,8 +92,10 @@ struct Write {
     awaited: Awaited,
     role: NodeType,
     lease: Option<Instant>,
+    /// A node makes its first write before it can have heard of a leader.
+    is_first: bool,
     checked_at: Instant,
-    checks: u32,
+    late_checks: u32,
     /// The part of the duration that is certainly the store's. It excludes the times in which the node itself was not running.
     waited: Duration,
     /// When the next line is due. `None` until this write has been reported.
@@ -113,8 +118,9 @@ impl StoreWatch {
             awaited,
             role: state.node_type(),
             lease: state.lease(),
+            is_first: !std::mem::replace(&mut self.has_written, true),
             checked_at: now,
-            checks: 0,
+            late_checks: 0,
             waited: Duration::ZERO,
             remind_at: None,
         });
@@ -155,7 +161,7 @@ impl StoreWatch {
         let time = now.saturating_duration_since(write.began);
         let is_due = match write.remind_at {
             Some(at) => now >= at,
-            None if time >= PATIENCE && write.checks >= MIN_CHECKS => true,
+            None if write.hangs(time) => true,
             None => self.may_report(now) && write.costs_election(now, self.limits, awaited, state),
         };
         if is_due && self.warn(now, write.awaited, "has not finished after", time) {
@@ -226,9 +232,14 @@ impl Write {
         let gap = now.saturating_duration_since(self.checked_at);
         if gap <= limits.check_interval() * 4 {
             self.waited += gap;
+        } else {
+            self.late_checks = self.late_checks.saturating_add(1);
         }
-        self.checks = self.checks.saturating_add((!gap.is_zero()).into());
         self.checked_at = now;
+    }
+
+    fn hangs(&self, time: Duration) -> bool {
+        self.waited >= PATIENCE || time >= PATIENCE && self.late_checks >= MIN_LATE_CHECKS
     }
 
     /// A lease is renewed with each heartbeat, so a save that is somewhat shorter than a lease can outlast its remainder.
@@ -249,7 +260,7 @@ impl Write {
                 NodeType::Leader => !state.leads_at(now),
                 NodeType::Candidate => awaited == Awaited::Vote,
                 // If there is a leader, it has not needed this node's vote.
-                _ => awaited == Awaited::Vote && state.leader().is_none(),
+                _ => awaited == Awaited::Vote && state.leader().is_none() && !self.is_first,
             }
     }
 }

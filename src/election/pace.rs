@@ -138,8 +138,9 @@ impl<I: Id> Election<I> {
         let is_step = extra > self.wanted() + step;
         let extra = extra.min(self.max_extra());
         let (calm_at, has_groups) = (now + self.calm_period(), self.settings.has_groups);
-        // A slow store has its own warning.
-        let cause = cause.filter(|_| self.store_wait(Some(now)).is_none());
+        // A slow store explains the delay, and has its own warning if it costs a lease or an election.
+        let store_wait = cause.and_then(|_| self.store_wait(Some(now)));
+        let cause = cause.filter(|_| store_wait.is_none());
         let Some(pace) = self.pace_mut(now) else {
             return;
         };
@@ -153,6 +154,11 @@ impl<I: Id> Election<I> {
             pace.cause = pace.cause.max(cause);
             if let Some(cause) = news.filter(|_| self.allow_warning(now).is_some()) {
                 cause.trace(&self.settings.me);
+            } else if let Some(waited) = store_wait {
+                tracing::info!(
+                    node = ?self.settings.me,
+                    "this node has waited for its store for {waited:.1?}, so leases and failovers may take longer until the delays stop"
+                );
             }
             self.want(extra);
         }

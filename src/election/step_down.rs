@@ -57,7 +57,7 @@ impl<I: Id> Election<I> {
         reason: fmt::Arguments<'_>,
     ) {
         if let Some(waited) = self.store_wait(Some(now))
-            && waited >= self.lease_span() / 2
+            && waited >= self.lease_span().max(pause.unwrap_or_default()) / 2
         {
             let reason = NoLeader::StoreIsSlow(waited);
             return self.trace_step_down(now, term, false, format_args!("{reason}"));

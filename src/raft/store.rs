@@ -70,7 +70,8 @@ pub trait LogStore<I = NodeId> {
 
     /// Makes all earlier writes durable.
     ///
-    /// If it returns `Pending`, the task of `cx` is woken when another call can make progress.
+    /// If it returns `Pending`, the task of `cx` is woken when another call can make progress. Sync on another thread, because a
+    /// call that blocks stops the heartbeats, and is logged as a stall of the node instead of a slow store.
     ///
     /// # Errors
     /// After an error, it is unknown which of the new writes are durable. After [`LogStoreError::Full`], the next call

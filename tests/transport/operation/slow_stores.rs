@@ -23,6 +23,8 @@ struct Disk {
     millis: Cell<u64>,
     /// Only the next save is slow.
     is_once: Cell<bool>,
+    /// The save does not finish while this is set.
+    is_held: Cell<bool>,
     save: Option<Pin<Box<Sleep>>>,
 }
 
@@ -39,6 +41,9 @@ impl VoteStore<u64> for Disk {
             if self.is_once.take() {
                 self.millis.set(0);
             }
+        }
+        if self.is_held.get() {
+            return Poll::Pending;
         }
         if let Some(save) = &mut self.save {
             ready!(save.poll_unpin(cx));
@@ -136,12 +141,19 @@ async fn a_hung_store_is_reported_at_growing_intervals_without_any_input() {
 async fn a_process_that_is_paused_during_a_save_does_not_blame_its_store() {
     let (log, _guard) = listen(Level::WARN);
     let disk = Disk {
-        millis: 5.into(),
+        millis: 50.into(),
         ..Disk::default()
     };
     let mut node = node(1, 3).durable(disk);
-    assert!(node.next().now_or_never().is_none());
+    for _ in 0..5 {
+        assert!(node.next().now_or_never().is_none());
+        advance(Duration::from_millis(1)).await;
+    }
     advance(Duration::from_secs(30)).await;
+    // The store's thread was paused too, so the node is polled before the save has finished.
+    node.store().is_held.set(true);
+    assert!(node.next().now_or_never().is_none());
+    node.store().is_held.set(false);
     run(&mut node, 1).await;
     assert_eq!(log.count(SLOW), 0, "{:#?}", log.lines());
 }
@@ -165,8 +177,45 @@ impl VoteStore<u64> for Blocking {
 #[tokio::test(start_paused = true)]
 async fn a_store_that_blocks_its_thread_is_reported() {
     let (log, _guard) = listen(Level::WARN);
+    run(&mut cluster(|| Blocking), 60).await;
+    assert!(log.count(&format!("{SLOW} took 2.0s")) > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_first_save_stays_quiet() {
+    let (log, _guard) = listen(Level::WARN);
     node(1, 3).durable(Blocking).next().await;
-    assert_eq!(log.count(&format!("{SLOW} took 2.0s")), 1);
+    assert_eq!(log.lines(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_save_that_only_lengthens_the_lease_is_named_without_a_warning() {
+    let (log, _guard) = listen(Level::INFO);
+    let mut nodes = cluster(Disk::default);
+    run(&mut nodes, 10).await;
+    let leader = find(&mut nodes, true);
+    leader.store().millis.set(300);
+    leader.store().is_once.set(true);
+    leader.get_mut().set_nodes(1..=4).unwrap();
+    run(&mut nodes, 2).await;
+    let counts = ["has waited for its store", "WARN"].map(|it| log.count(it));
+    assert!(counts[0] > 0 && counts[1] == 0, "{:#?}", log.lines());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_stall_is_not_blamed_on_a_shorter_save() {
+    let mut nodes = cluster(Disk::default);
+    run(&mut nodes, 10).await;
+    let (log, _guard) = listen(Level::WARN);
+    let leader = find(&mut nodes, true);
+    leader.store().millis.set(300);
+    leader.store().is_once.set(true);
+    leader.get_mut().set_nodes(1..=4).unwrap();
+    let _ = timeout(Duration::from_millis(290), nodes.by_ref().count()).await;
+    advance(Duration::from_secs(3)).await;
+    run(&mut nodes, 2).await;
+    let counts = ["this node stalled for", "waited for its store"].map(|it| log.count(it));
+    assert_eq!(counts, [1, 0], "{:#?}", log.lines());
 }
 
 #[tokio::test(start_paused = true)]

@@ -293,7 +293,8 @@ impl<I: Id> Config<I> {
     ///
     /// In a `Raft` or `Replicated` cluster, such a node may be the only running voter that has the newest entries. So after about three
     /// election timeouts without a leader, it is elected as a *stand-in*, which passes on its log until a voter that can lead has caught
-    /// up. A stand-in shows itself as a candidate, holds no lease or token, runs no job and serves no request as a leader.
+    /// up. Among more than three voters, that happens only if a node needs its log, or if the voters must change. A stand-in shows itself
+    /// as a candidate, holds no lease or token, runs no job and serves no request as a leader.
     ///
     /// The other nodes cannot tell a stand-in from a leader. They name it in their logs, in [`leader`](crate::NodeState::leader), in
     /// [`leaders`](crate::Leadership::leaders) and in `leader_address`, so only the stand-in warns that there is no leader.
@@ -350,8 +351,8 @@ impl<I: Id> Config<I> {
 
     /// Resumes from the state in the node's store. Pass `None` for an empty store, on the node's first start.
     ///
-    /// Call this method for every node that has a store, even on its first start. Such a node belongs to one cluster
-    /// permanently:
+    /// Call this method for every node that has a store, even on its first start. That includes `Election` and `Replication`, whereas
+    /// `Raft` calls it for you. Such a node belongs to one cluster permanently:
     /// - The node forms a new cluster only if all `nodes` in its list take part and none of them belongs to a cluster
     ///   yet.
     /// - The saved membership determines who votes. If `nodes` has changed since the last start, the node asks the

@@ -364,7 +364,7 @@ impl<I: Id> Election<I> {
 
 /// A node without a vote in a founded cluster.
 impl<I: Id> Election<I> {
-    fn lacks_vote(&self) -> bool {
+    pub(super) fn lacks_vote(&self) -> bool {
         let membership = self.membership();
         self.state.node_type == NodeType::Learner
             && self.disk() != 0

@@ -10,7 +10,7 @@ use super::peer::{Delivery, Peer, Reply, Request};
 use super::{Election, Role};
 use crate::types::id::Id;
 use crate::types::membership::{Membership, SharedMembership};
-use crate::types::message::{Message, MessageKind, MsgRouter, Slot};
+use crate::types::message::{LogPosition, Message, MessageKind, MsgRouter, Slot};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Outbox {
@@ -179,6 +179,12 @@ impl<I: Id> Election<I> {
             (Request::Vote, Role::Follower) => MessageKind::PreVoteRequest {
                 round: 0,
                 position,
+                priority,
+            },
+            // This request reports an empty log, so that the receiver refuses it and counts its sender as lagging.
+            (Request::StandIn, _) => MessageKind::PreVoteRequest {
+                round: 0,
+                position: LogPosition::default(),
                 priority,
             },
             // `reset` discards the requests of a role that ends.

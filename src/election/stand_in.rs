@@ -4,12 +4,12 @@
 //! requests, and shows itself as a candidate. It orders a voter to take over as soon as that voter has caught up. The rules for granting
 //! votes and for committing entries apply unchanged.
 //!
-//! A stand-in blocks the election of every voter that it cannot reach, because its followers withhold their votes. So a voter campaigns
-//! only while it hears a node that needs its log, or while the voters must change, as they do during a recovery.
+//! A stand-in blocks the election of every voter that it cannot reach, because its followers withhold their votes. So among more than
+//! three voters, a voter campaigns only while it hears a node that needs it, or while the voters must change, as they do during a recovery.
 
-use super::peer::{Delivery, Reply};
 #[cfg(feature = "raft")]
-use super::peer::{Peer, Request};
+use super::peer::Peer;
+use super::peer::{Delivery, Reply, Request};
 use super::timer::Timer;
 use super::timestamp::Timestamp;
 use super::{Election, Role};
@@ -19,18 +19,24 @@ use crate::types::id::Id;
 use crate::types::message::MessageKind;
 use crate::types::state::NodeType;
 
-/// The first turn to campaign that a voter may use to stand in. It leaves the earlier ones to the nodes that may lead.
-const FIRST_TURN: u8 = 3;
+/// How many of its turns to campaign a voter leaves to the nodes that may lead.
+const TURNS_TO_SKIP: u8 = 2;
+
+/// Up to this many voters, a voter stands in without waiting until a node needs it.
+///
+/// Two replicas with a tie-breaker are the common layout. If the lagging replica restarts some seconds after the leader was lost, that
+/// wait would delay the next write from 0.8 s to 2.1 s (medians with default timeouts).
+const MAX_EAGER_VOTERS: usize = 3;
 
 /// What a voter that may not lead has seen since it last heard a leader or cast a vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct StandIn {
-    /// How often its turn to campaign has come, up to [`FIRST_TURN`].
-    turns: u8,
+    /// How many turns it has skipped, up to one more than [`TURNS_TO_SKIP`]. Beyond those, it only waits until it is needed.
+    skipped_turns: u8,
     /// Whether it has refused a member with an older log since its last turn.
     has_refused: bool,
-    /// Whether it may campaign until its next turn.
-    is_due: bool,
+    /// Whether it was needed when its current turn began.
+    is_needed: bool,
 }
 
 impl<I: Id> Election<I> {
@@ -47,7 +53,12 @@ impl<I: Id> Election<I> {
     }
 
     pub(super) fn is_stand_in_due(&self) -> bool {
-        self.stand_in.is_due
+        self.stand_in.skipped_turns >= TURNS_TO_SKIP
+            && (self.stand_in.is_needed || !self.waits_for_need())
+    }
+
+    fn waits_for_need(&self) -> bool {
+        self.membership().voters.len() > MAX_EAGER_VOTERS
     }
 
     /// Whether this node could stand in: it may not lead, but has a vote and a log.
@@ -56,37 +67,33 @@ impl<I: Id> Election<I> {
         self.settings.can_stand_in && has_log && self.is_voter()
     }
 
-    /// Decides whether this node uses the turn that begins to stand in.
+    /// Decides whether this node is needed as a stand-in during the turn that begins.
     ///
     /// A refusal counts for one turn only, because a node that needs the log keeps asking. Otherwise, a voter that has lost its link to that
     /// node would campaign forever, and win the next failover.
-    pub(super) fn decide_stand_in(&mut self, now: Timestamp) {
-        if !self.is_stand_in_eligible() {
+    pub(super) fn decide_stand_in(&mut self) {
+        if !self.is_stand_in_eligible() || !self.waits_for_need() {
             return;
         }
-        let turns = (self.stand_in.turns + 1).min(FIRST_TURN);
         // The nodes that need the log may be learners, or may not have started yet. Neither kind asks for a vote.
-        let must_change_voters =
-            self.is_alone() || self.has_request() || !self.membership().is_at_target();
-        let is_due = turns == FIRST_TURN && (self.stand_in.has_refused || must_change_voters);
-        self.stand_in = StandIn {
-            turns,
-            has_refused: false,
-            is_due,
-        };
-        if !is_due {
-            self.skip_turn(now);
-        }
+        let must_change_voters = self.has_request() || !self.membership().is_at_target();
+        let has_refused = std::mem::take(&mut self.stand_in.has_refused);
+        self.stand_in.is_needed =
+            self.stand_in.skipped_turns >= TURNS_TO_SKIP && (has_refused || must_change_voters);
     }
 
-    /// Ends this node's campaign, if it has one, and waits for the next turn.
-    fn skip_turn(&mut self, now: Timestamp) {
+    /// Counts a turn in which this node may not stand in, ends its campaign if it has one, and waits for the next turn.
+    pub(super) fn skip_turn(&mut self, now: Timestamp) {
+        if !self.is_stand_in_eligible() || self.is_stand_in_due() {
+            return;
+        }
         if matches!(self.role, Role::Candidate(_)) {
             self.reset(now);
         }
         let wait = self.campaign_delay + self.patience();
         self.timers.set(Timer::Campaign, now + wait);
-        if self.stand_in.turns == FIRST_TURN {
+        self.stand_in.skipped_turns = self.stand_in.skipped_turns.min(TURNS_TO_SKIP) + 1;
+        if self.stand_in.skipped_turns > TURNS_TO_SKIP {
             self.remind_voters();
         }
     }
@@ -105,14 +112,30 @@ impl<I: Id> Election<I> {
         }
     }
 
+    /// Responds to a [reminder](Self::remind_voters) if this node may lead, but runs on a disk that has a log and no vote. Only a leader
+    /// or a stand-in can give that disk a vote, and this node never campaigns, so the sender would not know that it is needed.
+    ///
+    /// A blank node asks all members anyway.
+    pub(super) fn ask_for_stand_in(&mut self, index: usize) {
+        let is_stranded = self.lacks_vote() && !self.is_blank() && self.state.leader.is_none();
+        let may_lead = self.settings.can_lead && !self.stopped;
+        if let Some(peer) = self
+            .peers
+            .get_mut(index)
+            .filter(|_| is_stranded && may_lead)
+        {
+            self.outbox.request(peer, Request::StandIn);
+        }
+    }
+
     /// Records that this node has refused a member whose log is older. If this node has only been waiting for that, its next turn
     /// comes at once, so that a standby that starts late does not wait for another election timeout.
     pub(super) fn note_lagging_candidate(&mut self, now: Timestamp) {
-        if !self.is_stand_in_eligible() || self.stand_in.has_refused {
+        if !self.is_stand_in_eligible() || !self.waits_for_need() || self.stand_in.has_refused {
             return;
         }
         self.stand_in.has_refused = true;
-        if self.stand_in.turns == FIRST_TURN && !self.stand_in.is_due {
+        if self.stand_in.skipped_turns > TURNS_TO_SKIP && !self.stand_in.is_needed {
             let due = now + self.short_turn();
             self.timers.set(Timer::Campaign, due);
         }

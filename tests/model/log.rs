@@ -9,7 +9,8 @@
 //! - A node acknowledges nothing, and gives no vote, that is not on its disk.
 //! - A learner gets its vote only after it has caught up, on the disk that gets the vote.
 //! - A voter that may not lead has no lease and accepts no request. As a stand-in, it counts as a leader in all other rules.
-//! - Such a voter stands in only if another voter needs its log, or the voters must change. It removes no voter while a learner is pending.
+//! - Among more than three voters, such a voter stands in only if another voter needs its log, or the voters must change.
+//! - A stand-in removes no voter while a learner is pending.
 //! - Reads see everything that was committed before them.
 //!
 //! Each run must also see the events that it is for.
@@ -195,13 +196,19 @@ fn stand_in() -> Bounds {
         campaigns: vec![(3, vec![2])],
         beats: 2,
         hearers: vec![vec![2]; 2],
-        sights: vec![
-            Sight::OlderCommit,
-            Sight::StandInCommit,
-            Sight::TakenOver,
-            Sight::TieBreakerWaits,
-        ],
+        sights: vec![Sight::OlderCommit, Sight::StandInCommit, Sight::TakenOver],
         ..Bounds::three("log-stand-in")
+    }
+}
+
+/// One of four voters may not lead. Its turns come whether or not another voter lags behind it.
+fn stand_in_of_four() -> Bounds {
+    Bounds {
+        voters: vec![1, 2, 3, 4],
+        tie_breakers: vec![3],
+        campaigns: vec![(3, vec![2, 4])],
+        sights: vec![Sight::StandInCommit, Sight::TieBreakerWaits],
+        ..Bounds::three("log-stand-in-four")
     }
 }
 
@@ -215,7 +222,7 @@ fn stand_in_during_change() -> Bounds {
         campaigns: vec![(3, vec![2])],
         beats: 3,
         hearers: vec![vec![2, 3], vec![2], vec![2], vec![2]],
-        sights: vec![Sight::StandInCommit, Sight::TieBreakerWaits],
+        sights: vec![Sight::StandInCommit],
         ..Bounds::three("log-stand-in-change")
     }
 }
@@ -429,6 +436,12 @@ fn a_stand_in_serves_nobody_and_loses_nothing() {
         crashes: 1,
         ..stand_in
     }));
+}
+
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn one_of_four_voters_stands_in_only_if_it_is_needed() {
+    check(stand_in_of_four());
 }
 
 #[test]

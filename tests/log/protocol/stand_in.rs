@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use streamraft::raft::LogLimits;
 use streamraft::sim::{Builder, Cluster, Event, Failure, Invariant, LogInput, LogNode, World};
-use streamraft::{Command, NodeType};
+use streamraft::{Command, NodeState, NodeType};
 use support::seeds::seeds;
 
 use crate::ms;
@@ -78,15 +78,6 @@ fn set_nodes(cluster: &mut Logs, id: u64, nodes: &[u64]) -> Result<(), Failure> 
     cluster.run(ms(300))
 }
 
-/// Two tie-breakers and the leader 3, whose change to `target` waits for node 4. So a tie-breaker stands in even if no other node runs.
-fn waiting_for_joiner(seed: u64, target: &[u64]) -> Result<Logs, Failure> {
-    let mut cluster = nodes(2, 3).joiners([4]).build(seed)?;
-    cluster.crash(&4)?;
-    cluster.settle(LIMIT)?;
-    set_nodes(&mut cluster, 3, target)?;
-    Ok(cluster)
-}
-
 /// Commits entries without any standby, and crashes the leader. Returns the standbys, which are still down.
 fn lose_replicas(cluster: &mut Logs, replicas: RangeInclusive<u64>) -> Result<Vec<u64>, Failure> {
     let leader = cluster.settle(LIMIT)?;
@@ -153,7 +144,7 @@ fn a_tie_breaker_leaves_the_election_to_a_standby_that_can_win() -> Result<(), F
 
 #[test]
 fn a_stand_in_refuses_requests_and_keeps_its_term_until_a_replica_returns() -> Result<(), Failure> {
-    let mut cluster = waiting_for_joiner(0, &[1, 2, 3, 4])?;
+    let mut cluster = nodes(2, 3).build(0)?;
     lose_replicas(&mut cluster, 3..=3)?;
     let before = term(&cluster, 1);
     cluster.run(LIMIT)?;
@@ -172,7 +163,9 @@ fn a_stand_in_refuses_requests_and_keeps_its_term_until_a_replica_returns() -> R
 /// The simulator's invariants judge this run, so it also shows that they see a stand-in.
 #[test]
 fn a_stand_in_needs_all_committed_entries_and_a_quorum() -> Result<(), Failure> {
-    let mut cluster = waiting_for_joiner(0, &[1, 2, 3, 4])?;
+    let mut cluster = nodes(2, 3).build(0)?;
+    cluster.settle(LIMIT)?;
+    cluster.run(ms(300))?;
     cluster.isolate(&1);
     lose_replicas(&mut cluster, 3..=3)?;
     cluster.heal();
@@ -224,8 +217,8 @@ fn a_tie_breaker_campaigns_only_while_it_hears_a_node_that_needs_its_log() -> Re
 #[test]
 fn a_tie_breaker_that_has_waited_stands_in_as_soon_as_a_standby_asks() -> Result<(), Failure> {
     for seed in seeds(8) {
-        let mut cluster = idle_nodes(1, 3).build(seed)?;
-        let standby = lose_replicas(&mut cluster, 2..=3)?[0];
+        let mut cluster = idle_nodes(3, 5).build(seed)?;
+        let standby = lose_replicas(&mut cluster, 4..=5)?[0];
         cluster.run(ms(2_000 + 20 * (seed % 8)))?;
         cluster.start(&standby)?;
         let before = term(&cluster, 1);
@@ -239,13 +232,55 @@ fn a_tie_breaker_that_has_waited_stands_in_as_soon_as_a_standby_asks() -> Result
 }
 
 #[test]
+fn only_up_to_three_voters_elect_a_stand_in_that_nobody_needs() -> Result<(), Failure> {
+    for seed in seeds(4) {
+        for (size, elections) in [(3, 1), (4, 0)] {
+            let mut cluster = idle_nodes(size - 1, size).build(seed)?;
+            lose_replicas(&mut cluster, size..=size)?;
+            let before = term(&cluster, 1);
+            // The two turns that a tie-breaker skips last at least 150 ms each.
+            cluster.run(ms(290))?;
+            assert_eq!(term(&cluster, 1), before);
+            cluster.run(ms(2_000))?;
+            assert_eq!(term(&cluster, 1), before + elections);
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn a_stand_in_restores_the_only_replica_after_it_has_lost_its_disk() -> Result<(), Failure> {
     for seed in seeds(4) {
-        let mut cluster = nodes(2, 3).build(seed)?;
-        lose_replicas(&mut cluster, 3..=3)?;
-        cluster.wipe(&3)?;
-        cluster.start(&3)?;
-        assert_eq!(cluster.settle(LIMIT)?, 3);
+        for size in [3, 5] {
+            let mut cluster = nodes(size - 1, size).build(seed)?;
+            lose_replicas(&mut cluster, size..=size)?;
+            cluster.wipe(&size)?;
+            cluster.start(&size)?;
+            assert_eq!(cluster.settle(LIMIT)?, size);
+        }
+    }
+    Ok(())
+}
+
+/// The standby never campaigns, and the tie-breakers have not heard that it has lost its vote.
+#[test]
+fn a_stand_in_restores_the_vote_of_a_standby_that_has_a_log() -> Result<(), Failure> {
+    for seed in seeds(8) {
+        let mut cluster = idle_nodes(3, 5).build(seed)?;
+        let leader = cluster.settle(LIMIT)?;
+        let standby = 9 - leader;
+        cluster.run(ms(300))?;
+        cluster.wipe(&standby)?;
+        cluster.start(&standby)?;
+        let follows = |it: &NodeState<u64>| it.leader() == Some(&leader);
+        cluster.run_until(LIMIT, |it| it.state(&standby).is_some_and(follows))?;
+        (1..=3).for_each(|id| cluster.cut(&leader, &id));
+        let has_log = |it: &World<LogNode<u64>>| it.node(&standby).unwrap().raft().last().index > 0;
+        assert!(cluster.run_until(LIMIT, has_log)?.is_some());
+        cluster.crash(&leader)?;
+        assert_eq!(role(&cluster, standby), NodeType::Learner);
+        assert_eq!(voters(&cluster, 1), [1, 2, 3, 4, 5]);
+        assert_eq!(cluster.settle(LIMIT)?, standby);
     }
     Ok(())
 }
@@ -253,13 +288,13 @@ fn a_stand_in_restores_the_only_replica_after_it_has_lost_its_disk() -> Result<(
 #[test]
 fn a_stand_in_replaces_the_only_replica_on_request() -> Result<(), Failure> {
     for seed in seeds(4) {
-        let mut cluster = nodes(2, 3).joiners([4]).build(seed)?;
-        lose_replicas(&mut cluster, 3..=3)?;
+        let mut cluster = nodes(3, 4).joiners([5]).build(seed)?;
+        lose_replicas(&mut cluster, 4..=4)?;
         cluster.run(ms(2_000))?;
-        set_nodes(&mut cluster, 1 + seed % 2, &[1, 2, 4])?;
-        assert_eq!(cluster.settle(LIMIT)?, 4);
+        set_nodes(&mut cluster, 1 + seed % 3, &[1, 2, 3, 5])?;
+        assert_eq!(cluster.settle(LIMIT)?, 5);
         cluster.run(ms(1_000))?;
-        assert_eq!(voters(&cluster, 4), [1, 2, 4]);
+        assert_eq!(voters(&cluster, 5), [1, 2, 3, 5]);
     }
     Ok(())
 }
@@ -267,37 +302,61 @@ fn a_stand_in_replaces_the_only_replica_on_request() -> Result<(), Failure> {
 #[test]
 fn a_stand_in_keeps_a_silent_voter_until_its_replacement_votes() -> Result<(), Failure> {
     for seed in seeds(4) {
-        let mut cluster = waiting_for_joiner(seed, &[1, 2, 4])?;
-        cluster.crash(&3)?;
-        cluster.run(ms(2_000))?;
-        assert_eq!(voters(&cluster, 1), [1, 2, 3]);
-        cluster.start(&3)?;
-        assert_eq!(cluster.settle(LIMIT)?, 3);
+        for (old, new) in [(3, 4), (4, 5)] {
+            let target = Vec::from_iter((1..old).chain([new]));
+            let mut cluster = nodes(old - 1, old).joiners([new]).build(seed)?;
+            cluster.crash(&new)?;
+            cluster.settle(LIMIT)?;
+            set_nodes(&mut cluster, old, &target)?;
+            cluster.crash(&old)?;
+            cluster.run(ms(2_000))?;
+            assert_eq!(voters(&cluster, 1), Vec::from_iter(1..=old));
+            cluster.start(&old)?;
+            assert_eq!(cluster.settle(LIMIT)?, old);
 
-        cluster.crash(&3)?;
-        cluster.start(&4)?;
-        assert_eq!(cluster.settle(LIMIT)?, 4);
-        cluster.run(ms(1_000))?;
-        assert_eq!(voters(&cluster, 4), [1, 2, 4]);
+            cluster.crash(&old)?;
+            cluster.start(&new)?;
+            assert_eq!(cluster.settle(LIMIT)?, new);
+            cluster.run(ms(1_000))?;
+            assert_eq!(voters(&cluster, new), target);
+        }
     }
     Ok(())
 }
 
-/// A learner never campaigns, so the tie-breaker has nobody to refuse.
+/// A learner never campaigns, so the tie-breakers have nobody to refuse.
 #[test]
 fn a_tie_breaker_tells_a_learner_of_the_promotion_that_it_has_missed() -> Result<(), Failure> {
     for seed in seeds(4) {
-        let mut cluster = idle_nodes(1, 2).joiners([3]).build(seed)?;
+        let mut cluster = idle_nodes(3, 4).joiners([5]).build(seed)?;
         cluster.settle(LIMIT)?;
-        cluster.ask(&2, LogInput::Command(Command::SetNodes(vec![1, 2, 3])))?;
-        cluster.run_until(LIMIT, |it| it.state(&2).unwrap().voters().contains(&3))?;
-        cluster.crash(&3)?;
+        let request = Command::SetNodes(vec![1, 2, 3, 4, 5]);
+        cluster.ask(&4, LogInput::Command(request))?;
+        cluster.run_until(LIMIT, |it| it.state(&4).unwrap().voters().contains(&5))?;
+        cluster.crash(&5)?;
         cluster.run(ms(300))?;
-        cluster.crash(&2)?;
+        cluster.crash(&4)?;
         cluster.run(ms(2_000))?;
-        cluster.start(&3)?;
-        assert_eq!(role(&cluster, 3), NodeType::Learner);
-        assert_eq!(cluster.settle(LIMIT)?, 3);
+        cluster.start(&5)?;
+        assert_eq!(role(&cluster, 5), NodeType::Learner);
+        assert_eq!(cluster.settle(LIMIT)?, 5);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_tie_breaker_that_was_removed_while_it_was_down_learns_of_it() -> Result<(), Failure> {
+    for seed in seeds(4) {
+        let mut cluster = idle_nodes(3, 5).build(seed)?;
+        let leader = cluster.settle(LIMIT)?;
+        cluster.run(ms(300))?;
+        cluster.crash(&1)?;
+        set_nodes(&mut cluster, leader, &[2, 3, 4, 5])?;
+        cluster.run(ms(2_000))?;
+        cluster.start(&1)?;
+        assert_eq!(voters(&cluster, 1), [1, 2, 3, 4, 5]);
+        cluster.run(ms(2_000))?;
+        assert_eq!(voters(&cluster, 1), [2, 3, 4, 5]);
     }
     Ok(())
 }

@@ -22,10 +22,6 @@ async fn a_stand_in_keeps_warning_and_writes_wait_for_a_leader() {
         start::<Bank>(&mut group, id).with_timeout(ms(600_000))
     });
     assert_eq!(group.until(banks[0].write(deposit(1))).await, Ok(1));
-    // A tie-breaker stands in while the voters must change, and node 4 never starts.
-    let leader = group.nodes.get_mut(&1).unwrap();
-    leader.set_nodes([1, 2, 3, 4]).unwrap();
-    group.run(ms(500)).await;
     let store = group.nodes.remove(&1).unwrap().into_store();
     let views = [2, 3].map(|id| group.nodes[&id].leadership());
     let [_, second, third] = banks;

@@ -135,6 +135,11 @@ impl Bounds {
         1..=nodes
     }
 
+    /// Whether this node stands in only if it is needed.
+    pub(crate) fn waits_for_need(&self, id: u8) -> bool {
+        self.tie_breakers.contains(&id) && self.voters.len() > 3
+    }
+
     /// Whether the voters never change.
     pub(crate) fn keeps_voters(&self) -> bool {
         let changes = |order: &Command<u8>| matches!(order, Command::SetNodes(_));

@@ -267,11 +267,14 @@ impl Logs {
         let led = world.leaders();
         // A leader first notices that its leadership has expired. A node that was away first learns the current term.
         // A tie-breaker also skips two turns.
-        let is_tie_breaker = self.bounds.tie_breakers.contains(&id);
-        let turns = if is_tie_breaker { 5 } else { 3 };
+        let turns = if self.bounds.tie_breakers.contains(&id) {
+            5
+        } else {
+            3
+        };
         for _ in 0..turns {
             self.pass(world, TIMEOUT);
-            if is_tie_breaker {
+            if self.bounds.waits_for_need(id) {
                 self.ask_tie_breaker(world, id, hearers);
             }
             self.pump(world, id, Input::Fire, hearers);
@@ -377,7 +380,7 @@ impl Logs {
                 self.pass(world, 1);
             }
             Action::Elect(id, hearers) => {
-                let must_wait = self.bounds.tie_breakers.contains(&id) && !world.needs_stand_in(id);
+                let must_wait = self.bounds.waits_for_need(id) && !world.needs_stand_in(id);
                 self.elect(world, id, hearers);
                 world.count.campaigns += u8::from(!self.bounds.campaigns.is_empty());
                 let has_won = world.leaders().iter().any(is_new);

@@ -133,8 +133,12 @@ impl<I: Id> Election<I> {
     /// neither the CPU nor the peers are at fault.
     #[cold]
     pub(crate) fn note_store_wait(&mut self, now: Instant, waited: Duration) {
-        let aftermath = nanos(waited).min(self.settings.election_timeout) * 2;
-        let until = self.timestamp(now) + aftermath;
+        let now = self.timestamp(now);
+        // The next write often follows at once, and must not hide the long wait before it.
+        if self.store_wait(Some(now)) > Some(waited) {
+            return;
+        }
+        let until = now + nanos(waited).min(self.settings.election_timeout) * 2;
         self.warnings.0.get_or_insert_default().store_wait = Some((waited, until));
     }
 

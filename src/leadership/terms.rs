@@ -62,8 +62,10 @@ impl<I: Id> Leadership<I> {
 #[must_use = "streams do nothing unless polled"]
 pub struct Terms<I = NodeId> {
     /// `None` once the stream has ended.
-    next: Option<Pin<Box<dyn Future<Output = Option<Begun<I>>> + Send + Sync>>>,
+    next: Option<NextTerm<I>>,
 }
+
+type NextTerm<I> = Pin<Box<dyn Future<Output = Option<Begun<I>>> + Send + Sync>>;
 
 /// A term, and the state from which the stream continues after it.
 struct Begun<I> {

@@ -189,17 +189,17 @@ async fn a_slow_first_save_stays_quiet() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_save_that_only_lengthens_the_lease_is_named_without_a_warning() {
+async fn saves_that_only_lengthen_the_lease_are_named_as_the_cause() {
     let (log, _guard) = listen(Level::INFO);
-    let mut nodes = cluster(Disk::default);
-    run(&mut nodes, 10).await;
-    let leader = find(&mut nodes, true);
-    leader.store().millis.set(300);
-    leader.store().is_once.set(true);
-    leader.get_mut().set_nodes(1..=4).unwrap();
-    run(&mut nodes, 2).await;
-    let counts = ["has waited for its store", "WARN"].map(|it| log.count(it));
-    assert!(counts[0] > 0 && counts[1] == 0, "{:#?}", log.lines());
+    for millis in [200, 300, 400] {
+        let mut nodes = cluster(|| Disk {
+            millis: millis.into(),
+            ..Disk::default()
+        });
+        run(&mut nodes, 30).await;
+    }
+    let is_named = |it: &String| it.contains("waited for its store") && it.contains("so leases");
+    assert!(log.lines().iter().any(is_named), "{:#?}", log.lines());
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -174,10 +175,19 @@ async fn warn_of_old_ids(cluster: &Cluster) {
     }
 }
 
-/// Writes the whole state into a file, which appears only when it is complete.
+/// The suffix is appended, because backups such as `db.1` and `db.2` would otherwise overwrite each other's data.
+fn part_of(file: &Path) -> PathBuf {
+    let mut part = file.as_os_str().to_owned();
+    part.push(".part");
+    part.into()
+}
+
+/// Writes the whole state into a file, which appears only when it is complete. An interrupted backup leaves `<file>.part` behind, and the
+/// next backup to that file replaces it.
 pub(crate) async fn backup(to: args::File) -> Result<(), Failure> {
-    let part = to.file.with_extension("part");
-    let mut file = BufWriter::new(File::create(&part)?);
+    let part = part_of(&to.file);
+    let file = File::create(&part).map_err(|error| format!("{}: {error}", part.display()))?;
+    let mut file = BufWriter::new(file);
     let mut written = 0;
     let (mut cluster, ask) = (to.nodes.cluster(), Ask::backup());
     let take = |bytes: &[u8]| {
@@ -251,4 +261,10 @@ mod tests {
         assert!(after(Change::Remove { id: 9 }).is_err());
         assert!(after(Change::Replace { old: 3, new: 1 }).is_err());
     }
+}
+
+#[test]
+fn backups_that_differ_only_in_their_extension_have_their_own_parts() {
+    let parts = ["db.1", "db.2"].map(|file| part_of(Path::new(file)));
+    assert_eq!(parts, ["db.1.part", "db.2.part"].map(PathBuf::from));
 }

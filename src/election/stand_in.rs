@@ -63,8 +63,8 @@ impl<I: Id> Election<I> {
 
     /// Whether this node could stand in: it may not lead, but has a vote and a log.
     fn is_stand_in_eligible(&self) -> bool {
-        let has_log = self.position.index > 0 && self.is_settled();
-        self.settings.can_stand_in && has_log && self.is_voter()
+        let has_log = || self.position.index > 0 && self.is_settled();
+        self.settings.can_stand_in && has_log() && self.is_voter()
     }
 
     /// Decides whether this node is needed as a stand-in during the turn that begins.
@@ -116,6 +116,7 @@ impl<I: Id> Election<I> {
     /// or a stand-in can give that disk a vote, and this node never campaigns, so the sender would not know that it is needed.
     ///
     /// A blank node asks all members anyway.
+    #[cold]
     pub(super) fn ask_for_stand_in(&mut self, index: usize) {
         let is_stranded = self.lacks_vote() && !self.is_blank() && self.state.leader.is_none();
         let may_lead = self.settings.can_lead && !self.stopped;
@@ -130,6 +131,7 @@ impl<I: Id> Election<I> {
 
     /// Records that this node has refused a member whose log is older. If this node has only been waiting for that, its next turn
     /// comes at once, so that a standby that starts late does not wait for another election timeout.
+    #[cold]
     pub(super) fn note_lagging_candidate(&mut self, now: Timestamp) {
         if !self.is_stand_in_eligible() || !self.waits_for_need() || self.stand_in.has_refused {
             return;

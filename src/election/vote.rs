@@ -96,11 +96,11 @@ impl<I: Id> Election<I> {
             self.reply(index, Reply::PreVote { round, granted });
             return granted;
         }
-        if request.position < self.position {
-            self.note_lagging_candidate(now);
-        }
         let outranks = self.outranks(&request);
         let granted = !outranks && self.would_vote_for(index, &request);
+        if !granted && request.position < self.position {
+            self.note_lagging_candidate(now);
+        }
         let wins_tie = granted && self.wins_tie(index, &request);
         if wins_tie && !self.has_failed {
             // Do not respond: granting would split the vote, and this node has no valid reason to refuse. The candidate

@@ -60,7 +60,7 @@ impl Default for StoreLimits {
     }
 }
 
-/// What a node is waiting for.
+/// The kind of write that a node is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Awaited {
     /// The hard state, without which the node sends nothing.
@@ -88,7 +88,7 @@ pub(crate) struct StoreWatch {
 #[derive(Clone, Copy, Debug)]
 struct Write {
     began: Instant,
-    /// What the node was waiting for, its role and its lease when the write began.
+    /// The kind of write, and the role and lease of the node when the write began.
     awaited: Awaited,
     role: NodeType,
     lease: Option<Instant>,

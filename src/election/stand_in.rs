@@ -28,7 +28,7 @@ const TURNS_TO_SKIP: u8 = 2;
 /// wait would delay the next write from 0.8 s to 2.1 s (medians with default timeouts).
 const MAX_EAGER_VOTERS: usize = 3;
 
-/// What a voter that may not lead has seen since it last heard a leader or cast a vote.
+/// The stand-in state of a voter that may not lead. It is reset when the voter hears a leader or casts a vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct StandIn {
     /// How many turns it has skipped, up to one more than [`TURNS_TO_SKIP`]. Beyond those, it only waits until it is needed.

@@ -45,7 +45,7 @@ impl FileLock {
         let mut options = File::options();
         options.create(true).truncate(false).write(true);
         let file = options.open(path)?;
-        // tokio's clock would stand still here if a test has paused it.
+        // tokio's clock would not advance here if a test has paused it.
         let (id, began) = (FileId::of(&file, path)?, Instant::now());
         loop {
             // Ask before the attempt. Afterwards, a lock that was released in between would look like that of another process.

@@ -1,4 +1,4 @@
-//! What the log says about stuck followers and slow stores, and that it says nothing about healthy ones.
+//! Stuck followers and slow stores cause a warning, and healthy ones cause none.
 
 use std::cell::RefMut;
 use std::time::Duration;

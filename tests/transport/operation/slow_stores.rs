@@ -1,4 +1,4 @@
-//! What a node logs about a vote store that is slow, hangs or fails.
+//! A node logs the cause if its vote store is slow, hangs or fails.
 
 use std::cell::Cell;
 use std::convert::Infallible;

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use futures::prelude::*;
 use streamraft::transport::{Adapter, MemoryNetwork};
 use streamraft::{Config, Term, TinyRaft};
-use tokio::task::coop::poll_proceed;
+use tokio::task::coop::{consume_budget, has_budget_remaining, poll_proceed};
 use tokio::task::{block_in_place, yield_now};
 use tokio::time::{Instant, advance, sleep};
 
@@ -119,6 +119,23 @@ async fn an_input_that_uses_up_the_budget_of_its_task_does_not_cost_the_lease() 
         };
         assert!(keeps_lease(consume).await, "{cost}");
     }
+}
+
+/// A node in memory works without budget, but real sockets then return `Pending`.
+#[tokio::test(start_paused = true)]
+async fn a_future_that_is_polled_after_the_consumer_gets_turns_with_budget() {
+    let (_manual, term) = granted();
+    let input = stream::repeat_with(|| {
+        while consume_budget().now_or_never().is_some() {}
+        block_for(ms(2));
+    });
+    let mut turns = 0;
+    let node = future::poll_fn(|_| {
+        turns += u32::from(has_budget_remaining());
+        Poll::<()>::Pending
+    });
+    future::select(term.gate(input).take(20).count(), node).await;
+    assert!(turns >= 19, "{turns}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,6 +5,8 @@ on:
   pull_request:
   push:
     branches: [main]
+  schedule:
+    - cron: '17 5 * * 1' # each Monday, for the advisories
 
 permissions:
   contents: read
@@ -12,6 +14,7 @@ permissions:
 jobs:
   stage:
     name: ${{ matrix.stage }}
+    if: github.event_name != 'schedule'
     strategy:
       fail-fast: false
       matrix:
@@ -22,7 +25,8 @@ jobs:
       # The limits in benches/peers/counts.txt hold for this compiler.
       image: rust:1.95-trixie
       # The tests create namespaces, and wait until orphaned processes have been reaped.
-      options: --privileged --init
+      # Some keep their files in /dev/shm, for which Docker's default of 64 MiB is too small.
+      options: --privileged --init --shm-size=2g
     steps:
       - uses: actions/checkout@v5
         with:
@@ -30,7 +34,7 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
       - if: matrix.stage == 'compat' || matrix.stage == 'servers'
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -38,6 +42,7 @@ jobs:
 
   platform:
     name: ${{ matrix.os }}
+    if: github.event_name != 'schedule'
     strategy:
       fail-fast: false
       matrix:
@@ -47,3 +52,14 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: cargo test --locked --no-fail-fast
+
+  advisories:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      - run: .ci/dependencies advisories

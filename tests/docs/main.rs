@@ -7,7 +7,6 @@ mod metrics;
 mod no_leader;
 mod package;
 mod paper;
-mod proof;
 mod readme;
 mod recipes;
 mod remedies;

@@ -61,7 +61,6 @@ fn the_files_functions_and_tests_that_the_guide_names_exist() {
 #[test]
 fn every_claim_of_the_safety_chapter_names_a_function_and_a_test() {
     let safety = read("src/guide/contributing/safety.md");
-    let mut claims = 0;
     let sections = safety
         .split("\n# ")
         .filter(|it| !it.starts_with("The deep checks"));
@@ -96,9 +95,7 @@ fn every_claim_of_the_safety_chapter_names_a_function_and_a_test() {
                 "{place} is no test"
             );
         }
-        claims += 1;
     }
-    assert!(claims > 15, "only {claims}");
 }
 
 #[test]

@@ -18,34 +18,56 @@
 //!  └────────────┘                          └────────────┘
 //! ```
 //!
-//! ```
-//! # #[cfg(all(feature = "tcp", feature = "file"))] mod example {
-//! use futures::prelude::*;
-//! use std::{error::Error, net::SocketAddr};
-//! use streamraft::{Config, Replica, TinyRaft, transport::Adapter, transport::Mesh};
+//! In this program, three nodes elect a leader that consumes a stream of orders. When the leader crashes, another node continues with a
+//! higher *fencing token*, which lets a database reject a former leader:
 //!
-//! async fn run(me: SocketAddr, nodes: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
-//!     let node = TinyRaft::new(Config::with_id(me, nodes.to_vec())?)?;
-//!     let node = node.stop_on(Replica::stop_signal()); // SIGTERM or Ctrl-C
-//!     let peers = nodes.iter().map(|&id| (id, id)); // (id, address) pairs
-//!     let mesh = Mesh::builder("orders", me).listen(me).peers(peers);
-//!     let (to_peers, from_peers) = Adapter::new(&node, mesh.build()?).split();
-//!     let (to_node, from_node) = node.split(); // the node's Sink and Stream
-//!     let from_node = from_node.inspect_ok(|item| println!("{item:?}"));
-//!     tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
+//! ```no_run
+//! use futures::prelude::*;
+//! use std::{error::Error, time::Duration};
+//! use streamraft::{Config, TinyRaft, transport::Adapter, transport::MemoryNetwork};
+//! use tokio::time::sleep;
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn Error>> {
+//!     let network = MemoryNetwork::new(); // takes the place of TCP
+//!     let mut leaders = stream::FuturesUnordered::new();
+//!     for id in [1, 2, 3] {
+//!         let node = TinyRaft::new(Config::with_id(id, [1, 2, 3])?)?;
+//!         let leadership = node.leadership();
+//!         // The job starts whenever this node becomes the leader. The gate ends with that term.
+//!         let job = leadership.each(async move |term| {
+//!             let mut orders = term.gate(stream::repeat("an order"));
+//!             while let Some((term, order)) = orders.next().await {
+//!                 println!("node {id} ships {order} with token {}", term.token());
+//!                 sleep(Duration::from_millis(400)).await;
+//!             }
+//!         });
+//!         // The adapter makes the network a sink and a stream too, so each can feed the other.
+//!         let (to_peers, from_peers) = Adapter::new(&node, network.connect(id)).split();
+//!         let (to_node, from_node) = node.split();
+//!         let sending = from_node.map(Ok).forward(to_peers);
+//!         let task = tokio::spawn(future::join3(sending, from_peers.forward(to_node), job));
+//!         leaders.push(async move { (id, task, leadership.elected().await) });
+//!     }
+//!     for _ in 0..2 {
+//!         let (id, task, _token) = leaders.next().await.ok_or("no leader")?;
+//!         sleep(Duration::from_secs(1)).await;
+//!         println!("node {id} crashes");
+//!         task.abort();
+//!     }
 //!     Ok(())
 //! }
-//! # }
 //! ```
 //!
-//! This node has no store, so its terms, which serve as fencing tokens, can decrease as soon as a majority of the nodes restarts.
-//! It also trusts anyone who can reach its port. [In production](guide::compose#run-a-node-in-production), add a store and a shared secret.
+//! These nodes have no store, so their tokens can decrease as soon as a majority of them restarts. The guide
+//! [runs a node over TCP](guide::compose#connect-a-node-with-forward), and then [adds a store and a shared secret](guide::compose#run-a-node-in-production).
+//! A `MemoryNetwork` also works on tokio's paused clock, and can cut off a node, so that you can [test your job](guide::jobs#test-your-job).
 //!
 //! # A replica has everything set up
 //!
 //! A [`Replica`] bundles a node with its connections, storage and [settings](ReplicaConfig). It elects the leader with Raft, from a
 //! [static peer list](guide::peer_list), or through a [register](guide::registers), which is a small record in Kubernetes, Postgres or S3.
-//! Its [`Leadership`] runs your job on the leader, with a *fencing token* that lets a database reject a former leader:
+//! Its [`Leadership`] runs your job on the leader:
 //!
 //! ```no_run
 //! # #[cfg(all(feature = "tcp", feature = "file"))] mod example {
@@ -69,31 +91,6 @@
 //! # Replicated state
 //!
 //! The `replicated` module (feature `replicated`) keeps [a type of your own](guide::replicated_log) on every node, and any node can write and read it.
-//!
-//! # In a test
-//!
-//! A `MemoryNetwork` connects nodes without sockets, and works on tokio's paused clock. Here the first leader is cut off, and the next
-//! one has a higher token. The guide [tests a job](guide::jobs#test-your-job) in the same way.
-//!
-//! ```
-//! use futures::prelude::*;
-//! use streamraft::{Config, TinyRaft, transport::MemoryNetwork};
-//!
-//! # #[tokio::main(flavor = "current_thread", start_paused = true)] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let network = MemoryNetwork::new();
-//! let mut elected = stream::FuturesUnordered::new();
-//! for id in [1, 2, 3] {
-//!     let node = TinyRaft::new(Config::with_id(id, [1, 2, 3])?)?;
-//!     let leadership = node.leadership();
-//!     elected.push(async move { (id, leadership.elected().await) });
-//!     tokio::spawn(node.over(network.connect(id)).run(future::pending::<()>()));
-//! }
-//! let (leader, token) = elected.next().await.unwrap();
-//! network.isolate(&leader);
-//! let (_, next_token) = elected.next().await.unwrap();
-//! assert!(next_token > token);
-//! # Ok(()) }
-//! ```
 //!
 //! # Where to find what
 //!

@@ -90,6 +90,8 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     let json = &snippets("src/guide/transports.md", "rust,ignore")[1];
     assert!(program("json").replace("\n    ", "\n").contains(json));
     assert!(snippets("README.md", "rust").contains(&program("readme")));
+    let front_page = read("src/lib.rs").replace("//! ", "").replace("//!", "");
+    assert!(front_page.contains(&program("readme")));
 }
 
 #[test]
@@ -103,8 +105,9 @@ fn the_lines_for_metrics_replace_lines_of_the_program_for_production() {
 
 #[test]
 fn the_programs_with_forward_convert_no_errors() {
-    for name in ["mesh", "sockets", "register_sockets"] {
-        let program = program(name);
+    for name in ["readme", "mesh", "sockets", "register_sockets"] {
+        // This conversion only names an environment variable that is not set.
+        let program = program(name).replace("env::var(name).map_err", "");
         assert!(!program.contains("map_err") && !program.contains("err_into"));
     }
 }

@@ -1,58 +1,72 @@
 use futures::prelude::*;
-use std::{env, error::Error};
-use streamraft::transport::{Adapter, Mesh};
-use streamraft::{Config, NodeId, Replica, TinyRaft};
+use std::{error::Error, time::Duration};
+use streamraft::{Config, TinyRaft, transport::Adapter, transport::MemoryNetwork};
+use tokio::time::sleep;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    tracing_subscriber::fmt().init(); // the log says who leads, or whom this node is waiting for
-    let var = |name| env::var(name).map_err(|error| format!("{name}: {error}"));
-    let (me, nodes) = (NodeId::new(var("ME")?.trim())?, var("NODES")?);
-    let nodes = nodes.split(',').map(|node| NodeId::new(node.trim()));
-    let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
-    let node = TinyRaft::new(Config::new(&me, &nodes)?.cluster("orders"))?;
-    let node = node.stop_on(Replica::stop_signal()); // SIGTERM or Ctrl-C
-    let peers = nodes.iter().map(|id| (id.clone(), id.as_str())); // (id, address) pairs
-    let mesh = Mesh::builder("orders", me.clone()).listen(me.as_str());
-    let (to_peers, from_peers) = Adapter::new(&node, mesh.peers(peers).build()?).split();
-    let (to_node, from_node) = node.split(); // Sink<Inbound> and Stream of MsgRouter
-    // `stop_on` has made the items `Result`s. A plain node needs `.map(Ok)` before `forward`.
-    tokio::try_join!(from_node.forward(to_peers), from_peers.forward(to_node))?;
+    let network = MemoryNetwork::new(); // takes the place of TCP
+    let mut leaders = stream::FuturesUnordered::new();
+    for id in [1, 2, 3] {
+        let node = TinyRaft::new(Config::with_id(id, [1, 2, 3])?)?;
+        let leadership = node.leadership();
+        // The job starts whenever this node becomes the leader. The gate ends with that term.
+        let job = leadership.each(async move |term| {
+            let mut orders = term.gate(stream::repeat("an order"));
+            while let Some((term, order)) = orders.next().await {
+                println!("node {id} ships {order} with token {}", term.token());
+                sleep(Duration::from_millis(400)).await;
+            }
+        });
+        // The adapter makes the network a sink and a stream too, so each can feed the other.
+        let (to_peers, from_peers) = Adapter::new(&node, network.connect(id)).split();
+        let (to_node, from_node) = node.split();
+        let sending = from_node.map(Ok).forward(to_peers);
+        let task = tokio::spawn(future::join3(sending, from_peers.forward(to_node), job));
+        leaders.push(async move { (id, task, leadership.elected().await) });
+    }
+    for _ in 0..2 {
+        let (id, task, _token) = leaders.next().await.ok_or("no leader")?;
+        sleep(Duration::from_secs(1)).await;
+        println!("node {id} crashes");
+        task.abort();
+    }
     Ok(())
 }
 // end of the snippet
 
 #[test]
-fn three_processes_fail_over() {
-    super::processes::fail_over(module_path!(), "three_processes_fail_over", main);
-}
+fn the_job_moves_to_another_node_with_a_higher_token() {
+    use std::time::Instant;
+    use support::{PATIENCE, harness::Harness, program::own_test};
 
-#[test]
-fn the_first_process_says_whom_it_waits_for_and_accepts_spaces_in_the_list() {
-    use support::{harness::Harness, program::own_test, reserved_port::ReservedPort};
-
-    if env::var("STREAMRAFT_TEST_NODE").is_ok() {
-        return main().expect("the node runs");
+    if std::env::var("STREAMRAFT_TEST_NODE").is_ok() {
+        return main().expect("the nodes run");
     }
-    let ports = [(); 3].map(|()| ReservedPort::new().expect("a free port"));
-    let mut nodes = ports.each_ref().map(|port| port.address().to_string());
-    nodes.sort();
-    let [me, others @ ..] = nodes;
-    let (others, mut harness) = (others.join(", "), Harness::default());
-    let test = "the_first_process_says_whom_it_waits_for_and_accepts_spaces_in_the_list";
-    let mut command = own_test(module_path!(), test);
-    command.envs([("NODES", &format!("{me}, {others}")), ("ME", &me)]);
-    let _process = harness.start(command.env("STREAMRAFT_TEST_NODE", "yes"));
-    let waits = format!("no answer from {others}");
-    harness.find(&waits, |line| line.text.contains(&waits).then_some(()));
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let test = "the_job_moves_to_another_node_with_a_higher_token";
+        let mut command = own_test(module_path!(), test);
+        let harness = Harness::default();
+        let mut process = harness.start(command.env("STREAMRAFT_TEST_NODE", "yes"));
+        let (status, output) = process.finish();
+        assert!(status.success(), "{output}");
+        let (before, after) = output.split_once(" crashes").expect("a crash");
+        let crashed = before.rsplit(' ').next();
+        // On an overloaded host, a leader can lose its lease before it has worked. Then try again.
+        if let (Some(old), Some(new)) = (last_order(before), last_order(after))
+            && Some(old.0) == crashed
+            && new.0 != old.0
+        {
+            return assert!(new.1 > old.1, "{output}");
+        }
+        assert!(Instant::now() < deadline, "{output}");
+    }
 }
 
-#[test]
-fn an_unset_environment_variable_is_named() {
-    let names = ["ME", "NODES"];
-    super::processes::assert_names_unset_variables(
-        module_path!(),
-        "three_processes_fail_over",
-        &names,
-    );
+/// The node that has shipped the last order in this output, and its token.
+fn last_order(output: &str) -> Option<(&str, u64)> {
+    let (before, after) = output.rsplit_once(" ships an order with token ")?;
+    let token = after.split_whitespace().next()?.parse().expect("a token");
+    Some((before.rsplit(' ').next()?, token))
 }

@@ -6,9 +6,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use allocation_counter::{AllocationInfo, measure};
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use streamraft::{Config, Election, Id, Inbound, Message, MsgRouter, NodeId, TinyRaft};
-use tokio::time::advance;
+use tokio::time::{advance, sleep};
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
@@ -174,6 +174,8 @@ async fn a_heartbeat_round_over_streams_allocates_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_node_keeps_little_more_than_half_a_kibibyte() {
+    // On macOS, a mutex allocates at its first lock. The mutex of tokio's timers belongs to the runtime, so it must not count.
+    sleep(HEARTBEAT).await;
     let mut cluster = Cluster::new(names(3));
     let mut counted = measure(|| {
         cluster.start(|config| TinyRaft::new(config).expect("good settings"));
@@ -191,8 +193,19 @@ async fn an_idle_node_keeps_little_more_than_half_a_kibibyte() {
         });
     }
     let kept = counted.bytes_current / cluster.nodes.len() as i64;
-    assert!(kept > 0, "the count counts");
-    assert_at_most("bytes of heap", 568, kept);
+    let timer = heap_of_a_timer();
+    assert!(kept > timer, "the count counts");
+    assert_at_most("bytes of heap beside the timer", 456, kept - timer);
+}
+
+/// The heap bytes of one boxed, running `Sleep`, which each node has. They are about 112, but any release of tokio can change that.
+fn heap_of_a_timer() -> i64 {
+    let mut timer = None;
+    let counted = measure(|| {
+        let timer = timer.insert(Box::pin(sleep(HEARTBEAT)));
+        assert!(timer.now_or_never().is_none());
+    });
+    counted.bytes_current
 }
 
 /// Nodes that run through their streams and sinks, and have had a leader for long.

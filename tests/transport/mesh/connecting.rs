@@ -171,7 +171,8 @@ async fn a_restarted_peer_replaces_its_dead_connection() {
 #[tokio::test]
 async fn dials_to_an_unreachable_peer_back_off() {
     let ms = Duration::from_millis;
-    let mut net = Net::of([builder(1).peer(2, "127.0.0.1:1").backoff(ms(40), ms(160))]);
+    let dialing = builder(1).handshake_timeout(UNTIL_REFUSED);
+    let mut net = Net::of([dialing.peer(2, "127.0.0.1:1").backoff(ms(40), ms(160))]);
     let began = Instant::now();
     net.until("dials", |net| net.0[0].mesh.stats().unreachable == 6)
         .await;

@@ -28,6 +28,10 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 /// Short enough for a test to wait for it. A handshake still fits, because the clock of a [`Net`] does not count stalls of the host.
 pub(crate) const SHORT: Duration = Duration::from_millis(300);
 
+/// The handshake timeout of a mesh whose dials must count as `unreachable`. Windows reports a refused connection only after about 2 s,
+/// which is just after the default timeout, so such a dial would count as `timed_out` there.
+pub(crate) const UNTIL_REFUSED: Duration = Duration::from_secs(10);
+
 /// The election timeout of a cluster that loses its leader.
 pub(crate) const QUICK: Duration = Duration::from_millis(300);
 

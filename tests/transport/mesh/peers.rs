@@ -4,10 +4,8 @@ use crate::mesh::net::*;
 
 #[tokio::test]
 async fn peers_come_and_go_at_run_time() {
-    let mut net = Net(vec![1, 2]
-        .into_iter()
-        .map(|id| Site::new(builder(id).build().unwrap()))
-        .collect());
+    let builders = [1, 2].map(|id| builder(id).handshake_timeout(UNTIL_REFUSED));
+    let mut net = Net(builders.map(|it| Site::new(it.build().unwrap())).into());
     let [one, two] = [0, 1].map(|site| net.0[site].addr());
     net.0[0].send(2, 0);
     assert_eq!(net.0[0].mesh.stats().unroutable, 1);
@@ -126,7 +124,7 @@ async fn a_mesh_dropped_at_any_point_leaves_its_peer_working() {
 
 #[tokio::test]
 async fn set_peers_keeps_the_connections_of_remaining_peers() {
-    let mut net = Net::of([1, 2, 3].map(builder));
+    let mut net = Net::of([1, 2, 3].map(|id| builder(id).handshake_timeout(UNTIL_REFUSED)));
     net.until("connections", Net::all_connected).await;
     let [one, two, three] = [0, 1, 2].map(|site| net.0[site].addr());
     let ids = |mesh: &Mesh<u64>| mesh.peers().map(|(id, _)| *id).collect::<Vec<_>>();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::StreamExt;
-use rand::rngs::SmallRng;
+use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use streamraft::raft::{
     Applied, AppliedStream, Client, ClientError, Entry, LeaderFinder, LogLimits, Raft, Session,
@@ -86,7 +86,7 @@ struct Place {
 struct Places {
     by_id: RefCell<BTreeMap<u64, Place>>,
     /// Decides which answers are lost on their way to the client.
-    losses: Option<RefCell<SmallRng>>,
+    losses: Option<RefCell<Xoshiro256PlusPlus>>,
 }
 
 impl Places {
@@ -313,7 +313,7 @@ struct Known {
 
 /// Runs one or two commands at a time, and sometimes gives up.
 async fn client(places: Rc<Places>, number: u64, seed: u64, known: Rc<RefCell<Known>>) {
-    let mut dice = SmallRng::seed_from_u64(seed * 100 + number);
+    let mut dice = Xoshiro256PlusPlus::seed_from_u64(seed * 100 + number);
     let (mut leader_finder, mut other) = (leader_finder(), leader_finder());
     let mut session = open(&places, &mut leader_finder).await;
     for step in 0..12 {
@@ -343,8 +343,8 @@ async fn client(places: Rc<Places>, number: u64, seed: u64, known: Rc<RefCell<Kn
 
 /// Returns how many commands ran more than once, and how many were answered.
 async fn story(seed: u64, remembers: bool) -> (usize, usize) {
-    let mut dice = SmallRng::seed_from_u64(seed);
-    let losses = RefCell::new(SmallRng::seed_from_u64(seed));
+    let mut dice = Xoshiro256PlusPlus::seed_from_u64(seed);
+    let losses = RefCell::new(Xoshiro256PlusPlus::seed_from_u64(seed));
     let places = Places {
         losses: Some(losses),
         ..Places::default()

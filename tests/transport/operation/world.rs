@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::channel::mpsc;
 use futures::prelude::*;
-use rand::rngs::SmallRng;
+use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use streamraft::raft::{LogLimits, MemoryLog, Raft, RaftMessage};
 use streamraft::store::VoteStore;
@@ -79,12 +79,12 @@ pub(super) struct State {
 pub(super) struct World {
     pub(super) kind: Kind,
     state: Arc<Mutex<State>>,
-    rng: Arc<Mutex<SmallRng>>,
+    rng: Arc<Mutex<Xoshiro256PlusPlus>>,
 }
 
 impl World {
     pub(super) fn new(kind: Kind, seed: u64) -> Self {
-        let rng = Arc::new(Mutex::new(SmallRng::seed_from_u64(seed)));
+        let rng = Arc::new(Mutex::new(Xoshiro256PlusPlus::seed_from_u64(seed)));
         let state = Arc::default();
         Self { kind, state, rng }
     }

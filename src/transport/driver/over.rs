@@ -151,7 +151,8 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
     /// Closes the transport after this stream has ended, which tells the peers that the node has gone.
     ///
     /// The final messages and the close may take 5 s together. After that, this method logs a warning and returns `Ok`. A
-    /// `Mesh` keeps its own limit, and without tokio's timer there is none. This method is cancel safe.
+    /// `Mesh` keeps its own limit. Without tokio's timer, the close behaves like that of an
+    /// [`Adapter`](crate::transport::Adapter). This method is cancel safe.
     ///
     /// # Errors
     /// Returns the error of the transport's close.

@@ -53,7 +53,7 @@ use crate::types::message::{Inbound, MsgRouter};
 ///   direction starves neither the other `forward` nor other tasks.
 /// - **Closing.** `forward` closes the sink when the node has stopped, which sends the final messages, closes the
 ///   transport, and then ends the stream. If that takes more than 5 s, the adapter logs a warning and gives up. A `Mesh`
-///   keeps its own limit. Outside a tokio runtime, or in one without `enable_time`, there is no limit. In such a runtime, the
+///   keeps its own limit. Outside a tokio runtime, or in one without `enable_time`, there is no limit. In the second case, the
 ///   check for the timer causes a panic that is printed and caught, or that terminates the process under `panic = "abort"`.
 /// - **A transport that ends**, as an empty `StreamMap` does, also ends this stream, and `forward` then stops the node. Both `forward`s
 ///   return `Ok`, so use [`outcome`](Self::outcome) to tell this from a requested stop.

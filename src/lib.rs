@@ -34,7 +34,7 @@
 //!     for id in [1, 2, 3] {
 //!         let node = TinyRaft::new(Config::with_id(id, [1, 2, 3])?)?;
 //!         let leadership = node.leadership();
-//!         // The job starts whenever this node becomes the leader. The gate ends with that term.
+//!         // A term is one period as the leader. Its gate passes orders until the term ends.
 //!         let job = leadership.each(async move |term| {
 //!             let mut orders = term.gate(stream::repeat("an order"));
 //!             while let Some((term, order)) = orders.next().await {
@@ -45,10 +45,11 @@
 //!         // The adapter makes the network a sink and a stream too, so each can feed the other.
 //!         let (to_peers, from_peers) = Adapter::new(&node, network.connect(id)).split();
 //!         let (to_node, from_node) = node.split();
-//!         let sending = from_node.map(Ok).forward(to_peers);
+//!         let sending = from_node.map(Ok).forward(to_peers); // `forward` needs `Result`s
 //!         let task = tokio::spawn(future::join3(sending, from_peers.forward(to_node), job));
 //!         leaders.push(async move { (id, task, leadership.elected().await) });
 //!     }
+//!     // Crash the first two leaders, each a second after its election.
 //!     for _ in 0..2 {
 //!         let (id, task, _token) = leaders.next().await.ok_or("no leader")?;
 //!         sleep(Duration::from_secs(1)).await;

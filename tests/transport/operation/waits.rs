@@ -109,6 +109,27 @@ async fn a_node_that_is_cut_off_does_not_confirm_its_outdated_voters() {
     }
 }
 
+/// A known limit: a new disk takes its first membership from any voter, even from one that has missed the last change.
+#[tokio::test(start_paused = true)]
+async fn a_new_disk_reports_the_list_of_a_lagging_voter_until_it_hears_a_leader() {
+    let (world, leader, rest) = World::stable(Kind::Votes, 3).await;
+    let (replaced, lagging, list) = (rest[0], rest[1], [1, 2, 3, 4]);
+    world.start(4, &[]);
+    world.lock().cut_off.insert(lagging);
+    soon(world.node(leader).change(&list)).await.unwrap();
+    world.kill(replaced);
+    world.lock().cut_off = [leader, 4].into();
+    world.replace_disk(replaced, &list).await;
+    let view = world.node(replaced).view;
+    let target = "[1, 2, 3]".to_owned();
+    let result = soon(view.wait_for_voters(list)).await;
+    assert_eq!(result, Err(Error::Superseded { target }));
+
+    world.lock().cut_off.clear();
+    soon(view.leaders().any(|it| future::ready(it.is_some()))).await;
+    assert_eq!(soon(view.wait_for_voters(list)).await, Ok(()));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_heartbeat_in_flight_does_not_confirm_outdated_voters() {
     for phase in 0..10 {

@@ -103,7 +103,10 @@ pub(super) fn in_full(error: &dyn Error) -> String {
     let mut source = error.source();
     while let Some(cause) = source {
         let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
+        // This cause shows the proxy's address, which is a part of the credentials if a password has torn the URL. `Proxies` names the
+        // proxy safely. Only the text identifies the cause, because reqwest keeps its type private.
+        let names_proxy = cause_text.starts_with("failed to connect to proxy");
+        if !names_proxy && !text.contains(&cause_text) {
             text = format!("{text}: {cause_text}");
         }
         source = cause.source();

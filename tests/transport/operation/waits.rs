@@ -109,25 +109,48 @@ async fn a_node_that_is_cut_off_does_not_confirm_its_outdated_voters() {
     }
 }
 
-/// A known limit: a new disk takes its first membership from any voter, even from one that has missed the last change.
+/// A new disk takes its first membership from any voter, even from one that has missed the last change.
 #[tokio::test(start_paused = true)]
-async fn a_new_disk_reports_the_list_of_a_lagging_voter_until_it_hears_a_leader() {
-    let (world, leader, rest) = World::stable(Kind::Votes, 3).await;
-    let (replaced, lagging, list) = (rest[0], rest[1], [1, 2, 3, 4]);
-    world.start(4, &[]);
-    world.lock().cut_off.insert(lagging);
-    soon(world.node(leader).change(&list)).await.unwrap();
-    world.kill(replaced);
-    world.lock().cut_off = [leader, 4].into();
-    world.replace_disk(replaced, &list).await;
-    let view = world.node(replaced).view;
-    let target = "[1, 2, 3]".to_owned();
-    let result = soon(view.wait_for_voters(list)).await;
-    assert_eq!(result, Err(Error::Superseded { target }));
+async fn a_new_disk_does_not_report_the_list_of_a_lagging_voter() {
+    for kind in [Kind::Votes, Kind::Log] {
+        let (world, leader, rest) = World::stable(kind, 3).await;
+        let (replaced, lagging, list) = (rest[0], rest[1], [1, 2, 3, 4]);
+        world.start(4, &[]);
+        world.lock().cut_off.insert(lagging);
+        soon(world.node(leader).change(&list)).await.unwrap();
+        world.kill(replaced);
+        world.lock().cut_off = [leader, 4].into();
+        world.replace_disk(replaced, &list).await;
+        let view = world.node(replaced).view;
+        let current = tokio::spawn(view.wait_for_voters(list));
+        let other = tokio::spawn(view.wait_for_voters(1..=5));
+        sleep(ms(5_000)).await;
+        assert_eq!(view.state().target(), [1, 2, 3], "{kind:?}");
 
-    world.lock().cut_off.clear();
-    soon(view.leaders().any(|it| future::ready(it.is_some()))).await;
-    assert_eq!(soon(view.wait_for_voters(list)).await, Ok(()));
+        world.lock().cut_off.clear();
+        assert_eq!(soon(current).await.unwrap(), Ok(()), "{kind:?}");
+        let target = "[1, 2, 3, 4]".to_owned();
+        let result = soon(other).await.unwrap();
+        assert_eq!(result, Err(Error::Superseded { target }), "{kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_that_never_gets_its_vote_reports_the_cancelled_change() {
+    let (world, leader, _) = World::stable(Kind::Votes, 3).await;
+    // This store is too slow to confirm the membership before the change is cancelled.
+    world.lock().save_ms.insert(4, 2_000);
+    world.start(4, &[]);
+    let (node, view) = (world.node(leader), world.node(4).view);
+    let joined = tokio::spawn(view.wait_for_voters(1..=4));
+    node.request(&[1, 2, 3, 4]).await.unwrap();
+    sleep(ms(1_000)).await;
+    assert_eq!(node.view.state().learners(), [4]);
+
+    soon(node.change(&[1, 2, 3])).await.unwrap();
+    let target = "[1, 2, 3]".to_owned();
+    let result = soon(joined).await.unwrap();
+    assert_eq!(result, Err(Error::Superseded { target }));
 }
 
 #[tokio::test(start_paused = true)]

@@ -172,8 +172,31 @@ async fn a_heartbeat_round_over_streams_allocates_nothing() {
     }
 }
 
+/// The size of a struct depends on the compiler and the target, so only the number of allocations
+/// has an exact limit here. `-Zrandomize-layout` adds about a fifth to the bytes.
 #[tokio::test(start_paused = true)]
+async fn an_idle_node_keeps_only_a_few_small_allocations() {
+    let heap = heap_of_an_idle_node().await;
+    assert_at_most("allocations beside the timer", 4, heap.allocations);
+    assert_at_most("bytes of heap beside the timer", 640, heap.bytes);
+}
+
+/// Like the instruction counts, this limit is for rustc 1.95 on x86-64.
+#[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
 async fn an_idle_node_keeps_little_more_than_half_a_kibibyte() {
+    let heap = heap_of_an_idle_node().await;
+    assert_at_most("bytes of heap beside the timer", 456, heap.bytes);
+}
+
+/// Heap memory in use.
+struct Heap {
+    allocations: i64,
+    bytes: i64,
+}
+
+/// Measures the average node of an idle cluster of three, without its timer.
+async fn heap_of_an_idle_node() -> Heap {
     // On macOS, a mutex allocates at its first lock. The mutex of tokio's timers belongs to the runtime, so it must not count.
     sleep(HEARTBEAT).await;
     let mut cluster = Cluster::new(names(3));
@@ -192,20 +215,24 @@ async fn an_idle_node_keeps_little_more_than_half_a_kibibyte() {
             cluster.pump(Instant::now());
         });
     }
-    let kept = counted.bytes_current / cluster.nodes.len() as i64;
+    let nodes = cluster.nodes.len() as i64;
     let timer = heap_of_a_timer();
-    assert!(kept > timer, "the count counts");
-    assert_at_most("bytes of heap beside the timer", 456, kept - timer);
+    let heap = Heap {
+        // Rounded up, so that one more allocation on the leader alone exceeds the limit.
+        allocations: (counted.count_current + nodes - 1) / nodes - timer.count_current,
+        bytes: counted.bytes_current / nodes - timer.bytes_current,
+    };
+    assert!(heap.bytes > 0, "the allocator does not count");
+    heap
 }
 
-/// The heap bytes of one boxed, running `Sleep`, which each node has. They are about 112, but any release of tokio can change that.
-fn heap_of_a_timer() -> i64 {
+/// Measures one boxed, running `Sleep`, which each node has. Any release of tokio can resize it.
+fn heap_of_a_timer() -> AllocationInfo {
     let mut timer = None;
-    let counted = measure(|| {
+    measure(|| {
         let timer = timer.insert(Box::pin(sleep(HEARTBEAT)));
         assert!(timer.now_or_never().is_none());
-    });
-    counted.bytes_current
+    })
 }
 
 /// Nodes that run through their streams and sinks, and have had a leader for long.

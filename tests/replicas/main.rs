@@ -11,6 +11,8 @@ mod registers;
 mod released_0c803b8;
 #[path = "../released/0d6ee5b.rs"]
 mod released_0d6ee5b;
+#[path = "../released/2e8c6a3.rs"]
+mod released_2e8c6a3;
 #[path = "../released/3335a9c.rs"]
 mod released_3335a9c;
 #[path = "../released/565b25b.rs"]

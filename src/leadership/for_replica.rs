@@ -32,15 +32,14 @@ impl<I: Id> Leadership<I> {
         &self.lease.owner().jobs
     }
 
-    /// Whether the jobs of this node can do their work, as far as they know.
+    /// Whether the jobs let this node lead.
     pub(crate) fn is_fit(&self) -> bool {
-        // A handover would cut off the scheduled runs in progress, so a failing job gets its move only after them.
-        self.lease.is_fit() || self.scheduled_runs().oldest().is_some()
+        self.lease.is_fit()
     }
 
     /// Whether a job has asked for another replica to lead, even if a scheduled run is in progress.
     pub(crate) fn has_failing_job(&self) -> bool {
-        !self.lease.is_fit()
+        self.lease.has_failing_job()
     }
 
     /// Asks for another replica to lead, because a job keeps failing on this one.

@@ -379,6 +379,7 @@ impl<I: Id> Runs<I> {
             Failure::Panic(panic) if !self.survives_panics => {
                 // In a task of its own, the panic does not end the process.
                 lease.set_unfit_for(RECOVERY);
+                log!(warn, self.log, %token, "a panic has ended the job for good: use `try_each` to retry it");
                 resume_unwind(panic)
             }
             // The job has lost enough time here.
@@ -391,13 +392,19 @@ impl<I: Id> Runs<I> {
         if self.is_unfit {
             lease.set_unfit_for(RECOVERY);
         }
-        let or = if self.is_unfit {
+        let or = if self.is_unfit && self.can_move() {
             ", unless another replica takes it"
         } else {
             ""
         };
         log!(warn, self.log, %token, error, failures, "the job failed: retrying in {pause:?}{or}");
         pause
+    }
+
+    /// Whether another node could take a job that fails here.
+    fn can_move(&self) -> bool {
+        let Leadership { lease, states, .. } = &self.leadership;
+        !lease.is_group() && states.borrow().voters().len() != 1
     }
 }
 

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use super::applied_index::AppliedIndex;
 use super::replication::Replication;
 use crate::types::id::Id;
-use crate::types::message::Command;
 
 /// A state machine hangs if it applies nothing for this long. Encoding a large snapshot can take seconds.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -29,8 +28,6 @@ pub(super) struct Watchdog {
     worked_at: Instant,
     checks: u32,
     hangs: bool,
-    /// The last value of [`Command::SetFit`].
-    is_fit: bool,
 }
 
 impl Watchdog {
@@ -42,17 +39,11 @@ impl Watchdog {
             worked_at: now,
             checks: 0,
             hangs: false,
-            is_fit: true,
         }
     }
 
-    /// Passes on a command. A node is fit only if its owner says so and its state machine works.
-    pub(super) fn filter<I>(&mut self, mut command: Command<I>) -> Command<I> {
-        if let Command::SetFit(is_fit) = &mut command {
-            self.is_fit = *is_fit;
-            *is_fit &= !self.hangs;
-        }
-        command
+    pub(super) const fn hangs(&self) -> bool {
+        self.hangs
     }
 
     /// Returns whether a check was due.
@@ -99,7 +90,5 @@ impl Watchdog {
             // Logged as a warning, so that every log that shows the problem also shows the recovery.
             tracing::warn!(?node, "the state machine is making progress again");
         }
-        // Only a stopped node returns an error, and it does not lead.
-        let _ = core.command(now, Command::SetFit(self.is_fit && !hangs));
     }
 }

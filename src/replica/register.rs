@@ -43,8 +43,6 @@ pub(crate) struct RegisterBackend {
     /// `Some` while the name or the address of this replica is provisional.
     startup: Option<Startup>,
     pub(super) shares: Option<Shares>,
-    /// The last result of the health check that the node was given.
-    is_fit: bool,
     /// Identifies the hints about owners that requests see.
     shown_owners: (u64, bool),
 }
@@ -72,7 +70,6 @@ impl RegisterBackend {
             node: node.over(mesh),
             startup,
             shares: None,
-            is_fit: true,
             shown_owners: (0, false),
         };
         Service::new(backend, leadership, drain_timeout)
@@ -120,9 +117,7 @@ impl Backend for RegisterBackend {
     }
 
     fn set_fit(&mut self, is_fit: bool) {
-        if std::mem::replace(&mut self.is_fit, is_fit) != is_fit {
-            self.node.get_mut().set_fit(is_fit);
-        }
+        self.node.get_mut().set_fit(is_fit);
     }
 
     fn stop(&mut self) {

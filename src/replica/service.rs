@@ -46,7 +46,7 @@ pub(crate) trait Backend: Send {
         self.state().is_draining()
     }
 
-    /// Passes on the result of the service's health check. Called before every poll, so it must act only on a change.
+    /// Passes on a new result of the service's health check.
     fn set_fit(&mut self, is_fit: bool);
 
     /// The first call lets the job finish. The second call does not wait for it.
@@ -78,6 +78,8 @@ pub(crate) struct Service<B: Backend + ?Sized = dyn Backend> {
     /// How long the job may take to finish.
     pub(super) drain_timeout: Duration,
     shared: Arc<Shared>,
+    /// The last result of the health check that the backend was given.
+    is_fit: bool,
     /// `None` until the first poll.
     span: Option<Span>,
     has_warned_of_address: bool,
@@ -100,6 +102,7 @@ impl<B: Backend> Service<B> {
             leadership,
             drain_timeout,
             shared: Arc::new(Shared::new()),
+            is_fit: true,
             span: None,
             has_warned_of_address: false,
             backend,
@@ -133,7 +136,10 @@ impl<B: Backend + ?Sized> Service<B> {
     ) -> Poll<Option<Result<NodeState, ReplicaError>>> {
         let _span = self.start().entered();
         let backend = &mut self.backend;
-        backend.set_fit(self.shared.is_fit());
+        let is_fit = self.shared.is_fit();
+        if std::mem::replace(&mut self.is_fit, is_fit) != is_fit {
+            backend.set_fit(is_fit);
+        }
         let directory = &self.leadership.jobs().directory;
         directory.register(cx.waker());
         if !self.has_warned_of_address && directory.lacks_own_address() {

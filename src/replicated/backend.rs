@@ -1,14 +1,13 @@
 //! The backend of a replica with a log: a `Raft` node, its log on disk, a mesh, and the threads for the state machine and the clients.
 
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use std::{io, mem};
 
 use futures_sink::Sink;
 
 use super::supervisor::Supervisor;
-use crate::leadership::Leadership;
 use crate::node::contract::Node;
 use crate::raft::{DiskLog, Raft, RaftMessage};
 use crate::replica::ReplicaError;
@@ -30,9 +29,6 @@ pub(super) type LogNode = Over<Raft<DiskLog>, Mesh<NodeId, RaftMessage>>;
 pub(super) struct LogBackend {
     pub(super) node: LogNode,
     supervisor: Supervisor,
-    leadership: Leadership,
-    /// The last value that the node was given.
-    is_fit: bool,
     /// Applies the log. It gets its thread at the first poll.
     applying: Option<Task>,
     /// Serves the clients in other processes. It gets its thread at the first poll.
@@ -43,10 +39,8 @@ pub(super) struct LogBackend {
 impl LogBackend {
     pub(super) fn new(node: LogNode, applying: Task, supervisor: Supervisor) -> Self {
         Self {
-            leadership: node.get_ref().leadership(),
             node,
             supervisor,
-            is_fit: true,
             applying: Some(applying),
             serving: None,
             served: None,
@@ -87,11 +81,8 @@ impl Backend for LogBackend {
     }
 
     fn set_fit(&mut self, is_fit: bool) {
-        let is_fit = is_fit && self.leadership.is_fit();
-        if mem::replace(&mut self.is_fit, is_fit) != is_fit {
-            // Only a stopped node returns an error, and it does not lead.
-            let _ = self.start_send(Command::SetFit(is_fit));
-        }
+        // Only a stopped node returns an error, and it does not lead.
+        let _ = self.start_send(Command::SetFit(is_fit));
     }
 
     fn stop(&mut self) {

@@ -32,7 +32,15 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             tracing::error!(node = ?self.core.election().node_id(), "{error}");
             self.feeder = None;
             self.pending.foreign_state = Some(applied);
-            self.set_fit(false);
+        }
+    }
+
+    /// Tells the election if this node has become able or unable to do a leader's work.
+    fn update_fitness(&mut self, now: Instant) {
+        let can_apply = !self.watchdog.hangs() && self.pending.foreign_state.is_none();
+        if let Some(command) = self.fitness.update(can_apply && self.publisher.is_fit()) {
+            // Only a stopped node returns an error, and it does not lead.
+            let _ = self.core.command(now, command);
         }
     }
 
@@ -204,6 +212,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             let is_writing = self.flusher.unflushed_since().is_some();
             self.stuck.check(now, &mut self.core, is_writing);
         }
+        self.update_fitness(now);
         self.accept_requests(now, cx);
         let had_room = self.pending.has_room();
         let result = self.drive_store(now, cx);

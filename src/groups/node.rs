@@ -305,12 +305,13 @@ impl<K: Id, I: Id> Groups<K, I> {
         self.elections.publish_answers();
     }
 
-    /// Ends the leases that must end, as their views know.
+    /// Ends the leases that must end, as their views know, and reports their dead consumers.
     fn end_leases(&mut self) {
         if !self.must_end.swap(false, Ordering::AcqRel) {
             return;
         }
         for (key, tracker) in &self.trackers {
+            tracker.report_dead_consumers();
             let state = self.elections.state(key);
             if let Some(why) = state.and_then(|state| tracker.lease_end(&state)) {
                 self.elections.end_lease(now(), key, why);

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::busy::Busy;
+use super::dead_consumers::DeadConsumers;
 use super::manual::Control;
 use super::scheduled_runs::ScheduledRuns;
 use crate::runtime::clock::now;
@@ -129,6 +130,7 @@ pub(super) struct Owner {
     pub(super) share: Option<u32>,
     pub(super) manual: Weak<Control>,
     pub(super) scheduled_runs: ScheduledRuns,
+    pub(super) dead_consumers: DeadConsumers,
     /// The `Term`s that could still ask for a state. Those of the jobs that save a state do not count, or two would wait for each other.
     pub(super) job_terms: Busy,
 }

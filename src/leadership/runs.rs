@@ -8,6 +8,7 @@ use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
+use std::thread;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -15,12 +16,14 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::busy::Busy;
+use super::dead_consumers::Departure;
 use super::job_log::{Cause, JobLog, log};
 use super::jobs::Failure;
 use super::publisher::LeaseCell;
 use super::scheduled_runs::Blocked;
 use super::unsupervised::{Hold, Unsupervised};
 use super::{Leadership, Term, Token};
+use crate::runtime::clock::now;
 use crate::types::id::Id;
 use crate::types::state::NodeState;
 
@@ -80,6 +83,8 @@ pub(super) struct Run {
     pub(super) is_accounted_for: AtomicBool,
     /// Set if the run comes from [`Leadership::terms`].
     pub(super) unsupervised: OnceLock<Unsupervised>,
+    /// Set if that stream was dropped during this run. The last `Term` drops it with the run.
+    departure: OnceLock<Departure>,
 }
 
 impl Run {
@@ -360,6 +365,7 @@ impl<I: Id> Runs<I> {
         // Another task may have the `Term`, and go on with the work.
         let has_left = !is_planned && self.last.terms.are_idle() && self.last.threads.are_idle();
         if has_left {
+            self.last.is_accounted_for.store(true, Ordering::Relaxed);
             log!(warn, self.log, %token, "the job has returned, and will not run again until the next leadership");
         }
         has_left
@@ -377,9 +383,7 @@ impl<I: Id> Runs<I> {
         let failures = self.failures;
         let weight = match failure {
             Failure::Panic(panic) if !self.survives_panics => {
-                // In a task of its own, the panic does not end the process.
-                lease.set_unfit_for(RECOVERY);
-                log!(warn, self.log, %token, "a panic has ended the job for good: use `try_each` to retry it");
+                self.give_up(Some(token));
                 resume_unwind(panic)
             }
             // The job has lost enough time here.
@@ -405,6 +409,43 @@ impl<I: Id> Runs<I> {
     fn can_move(&self) -> bool {
         let Leadership { lease, states, .. } = &self.leadership;
         !lease.is_group() && states.borrow().voters().len() != 1
+    }
+}
+
+impl<I> Runs<I> {
+    /// The stream that hands out these runs is being dropped.
+    pub(super) fn abandon(&self) {
+        let (lease, log) = (&self.leadership.lease, &self.log);
+        let token = lease.token_at(now());
+        if thread::panicking() {
+            let failure = Failure::Panic(Box::new(()));
+            lease.owner().jobs.count(log.name(), Some(&failure));
+            return self.give_up(token);
+        }
+        let Some(token) = token else {
+            return;
+        };
+        let is_current = self.token == Some(token);
+        if is_current && self.last.is_accounted_for.load(Ordering::Relaxed) {
+            return;
+        }
+        let (lease, log) = (Arc::clone(lease), log.clone());
+        let departure = Departure { lease, log, token };
+        if is_current {
+            let _ = self.last.departure.set(departure);
+        }
+    }
+
+    /// A panic ends the job. In a task of its own, it does not end the process, so another node should lead.
+    fn give_up(&self, token: Option<Token>) {
+        self.leadership.lease.set_unfit_for(RECOVERY);
+        let token = token.map(Token::get);
+        log!(
+            warn,
+            self.log,
+            token,
+            "a panic has ended the job for good: use `try_each` to retry it"
+        );
     }
 }
 

@@ -16,7 +16,7 @@ impl<I: Id> Leadership<I> {
     /// Returns a stream that yields a [`Term`] each time this node becomes the leader or gets a new token.
     ///
     /// **Prefer [`each`](Self::each) unless you need a stream**, as in a `select!` loop or in `poll_next`. Unlike `each`, a stream cannot
-    /// cancel your work when the lease is lost, or enforce [`set_round_timeout`](Term::set_round_timeout).
+    /// cancel your work when the lease is lost, enforce [`set_round_timeout`](Term::set_round_timeout), or retry work that fails.
     ///
     /// With [`Term::gate`], it makes one stream of items for all leaderships:
     ///
@@ -43,7 +43,7 @@ impl<I: Id> Leadership<I> {
     /// Like a timer, the stream panics if it has to wait outside a tokio runtime that has time enabled.
     #[track_caller]
     pub fn terms(&self) -> Terms<I> {
-        let first = next_term(Runs::new(self, false), None);
+        let first = next_term(Consumer(Runs::new(self, false)), None);
         Terms {
             next: Some(Box::pin(first)),
         }
@@ -57,6 +57,9 @@ impl<I: Id> Leadership<I> {
 /// - **Handovers.** A planned handover waits, up to [`drain_timeout`](crate::Config::drain_timeout), until you have dropped every `Term`
 ///   and have polled this stream again or dropped it. The log warns if the lease ends before that. It also warns if you poll
 ///   again and drop every `Term` while the term is not ending, because the leader then has no work.
+/// - **Dropping.** If this stream and its last `Term` are dropped while the term is not ending, the node keeps leading without work,
+///   and warns once unless it stops right afterwards. If a panic drops the stream, the node also hands over, as it does when the work of
+///   [`each`](Leadership::each) panics. It can lead again after a minute, so end the process or start another consumer.
 /// - **Wakeups.** A new term and the drop of the node wake the task that polled last.
 /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing a term.
 #[must_use = "streams do nothing unless polled"]
@@ -70,18 +73,32 @@ type NextTerm<I> = Pin<Box<dyn Future<Output = Option<Begun<I>>> + Send + Sync>>
 /// A term, and the state from which the stream continues after it.
 struct Begun<I> {
     term: Term<I>,
-    runs: Runs<I>,
+    consumer: Consumer<I>,
     hold: Hold,
 }
 
+/// Lives as long as the stream, and reports its drop.
+struct Consumer<I>(Runs<I>);
+
+impl<I> Drop for Consumer<I> {
+    fn drop(&mut self) {
+        self.0.abandon();
+    }
+}
+
 /// `previous` is released when this future is first polled, which is when the consumer asks for another term.
-async fn next_term<I: Id>(mut runs: Runs<I>, previous: Option<Hold>) -> Option<Begun<I>> {
+async fn next_term<I: Id>(mut consumer: Consumer<I>, previous: Option<Hold>) -> Option<Begun<I>> {
+    let runs = &mut consumer.0;
     if let Some(hold) = previous {
         runs.follow(hold).await;
     }
     let term = runs.next().await?;
     let hold = runs.hand_out(term.token());
-    Some(Begun { term, runs, hold })
+    Some(Begun {
+        term,
+        consumer,
+        hold,
+    })
 }
 
 impl<I: Id> Stream for Terms<I> {
@@ -91,11 +108,16 @@ impl<I: Id> Stream for Terms<I> {
         let Some(next) = &mut self.next else {
             return Poll::Ready(None);
         };
-        let Some(Begun { term, runs, hold }) = ready!(next.as_mut().poll(cx)) else {
+        let Some(Begun {
+            term,
+            consumer,
+            hold,
+        }) = ready!(next.as_mut().poll(cx))
+        else {
             self.next = None;
             return Poll::Ready(None);
         };
-        self.next = Some(Box::pin(next_term(runs, Some(hold))));
+        self.next = Some(Box::pin(next_term(consumer, Some(hold))));
         Poll::Ready(Some(term))
     }
 }

@@ -213,6 +213,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             self.stuck.check(now, &mut self.core, is_writing);
         }
         self.update_fitness(now);
+        if self.sink.is_open() {
+            self.publisher.report_dead_consumers();
+        }
         self.accept_requests(now, cx);
         let had_room = self.pending.has_room();
         let result = self.drive_store(now, cx);

@@ -90,7 +90,7 @@ pub(super) enum Cause {
     Dropped,
     /// The lease has ended without notice.
     Lost,
-    /// The node never waits for its work.
+    /// The node has given up its lease, and never waits for its work.
     NoDrain,
     DrainTimeout(Duration),
     /// The lease has ended this long after the work was told to finish.

@@ -155,7 +155,7 @@ impl<I> Drop for Unfinished<'_, I> {
             Cause::Dropped => {
                 log!(info, log, %token, "the job was cancelled, because its future was dropped");
             }
-            cause if cause != Cause::NoDrain && last.has_dropped_term() => {
+            _ if log.drain_timeout() != Some(Duration::ZERO) && last.has_dropped_term() => {
                 log.warn_of_dropped_term();
                 log!(info, log, %token, "the job was cancelled without notice, because it has dropped its `Term`");
             }

@@ -9,7 +9,7 @@ use futures_core::{FusedStream, Stream};
 use pin_project::pin_project;
 
 use super::Term;
-use super::burst::Burst;
+use super::burst::{Burst, Pause};
 use crate::runtime::clock::now;
 use crate::types::id::{Id, NodeId};
 
@@ -67,6 +67,7 @@ impl<I: Id> Term<I> {
             term: self.duplicate(),
             ending,
             burst: Burst::new(),
+            pause: Pause::new(),
         };
         Gate { open: Some(open) }
     }
@@ -81,7 +82,8 @@ impl<I: Id> Term<I> {
 ///   [blocking work](Term::spawn_blocking), a caller that gives up wakes nobody, so the gate ends only at its next poll.
 /// - **Fairness.** The gate can return `Pending` before any item until its task has yielded to the runtime, so that a node in that task
 ///   keeps its lease. So `now_or_never` can miss an item that is ready, and `biased` gives the gate no strict priority in `select!`.
-///   As with tokio's channels, do not drive it with a nested executor on one of the runtime's threads.
+///   As with tokio's channels, do not drive it with a nested executor on one of the runtime's threads. Under `unconstrained` or another
+///   executor, the gate keeps going, but a combinator that polls again after `Pending`, such as `buffered`, may keep the task from yielding.
 /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing an item. However, at the end of the
 ///   term, the input's requests in flight and the items that it has prefetched are dropped with it, so the source must deliver those
 ///   [again](crate::guide::leadership#prefetching-and-redelivery).
@@ -102,6 +104,7 @@ struct Open<S, I> {
     /// Wakes the task when the term is ending.
     ending: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
     burst: Burst,
+    pause: Pause,
 }
 
 impl<S: Stream, I: Id> Open<S, I> {
@@ -112,7 +115,8 @@ impl<S: Stream, I: Id> Open<S, I> {
         if this.term.is_ending_at(now) {
             return Poll::Ready(None);
         }
-        ready!(this.burst.poll_proceed(now, cx));
+        let pause = |began_at| this.pause.poll(began_at, now, cx);
+        ready!(this.burst.poll_proceed(now, pause));
         let Poll::Ready(item) = this.stream.poll_next(cx) else {
             return this.ending.as_mut().poll(cx).map(|()| None);
         };

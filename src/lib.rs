@@ -186,7 +186,7 @@ mod witness;
 pub use config::{Config, ConfigError};
 pub use election::Election;
 pub use leadership::{
-    Gate, Leaders, Leadership, ManualLeadership, Term, Terms, Token, WhileLeader,
+    Gate, Leaders, Leadership, ManualLeadership, Term, Terms, Token, TryGate, WhileLeader,
 };
 #[cfg(all(feature = "tcp", feature = "file"))]
 pub use leadership::{Route, RouteError, RouteGuard, StateGuard, StateRoute, Stateful};

@@ -45,7 +45,8 @@ impl<I: Id> Term<I> {
     /// ```
     ///
     /// Open a subscription, a query or an interval once per term, so that a follower holds none, and so that no reply to an old request
-    /// arrives under a new token. Lend a local channel with `&mut`. The guide has [more about streams](crate::guide::leadership#consume-a-stream).
+    /// arrives under a new token. Lend a local channel with `&mut`. For a source that can fail, use [`try_gate`](Self::try_gate).
+    /// The guide has [more about streams](crate::guide::leadership#consume-a-stream).
     ///
     /// **The end of a gate does not mean that its input is exhausted.** If the work must be complete, as in a scheduled run, check
     /// [`is_ending`](Self::is_ending) afterwards, and do not report success if it returns `true`.

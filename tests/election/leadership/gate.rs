@@ -11,7 +11,7 @@ use futures::executor;
 use futures::prelude::*;
 use futures::stream::{FusedStream, LocalBoxStream};
 use futures_test::task::new_count_waker;
-use streamraft::{Gate, Id, Leadership, ManualLeadership, Term, Terms, Token};
+use streamraft::{Gate, Id, Leadership, ManualLeadership, Term, Terms, Token, TryGate};
 use support::traces::listen;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Level;
@@ -33,6 +33,13 @@ pub(crate) fn granted() -> (ManualLeadership, Term) {
     manual.grant();
     let term = term_of(&manual.leadership());
     (manual, term)
+}
+
+/// Runs the whole script beside work that must outlast it.
+pub(crate) async fn during(work: impl Future, script: impl Future) {
+    let (work, script) = (pin!(work), pin!(script));
+    let has_ended = matches!(future::select(work, script).await, future::Either::Left(_));
+    assert!(!has_ended, "the work has ended before the script");
 }
 
 /// A remote queue, and the record of its consumers.
@@ -109,8 +116,7 @@ async fn check_handovers(consume: impl AsyncFn(&Queue, Leadership<u64>), name: &
         }
         drive_all(&mut nodes, ms(703)).await;
     };
-    let consumers = pin!(consumers);
-    future::select(consumers, pin!(script)).await;
+    during(consumers, script).await;
     let mut finished = queue.finished.take();
     finished.sort_unstable();
     let is_complete = finished.iter().copied().eq(0..finished.len() as u32);
@@ -279,7 +285,7 @@ async fn a_round_timeout_on_an_item_limits_that_item_and_not_the_wait_for_the_ne
             assert_eq!(log.count("longer than its timeout"), failures);
         }
     };
-    future::select(pin!(job), pin!(script)).await;
+    during(job, script).await;
 }
 
 #[tokio::test]
@@ -294,9 +300,48 @@ async fn a_gate_in_blocking_work_ends_when_its_caller_gives_up() {
     assert!(ended.unwrap().is_some());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_try_gate_passes_errors_in_order_and_ends_only_with_its_term() {
+    let (manual, term) = granted();
+    let mut input = stream::iter([Ok(1), Err("reset"), Err("refused"), Ok(2), Err("late")]);
+    let (token, mut gate) = (term.token(), term.try_gate(&mut input));
+    drop(term);
+    assert_eq!(gate.size_hint(), (0, Some(5)));
+    let items = gate.by_ref().map_ok(|(term, item)| (term.token(), item));
+    let expected = [Ok((token, 1)), Err("reset"), Err("refused"), Ok((token, 2))];
+    assert_eq!(items.take(4).collect::<Vec<_>>().await, expected);
+
+    let mut handover = pin!(manual.hand_over(20 * SECOND));
+    assert!(timeout(SECOND, &mut handover).await.is_err() && !gate.is_terminated());
+    assert!(gate.next().await.is_none() && gate.is_terminated());
+    assert_eq!(timeout(SECOND, handover).await, Ok(true));
+    drop(gate);
+    assert_eq!(input.next().await, Some(Err("late")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_try_gate_is_forwarded_and_flushed_during_a_handover() {
+    let (manual, term) = granted();
+    let (source, mut shipped) = (stream::iter(0..3).map(Ok::<_, ()>), Vec::new());
+    let ship = sink::unfold(
+        &mut shipped,
+        async |shipped: &mut Vec<_>, (_term, item): (Term, _)| {
+            sleep(SECOND).await;
+            shipped.push(item);
+            Ok(shipped)
+        },
+    );
+    let gate = term.try_gate(source.chain(stream::pending()));
+    drop(term);
+    let ended = future::join(gate.forward(ship.buffer(4)), manual.hand_over(20 * SECOND));
+    assert_eq!(ended.await, (Ok(()), true));
+    assert_eq!(shipped, [0, 1, 2]);
+}
+
 #[test]
 fn gates_and_terms_can_be_shared_and_polled_without_a_pin() {
     fn goes_anywhere<T: Send + Sync + Unpin + std::fmt::Debug + 'static>() {}
     goes_anywhere::<Gate<stream::Pending<()>>>();
+    goes_anywhere::<TryGate<stream::Pending<Result<(), ()>>>>();
     goes_anywhere::<Terms<u64>>();
 }

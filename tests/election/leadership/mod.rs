@@ -3,6 +3,7 @@
 mod blocked;
 mod cancelled;
 mod failing_work;
+mod fairness;
 mod gate;
 mod gate_fairness;
 mod job_state;

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Level;
 
 use crate::cluster::ms;
+use crate::leadership::gate::during;
 use crate::leadership::view::drive_all;
 use crate::leadership::work::draining;
 
@@ -141,7 +142,7 @@ async fn a_term_that_is_kept_is_reported_as_soon_as_its_lease_ends() {
         sleep(SECOND).await;
         assert_one_line(&log, &[UNFINISHED, "without a handover"]);
     };
-    future::select(pin!(consumer), pin!(script)).await;
+    during(consumer, script).await;
     drop(kept);
     assert_eq!(log.lines(), [""; 0]);
 }
@@ -158,6 +159,19 @@ async fn an_input_that_ends_early_is_reported_when_its_last_item_is_done() {
     assert_eq!(log.lines(), [""; 0]);
     assert!(timeout(60 * SECOND, &mut consumer).await.is_err());
     assert_one_line(&log, &["the job has returned"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_manual_leadership_reports_a_dropped_stream_once_for_each_token() {
+    let (manual, (log, _listening)) = (ManualLeadership::new(), listen(Level::WARN));
+    for _ in 0..2 {
+        manual.grant();
+        for _ in 0..3 {
+            let term = manual.leadership().terms().next().await;
+            drop(term);
+        }
+        assert_one_line(&log, &["the stream of terms was dropped", file!()]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! The work of a leader: it finishes before a handover, keeps its rounds, may block a thread, and is tried again when it fails.
 
 use std::cell::{Cell, RefCell};
-use std::future::{pending, ready};
+use std::future::ready;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
@@ -89,24 +89,6 @@ async fn a_sole_voter_that_paused_still_lets_its_work_finish() {
     node.stop();
     tokio::join!(job, async { node.for_each(|_| ready(())).await });
     assert!(is_finished.get());
-}
-
-#[tokio::test(start_paused = true)]
-async fn unfinished_work_is_dropped_after_the_drain_timeout() {
-    let mut nodes = draining(ms(400)).await;
-    let (first, second) = (nodes[0].leadership(), nodes[1].leadership());
-    let mut job = pin!(first.each(async |_term| pending().await));
-    assert!((&mut job).now_or_never().is_none());
-    nodes[0].resign();
-    drive_all(&mut nodes, ms(380)).await;
-    assert!(first.is_leader());
-    drive_all(&mut nodes, ms(40)).await;
-    assert!(second.is_leader());
-    nodes[0].resign();
-    assert!(
-        (&mut job).now_or_never().is_none(),
-        "it waits for the next leadership"
-    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -354,31 +336,17 @@ async fn blocking_work_can_use_the_runtime_and_passes_its_panic_on() {
 
 // --- jobs that end or fail ---
 
-#[tokio::test(start_paused = true)]
-async fn failed_work_is_tried_again_after_growing_pauses() {
-    let (log, _guard) = traces::listen(Level::WARN);
-    let mut node = alone();
-    let (start, mut at) = (tokio::time::Instant::now(), Vec::new());
-    let mut tokens = Vec::new();
-    let job = node.leadership().try_each(async |term| {
-        at.push(start.elapsed().as_secs());
-        tokens.push(term.token());
-        Err("no connection".into())
-    });
-    let run = async { tokio::join!(job, drive(&mut node, ms(200_000))) };
-    let _ = tokio::time::timeout(ms(100_000), run).await;
-    assert_eq!(at, [0, 1, 3, 7, 15, 31, 61, 91]);
-    assert_eq!(log.count("no connection"), at.len());
-    // A request of the failed run may still be on its way.
-    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
-}
-
 /// All jobs of a node share its token.
 #[tokio::test(start_paused = true)]
 async fn other_jobs_finish_before_failed_work_is_tried_again() {
     let mut nodes = draining(ms(400)).await;
     let leadership = nodes[0].leadership();
-    let fails = leadership.try_each(async |_| Err("no connection".into()));
+    // The third failure comes a minute after the second, so it does not move the work.
+    let mut times = [0, 0, 60_000].map(ms).into_iter();
+    let fails = leadership.try_each(async |_term| {
+        tokio::time::sleep(times.next().expect("three runs")).await;
+        Err("no connection".into())
+    });
     let finished = RefCell::new(Vec::new());
     let works = leadership.each(async |mut term| {
         term.ending().await;

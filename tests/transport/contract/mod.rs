@@ -1,12 +1,13 @@
 //! One `Stream` and `Sink` checklist for every kind of node. Each check in `driven` runs with every [`drivers::Driver`].
 //!
-//! A new kind of node needs an implementation of [`kinds::Kind`], and an entry in the lists at the end of this file.
+//! A new kind of node needs an implementation of [`kinds::Kind`], and an entry in the lists at the end of this file and of `jobs`.
 
 mod alone;
 mod driven;
 mod drivers;
 mod dropping;
 mod faults;
+mod jobs;
 mod kinds;
 mod network;
 mod sinks;

@@ -1,0 +1,262 @@
+//! A running cluster of any kind, and a record of the jobs on it.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::channel::{mpsc, oneshot};
+use futures::prelude::*;
+use streamraft::store::MemoryStore;
+use streamraft::transport::Adapter;
+use streamraft::{Config, Id, Leadership, StopOn, TinyRaft, Token, Witnessed};
+use support::row::Row;
+use support::traces::{Log, listen};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::Level;
+use tracing::subscriber::DefaultGuard;
+
+use crate::contract::drivers::{AnyTransport, Driver, Running};
+use crate::contract::kinds::{Kind, WithStore};
+use crate::contract::network::Port;
+
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const MINUTE: Duration = Duration::from_secs(60);
+const NEVER: Duration = Duration::from_secs(86_400);
+
+/// One column of the table: a kind of node and its driver.
+pub(super) struct Setup<I> {
+    /// `None`: two `forward`s, with a handle for the owner's commands.
+    driver: Option<Driver>,
+    start: fn(&Self) -> Vec<Member<I>>,
+    is_single: bool,
+    pub(super) drain_timeout: Duration,
+    pub(super) moves_jobs: bool,
+}
+
+impl<I: Id> Setup<I> {
+    pub(super) fn of<K: Kind<Name = I>>(driver: Driver) -> Self {
+        Self {
+            driver: Some(driver),
+            start: |setup| match setup.is_single {
+                true => setup.connect::<K, 1>(),
+                false => setup.connect::<K, 3>(),
+            },
+            is_single: false,
+            drain_timeout: K::DRAIN_TIMEOUT,
+            moves_jobs: K::MOVES_JOBS,
+        }
+    }
+
+    pub(super) fn single(&self) -> Self {
+        Self {
+            is_single: true,
+            ..*self
+        }
+    }
+
+    pub(super) fn with_handles(&self) -> Self {
+        Self {
+            driver: None,
+            ..*self
+        }
+    }
+
+    pub(super) fn without_drain(&self) -> Self {
+        Self {
+            drain_timeout: Duration::ZERO,
+            ..*self
+        }
+    }
+
+    /// Starts the nodes, and waits until their leader knows its successors.
+    pub(super) async fn start(&self) -> Cluster<I> {
+        let (log, listening) = listen(Level::WARN);
+        let members = (self.start)(self);
+        let since = Instant::now();
+        while !members.iter().any(|it| it.view.is_leader()) {
+            assert!(since.elapsed() < MINUTE, "no leader");
+            sleep(SECOND / 10).await;
+        }
+        sleep(5 * SECOND).await;
+        log.take();
+        let first = members.iter().position(|it| it.view.is_leader());
+        Cluster {
+            first: first.expect("the leader stays"),
+            members,
+            log,
+            _listening: listening,
+        }
+    }
+
+    fn connect<K: Kind<Name = I>, const N: usize>(&self) -> Vec<Member<I>> {
+        let nodes = K::draining::<N>(self.drain_timeout);
+        let ports = Port::connect(nodes.each_ref().map(|(id, _)| id.clone()));
+        let start = |((_, node), port)| Member::start::<K>(self.driver, node, Box::new(port));
+        nodes.into_iter().zip(ports).map(start).collect()
+    }
+}
+
+impl Setup<u64> {
+    /// Two nodes with stores, and a witness as the third voter.
+    pub(super) fn with_witness(driver: Driver) -> Self {
+        let start = |setup: &Self| {
+            if setup.is_single {
+                return setup.connect::<WithStore, 1>();
+            }
+            let register = Row::new(Vec::new());
+            let start = |(id, port)| {
+                let config = Config::with_id(id, [1, 2]).unwrap().witness(3).seed(id);
+                let config = config.drain_timeout(setup.drain_timeout).restore(None);
+                let transport = Witnessed::new(port, &config, register.clone());
+                let node = TinyRaft::new(config).unwrap().durable(MemoryStore::new());
+                Member::start::<WithStore>(setup.driver, node, Box::new(transport))
+            };
+            (1..).zip(Port::connect([1, 2])).map(start).collect()
+        };
+        Self {
+            start,
+            ..Self::of::<WithStore>(driver)
+        }
+    }
+}
+
+pub(super) struct Member<I> {
+    pub(super) view: Leadership<I>,
+    pub(super) running: Running,
+    /// Only a node [with a handle](Setup::with_handles) listens.
+    health: mpsc::UnboundedSender<bool>,
+}
+
+impl<I: Id> Member<I> {
+    fn start<K: Kind<Name = I>>(
+        driver: Option<Driver>,
+        mut node: K::Node,
+        transport: AnyTransport<K>,
+    ) -> Self {
+        let (view, (health, checks)) = (K::leadership(&mut node), mpsc::unbounded());
+        let running = match driver {
+            Some(driver) => driver.start::<K>(node, transport, NEVER),
+            None => report_health::<K>(node, transport, checks),
+        };
+        Self {
+            view,
+            running,
+            health,
+        }
+    }
+
+    pub(super) fn set_fit(&self, is_fit: bool) {
+        self.health.unbounded_send(is_fit).unwrap();
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.running.stop.take().unwrap().send(()).unwrap();
+    }
+}
+
+/// Drives a node, and passes each of these results on as `SetFit`.
+fn report_health<K: Kind>(
+    node: K::Node,
+    transport: AnyTransport<K>,
+    mut checks: mpsc::UnboundedReceiver<bool>,
+) -> Running {
+    let (stop, signal) = oneshot::channel();
+    let node = StopOn::new(node, signal);
+    let handle = node.handle();
+    tokio::spawn(async move {
+        while let Some(is_fit) = checks.next().await {
+            handle.send(K::set_fit(is_fit)).await.unwrap();
+        }
+    });
+    let (to_peers, from_peers) = Adapter::new(&node, transport).split();
+    let (to_node, from_node) = node.split();
+    let both = future::try_join(from_node.forward(to_peers), from_peers.forward(to_node));
+    Running {
+        task: tokio::spawn(both.map(|result| result.map(|_| None).unwrap())),
+        token: watch::channel(None).1,
+        stop: Some(stop),
+    }
+}
+
+pub(super) struct Cluster<I> {
+    pub(super) members: Vec<Member<I>>,
+    /// The node that led when the cluster had started.
+    pub(super) first: usize,
+    /// The warnings since then.
+    pub(super) log: Log,
+    _listening: DefaultGuard,
+}
+
+impl<I: Id> Cluster<I> {
+    pub(super) fn views(&self) -> impl Iterator<Item = (usize, &Leadership<I>)> {
+        self.members.iter().map(|it| &it.view).enumerate()
+    }
+
+    pub(super) fn first_view(&self) -> Leadership<I> {
+        self.members[self.first].view.clone()
+    }
+
+    #[track_caller]
+    pub(super) fn has_moved(&self) -> bool {
+        let leader = self.views().find(|(_, view)| view.is_leader());
+        leader.expect("a leader").0 != self.first
+    }
+
+    /// Checks that the new warnings are as many as these texts, and contain them in order.
+    #[track_caller]
+    pub(super) fn assert_warnings(&self, texts: &[&str]) {
+        let lines = self.log.take();
+        let mut pairs = lines.iter().zip(texts);
+        let is_right = lines.len() == texts.len() && pairs.all(|(line, it)| line.contains(it));
+        assert!(is_right, "{texts:#?} in {lines:#?}");
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Event {
+    pub(super) node: usize,
+    pub(super) token: Token,
+    /// The time since the record began.
+    pub(super) at: Duration,
+}
+
+/// What the jobs of all nodes have done, such as starting a run.
+#[derive(Clone)]
+pub(super) struct Record {
+    began_at: Instant,
+    events: Arc<Mutex<Vec<Event>>>,
+}
+
+impl Record {
+    pub(super) fn new() -> Self {
+        Self {
+            began_at: Instant::now(),
+            events: Arc::default(),
+        }
+    }
+
+    pub(super) fn add(&self, node: usize, token: Token) {
+        let at = self.began_at.elapsed();
+        self.events.lock().unwrap().push(Event { node, token, at });
+    }
+
+    pub(super) fn events(&self) -> Vec<Event> {
+        self.events.lock().unwrap().clone()
+    }
+
+    /// The events, each of which must have a higher token than the one before.
+    #[track_caller]
+    pub(super) fn runs(&self) -> Vec<Event> {
+        let runs = self.events();
+        assert!(runs.is_sorted_by(|a, b| a.token < b.token), "{runs:#?}");
+        runs
+    }
+
+    /// The whole seconds between each run and the next.
+    #[track_caller]
+    pub(super) fn pauses(&self) -> Vec<u64> {
+        let runs = self.runs();
+        let pause = |pair: &[Event]| (pair[1].at - pair[0].at).as_secs();
+        runs.windows(2).map(pause).collect()
+    }
+}

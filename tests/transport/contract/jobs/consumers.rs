@@ -1,0 +1,154 @@
+//! "Consume a stream": a source that fails, and a consumer that goes away.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::prelude::*;
+use streamraft::{Id, Leadership};
+use tokio::time::sleep;
+
+use super::cluster::{MINUTE, SECOND, Setup};
+
+const DROPPED: &str = "the stream of terms was dropped";
+
+fn orders() -> impl Stream<Item = u32> + Send + Unpin {
+    let delay = |order| sleep(SECOND / 10).map(move |()| order);
+    stream::iter(0..).then(delay).boxed()
+}
+
+/// Consumes the orders of all terms, and ends at the one with this number.
+async fn consume<I: Id>(view: Leadership<I>, bad_order: u32, panics: bool) -> io::Result<()> {
+    let mut orders = view.terms().flat_map(|term| term.gate(orders()));
+    while let Some((_term, order)) = orders.next().await {
+        if order == bad_order {
+            assert!(!panics, "a bad order");
+            return Err(io::Error::other("a bad order"));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn a_source_that_fails_on_one_node_loses_no_item<I: Id>(setup: Setup<I>) {
+    let cluster = setup.start().await;
+    let shipped = Arc::new(Mutex::new(Vec::new()));
+    for (node, view) in cluster.views() {
+        let (shipped, is_broken) = (Arc::clone(&shipped), node == cluster.first);
+        tokio::spawn(view.try_each_boxed(move |term| {
+            // A subscription begins after the last order that was shipped.
+            let (shipped, next) = (Arc::clone(&shipped), shipped.lock().unwrap().len());
+            let source = stream::iter(next..20).map(move |order| match order {
+                10.. if is_broken => Err("no route".into()),
+                _ => Ok(order),
+            });
+            let orders = term.try_gate(source.chain(stream::pending()));
+            orders.try_for_each(move |(_term, order)| {
+                shipped.lock().unwrap().push(order);
+                future::ok(())
+            })
+        }));
+    }
+    sleep(6 * SECOND).await;
+    let count = if setup.moves_jobs { 20 } else { 10 };
+    assert_eq!(*shipped.lock().unwrap(), Vec::from_iter(0..count));
+    cluster.assert_warnings(&["no route"; 3]);
+}
+
+pub(super) async fn a_consumer_that_ends_is_reported_once_and_moves_nothing<I: Id>(
+    setup: Setup<I>,
+) {
+    for setup in [setup.single(), setup] {
+        let cluster = setup.start().await;
+        let view = cluster.first_view().named("orders");
+        let token = view.token();
+        for warnings in [1, 0] {
+            assert!(consume(view.clone(), 3, false).await.is_err());
+            sleep(2 * SECOND).await;
+            assert_eq!(cluster.log.count(r#"job="orders""#), warnings);
+            cluster.assert_warnings(&vec![DROPPED; warnings]);
+        }
+        // This one fails before it has polled its stream, as when it cannot connect.
+        drop(view.named("invoices").terms());
+        sleep(5 * SECOND).await;
+        cluster.assert_warnings(&["invoices"]);
+        assert_eq!(view.token(), token);
+        cluster
+            .members
+            .iter()
+            .for_each(|it| it.running.task.abort());
+    }
+}
+
+pub(super) async fn a_consumer_that_panics_hands_over<I: Id>(setup: Setup<I>) {
+    let cluster = setup.start().await;
+    let consumer = tokio::spawn(consume(cluster.first_view(), 3, true));
+    assert!(consumer.await.unwrap_err().is_panic());
+    sleep(2 * SECOND).await;
+    assert_eq!(cluster.has_moved(), setup.moves_jobs);
+    cluster.assert_warnings(&["a panic has ended the job"]);
+}
+
+pub(super) async fn a_consumer_that_ends_with_its_node_is_not_reported<I: Id>(setup: Setup<I>) {
+    // A node of groups reports at its next poll, so its stop must not come later than that.
+    let delay = if setup.moves_jobs {
+        SECOND / 10
+    } else {
+        Duration::ZERO
+    };
+    for shutdown in ["stop first", "stop later", "abort"] {
+        let mut cluster = setup.start().await;
+        let mut consumer = Box::pin(consume(cluster.first_view(), u32::MAX, false));
+        assert!(tokio::time::timeout(SECOND, &mut consumer).await.is_err());
+        let leader = &mut cluster.members[cluster.first];
+        match shutdown {
+            "stop first" => {
+                leader.stop();
+                sleep(SECOND / 100).await;
+                drop(consumer);
+            }
+            "stop later" if !delay.is_zero() => {
+                drop(consumer);
+                sleep(delay).await;
+                leader.stop();
+            }
+            _ => {
+                drop(consumer);
+                leader.running.task.abort();
+            }
+        }
+        sleep(2 * SECOND).await;
+        assert_eq!(cluster.log.count(DROPPED), 0, "{shutdown}");
+        cluster
+            .members
+            .iter()
+            .for_each(|it| it.running.task.abort());
+    }
+}
+
+pub(super) async fn a_term_that_outlives_its_stream_is_reported_when_it_is_dropped<I: Id>(
+    setup: Setup<I>,
+) {
+    let cluster = setup.start().await;
+    let view = cluster.first_view();
+    let term = view.terms().next().await.unwrap();
+    for (_, view) in cluster.views().filter(|(node, _)| *node != cluster.first) {
+        drop(view.terms());
+    }
+    sleep(MINUTE).await;
+    cluster.assert_warnings(&[]);
+    let token = term.token();
+    drop(term);
+    sleep(MINUTE).await;
+    cluster.assert_warnings(&[DROPPED]);
+    assert_eq!(view.token(), Some(token));
+}
+
+pub(super) async fn an_input_that_ends_is_reported_once<I: Id>(setup: Setup<I>) {
+    let cluster = setup.start().await;
+    let terms = cluster.first_view().terms();
+    let consumer = terms.flat_map(|term| term.gate(orders().take(3))).count();
+    assert!(tokio::time::timeout(5 * SECOND, consumer).await.is_err());
+    sleep(5 * SECOND).await;
+    cluster.assert_warnings(&["the job has returned"]);
+    assert!(!cluster.has_moved());
+}

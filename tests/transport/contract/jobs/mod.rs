@@ -1,0 +1,80 @@
+//! The promises of the guide's pages `jobs` and `leadership`, on every kind of node.
+
+mod cluster;
+mod consumers;
+mod failures;
+mod handovers;
+
+use super::drivers::Driver;
+use super::kinds::{Grouped, Plain, WithLog, WithRegister, WithStore};
+use super::run;
+use cluster::Setup;
+
+/// Every way to poll a node.
+const ANY: &[Driver] = &[
+    Driver::Forward,
+    Driver::ForwardInTwoTasks,
+    Driver::BareForward,
+    Driver::Select,
+    Driver::Over,
+    Driver::Run,
+];
+
+/// For a promise in which the driver plays no part.
+const ONE: &[Driver] = &[Driver::Forward];
+
+macro_rules! table {
+    ($checks:tt on [$($kind:ident = $setup:expr,)*]) => {
+        $(table!($kind = $setup, $checks);)*
+    };
+    ($kind:ident = $setup:expr, [$($module:ident::$check:ident: $drivers:ident,)*]) => {
+        mod $kind {
+            use super::*;
+
+            $(#[test]
+            fn $check() {
+                for &driver in $drivers {
+                    println!("{driver:?}");
+                    run($module::$check($setup(driver)));
+                }
+            })*
+        }
+    };
+}
+
+table! {
+    [
+        failures::the_third_error_moves_the_job: ANY,
+        failures::try_each_treats_a_panic_like_an_error: ANY,
+        failures::a_panic_in_each_hands_over: ANY,
+        failures::a_round_timeout_moves_the_job_at_once: ANY,
+        failures::a_job_that_returns_stays_stopped_until_all_jobs_restart: ANY,
+        failures::failures_that_are_a_minute_apart_move_nothing: ONE,
+        failures::other_jobs_finish_before_a_retry: ONE,
+        failures::a_single_node_keeps_retrying: ONE,
+        failures::a_job_that_fails_everywhere_keeps_its_retries: ONE,
+        failures::a_healthy_owner_does_not_override_a_failing_job: ONE,
+        failures::a_job_that_recovers_does_not_override_its_owner: ONE,
+        failures::blocking_work_that_hangs_moves_the_job: ONE,
+        consumers::a_source_that_fails_on_one_node_loses_no_item: ANY,
+        consumers::a_consumer_that_ends_is_reported_once_and_moves_nothing: ANY,
+        consumers::a_consumer_that_panics_hands_over: ANY,
+        consumers::a_consumer_that_ends_with_its_node_is_not_reported: ANY,
+        consumers::a_term_that_outlives_its_stream_is_reported_when_it_is_dropped: ONE,
+        consumers::an_input_that_ends_is_reported_once: ONE,
+        handovers::a_handover_waits_for_the_round_in_progress: ONE,
+        handovers::a_handover_waits_for_the_items_of_a_gate: ONE,
+        handovers::a_handover_cancels_a_job_after_the_drain_timeout: ONE,
+        handovers::a_handover_does_not_wait_for_work_without_a_term: ONE,
+        handovers::a_lost_lease_cancels_the_job_and_blames_no_setting: ONE,
+        handovers::a_handover_without_a_drain_timeout_names_that_setting: ONE,
+    ]
+    on [
+        plain = Setup::of::<Plain>,
+        durable = Setup::of::<WithStore>,
+        witnessed = Setup::with_witness,
+        register = Setup::of::<WithRegister>,
+        groups = Setup::of::<Grouped>,
+        log = Setup::of::<WithLog>,
+    ]
+}

@@ -1,12 +1,14 @@
 //! Three nodes over TCP share one queue, which only their leader consumes. Run it with `cargo run --example consumer`.
 //!
 //! The leader pipes the queue through a gate into a ledger that checks fencing tokens. When it stops gracefully, it finishes its order
-//! first, so no order is handled twice. When it crashes, the queue delivers its order again, so none is lost.
+//! first, so no order is handled twice. When it loses its route to the queue, its job fails, and moves to a healthy node. When it
+//! crashes, the queue delivers its order again, so none is lost.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::prelude::*;
@@ -21,7 +23,7 @@ use tokio::time::{sleep, timeout};
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 type Result<T> = std::result::Result<T, Failure>;
 
-const ORDERS: usize = 60;
+const ORDERS: usize = 80;
 
 /// Runs one node and its consumer until `stop` resolves. Each node is one task here, and would be one process in a service.
 async fn run(me: usize, world: Arc<World>, stop: oneshot::Receiver<()>) -> Result<()> {
@@ -31,10 +33,11 @@ async fn run(me: usize, world: Arc<World>, stop: oneshot::Receiver<()>) -> Resul
     let node = TinyRaft::new(config.drain_timeout(Duration::from_secs(20)))?.durable(disk);
 
     let shared = Arc::clone(&world);
+    // `try_each` subscribes again after an error, and hands over after the third one.
     let job = node.leadership().try_each(async move |term| {
         println!("node {me} consumes, with token {}", term.token());
-        let orders = term.gate(shared.queue.subscribe());
-        orders.map(Ok).forward(shared.ledger.sink(me)).await
+        let consumed = consume(me, term, &shared).await;
+        consumed.inspect_err(|error| println!("node {me} fails: {error}"))
     });
 
     let node = node.stop_on(stop);
@@ -45,6 +48,31 @@ async fn run(me: usize, world: Arc<World>, stop: oneshot::Receiver<()>) -> Resul
     let (sending, receiving) = (from_node.forward(to_peers), from_peers.forward(to_node));
     tokio::try_join!(sending, receiving, job.map(Ok))?;
     Ok(())
+}
+
+/// Consumes orders for one term.
+async fn consume(me: usize, term: Term<usize>, world: &World) -> Result<()> {
+    let orders = term.try_gate(world.queue.subscribe(&world.routes[me]));
+    orders.forward(world.ledger.sink(me)).await?;
+    // A gate also ends with its input, and `Ok` would then leave this node leading without work.
+    if !term.is_ending() {
+        return Err("the subscription has ended".into());
+    }
+    Ok(())
+}
+
+/// One node's route to the queue.
+#[derive(Clone, Default)]
+struct Route(Arc<AtomicBool>);
+
+impl Route {
+    fn cut(&self) {
+        self.0.store(true, Relaxed);
+    }
+
+    fn is_cut(&self) -> bool {
+        self.0.load(Relaxed)
+    }
 }
 
 /// A message broker in miniature. It delivers an order again unless its consumer acknowledges it.
@@ -58,7 +86,17 @@ struct Delivery {
 }
 
 impl Queue {
-    fn subscribe(&self) -> impl Stream<Item = Delivery> + use<> {
+    /// Without a route, an open subscription ends, and a new one fails.
+    fn subscribe(&self, route: &Route) -> impl Stream<Item = Result<Delivery>> + use<> {
+        let error = route.is_cut().then(|| Err("no route to the queue".into()));
+        let route = route.clone();
+        let deliveries = self
+            .deliveries()
+            .take_while(move |_| future::ready(!route.is_cut()));
+        stream::iter(error).chain(deliveries.map(Ok))
+    }
+
+    fn deliveries(&self) -> impl Stream<Item = Delivery> + use<> {
         stream::unfold(self.clone(), async |queue| {
             loop {
                 let mut order = None;
@@ -136,7 +174,7 @@ impl Ledger {
 }
 
 pub(crate) struct Progress {
-    leader: usize,
+    pub(crate) leader: usize,
     pub(crate) lost: usize,
     pub(crate) repeated: usize,
 }
@@ -150,6 +188,7 @@ impl fmt::Display for Progress {
 /// Everything that outlives a node. In a service, the disks are `FileStore`s.
 struct World {
     queue: Queue,
+    routes: [Route; 3],
     ledger: Ledger,
     disks: [MemoryStore<usize>; 3],
     addresses: Vec<SocketAddr>,
@@ -160,8 +199,8 @@ fn start(me: usize, world: &Arc<World>) -> (JoinHandle<Result<()>>, oneshot::Sen
     (tokio::spawn(run(me, Arc::clone(world), signal)), stop)
 }
 
-/// Returns the progress after the graceful stop, and after the crash.
-pub(crate) async fn play() -> Result<[Progress; 2]> {
+/// Returns the progress after the graceful stop, the loss of the route, and the crash.
+pub(crate) async fn play() -> Result<[Progress; 3]> {
     let (mut ports, mut addresses) = (Vec::new(), Vec::new());
     for _ in 0..3 {
         // A socket that is bound and never listens keeps the port free for its node.
@@ -173,27 +212,33 @@ pub(crate) async fn play() -> Result<[Progress; 2]> {
     }
     let world = Arc::new(World {
         queue: Queue(watch::Sender::new((0..ORDERS).collect())),
+        routes: Default::default(),
         ledger: Ledger::default(),
         disks: [(); 3].map(|()| MemoryStore::new()),
         addresses,
     });
     let mut nodes = BTreeMap::from_iter((0..3).map(|me| (me, start(me, &world))));
 
-    let leader = world.ledger.reach(ORDERS / 3).await?.leader;
+    let leader = world.ledger.reach(ORDERS / 4).await?.leader;
     println!("node {leader} stops gracefully in the middle of an order, and restarts");
     let (task, stop) = nodes.remove(&leader).ok_or("the leader is not running")?;
     drop(stop);
     task.await??;
     nodes.insert(leader, start(leader, &world));
-    let after_stop = world.ledger.reach(ORDERS * 2 / 3).await?;
+    let after_stop = world.ledger.reach(ORDERS / 2).await?;
     println!("after the stop: {after_stop}");
 
-    let leader = after_stop.leader;
+    println!("node {} loses its route to the queue", after_stop.leader);
+    world.routes[after_stop.leader].cut();
+    let after_move = world.ledger.reach(ORDERS * 3 / 4).await?;
+    println!("after the move to node {}: {after_move}", after_move.leader);
+
+    let leader = after_move.leader;
     println!("node {leader} crashes in the middle of an order");
     nodes[&leader].0.abort();
     let after_crash = world.ledger.reach(ORDERS - 1).await?;
     println!("after the crash: {after_crash}");
-    Ok([after_stop, after_crash])
+    Ok([after_stop, after_move, after_crash])
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -180,8 +180,8 @@ impl<I: Id> Term<I> {
     /// A future that runs concurrently with `tick` or `ending` in a `select!` is not limited, so do the work in the
     /// body of a branch.
     ///
-    /// Work that exceeds the limit is dropped, and another fit replica takes over. If there is none, the work is
-    /// retried on this replica with a new token.
+    /// Work that exceeds the limit is dropped, and another fit node takes over. If there is none, or if the work
+    /// belongs to a group, it is retried on this node with a new token.
     ///
     /// Nothing can drop the work of a term from [`Leadership::terms`], so for such a term, this method only logs a warning.
     pub fn set_round_timeout(&mut self, limit: Duration) {

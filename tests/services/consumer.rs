@@ -63,15 +63,19 @@ impl App {
     async fn consume(&self, term: Term) {
         let (world, pid, token) = (&self.world, self.process.pid, term.token());
         let queue = &world.queue;
-        let items = stream::iter(queue.committed.get()..).then(async |item| {
+        // The source reports an error before every fifth item, and the consumer keeps going.
+        let error = |item| (item % 5 == 0).then_some(Err(()));
+        let items = (queue.committed.get()..).flat_map(|it| error(it).into_iter().chain([Ok(it)]));
+        let items = stream::iter(items).and_then(async |item| {
             sleep(ms(150)).await;
             if queue.delivered.replace(item + 1) > item && world.plan.is_gentle() {
                 let text = format!("p{pid} gets item {item} again");
                 world.ledger.fail(Safety::RepeatedItem, text);
             }
-            item
+            Ok(item)
         });
-        let batches = term.gate(items).map(|(_, item)| item).chunks(4);
+        let items = term.try_gate(items).map_ok(|(_, item)| item);
+        let batches = items.flat_map(stream::iter).chunks(4);
         drop(term);
         let commit = async |batch: Vec<u64>| {
             // A batch that the database refuses goes to a dead-letter queue, so it is committed too.

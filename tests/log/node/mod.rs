@@ -735,6 +735,27 @@ async fn a_node_whose_state_comes_from_another_log_does_not_lead() {
     assert_eq!(data(item.await), "x");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_state_from_another_log_and_the_owners_fitness_do_not_override_each_other() {
+    let mut group = Group::new(3, LogLimits::default());
+    let _foreign = [1, 2].map(|id| group.nodes.get_mut(&id).unwrap().applied(21));
+    group.run(ms(2_000)).await;
+    let set_fit = |group: &mut Group, id, is_fit| {
+        let input = streamraft::Inbound::FromSelf(streamraft::Command::SetFit(is_fit));
+        let node = std::pin::Pin::new(group.nodes.get_mut(&id).unwrap());
+        futures::Sink::start_send(node, input).unwrap();
+    };
+    set_fit(&mut group, 1, true);
+    set_fit(&mut group, 2, false);
+    let _repaired = group.nodes.get_mut(&2).unwrap().applied(0);
+    set_fit(&mut group, 3, false);
+    group.run(ms(3_000)).await;
+    assert_eq!(group.leader(), Some(3));
+    set_fit(&mut group, 2, true);
+    group.run(ms(3_000)).await;
+    assert_eq!(group.leader(), Some(2));
+}
+
 /// Only the log of the node is new. The other nodes have committed everything that its state machine knows.
 #[tokio::test(start_paused = true)]
 async fn a_state_machine_that_has_outlived_its_log_goes_on() {

@@ -1,7 +1,7 @@
 //! The commands of an operator: members, a lost majority, backups.
 
 use std::fs::{self, File};
-use std::io::{BufWriter, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -186,19 +186,39 @@ fn part_of(file: &Path) -> PathBuf {
 /// next backup to that file replaces it.
 pub(crate) async fn backup(to: args::File) -> Result<(), Failure> {
     let part = part_of(&to.file);
+    // After a refused upload, a bucket would still hold the old part, which would pass for ours.
+    let _ = fs::remove_file(&part);
     let file = File::create(&part).map_err(|error| format!("{}: {error}", part.display()))?;
     let mut file = BufWriter::new(file);
     let mut written = 0;
+    let refused = |error: io::Error| {
+        io::Error::other(format!(
+            "cannot write {}: {error}: the storage may have refused the data, so check its free \
+             space, quota and permissions",
+            to.file.display()
+        ))
+    };
     let (mut cluster, ask) = (to.nodes.cluster(), Ask::backup());
     let take = |bytes: &[u8]| {
         written += bytes.len();
-        file.write_all(bytes)
+        file.write_all(bytes).map_err(refused)
     };
     done(&cluster.download(&ask, take).await?)?;
-    file.into_inner()?.sync_all()?;
+    close(file, &part).map_err(refused)?;
     fs::rename(&part, &to.file)?;
     println!("{written} bytes in {}", to.file.display());
     Ok(())
+}
+
+/// Makes a file durable, and closes it. `rclone mount` uploads a file when it is closed, and Rust
+/// discards the error of a close, so only opening the file again reveals a failed upload.
+fn close(file: BufWriter<File>, path: &Path) -> io::Result<()> {
+    file.into_inner()?.sync_all()?;
+    match File::open(path) {
+        // A shared directory may allow this process to write files, but not to read them.
+        Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Writes every key of a backup. The cluster must be empty, or the keys of two states would mix.

@@ -118,6 +118,8 @@ fn update<T>(directory: &Path, change: impl FnOnce(&mut Table) -> io::Result<T>)
         let mut file = File::create(&temporary)?;
         file.write_all(&serde_json::to_vec_pretty(&after)?)?;
         file.sync_all()?;
+        // Some FUSE mounts defer the rename of an open file, and so hide its failure.
+        drop(file);
         fs::rename(temporary, path)?;
         #[cfg(unix)]
         File::open(directory)?.sync_all()?;

@@ -45,6 +45,10 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     /// file behind. Once its own file is durable, this call removes all such files in the directory, except those of running backups.
     /// If it cannot remove one, it logs a warning and still succeeds.
     ///
+    /// On a mounted bucket, this call waits for the upload, unless the mount uploads in the
+    /// background. `rclone mount` does so with `--vfs-cache-mode writes` or `full`, and the backup
+    /// may then be only in its local cache.
+    ///
     /// # Errors
     /// Fails if no leader confirms the state in time, if the state cannot be stored, or if the file cannot be written. An existing file
     /// is then unchanged.

@@ -3,6 +3,7 @@
 #![cfg(unix)]
 
 mod alerts;
+mod bucket_mounts;
 mod certs;
 mod disk;
 mod faults;

@@ -25,10 +25,15 @@ const ATTEMPTS: u32 = 10;
 /// The pause between two attempts to rename a part.
 const RETRY: Duration = Duration::from_millis(50);
 
+/// A mounted bucket reports a refused upload only as an I/O error or as a missing file.
+const CHECK_STORAGE: &str =
+    "the storage may have refused the data, so check its free space, quota and permissions";
+
 /// Replaces a file in `directory` atomically with what `write` writes. The caller must sync the directory.
 ///
 /// The cleanup of another backup can mistake the part for an abandoned one: in the moment before it is locked, or at any time on a
 /// network file system whose locks do not reach other machines. The file is then written again.
+/// A mounted bucket may also remove a part whose upload has failed, which looks the same.
 pub(super) fn replace(
     directory: &Path,
     file: &Path,
@@ -43,9 +48,10 @@ pub(super) fn replace(
             "the temporary file of a backup was removed: writing it again"
         );
     }
-    Err(io::Error::other(
-        "another program keeps removing its temporary file: choose another directory",
-    ))
+    Err(io::Error::other(format!(
+        "its temporary file keeps disappearing: {CHECK_STORAGE}, or choose another directory if a \
+         program removes files from this one"
+    )))
 }
 
 /// A part that is not locked yet.
@@ -78,7 +84,10 @@ impl Part {
             return Ok(false);
         }
         let written = write(&mut file).and_then(|()| file.sync_all());
-        let Err(error) = written.and_then(|()| rename(file, &path, target)) else {
+        let closed = written.and_then(|()| close(file, &path));
+        let closed =
+            closed.map_err(|it| io::Error::new(it.kind(), format!("{it}: {CHECK_STORAGE}")));
+        let Err(error) = closed.and_then(|lock| rename(lock, &path, target)) else {
             return Ok(true);
         };
         match fs::remove_file(&path) {
@@ -88,12 +97,30 @@ impl Part {
     }
 }
 
-/// Renames a part while it is locked, and closes it.
-fn rename(file: File, from: &Path, to: &Path) -> io::Result<()> {
+/// Closes a part, and checks that it was stored. Returns a duplicate that keeps the lock.
+///
+/// `rclone mount` ignores a sync, and completes the upload when the first descriptor is closed.
+/// Rust discards the error of a close, and the mount reports success for the rename of a file that
+/// is not uploaded yet. Only opening the file again reveals that the upload has failed.
+fn close(file: File, path: &Path) -> io::Result<Option<File>> {
+    // Waiting for a second descriptor could take forever. Without the lock, the worst case is that
+    // a cleanup takes the part, which is then written again.
+    let lock = file.try_clone().ok();
+    drop(file);
+    match open_patiently(path, File::open) {
+        // A shared directory may allow this process to write files, but not to read them.
+        Err(error) if error.kind() != ErrorKind::PermissionDenied => Err(error),
+        _ => Ok(lock),
+    }
+}
+
+/// Renames a part while it is locked, and releases the lock.
+fn rename(lock: Option<File>, from: &Path, to: &Path) -> io::Result<()> {
     let renamed = fs::rename(from, to);
     // On Windows, the lock would keep programs from reading the backup, and closing a file does not release it at once.
-    let _ = file.unlock();
-    drop(file);
+    if let Some(file) = lock {
+        let _ = file.unlock();
+    }
     // Some shared file systems cannot rename an open file.
     let mut renamed = renamed.or_else(|_| fs::rename(from, to));
     // Windows may refuse to replace a file that a concurrent backup has renamed, but not closed yet.
@@ -196,6 +223,16 @@ mod tests {
         });
         assert!(completed.unwrap());
         assert_eq!(files(&folder), [file]);
+    }
+
+    #[test]
+    fn a_closed_part_stays_locked_until_it_is_renamed() {
+        let folder = Folder::new();
+        let Part { path, file } = Part::create(&folder).unwrap();
+        file.lock().unwrap();
+        let lock = close(file, &path).unwrap();
+        remove_abandoned(&folder);
+        rename(lock, &path, &folder.join("backup")).unwrap();
     }
 
     #[cfg(unix)] // Wine and some file systems of Windows remove a file only when it is closed

@@ -2,7 +2,7 @@
 //! over HTTP.
 
 mod http;
-mod node;
+pub(crate) mod node;
 
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};

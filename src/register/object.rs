@@ -184,15 +184,14 @@ impl Store {
         RegisterError::about("the register ", format!("{}: {text}", self.place))
     }
 
-    /// Runs a request. `object_store` panics if a credential from a file or a server does not fit into a header, which no check at
-    /// the start can rule out. That becomes an error.
+    /// Runs a request. Before 0.14.3, `object_store` panics if a credential from a file or a server
+    /// does not fit into a header, which no check at the start can rule out. That becomes an error.
     async fn send<T>(&self, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let mut request = pin!(request);
         let unfit = |_| {
-            let source = "check the credentials and their files for spaces and line breaks".into();
             Poll::Ready(Err(Error::Generic {
                 store: "request",
-                source,
+                source: errors::CHECK_CREDENTIALS.into(),
             }))
         };
         let answer = poll_fn(|cx| {

@@ -3,7 +3,9 @@
 //! A replica logs an error again only if its text has changed. So the text holds no time, no id of a request, and not the method.
 
 use std::error::Error as _;
+use std::iter::successors;
 
+use http::header::InvalidHeaderValue;
 use object_store::Error;
 use object_store::client::HttpError;
 
@@ -71,6 +73,10 @@ const CURES: &[(&[&str], &str)] = &[
     ),
 ];
 
+/// The remedy for a credential that does not fit into a header.
+pub(super) const CHECK_CREDENTIALS: &str =
+    "check the credentials and their files for spaces and line breaks";
+
 const NO_BUCKET: &[&str] = &["NoSuchBucket", "ContainerNotFound", "bucket does not exist"];
 const LEASED: &str = "LeaseIdMissing";
 const NEEDS_TLS: &str = "an HTTP request to an HTTPS server";
@@ -78,6 +84,11 @@ const NEEDS_TLS: &str = "an HTTP request to an HTTPS server";
 /// The remedy, if one is known, and the cause.
 pub(super) fn explain(error: &Error) -> String {
     let text = cause(error);
+    if successors(error.source(), |&it| it.source())
+        .any(<dyn std::error::Error>::is::<InvalidHeaderValue>)
+    {
+        return format!("{CHECK_CREDENTIALS}: {text}");
+    }
     match CURES.iter().find(|(parts, _)| has_any(&text, parts)) {
         Some((_, remedy)) => format!("{remedy}: {text}"),
         None => text,

@@ -8,7 +8,8 @@ use crate::register::RegisterError;
 use crate::register::http::is_torn;
 use crate::register::mask::is_credential;
 
-/// These settings may have several lines. Any other one may end up in a header, where a line break makes `object_store` panic.
+/// These settings may have several lines. Any other one may end up in a header, where a line break
+/// fails every request.
 const LONG: [&str; 3] = [
     "azure_storage_sas_key",
     "google_service_account_key",

@@ -110,14 +110,31 @@ fn a_setting_that_fits_no_request_is_named() {
 
 #[test]
 fn a_broken_credential_from_a_server_is_an_error() {
-    let url = serve(|_| Response {
+    // One response has the fields of all three clouds.
+    const CREDENTIAL: &str = r#"{
+        "access_token": "hidden\n", "expires_on": "32000000000", "expires_in": 3600,
+        "AccessKeyId": "a", "SecretAccessKey": "hidden", "Token": "hidden\n",
+        "Expiration": "2999-01-01T00:00:00Z"
+    }"#;
+    let url = serve(|request| Response {
         status: 200,
-        body: r#"{"access_token":"hidden\n","expires_on":"32000000000"}"#.to_owned(),
+        body: match request.path.ends_with("/api/token") || request.path.ends_with("credentials/") {
+            true => "role".to_owned(),
+            false => CREDENTIAL.to_owned(),
+        },
         ..Response::default()
     });
-    let address = format!("az://b?account_name=a&endpoint={url}&msi_endpoint={url}");
-    let said = read(&address, "");
-    assert!(said.contains("for spaces and line breaks"), "{said}");
+    let host = url.trim_start_matches("http://");
+    let variables = format!("GCE_METADATA_HOST={host}|GCE_METADATA_IP={host}");
+    for address in [
+        format!("az://b?account_name=a&endpoint={url}&msi_endpoint={url}"),
+        format!("s3://b?endpoint={url}&metadata_endpoint={url}"),
+        format!("gs://b?base_url={url}"),
+    ] {
+        let said = read(&address, &variables);
+        let has_remedy = said.contains("for spaces and line breaks");
+        assert!(has_remedy && !said.contains("hidden"), "{address}: {said}");
+    }
 }
 
 #[test]

@@ -224,17 +224,34 @@ part_failover() {
   cargo test --package streamraft-benches --bench failover -- --trials $trials
 }
 
-part package release 'the packaged crate and its unit tests compile on their own' "${library[@]}" examples/support
-part_package() {
-  local build unpacked=${folder:?}/package
-  build=$(realpath "$target")
+# Changes to a new directory that holds the crate as it would be published.
+enter_package() { # NAME
+  local unpacked=${folder:?}/$1
   cargo package --quiet --locked --allow-dirty --no-verify --package streamraft
   mkdir "$unpacked"
   tar -xmf "$target/package/streamraft-$(cargo pkgid streamraft | sed 's/.*[#@]//').crate" --strip-components=1 -C "$unpacked"
   cd "$unpacked" || return
+}
+
+part package release 'the packaged crate and its unit tests compile on their own' "${library[@]}" examples/support
+part_package() {
+  local build
+  build=$(realpath "$target")
+  enter_package package
   cargo check --quiet --target-dir "$build" --lib --profile test
   cargo check --quiet --target-dir "$build" --lib --profile test --all-features
   cargo check --quiet --target-dir "$build" --all-features
+}
+
+part minimal-versions release 'all features compile with the oldest direct dependencies that Cargo.toml allows' "${library[@]}"
+part_minimal_versions() {
+  local build
+  build=$(realpath -m "$target/minimal")
+  enter_package minimal
+  # Users do not get the dev-dependencies, which could demand newer versions than the library does.
+  sed -i '/^\[.*dev-dependencies/,/^$/d' Cargo.toml
+  RUSTC_BOOTSTRAP=1 cargo generate-lockfile --quiet -Z direct-minimal-versions
+  cargo check --quiet --locked --target-dir "$build" --all-features
 }
 
 has_tool() { command -v "$1" > /dev/null || { echo "skipped | $1 | cargo install --locked $1" && false; }; }

@@ -6,7 +6,7 @@ on:
   push:
     branches: [main]
   schedule:
-    - cron: '17 5 * * 1' # each Monday, for the advisories
+    - cron: '17 5 * * 1' # each Monday, for the advisories and the newest dependencies
 
 permissions:
   contents: read
@@ -63,3 +63,19 @@ jobs:
         with:
           init-shell: none
       - run: .ci/dependencies advisories
+
+  # A new user gets the newest version of each dependency, not the one in our lock file.
+  newest:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    env:
+      # Otherwise, cargo avoids the versions that need a newer Rust than our `rust-version`.
+      CARGO_RESOLVER_INCOMPATIBLE_RUST_VERSIONS: allow
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup update stable
+      - run: cargo update
+      - run: cargo test --no-fail-fast
+      # `cargo test` builds no client of a database or cloud. This builds all, and needs no server.
+      - run: tests/run --package streamraft-registers --test registers -- a_broken_credential

@@ -297,7 +297,10 @@ async fn a_command_that_panics_is_named_and_a_release_that_refuses_it_goes_on() 
                 assert!(!is_fixed && error.to_string().contains("entry 4: the command panicked"), "{error}");
                 assert!(applying.await.unwrap_err().is_panic());
             }
-            answers = commands => assert_eq!(answers, ["20", "refused", "10"].map(|answer| Ok(answer.into()))),
+            answers = commands => {
+                assert!(is_fixed, "the panic is not reported: {answers:?}");
+                assert_eq!(answers, ["20", "refused", "10"].map(|answer| Ok(answer.into())));
+            }
         }
         store = node.into_store();
     }

@@ -349,10 +349,13 @@ async fn a_full_store_is_reported_and_a_damaged_store_ends_the_node() {
     run(std::slice::from_mut(&mut node), ms(500)).await;
     let asks = client(&node);
     trouble.borrow_mut().fails = Some(LogStoreError::Full);
-    let mut proposing = std::pin::pin!(asks.propose("x"));
+    let mut proposing = std::pin::pin!(asks.propose("x").fuse());
     let mut full = 0;
     while full < 3 {
         tokio::select! {
+            // The proposal may fail or wait, but must not succeed while the store is full.
+            biased;
+            taken = &mut proposing => assert!(taken.is_err(), "{taken:?}"),
             item = node.next() => match item {
                 Some(Err(OverError::Node(failure))) => {
                     assert!(matches!(failure, LogStoreError::Full(_)));
@@ -361,7 +364,6 @@ async fn a_full_store_is_reported_and_a_damaged_store_ends_the_node() {
                 Some(Ok(_)) => {}
                 other => panic!("{other:?}"),
             },
-            taken = &mut proposing, if full == 0 => assert!(taken.is_err()),
         }
     }
     trouble.borrow_mut().fails = None;

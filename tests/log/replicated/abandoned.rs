@@ -1,8 +1,6 @@
 //! Writes whose callers have given up after the node had sent them.
 
-use std::pin::pin;
-
-use futures::future::{join_all, select};
+use futures::future::{Either, join_all, select};
 use streamraft::raft::{LogLimits, RaftMessage};
 use streamraft::replicated::ReplicatedHandle;
 use tokio::time::Instant;
@@ -22,9 +20,8 @@ async fn stuck(is_leader: bool) -> (Group, u64, ReplicatedHandle<Bank>, impl Fut
     }
     let (bank, applying) = group.nodes.get_mut(&id).unwrap().replicate::<Bank>();
     let mut applying = Box::pin(applying);
-    group
-        .until(select(pin!(bank.write(deposit(1))), &mut applying))
-        .await;
+    let first = select(Box::pin(bank.write(deposit(1))), &mut applying);
+    assert!(matches!(group.until(first).await, Either::Left((Ok(_), _))));
     assert_eq!(group.leader(), Some(1));
     (group, id, bank, applying)
 }

@@ -8,7 +8,7 @@ use std::task::{Context, Waker};
 use std::time::Instant;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, join_all, select, try_join_all};
+use futures::future::{BoxFuture, Either, join_all, select, try_join_all};
 use serde::{Deserialize, Serialize, Serializer};
 use streamraft::raft::LogLimits;
 use streamraft::replicated::{ReplicatedHandle, RequestError, StateMachine};
@@ -178,9 +178,11 @@ async fn a_backlog_of_slow_commands_does_not_keep_deferred_writes_from_being_enc
     let mut group = Group::new(1, LogLimits::default());
     let (slow, applying) = group.nodes.get_mut(&1).unwrap().replicate::<Slow>();
     let mut applying = pin!(applying);
-    group
-        .until(select(pin!(slow.write(())), &mut applying))
-        .await;
+    let first = select(Box::pin(slow.write(())), &mut applying);
+    assert!(matches!(
+        group.until(first).await,
+        Either::Left((Ok(()), _))
+    ));
     let mut writes = pin!(try_join_all((0..20).map(|_| slow.write(()))));
     assert!(futures::poll!(&mut writes).is_pending());
     group.run(ms(10)).await;

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::FutureExt;
-use futures::future::try_join_all;
+use futures::future::{Either, select, try_join_all};
 use serde::{Deserialize, Serialize, Serializer};
 use streamraft::replicated::{
     RemoteClient, Replicated, ReplicatedHandle, RequestError, StateMachine,
@@ -408,7 +408,8 @@ async fn a_parked_call_does_not_make_later_calls_wait_longer_for_a_frozen_node()
         // The first write is parked although its response has arrived. The second one gets no response.
         for (pause, is_answered) in [(60_000, true), (1_100, false)] {
             let mut write = pin!(counter.write(0));
-            futures::future::select(pin!(has_received.notified()), &mut write).await;
+            let first = select(Box::pin(has_received.notified()), &mut write).await;
+            assert!(matches!(first, Either::Left(_)), "the write has ended");
             tokio::time::advance(ms(pause)).await;
             tokio::task::yield_now().await;
             assert_eq!(futures::poll!(write).is_ready(), is_answered);

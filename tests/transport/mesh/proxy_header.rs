@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 
 use futures::channel::mpsc;
-use futures::future;
+use futures::future::{self, Either};
 use support::traces::{Log, listen};
 use tokio::io::{DuplexStream, duplex};
 use tokio::time::sleep;
@@ -47,7 +47,9 @@ async fn serve(builder: MeshBuilder<u64>, clients: impl AsyncFnOnce(Listener)) -
     let refuse = |_| future::err::<DuplexStream, _>(ErrorKind::ConnectionRefused.into());
     let mesh = builder.build_over(incoming.map(future::ok).map(Ok), refuse);
     let mut mesh = mesh.unwrap();
-    future::select(mesh.by_ref().count(), pin!(clients(listener))).await;
+    let clients = pin!(clients(listener));
+    let first = future::select(mesh.by_ref().count(), clients).await;
+    assert!(matches!(first, Either::Right(_)), "the mesh has ended");
     (log, mesh.stats().garbage)
 }
 

@@ -77,28 +77,29 @@ fn find<S: VoteStore<u64> + Unpin>(
     nodes.find(|it| it.is_leader() == leads).unwrap()
 }
 
-/// Makes one save of the leader or of a follower take this long, and returns the warnings.
-async fn warnings_after_one_save(of_leader: bool, millis: u64) -> Vec<String> {
+/// Makes one save of the leader or of a follower take this long. Returns that node's id, and the
+/// warnings of all nodes.
+async fn warnings_after_one_save(of_leader: bool, millis: u64) -> (u64, Vec<String>) {
     let mut nodes = cluster(Disk::default);
     run(&mut nodes, 10).await;
     let (log, _guard) = listen(Level::WARN);
-    let disk = find(&mut nodes, of_leader).store();
+    let slow = find(&mut nodes, of_leader);
+    let (id, disk) = (*slow.get_ref().node_id(), slow.store());
     disk.millis.set(millis);
     disk.is_once.set(true);
     find(&mut nodes, true).get_mut().set_nodes(1..=4).unwrap();
     run(&mut nodes, 20).await;
-    let lines = log.lines().into_iter();
-    lines
-        .filter(|it| !it.contains("the change of the voters"))
-        .collect()
+    let mut lines = log.lines();
+    lines.retain(|it| !it.contains("the change of the voters"));
+    (id, lines)
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_slow_save_is_reported_only_if_it_costs_the_lease() {
-    assert_eq!(warnings_after_one_save(false, 3_000).await, [""; 0]);
-    assert_eq!(warnings_after_one_save(true, 100).await, [""; 0]);
+    assert_eq!(warnings_after_one_save(false, 3_000).await.1, [""; 0]);
+    assert_eq!(warnings_after_one_save(true, 100).await.1, [""; 0]);
     for (millis, text) in [(700, "0.7s"), (3_000, "3.0s")] {
-        let lines = warnings_after_one_save(true, millis).await;
+        let (_, lines) = warnings_after_one_save(true, millis).await;
         let line = format!("{SLOW} took {text}");
         assert!(lines.iter().any(|it| it.contains(&line)), "{lines:#?}");
     }
@@ -238,10 +239,13 @@ async fn a_successor_that_failed_to_save_its_vote_does_not_call_that_harmless() 
 #[tokio::test(start_paused = true)]
 async fn a_leader_blames_neither_its_cpu_nor_its_peers_for_a_slow_save() {
     for millis in [300, 700, 3_000, 12_000] {
-        let lines = warnings_after_one_save(true, millis).await;
-        let of_others = |it: &&String| it.contains("no leader for") && !it.contains("store");
+        let (leader, lines) = warnings_after_one_save(true, millis).await;
+        // The other nodes cannot know why they have no leader.
+        let is_own = |it: &str| it.contains(&format!("node={leader}"));
+        let of_others = |it: &&String| it.contains("no leader for") && !is_own(it);
         let mut own = lines.iter().filter(|it| !of_others(it));
-        assert!(own.all(|it| it.contains("store")), "{millis}: {lines:#?}");
+        let blames_store = |it: &String| it.contains(SLOW) || it.contains("waited for its store");
+        assert!(own.all(blames_store), "{millis}: {lines:#?}");
         let has_stepped_down = |it: &String| it.contains("stepped down: this node has waited");
         assert_eq!(
             lines.iter().any(has_stepped_down),

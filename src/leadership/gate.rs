@@ -85,6 +85,7 @@ impl<I: Id> Term<I> {
 ///   keeps its lease. So `now_or_never` can miss an item that is ready, and `biased` gives the gate no strict priority in `select!`.
 ///   As with tokio's channels, do not drive it with a nested executor on one of the runtime's threads. Under `unconstrained` or another
 ///   executor, the gate keeps going, but a combinator that polls again after `Pending`, such as `buffered`, may keep the task from yielding.
+///   On a saturated runtime, each yield waits behind the other tasks, which can cut the consumer's throughput to a tenth.
 /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing an item. However, at the end of the
 ///   term, the input's requests in flight and the items that it has prefetched are dropped with it, so the source must deliver those
 ///   [again](crate::guide::leadership#prefetching-and-redelivery).

@@ -3,6 +3,7 @@ use streamraft::{Command, Error, NodeHandle};
 use tokio_stream::{StreamExt, wrappers::IntervalStream};
 
 async fn report_health(node: NodeHandle, check: impl AsyncFn() -> bool) -> Result<(), Error> {
+    node.send(Command::SetFit(false)).await?; // until the first check has passed
     let ticks = IntervalStream::new(tokio::time::interval(Duration::from_secs(1)));
     let mut results = pin!(ticks.then(|_| check()).timeout(Duration::from_secs(3)));
     while let Some(result) = results.next().await {
@@ -49,4 +50,35 @@ async fn a_hanging_health_check_moves_the_leadership() {
         moved = story => assert!(moved.is_ok(), "the other node leads"),
         () = reports => {}
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_does_not_get_the_job_before_its_first_check_has_passed() {
+    use futures::future;
+    use streamraft::transport::{Adapter, MemoryNetwork};
+    use streamraft::{Config, TinyRaft};
+    use tokio::time::{sleep, timeout};
+
+    let network = MemoryNetwork::new();
+    let start = |name: &str, warm_up: Duration| {
+        let config = Config::new(name, ["a", "b", "c"]).unwrap();
+        let node = TinyRaft::new(config.leader_priority(u64::from(name == "c"))).unwrap();
+        let (view, transport) = (node.leadership(), network.connect(node.node_id().clone()));
+        let node = node.stop_on(future::pending::<()>());
+        let check = move || futures::FutureExt::map(sleep(warm_up), |()| true);
+        tokio::spawn(report_health(node.handle(), check));
+        let (to_peers, from_peers) = futures::StreamExt::split(Adapter::new(&node, transport));
+        let (to_node, from_node) = futures::StreamExt::split(node);
+        tokio::spawn(futures::StreamExt::forward(from_node, to_peers));
+        tokio::spawn(futures::StreamExt::forward(from_peers, to_node));
+        view
+    };
+    let healthy = ["a", "b"].map(|name| start(name, Duration::ZERO));
+    sleep(Duration::from_secs(10)).await;
+    assert!(healthy.iter().any(streamraft::Leadership::is_leader));
+    let preferred = start("c", Duration::from_millis(2_900));
+    let early = timeout(Duration::from_millis(2_800), preferred.elected()).await;
+    assert!(early.is_err(), "its first check is still running");
+    let late = timeout(Duration::from_secs(60), preferred.elected()).await;
+    assert!(late.is_ok());
 }

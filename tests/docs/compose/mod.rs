@@ -2,6 +2,7 @@
 
 mod consumer;
 mod embed;
+mod events;
 mod grow;
 mod health;
 mod json;
@@ -63,6 +64,7 @@ fn program(name: &str) -> String {
 fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     let pages = [
         "src/guide/compose.md",
+        "src/guide/jobs.md",
         "src/guide/transports.md",
         "src/replica/register/node.md",
     ];
@@ -74,6 +76,7 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
         "service",
         "grow",
         "health",
+        "events",
         "select",
         "embed",
         "register_mesh",
@@ -87,7 +90,7 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     assert!(guide.iter().any(is_its_part));
     let first = &snippets("src/guide/transports.md", "rust")[0];
     assert!(read("examples/plain.rs").contains(first));
-    let json = &snippets("src/guide/transports.md", "rust,ignore")[1];
+    let json = &snippets("src/guide/transports.md", "rust,ignore")[0];
     assert!(program("json").replace("\n    ", "\n").contains(json));
     assert!(snippets("README.md", "rust").contains(&program("readme")));
     let front_page = read("src/lib.rs").replace("//! ", "").replace("//!", "");

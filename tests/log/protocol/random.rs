@@ -1,7 +1,7 @@
 //! Random faults in clusters with a log. `tests/support/cores.rs` says how to choose the runs.
 
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use streamraft::sim::{Builder, Cluster, Conditions, Failure, Faults, LogInput, LogNode, World};
 use streamraft::{Command, NodeType};
@@ -33,11 +33,13 @@ fn no_random_fault_breaks_an_invariant() {
     run_random("simulation of the log", FEW, cluster);
 }
 
-/// Three to five voters, some of which are tie-breakers. If those are the majority, a stand-in is elected far more often.
+/// Three to seven voters, some of which are tie-breakers. If those are the majority, a stand-in is
+/// elected far more often.
 #[test]
 fn voters_that_may_not_lead_break_no_invariant() {
     run_random("simulation of the log with tie-breakers", FEW, |seed| {
-        let (tie_breakers, size) = [(1, 3), (2, 3), (2, 5), (3, 5)][seed as usize % 4];
+        let layouts = [(1, 3), (2, 3), (2, 5), (3, 5), (3, 4), (3, 7), (5, 7)];
+        let (tie_breakers, size) = layouts[seed as usize % layouts.len()];
         let transient = Faults::none().crashes().cuts().pauses().clocks();
         let faults = match tie_breakers > size / 2 {
             // A disk that is lost or stalled for good could leave no node that can lead.
@@ -47,7 +49,7 @@ fn voters_that_may_not_lead_break_no_invariant() {
         // A random list could consist of tie-breakers only.
         stand_in::nodes(tie_breakers, size)
             .faults(faults)
-            .joiners(size + 1..=size + seed / 4 % 2)
+            .joiners(size + 1..=size + seed / 7 % 2)
             .invariant(LearnersCatchUp::default)
             .last_inputs(|_, ids| Some(LogInput::All(Command::SetNodes(ids.to_vec()), 1_000)))
     });
@@ -65,14 +67,19 @@ impl Cuts {
     }
 }
 
+/// Draws the number of tie-breakers and of all voters. Up to three of seven voters may lead.
+fn layout(rng: &mut StdRng) -> (u64, u64) {
+    let size = *[2, 3, 4, 4, 5, 5, 5, 5, 6, 7, 7].choose(rng).unwrap();
+    (size - rng.random_range(1..=3.min(size - 1)), size)
+}
+
 /// Cuts random links of a cluster with tie-breakers, and then loses its leader. Returns whether a new leader was required.
 ///
 /// That is the case wherever an election without stand-ins has a winner: a voter that may lead reaches a majority whose logs are no newer
 /// than its own. Up to three voters are exempt, because their tie-breakers stand in without being needed.
 fn lose_leader_after_cuts(seed: u64) -> Result<bool, Failure> {
     let (mut rng, limit) = (StdRng::seed_from_u64(seed), ms(10_000));
-    let size = *[2, 3, 4, 4, 5, 5, 5, 5].choose(&mut rng).unwrap();
-    let tie_breakers = size - rng.random_range(1..=3.min(size - 1));
+    let (tie_breakers, size) = layout(&mut rng);
     let mut cluster = stand_in::idle_nodes(tie_breakers, size).build(seed)?;
     let leader = cluster.settle(limit)?;
     let term = cluster.world().state(&leader).unwrap().term();
@@ -136,6 +143,80 @@ fn cut_links_let_no_stand_in_block_a_voter_that_can_win() {
     let run = |seed| u64::from(lose_leader_after_cuts(seed).unwrap());
     let required = on_all_cores(5 * FEW, run, |sum, one| *sum += one);
     println!("evidence | simulation of the log with cut links | leaders_required={required}");
+}
+
+/// A network whose messages take up to 70 ms. Without jitter, two campaigns that begin together
+/// also stay in step.
+fn network(rng: &mut StdRng) -> Conditions {
+    let most = ms(*[2, 10, 20, 40, 70].choose(rng).unwrap());
+    let least = *[most / 5, most * 9 / 10, most].choose(rng).unwrap();
+    Conditions::good().delay(least, most)
+}
+
+/// Loses a minority of the voters or their disks, cuts off other nodes for a while, and heals all
+/// links. Returns whether a leader was required, which is the case if a node that may lead runs.
+fn heal_after_lost_voters(seed: u64) -> Result<bool, Failure> {
+    let (mut rng, limit) = (StdRng::seed_from_u64(seed), ms(60_000));
+    let (tie_breakers, size) = layout(&mut rng);
+    let nodes = stand_in::idle_nodes(tie_breakers, size);
+    let mut cluster = stand_in::far_apart(nodes, tie_breakers, network(&mut rng)).build(seed)?;
+    let leader = cluster.settle(limit)?;
+    cluster.run(ms(1_000))?;
+
+    // Most runs lose the nodes that may lead, and so many that each remaining vote is needed.
+    let mut ids = Vec::from_iter((1..=size).rev());
+    if rng.random_bool(0.2) {
+        ids.shuffle(&mut rng);
+    }
+    let minority = (size as usize - 1) / 2;
+    let (lost, kept) = ids.split_at(rng.random_range(0..=4 * minority).min(minority));
+    for _ in 0..*[0, 1, 1, 1, 1, 2, 3].choose(&mut rng).unwrap() {
+        let id = kept.choose(&mut rng).unwrap();
+        match rng.random_range(0..6) {
+            0 => cluster.crash(id)?,
+            1 => cluster.disconnect(id, ids.choose(&mut rng).unwrap()),
+            _ => cluster.isolate(id),
+        }
+    }
+    for id in lost {
+        if rng.random_bool(0.3) {
+            cluster.ask(&leader, LogInput::ProposeMany(seed, 1))?;
+            cluster.run(ms(rng.random_range(0..200)))?;
+        }
+        match rng.random_bool(0.85) {
+            true => cluster.wipe(id)?,
+            false => cluster.crash(id)?,
+        }
+    }
+    for id in &ids {
+        if kept.contains(id) || rng.random_bool(0.7) {
+            cluster.run(ms(rng.random_range(0..2_000)))?;
+            cluster.start(id)?;
+        }
+    }
+    cluster.run(ms(rng.random_range(0..20_000)))?;
+    cluster.heal();
+
+    let is_required = cluster.world().running().any(|(id, _)| *id > tie_breakers);
+    if is_required {
+        cluster.settle(limit)?;
+    }
+    Ok(is_required)
+}
+
+#[test]
+fn a_voting_majority_elects_a_leader_after_healing() {
+    let run = |seed| u64::from(heal_after_lost_voters(seed).unwrap());
+    let required = on_all_cores(10 * FEW, run, |sum, one| *sum += one);
+    println!("evidence | simulation of the log with lost voters | leaders_required={required}");
+}
+
+/// Each request of a blank node wakes two stand-ins, unless they retry their lost ballots in turn.
+#[test]
+fn two_stand_ins_do_not_split_the_votes_forever() {
+    for seed in [178, 351, 508, 633, 805, 891] {
+        assert!(heal_after_lost_voters(seed).unwrap());
+    }
 }
 
 /// A voter loses its disk during a growth. Node 4 may start at about the same time, and node 5 never does.

@@ -4,7 +4,9 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use streamraft::raft::LogLimits;
-use streamraft::sim::{Builder, Cluster, Event, Failure, Invariant, LogInput, LogNode, World};
+use streamraft::sim::{
+    Builder, Cluster, Conditions, Event, Failure, Invariant, LogInput, LogNode, World,
+};
 use streamraft::{Command, NodeState, NodeType};
 use support::seeds::seeds;
 
@@ -58,6 +60,20 @@ fn with_tie_breakers(nodes: Builder<LogNode<u64>>, tie_breakers: u64) -> Builder
             config.can_lead(can_lead)
         })
         .invariant(move || NeverLead(tie_breakers))
+}
+
+/// Puts the nodes on a slower network, with the default timeouts of a real node. The simulator's
+/// short lease would not outlast a round trip there.
+pub(super) fn far_apart(
+    nodes: Builder<LogNode<u64>>,
+    tie_breakers: u64,
+    network: Conditions,
+) -> Builder<LogNode<u64>> {
+    nodes.conditions(network).config(move |config| {
+        let can_lead = *config.node_id() > tie_breakers;
+        let config = config.election_timeout(ms(1_000));
+        config.heartbeat_interval(ms(100)).can_lead(can_lead)
+    })
 }
 
 fn term(cluster: &Logs, id: u64) -> u64 {
@@ -259,6 +275,25 @@ fn a_stand_in_restores_the_only_replica_after_it_has_lost_its_disk() -> Result<(
             assert_eq!(cluster.settle(LIMIT)?, size);
         }
     }
+    Ok(())
+}
+
+/// A known limit: a tie-breaker with an empty log never stands in.
+#[test]
+fn no_stand_in_restores_a_disk_that_was_lost_before_the_first_entry() -> Result<(), Failure> {
+    let mut cluster = idle_nodes(2, 3).build(0)?;
+    // Entries wait for this slow link, but election messages do not.
+    cluster.set_conditions(Conditions::good().bandwidth(100));
+    let is_led = |it: &World<LogNode<u64>>| it.lease_holders().next().is_some();
+    cluster.run_until(LIMIT, is_led)?;
+    cluster.isolate(&3);
+    cluster.wipe(&3)?;
+    cluster.run(ms(300))?;
+    cluster.recover()?;
+    for id in [1, 2] {
+        assert_eq!(cluster.world().node(&id).unwrap().raft().last().index, 0);
+    }
+    assert_eq!(cluster.run_until(LIMIT, is_led)?, None);
     Ok(())
 }
 

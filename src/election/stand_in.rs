@@ -35,8 +35,17 @@ pub(super) struct StandIn {
     skipped_turns: u8,
     /// Whether it has refused a member with an older log since its last turn.
     has_refused: bool,
-    /// Whether it was needed when its current turn began.
-    is_needed: bool,
+    /// Why it was needed when its current turn began.
+    need: Option<Need>,
+}
+
+/// A reason to stand in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Need {
+    /// A member with an older log has asked for a vote.
+    Log,
+    /// The voters must change.
+    Voters,
 }
 
 impl<I: Id> Election<I> {
@@ -54,7 +63,7 @@ impl<I: Id> Election<I> {
 
     pub(super) fn is_stand_in_due(&self) -> bool {
         self.stand_in.skipped_turns >= TURNS_TO_SKIP
-            && (self.stand_in.is_needed || !self.waits_for_need())
+            && (self.stand_in.need.is_some() || !self.waits_for_need())
     }
 
     fn waits_for_need(&self) -> bool {
@@ -78,8 +87,24 @@ impl<I: Id> Election<I> {
         // The nodes that need the log may be learners, or may not have started yet. Neither kind asks for a vote.
         let must_change_voters = self.has_request() || !self.membership().is_at_target();
         let has_refused = std::mem::take(&mut self.stand_in.has_refused);
-        self.stand_in.is_needed =
-            self.stand_in.skipped_turns >= TURNS_TO_SKIP && (has_refused || must_change_voters);
+        let need = if has_refused {
+            Some(Need::Log)
+        } else {
+            must_change_voters.then_some(Need::Voters)
+        };
+        self.stand_in.need = need.filter(|_| self.stand_in.skipped_turns >= TURNS_TO_SKIP);
+    }
+
+    /// Carries the refusal that began this turn into the next one, which comes early because a
+    /// ballot is lost.
+    ///
+    /// A blank node asks only once per election timeout, so the retry would find no need. The next
+    /// request would then wake all stand-ins at once, and they would split the votes in every term.
+    ///
+    /// A change of the voters is not carried over, because the ballot may have ended with the news
+    /// that the change is complete.
+    pub(super) fn keep_stand_in_need(&mut self) {
+        self.stand_in.has_refused |= self.stand_in.need == Some(Need::Log);
     }
 
     /// Counts a turn in which this node may not stand in, ends its campaign if it has one, and waits for the next turn.
@@ -137,7 +162,7 @@ impl<I: Id> Election<I> {
             return;
         }
         self.stand_in.has_refused = true;
-        if self.stand_in.skipped_turns > TURNS_TO_SKIP && !self.stand_in.is_needed {
+        if self.stand_in.skipped_turns > TURNS_TO_SKIP && self.stand_in.need.is_none() {
             let due = now + self.short_turn();
             self.timers.set(Timer::Campaign, due);
         }

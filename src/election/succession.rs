@@ -129,6 +129,7 @@ impl<I: Id> Election<I> {
 
     /// Campaigns in its turn, but without waiting for an election timeout first: there is no leader to wait for.
     pub(super) fn campaign_in_turn(&mut self, now: Timestamp) {
+        self.keep_stand_in_need();
         let turn = self
             .campaign_delay
             .saturating_sub(self.settings.election_timeout);

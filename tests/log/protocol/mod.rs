@@ -5,6 +5,7 @@ mod coverage;
 mod input;
 mod joiners;
 mod known_bugs;
+mod lost_ballot;
 mod lost_disk;
 pub(crate) mod one;
 mod promotions;

@@ -10,6 +10,7 @@
 //! - A learner gets its vote only after it has caught up, on the disk that gets the vote.
 //! - A voter that may not lead has no lease and accepts no request. As a stand-in, it counts as a leader in all other rules.
 //! - Among more than three voters, such a voter stands in only if another voter needs its log, or the voters must change.
+//! - Such a voter does not forget that its log is needed before it retries a lost ballot.
 //! - A stand-in removes no voter while a learner is pending.
 //! - Reads see everything that was committed before them.
 //!
@@ -209,6 +210,17 @@ fn stand_in_of_four() -> Bounds {
         campaigns: vec![(3, vec![2, 4])],
         sights: vec![Sight::StandInCommit, Sight::TieBreakerWaits],
         ..Bounds::three("log-stand-in-four")
+    }
+}
+
+/// Node 2 is one term ahead without having won, so the tie-breaker loses its first ballot.
+fn stand_in_after_lost_ballot() -> Bounds {
+    Bounds {
+        name: "log-stand-in-retry",
+        rival: Some(2),
+        max_term: 3,
+        sights: vec![Sight::StandInRetries, Sight::StandInCommit],
+        ..stand_in_of_four()
     }
 }
 
@@ -442,6 +454,12 @@ fn a_stand_in_serves_nobody_and_loses_nothing() {
 #[ignore = "takes long: `tests/evidence` runs it"]
 fn one_of_four_voters_stands_in_only_if_it_is_needed() {
     check(stand_in_of_four());
+}
+
+#[test]
+#[ignore = "takes long: `tests/evidence` runs it"]
+fn a_stand_in_is_still_needed_after_a_lost_ballot() {
+    check(stand_in_after_lost_ballot());
 }
 
 #[test]

@@ -299,7 +299,7 @@ impl<'a> Value<'a> {
         part("tv_sec") * 1_000_000_000 + part("tv_nsec")
     }
 
-    fn number(&self) -> i128 {
+    pub(crate) fn number(&self) -> i128 {
         self.name().parse().expect("a number")
     }
 

@@ -30,6 +30,8 @@ pub(crate) struct Bounds {
     pub(crate) joiners: Vec<u8>,
     /// Voters that may not lead, and so can only stand in.
     pub(crate) tie_breakers: Vec<u8>,
+    /// Before a tie-breaker's turns, this node wins a pre-vote, and its vote requests are lost.
+    pub(crate) rival: Option<u8>,
     /// Nodes with slow disks. On any other disk, a flush ends as soon as it begins.
     pub(crate) slow: Vec<u8>,
     /// Whether a flush holds only one batch, so that others wait in memory. Not for runs with snapshots.
@@ -72,6 +74,7 @@ impl Bounds {
             voters: vec![1, 2, 3],
             joiners: Vec::new(),
             tie_breakers: Vec::new(),
+            rival: None,
             slow: Vec::new(),
             narrow: false,
             cold: false,

@@ -30,6 +30,8 @@ pub(crate) enum Fault {
     TieBreakerServes,
     /// A voter stands in although no voter needs its log, and the voters need not change.
     NeedlessStandIn,
+    /// A voter forgets that its log is needed before it retries a lost ballot.
+    NeedForgotten,
     /// A stand-in removes a voter while a learner is pending.
     RemovedEarly,
     StaleRead,
@@ -85,6 +87,8 @@ pub(crate) enum Sight {
     TakenOver,
     /// The turns of a voter that may not lead pass while no stand-in is needed.
     TieBreakerWaits,
+    /// A voter whose log is needed loses a ballot, and retries without being asked again.
+    StandInRetries,
 }
 
 impl From<Sight> for u32 {

@@ -241,6 +241,9 @@ impl Core for Body {
         if bounds.tie_breakers.contains(&body.id()) && body.serves() {
             step.fault = step.fault.or(Some(Fault::TieBreakerServes));
         }
+        if bounds.waits_for_need(body.id()) && matches!(input, Input::Letter(_)) {
+            body.judge_retry(self, &mut step);
+        }
         see(
             &mut step.sights,
             self,
@@ -460,6 +463,33 @@ impl Body {
                 .field("role")
                 .name()
                 == "Leader"
+    }
+
+    /// Checks that a voter whose log is needed still knows that one tick after a lost ballot.
+    fn judge_retry(&self, before: &Self, step: &mut Step) {
+        let campaigns = |it: &Self| it.raft.state().node_type() == NodeType::Candidate;
+        let (state, id) = (self.raft.state(), self.id());
+        let is_overtaken = state.term() > before.raft.state().term()
+            && state.hard_state().voted_for() != Some(&id);
+        let has_lost = campaigns(before) && (!campaigns(self) || is_overtaken);
+        if !has_lost || before.stands_in() || before.is_log_needed() != Some(true) {
+            return;
+        }
+        let mut later = self.clone();
+        later.raft.handle_timeout(self.now + TICK);
+        let fault = (later.is_log_needed() == Some(false)).then_some(Fault::NeedForgotten);
+        step.fault = step.fault.or(fault);
+        step.sights.add_if(Sight::StandInRetries, campaigns(&later));
+    }
+
+    /// Whether a refusal has begun this tie-breaker's turn. Returns `None` if its wait has
+    /// restarted, because it has heard a leader or cast a vote.
+    fn is_log_needed(&self) -> Option<bool> {
+        let text = format!("{:?}", self.raft.election());
+        let election = Value::of(&text);
+        let stand_in = election.field("stand_in");
+        let mut need = stand_in.field("need").items().iter();
+        (stand_in.field("skipped_turns").number() > 0).then(|| need.any(|it| it.name() == "Log"))
     }
 
     /// Whether the node shows itself as a leader, or would accept a request.

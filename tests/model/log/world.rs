@@ -272,6 +272,9 @@ impl Logs {
         } else {
             3
         };
+        if let Some(rival) = self.bounds.rival.filter(|_| self.bounds.waits_for_need(id)) {
+            self.raise_term(world, rival);
+        }
         for _ in 0..turns {
             self.pass(world, TIMEOUT);
             if self.bounds.waits_for_need(id) {
@@ -282,6 +285,19 @@ impl Logs {
                 return;
             }
         }
+    }
+
+    /// Lets a node hold a pre-vote that all nodes hear. If it wins, no node hears of its new term.
+    fn raise_term(&self, world: &mut World, id: u8) {
+        self.pass(world, TIMEOUT);
+        for request in self.step(world, id, Input::Fire) {
+            let said = self.step(world, request.to, Input::Letter(request));
+            for response in said.into_iter().filter(|letter| letter.to == id) {
+                self.pump(world, id, Input::Letter(response), 0);
+            }
+        }
+        // The ballot expires, so that the node does not repeat its vote requests.
+        self.pass(world, 2 * TIMEOUT);
     }
 
     /// Lets the hearers of a tie-breaker campaign, and all voters that need its log. Only the tie-breaker hears them, and its responses

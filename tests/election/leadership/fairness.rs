@@ -64,13 +64,13 @@ impl Meter {
 
     /// Stands for a node, whose sockets are blocked in a turn without budget.
     async fn node(&self) {
-        future::poll_fn(|_| {
+        future::poll_fn::<(), _>(|_| {
             if has_budget_remaining() {
                 self.since_turn.store(0, Relaxed);
             }
             Poll::Pending
         })
-        .await
+        .await;
     }
 
     #[track_caller]
@@ -186,7 +186,7 @@ fn a_node_gets_its_turns_in_a_local_set() {
     check_all(|program| {
         local
             .block_on(&runtime, local.spawn_local(program))
-            .unwrap()
+            .unwrap();
     });
 }
 

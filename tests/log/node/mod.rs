@@ -742,7 +742,7 @@ async fn a_state_from_another_log_and_the_owners_fitness_do_not_override_each_ot
     group.run(ms(2_000)).await;
     let set_fit = |group: &mut Group, id, is_fit| {
         let input = streamraft::Inbound::FromSelf(streamraft::Command::SetFit(is_fit));
-        let node = std::pin::Pin::new(group.nodes.get_mut(&id).unwrap());
+        let node = Pin::new(group.nodes.get_mut(&id).unwrap());
         futures::Sink::start_send(node, input).unwrap();
     };
     set_fit(&mut group, 1, true);

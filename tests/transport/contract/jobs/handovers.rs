@@ -99,7 +99,7 @@ pub(super) async fn a_lost_lease_cancels_the_job_and_blames_no_setting<I: Id>(se
             let record = record.clone();
             tokio::spawn(view.each(async move |term| {
                 record.add(node, term.token());
-                pending().await
+                pending::<()>().await;
             }));
         }
         sleep(SECOND).await;

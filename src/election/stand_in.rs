@@ -78,8 +78,9 @@ impl<I: Id> Election<I> {
 
     /// Decides whether this node is needed as a stand-in during the turn that begins.
     ///
-    /// A refusal counts for one turn only, because a node that needs the log keeps asking. Otherwise, a voter that has lost its link to that
-    /// node would campaign forever, and win the next failover.
+    /// A refusal counts only for one turn and its retries after a lost ballot, because a node that
+    /// needs the log keeps asking. Otherwise, a voter that has lost its link to that node would
+    /// campaign forever, and win the next failover.
     pub(super) fn decide_stand_in(&mut self) {
         if !self.is_stand_in_eligible() || !self.waits_for_need() {
             return;
@@ -96,7 +97,7 @@ impl<I: Id> Election<I> {
     }
 
     /// Carries the refusal that began this turn into the next one, which comes early because a
-    /// ballot is lost.
+    /// ballot is lost, or ends with a newer membership.
     ///
     /// A blank node asks only once per election timeout, so the retry would find no need. The next
     /// request would then wake all stand-ins at once, and they would split the votes in every term.

@@ -97,7 +97,7 @@ impl DeadConsumers {
                 service = lease.owner().jobs.service.as_deref(),
                 job,
                 %token,
-                "the stream of terms was dropped, so the job has stopped although this node still leads: use `try_each` for work that can fail"
+                "the stream of terms was dropped while this node leads, so its job does no work unless you restart it: use `try_each` for work that can fail"
             );
         }
     }

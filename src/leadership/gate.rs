@@ -9,7 +9,7 @@ use futures_core::{FusedStream, Stream};
 use pin_project::pin_project;
 
 use super::Term;
-use super::burst::{Burst, Pause};
+use super::burst::Burst;
 use crate::runtime::clock::now;
 use crate::types::id::{Id, NodeId};
 
@@ -68,7 +68,6 @@ impl<I: Id> Term<I> {
             term: self.duplicate(),
             ending,
             burst: Burst::new(),
-            pause: Pause::new(),
         };
         Gate { open: Some(open) }
     }
@@ -106,7 +105,6 @@ struct Open<S, I> {
     /// Wakes the task when the term is ending.
     ending: Pin<Box<dyn Future<Output = ()> + Send + Sync>>,
     burst: Burst,
-    pause: Pause,
 }
 
 impl<S: Stream, I: Id> Open<S, I> {
@@ -117,8 +115,7 @@ impl<S: Stream, I: Id> Open<S, I> {
         if this.term.is_ending_at(now) {
             return Poll::Ready(None);
         }
-        let pause = |began_at| this.pause.poll(began_at, now, cx);
-        ready!(this.burst.poll_proceed(now, pause));
+        ready!(this.burst.poll_proceed(now, cx));
         let Poll::Ready(item) = this.stream.poll_next(cx) else {
             return this.ending.as_mut().poll(cx).map(|()| None);
         };

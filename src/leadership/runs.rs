@@ -383,7 +383,9 @@ impl<I: Id> Runs<I> {
         let failures = self.failures;
         let weight = match failure {
             Failure::Panic(panic) if !self.survives_panics => {
-                self.give_up(Some(token));
+                // In a task of its own, the panic does not end the process.
+                lease.set_unfit_for(RECOVERY);
+                log!(warn, self.log, %token, "a panic has ended the job for good: use `try_each` to retry it");
                 resume_unwind(panic)
             }
             // The job has lost enough time here.
@@ -420,7 +422,14 @@ impl<I> Runs<I> {
         if thread::panicking() {
             let failure = Failure::Panic(Box::new(()));
             lease.owner().jobs.count(log.name(), Some(&failure));
-            return self.give_up(token);
+            lease.set_unfit_for(RECOVERY);
+            let token = token.map(Token::get);
+            return log!(
+                warn,
+                log,
+                token,
+                "a panic has dropped the stream of terms, so its job has stopped"
+            );
         }
         let Some(token) = token else {
             return;
@@ -434,18 +443,6 @@ impl<I> Runs<I> {
         if is_current {
             let _ = self.last.departure.set(departure);
         }
-    }
-
-    /// A panic ends the job. In a task of its own, it does not end the process, so another node should lead.
-    fn give_up(&self, token: Option<Token>) {
-        self.leadership.lease.set_unfit_for(RECOVERY);
-        let token = token.map(Token::get);
-        log!(
-            warn,
-            self.log,
-            token,
-            "a panic has ended the job for good: use `try_each` to retry it"
-        );
     }
 }
 

@@ -58,8 +58,9 @@ impl<I: Id> Leadership<I> {
 ///   and have polled this stream again or dropped it. The log warns if the lease ends before that. It also warns if you poll
 ///   again and drop every `Term` while the term is not ending, because the leader then has no work.
 /// - **Dropping.** If this stream and its last `Term` are dropped while the term is not ending, the node keeps leading without work,
-///   and warns once unless it stops right afterwards. If a panic drops the stream, the node also hands over, as it does when the work of
-///   [`each`](Leadership::each) panics. It can lead again after a minute, so end the process or start another consumer.
+///   and warns once. A node that stops right afterwards stays quiet, but stop a node of groups before its consumers. If a panic drops the
+///   stream, even one that is caught, the node also becomes unfit, as it does when the work of [`each`](Leadership::each) panics. It
+///   can lead again after a minute, so end the process or start another consumer.
 /// - **Wakeups.** A new term and the drop of the node wake the task that polled last.
 /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing a term.
 #[must_use = "streams do nothing unless polled"]

@@ -3,17 +3,12 @@
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::{FusedStream, Stream};
 use pin_project::pin_project;
 
-use super::burst::Burst;
-use super::publisher::LeaseCell;
-use super::turns::Turns;
 use super::{Leadership, Token};
-use crate::runtime::clock::now;
 use crate::types::id::Id;
 
 impl<I: Id> Leadership<I> {
@@ -25,6 +20,9 @@ impl<I: Id> Leadership<I> {
     ///
     /// **A planned handover does not wait for the item in progress**, so the next leader can start while this node is still working.
     /// To consume a queue, use [`Term::gate`](super::Term::gate) inside [`each`](Self::each) instead, which also gives each item its token.
+    ///
+    /// **Unlike a gate, this stream never makes its task yield.** A backlog that is always ready can therefore starve a node in the
+    /// same task, which then loses its lease.
     ///
     /// ```
     /// use futures::{StreamExt, stream};
@@ -46,13 +44,8 @@ impl<I: Id> Leadership<I> {
         let leadership = self.clone();
         let elected = Box::pin(async move {
             let token = leadership.elected().await;
-            Box::new(Leading {
-                token,
-                lease: Arc::clone(&leadership.lease),
-                expiry: Box::pin(async move { leadership.await_expiry(token).await }),
-                burst: Burst::new(),
-                turns: Turns::new(now()),
-            })
+            let lost: BoxFuture<()> = Box::pin(async move { leadership.lost(token).await });
+            (token, lost)
         });
         WhileLeader {
             stream,
@@ -67,53 +60,15 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 ///   Waiting ── elected ──▶ Leading ── leadership is lost, or the stream has ended ──▶ Ended
 /// ```
 enum Phase {
-    /// Resolves when the node leads.
-    Waiting(BoxFuture<Box<Leading>>),
-    Leading(Box<Leading>),
+    /// Resolves when the node leads. Returns the token, and a future that resolves when leadership is lost.
+    Waiting(BoxFuture<(Token, BoxFuture<()>)>),
+    Leading(Token, BoxFuture<()>),
     Ended,
-}
-
-struct Leading {
-    token: Token,
-    lease: Arc<LeaseCell>,
-    /// Wakes the task when leadership is lost.
-    expiry: BoxFuture<()>,
-    burst: Burst,
-    turns: Turns,
-}
-
-impl Leading {
-    fn poll_item<S: Stream>(
-        &mut self,
-        stream: Pin<&mut S>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<S::Item>> {
-        let now = now();
-        if self.lease.token_at(now) != Some(self.token) || self.expiry.as_mut().poll(cx).is_ready()
-        {
-            return Poll::Ready(None);
-        }
-        // Unlike a gate, this stream pauses only if its task has not yielded by itself, and never
-        // waits for the runtime. Programs poll it with `now_or_never` and from nested executors.
-        let pause = |_| {
-            if self.turns.have_passed(now) {
-                return Poll::Ready(());
-            }
-            cx.waker().wake_by_ref();
-            Poll::Pending
-        };
-        ready!(self.burst.poll_proceed(now, pause));
-        let item = ready!(stream.poll_next(cx));
-        self.burst.on_item();
-        Poll::Ready(item)
-    }
 }
 
 /// A stream that yields items while a node is the leader. Created by [`Leadership::while_leader`].
 ///
 /// - **Wakeups.** The inner stream, the election and the loss of leadership wake the task that polled last.
-/// - **Fairness.** If its task takes many or slow items without yielding, the stream returns `Pending` until the task has yielded, so
-///   that a node in that task keeps its lease. Like tokio's channels, it does not do that under `unconstrained`.
 /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing an item.
 #[pin_project]
 #[must_use = "streams do nothing unless polled"]
@@ -128,8 +83,8 @@ impl<S> WhileLeader<S> {
     /// leadership.
     #[must_use]
     pub fn token(&self) -> Option<Token> {
-        match &self.phase {
-            Phase::Leading(leading) => Some(leading.token),
+        match self.phase {
+            Phase::Leading(token, _) => Some(token),
             Phase::Waiting(_) | Phase::Ended => None,
         }
     }
@@ -163,10 +118,14 @@ impl<S: Stream> Stream for WhileLeader<S> {
         loop {
             match this.phase {
                 Phase::Waiting(elected) => {
-                    *this.phase = Phase::Leading(ready!(elected.as_mut().poll(cx)));
+                    let (token, lost) = ready!(elected.as_mut().poll(cx));
+                    *this.phase = Phase::Leading(token, lost);
                 }
-                Phase::Leading(leading) => {
-                    let item = ready!(leading.poll_item(this.stream.as_mut(), cx));
+                Phase::Leading(_, lost) => {
+                    let item = match lost.as_mut().poll(cx) {
+                        Poll::Ready(()) => None,
+                        Poll::Pending => ready!(this.stream.as_mut().poll_next(cx)),
+                    };
                     if item.is_none() {
                         *this.phase = Phase::Ended;
                     }

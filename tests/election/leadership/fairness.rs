@@ -1,4 +1,4 @@
-//! A gate and `while_leader` leave turns to a node, behind any combinator and wherever they are polled.
+//! A gate leaves turns to a node, behind any combinator and wherever it is polled.
 //!
 //! The runtime with several threads has no paused clock. So these tests count items instead of
 //! measuring time, and a slow machine only makes the bursts shorter.
@@ -8,42 +8,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::Poll;
 use std::thread;
-use std::time::Duration;
 
 use futures::executor;
 use futures::future::BoxFuture;
 use futures::prelude::*;
 use futures::stream::BoxStream;
-use streamraft::ManualLeadership;
+use streamraft::Term;
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::LocalSet;
 use tokio::task::coop::{consume_budget, has_budget_remaining, unconstrained};
-use tokio::task::{LocalSet, yield_now};
 
 use crate::cluster::ms;
-use crate::leadership::gate::{granted, term_of};
+use crate::leadership::gate::granted;
 
 const WIDTH: usize = 8;
 const ITEMS: usize = 10 * WIDTH;
 
 /// The most items that may pass between two turns of the node.
-const LIMIT: usize = 4 * WIDTH;
+const LIMIT: usize = 2 * WIDTH;
 
-#[derive(Clone, Copy, Debug)]
-enum Source {
-    Gate,
-    WhileLeader,
-}
-
-impl Source {
-    const ALL: [Self; 2] = [Self::Gate, Self::WhileLeader];
-
-    fn backlog(self, manual: &ManualLeadership, items: usize) -> BoxStream<'static, ()> {
-        let (view, input) = (manual.leadership(), stream::repeat(()).take(items));
-        match self {
-            Self::Gate => term_of(&view).gate(input).map(drop).boxed(),
-            Self::WhileLeader => view.while_leader(input).boxed(),
-        }
-    }
+fn backlog(term: &Term, items: usize) -> BoxStream<'static, ()> {
+    term.gate(stream::repeat(()).take(items)).map(drop).boxed()
 }
 
 /// Counts the items since the node's last turn.
@@ -52,11 +37,12 @@ struct Meter {
     total: AtomicUsize,
     since_turn: AtomicUsize,
     longest: AtomicUsize,
+    turns: AtomicUsize,
 }
 
 impl Meter {
-    fn work(&self, time: Duration) {
-        thread::sleep(time);
+    fn work(&self) {
+        thread::sleep(ms(1));
         self.total.fetch_add(1, Relaxed);
         let items = self.since_turn.fetch_add(1, Relaxed) + 1;
         self.longest.fetch_max(items, Relaxed);
@@ -65,6 +51,7 @@ impl Meter {
     /// Stands for a node, whose sockets are blocked in a turn without budget.
     async fn node(&self) {
         future::poll_fn::<(), _>(|_| {
+            self.turns.fetch_add(1, Relaxed);
             if has_budget_remaining() {
                 self.since_turn.store(0, Relaxed);
             }
@@ -74,10 +61,10 @@ impl Meter {
     }
 
     #[track_caller]
-    fn check(&self, case: impl std::fmt::Debug) {
+    fn check(&self, case: Combinator, limit: usize) {
         assert_eq!(self.total.load(Relaxed), ITEMS, "{case:?}");
         let longest = self.longest.load(Relaxed);
-        assert!(longest <= LIMIT, "{case:?}: {longest} items in a row");
+        assert!(longest <= limit, "{case:?}: {longest} items in a row");
     }
 }
 
@@ -105,8 +92,8 @@ impl Combinator {
         Self::SelectLoop,
     ];
 
-    async fn consume(self, mut items: BoxStream<'static, ()>, time: Duration, meter: Arc<Meter>) {
-        let work = |()| async { meter.work(time) };
+    async fn consume(self, mut items: BoxStream<'static, ()>, meter: Arc<Meter>) {
+        let work = |()| async { meter.work() };
         let try_work = |()| work(()).map(Ok::<_, ()>);
         match self {
             Self::ForEach => items.for_each(work).await,
@@ -147,18 +134,16 @@ fn multi_thread() -> Runtime {
     builder.worker_threads(1).enable_time().build().unwrap()
 }
 
-/// Runs each source with each combinator, and a node that is polled after them in the same task.
+/// Runs each combinator, and a node that is polled after it in the same task.
 fn check_all(run: impl Fn(BoxFuture<'static, ()>)) {
-    for source in Source::ALL {
-        for combinator in Combinator::ALL {
-            let (meter, (manual, _term)) = (Arc::<Meter>::default(), granted());
-            let (items, shared) = (source.backlog(&manual, ITEMS), Arc::clone(&meter));
-            run(Box::pin(async move {
-                let consumer = combinator.consume(items, ms(1), Arc::clone(&shared));
-                future::select(consumer.boxed(), pin!(shared.node())).await;
-            }));
-            meter.check((source, combinator));
-        }
+    for combinator in Combinator::ALL {
+        let (meter, (_manual, term)) = (Arc::<Meter>::default(), granted());
+        let (items, shared) = (backlog(&term, ITEMS), Arc::clone(&meter));
+        run(Box::pin(async move {
+            let consumer = combinator.consume(items, Arc::clone(&shared));
+            future::select(consumer.boxed(), pin!(shared.node())).await;
+        }));
+        meter.check(combinator, LIMIT);
     }
 }
 
@@ -193,70 +178,64 @@ fn a_node_gets_its_turns_in_a_local_set() {
 /// A job that is not `Send` is spawned locally, while `main` drives the node.
 #[test]
 fn a_node_gets_its_turns_as_the_main_future_of_a_local_set() {
-    for source in Source::ALL {
-        for combinator in [Combinator::ForEach, Combinator::Buffered] {
-            let (meter, (manual, _term)) = (Arc::<Meter>::default(), granted());
-            let (items, local) = (source.backlog(&manual, ITEMS), LocalSet::new());
-            let consumer = local.spawn_local(combinator.consume(items, ms(5), Arc::clone(&meter)));
-            local.block_on(
-                &multi_thread(),
-                future::select(consumer, pin!(meter.node())),
-            );
-            meter.check((source, combinator));
-        }
+    for combinator in Combinator::ALL {
+        let (meter, (_manual, term)) = (Arc::<Meter>::default(), granted());
+        let (items, local) = (backlog(&term, ITEMS), LocalSet::new());
+        let consumer = local.spawn_local(combinator.consume(items, Arc::clone(&meter)));
+        local.block_on(
+            &multi_thread(),
+            future::select(consumer, pin!(meter.node())),
+        );
+        meter.check(combinator, 5 * WIDTH);
     }
 }
 
 #[test]
 fn items_keep_coming_where_no_turn_can_be_seen() {
     const MANY: usize = 20_000;
-    let runtime = multi_thread();
-    let _entered = runtime.enter();
-    for source in Source::ALL {
-        let (manual, _term) = granted();
-        let count = || {
-            source
-                .backlog(&manual, MANY)
-                .map(future::ready)
-                .buffered(WIDTH)
-                .count()
-        };
-        assert_eq!(runtime.block_on(unconstrained(count())), MANY);
-        let task = runtime.spawn(unconstrained(count()));
-        assert_eq!(runtime.block_on(task).unwrap(), MANY);
-        assert_eq!(executor::block_on(count()), MANY, "on its own thread");
-        let nested = async { executor::block_on(count()) };
-        assert_eq!(runtime.block_on(nested), MANY, "nested in main");
+    let (runtime, (_manual, term)) = (multi_thread(), granted());
+    let count = || {
+        backlog(&term, MANY)
+            .map(future::ready)
+            .buffered(WIDTH)
+            .count()
+    };
+    assert_eq!(runtime.block_on(unconstrained(count())), MANY);
+    let task = runtime.spawn(unconstrained(count()));
+    assert_eq!(runtime.block_on(task).unwrap(), MANY);
+    assert_eq!(executor::block_on(count()), MANY, "on its own thread");
+    let nested = async { executor::block_on(count()) };
+    assert_eq!(runtime.block_on(nested), MANY, "nested in main");
+}
 
-        let greedy = async {
-            loop {
-                consume_budget().await;
-            }
-        };
-        let items = source.backlog(&manual, 2_500).count();
-        let items = runtime.block_on(async {
-            tokio::select! {
-                biased;
-                () = greedy => 0,
-                items = items => items,
-            }
+/// Each pause delays an item, and polls everything else in the task.
+#[test]
+fn a_pause_in_main_stays_short_after_an_idle_time_and_behind_a_busy_neighbor() {
+    for is_busy in [false, true] {
+        let (meter, (_manual, term)) = (Meter::default(), granted());
+        let neighbor = future::poll_fn(|_| {
+            while is_busy && consume_budget().now_or_never().is_some() {}
+            Poll::<()>::Pending
         });
-        assert_eq!(items, 2_500, "behind a future that leaves no budget");
+        // The timer must not depend on the budget that the neighbor leaves.
+        let rest = |_| unconstrained(tokio::time::sleep(ms(20)));
+        let consumer = backlog(&term, 20).chunks(2).for_each(rest);
+        let both = future::select(consumer.boxed(), Box::pin(meter.node()));
+        multi_thread().block_on(future::select(neighbor, both));
+        let turns = meter.turns.load(Relaxed);
+        assert!(turns <= 100, "{is_busy}: {turns} turns");
     }
 }
 
-/// Programs that poll `while_leader` by hand rely on this, although a gate does not promise it.
-#[tokio::test(start_paused = true)]
-async fn while_leader_does_not_pause_in_a_task_that_yields_by_itself() {
+/// Released programs poll it by hand, so it cannot pause as a gate does.
+#[tokio::test]
+async fn while_leader_never_holds_back_an_item_that_is_ready() {
     let (manual, _term) = granted();
-    let mut items = Source::WhileLeader.backlog(&manual, usize::MAX);
-    for round in 0..100 {
-        tokio::time::sleep(ms(10)).await;
-        for _ in 0..round % 8 {
-            consume_budget().await;
+    let mut items = manual.leadership().while_leader(stream::iter(0..));
+    for item in 0..5_000 {
+        if item % 1_000 == 0 {
+            thread::sleep(ms(2));
         }
-        assert_eq!(items.next().now_or_never(), Some(Some(())), "{round}");
+        assert_eq!(items.next().now_or_never(), Some(Some(item)));
     }
-    yield_now().await;
-    assert_eq!(executor::block_on(items.take(5_000).count()), 5_000);
 }

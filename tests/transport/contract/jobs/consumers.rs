@@ -85,7 +85,22 @@ pub(super) async fn a_consumer_that_panics_hands_over<I: Id>(setup: Setup<I>) {
     assert!(consumer.await.unwrap_err().is_panic());
     sleep(2 * SECOND).await;
     assert_eq!(cluster.has_moved(), setup.moves_jobs);
-    cluster.assert_warnings(&["a panic has ended the job"]);
+    cluster.assert_warnings(&["a panic has dropped the stream of terms"]);
+}
+
+pub(super) async fn a_follower_whose_consumer_has_panicked_does_not_take_over<I: Id>(
+    setup: Setup<I>,
+) {
+    let cluster = setup.with_handles().start().await;
+    for (_, view) in cluster.views().filter(|(node, _)| *node != cluster.first) {
+        let terms = view.terms();
+        let consumer = tokio::spawn(async move { panic!("no connection for {terms:?}") });
+        assert!(consumer.await.is_err());
+    }
+    sleep(2 * SECOND).await;
+    cluster.members[cluster.first].set_fit(false);
+    sleep(10 * SECOND).await;
+    assert_eq!(cluster.has_moved(), !setup.moves_jobs);
 }
 
 pub(super) async fn a_consumer_that_ends_with_its_node_is_not_reported<I: Id>(setup: Setup<I>) {

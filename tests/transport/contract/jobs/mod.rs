@@ -59,6 +59,7 @@ table! {
         consumers::a_source_that_fails_on_one_node_loses_no_item: ANY,
         consumers::a_consumer_that_ends_is_reported_once_and_moves_nothing: ANY,
         consumers::a_consumer_that_panics_hands_over: ANY,
+        consumers::a_follower_whose_consumer_has_panicked_does_not_take_over: ONE,
         consumers::a_consumer_that_ends_with_its_node_is_not_reported: ANY,
         consumers::a_term_that_outlives_its_stream_is_reported_when_it_is_dropped: ONE,
         consumers::an_input_that_ends_is_reported_once: ONE,

@@ -54,7 +54,7 @@ impl Burst {
     /// Ready if the stream may take another item.
     pub(super) fn poll_proceed(&mut self, now: Instant, cx: &Context<'_>) -> Poll<()> {
         if self.items >= MAX_ITEMS || self.items > 0 && now - self.began_at >= MAX_DURATION {
-            ready!(self.poll_pause(cx));
+            ready!(self.poll_pause(now, cx));
             self.items = 0;
         }
         if self.items == 0 {
@@ -65,11 +65,12 @@ impl Burst {
 
     /// Ready once the pause is over. The next call begins another one.
     #[cold]
-    fn poll_pause(&mut self, cx: &Context<'_>) -> Poll<()> {
+    fn poll_pause(&mut self, now: Instant, cx: &Context<'_>) -> Poll<()> {
+        let elapsed = now - self.began_at;
         let is_woken = self.has_yielded.lower();
         if self.yields_due == 0 {
             (self.yields_due, self.turns) = (YIELDS_PER_PAUSE, None);
-        } else if is_woken && self.turns.as_mut().is_none_or(Turns::count_poll) {
+        } else if is_woken && self.turns.as_mut().is_none_or(|it| it.count_poll(elapsed)) {
             self.yields_due -= 1;
             if self.yields_due == 0 {
                 return Poll::Ready(());

@@ -440,6 +440,7 @@ impl<I> Runs<I> {
         }
         let (lease, log) = (Arc::clone(lease), log.clone());
         let departure = Departure { lease, log, token };
+        // Without a run under this token, no `Term` remains, and the departure is dropped right here.
         if is_current {
             let _ = self.last.departure.set(departure);
         }

@@ -5,6 +5,7 @@
 
 use std::mem;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use tokio::task::coop::poll_proceed;
 
@@ -12,10 +13,10 @@ use tokio::task::coop::poll_proceed;
 /// task can empty it before every poll, so that no refill ever shows.
 const MAX_BLIND_REPEATS: u32 = 16;
 
-/// The extra yields for each item that a combinator has completed during the pause. A `LocalSet`
-/// polls its main future, which may be the node, only after 61 turns of its tasks. Without these
-/// yields, that would be 30 whole buffers.
-const YIELDS_PER_REPEAT: u32 = 2;
+/// The extra yields for each item that has taken a millisecond or more. A `LocalSet` polls its main
+/// future, which may be the node, only after 61 turns of its tasks. Without these yields, that
+/// would be 30 whole batches.
+const YIELDS_PER_SLOW_ITEM: u32 = 2;
 
 const MAX_EXTRA_YIELDS: u32 = 64;
 
@@ -54,13 +55,14 @@ impl Turns {
         })
     }
 
-    /// Returns whether this poll counts as a yield.
-    pub(super) fn count_poll(&mut self) -> bool {
+    /// Returns whether this poll counts as a yield. `elapsed` is the time since the burst began.
+    pub(super) fn count_poll(&mut self, elapsed: Duration) -> bool {
         let Some(budget) = read_budget() else {
             return true;
         };
         let counts = if budget > mem::replace(&mut self.budget, mark(budget)) {
-            let owed = MAX_EXTRA_YIELDS.min(self.repeats * YIELDS_PER_REPEAT);
+            let millis = u32::try_from(elapsed.as_millis()).unwrap_or(u32::MAX);
+            let owed = MAX_EXTRA_YIELDS.min(self.items.min(millis) * YIELDS_PER_SLOW_ITEM);
             let left = self.extra_yields.get_or_insert(owed);
             mem::replace(left, left.saturating_sub(1)) == 0
         } else {

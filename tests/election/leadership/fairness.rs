@@ -186,7 +186,7 @@ fn a_node_gets_its_turns_as_the_main_future_of_a_local_set() {
             &multi_thread(),
             future::select(consumer, pin!(meter.node())),
         );
-        meter.check(combinator, 5 * WIDTH);
+        meter.check(combinator, 6 * WIDTH);
     }
 }
 

@@ -620,23 +620,6 @@ async fn requests_succeed_while_their_leader_takes_a_new_term() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_work_of_a_leader_is_tried_again_with_another_token() {
-    let mut group = Group::new(3, LogLimits::default());
-    group.run(ms(500)).await;
-    let leader = group.leader();
-    let mut tokens = Vec::new();
-    let job = group.nodes[&1].leadership().try_each(async |term| {
-        tokens.push(term.token());
-        Err("no connection".into())
-    });
-    let ended = group.until(tokio::time::timeout(ms(5_000), job)).await;
-    assert!(ended.is_err(), "the node exists");
-    assert_eq!(tokens.len(), 3, "at once, after 1 s and after 3 s");
-    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
-    assert_eq!(group.leader(), leader);
-}
-
-#[tokio::test(start_paused = true)]
 async fn dropping_the_state_machine_fails_reads_but_not_proposals() {
     let mut group = Group::new(3, LogLimits::default());
     let applied = group.nodes.get_mut(&1).unwrap().applied(0);

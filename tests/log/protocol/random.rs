@@ -163,7 +163,7 @@ fn heal_after_lost_voters(seed: u64) -> Result<bool, Failure> {
     let leader = cluster.settle(limit)?;
     cluster.run(ms(1_000))?;
 
-    // Most runs lose the nodes that may lead, and so many that each remaining vote is needed.
+    // Most runs lose the nodes that may lead, and leave only a bare majority of the voters.
     let mut ids = Vec::from_iter((1..=size).rev());
     if rng.random_bool(0.2) {
         ids.shuffle(&mut rng);

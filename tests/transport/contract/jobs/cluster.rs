@@ -220,7 +220,7 @@ pub(super) struct Event {
     pub(super) at: Duration,
 }
 
-/// What the jobs of all nodes have done, such as starting a run.
+/// A record of the job events on all nodes, such as the start of a run.
 #[derive(Clone)]
 pub(super) struct Record {
     began_at: Instant,

@@ -1,84 +1,105 @@
-use std::{pin::pin, time::Duration};
-use streamraft::{Command, Error, NodeHandle};
-use tokio_stream::{StreamExt, wrappers::IntervalStream};
+use std::time::Duration;
+use streamraft::{Command, NodeHandle};
+use tokio::time::{self, MissedTickBehavior, timeout};
 
-async fn report_health(node: NodeHandle, check: impl AsyncFn() -> bool) -> Result<(), Error> {
-    node.send(Command::SetFit(false)).await?; // until the first check has passed
-    let ticks = IntervalStream::new(tokio::time::interval(Duration::from_secs(1)));
-    let mut results = pin!(ticks.then(|_| check()).timeout(Duration::from_secs(3)));
-    while let Some(result) = results.next().await {
-        node.send(Command::SetFit(result == Ok(true))).await?; // fails once the node has stopped
+async fn report_health(node: NodeHandle, check: impl AsyncFn() -> bool) {
+    let mut ticks = time::interval(Duration::from_secs(1));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut is_fit = false; // until the first check has passed
+    while node.send(Command::SetFit(is_fit)).await.is_ok() {
+        ticks.tick().await;
+        is_fit = timeout(Duration::from_secs(3), check()).await == Ok(true);
     }
-    Ok(())
 }
 // end of the snippet
 
+use futures::{StreamExt, future};
+use std::sync::atomic::{AtomicBool, Ordering};
+use streamraft::transport::{Adapter, MemoryNetwork};
+use streamraft::{Config, Leadership, TinyRaft};
+
+/// The settings of one of three nodes. The cluster prefers `c` as its leader.
+fn config(name: &str) -> Config {
+    let config = Config::new(name, ["a", "b", "c"]).unwrap();
+    config.leader_priority(u64::from(name == "c"))
+}
+
+/// Spawns a node, which starts to run when the test next waits.
+fn start(network: &MemoryNetwork, config: Config) -> (Leadership, NodeHandle) {
+    let node = TinyRaft::new(config).unwrap();
+    let (view, transport) = (node.leadership(), network.connect(node.node_id().clone()));
+    let node = node.stop_on(future::pending::<()>());
+    let handle = node.handle();
+    let (to_peers, from_peers) = Adapter::new(&node, transport).split();
+    let (to_node, from_node) = node.split();
+    tokio::spawn(from_node.forward(to_peers));
+    tokio::spawn(from_peers.forward(to_node));
+    (view, handle)
+}
+
+async fn leads_within(seconds: u64, node: &Leadership) -> bool {
+    let elected = timeout(Duration::from_secs(seconds), node.elected());
+    elected.await.is_ok()
+}
+
 #[tokio::test(start_paused = true)]
-async fn a_hanging_health_check_moves_the_leadership() {
-    use std::cell::Cell;
+async fn a_hanging_check_moves_the_leadership_until_a_later_check_passes() {
+    static HANGS: AtomicBool = AtomicBool::new(false);
+    let network = MemoryNetwork::new();
+    let [(a, _), (b, _), (c, handle)] = ["a", "b", "c"].map(|name| start(&network, config(name)));
+    let check = async || !HANGS.load(Ordering::Relaxed) || future::pending().await;
+    tokio::spawn(report_health(handle, check));
+    time::sleep(Duration::from_secs(60)).await;
+    assert!(c.is_leader());
 
-    use futures::{FutureExt, channel::mpsc, future};
-    use streamraft::transport::{Adapter, Both};
-    use streamraft::{Config, NodeId, TinyRaft};
+    HANGS.store(true, Ordering::Relaxed);
+    time::sleep(Duration::from_secs(10)).await;
+    assert!(a.is_leader() || b.is_leader());
 
-    let run = |me: &str, peer: &str, inbox: mpsc::Receiver<(NodeId, _)>, outlet| {
-        let config = Config::new(me, ["a", "b"]).unwrap();
-        let node = TinyRaft::new(config.leader_priority(u64::from(me == "a"))).unwrap();
-        let (leadership, node) = (node.leadership(), node.stop_on(future::pending::<()>()));
-        let peer = NodeId::new(peer).unwrap();
-        let inbox = inbox.map(move |(_, message)| Ok::<_, Error>((peer.clone(), message)));
-        let handle = node.handle();
-        let adapter = Adapter::new(&node, Both::<_, mpsc::Sender<_>>::new(inbox, outlet));
-        let (to_peers, from_peers) = futures::StreamExt::split(adapter);
-        let (to_node, from_node) = futures::StreamExt::split(node);
-        tokio::spawn(futures::StreamExt::forward(from_node, to_peers));
-        tokio::spawn(futures::StreamExt::forward(from_peers, to_node));
-        (leadership, handle)
-    };
-    let ((to_a, at_a), (to_b, at_b)) = (mpsc::channel(8), mpsc::channel(8));
-    let ((a, handle), (b, _)) = (run("a", "b", at_a, to_b), run("b", "a", at_b, to_a));
-    let hangs = Cell::new(false);
-    let check = async || !hangs.get() || future::pending().await;
-    let story = async {
-        tokio::time::sleep(Duration::from_secs(60)).await;
-        assert!(a.is_leader());
-        hangs.set(true);
-        tokio::time::timeout(Duration::from_secs(10), b.elected()).await
-    };
-    let reports = report_health(handle, check).map(|ended| panic!("{ended:?}"));
-    tokio::select! {
-        moved = story => assert!(moved.is_ok(), "the other node leads"),
-        () = reports => {}
-    }
+    HANGS.store(false, Ordering::Relaxed);
+    assert!(leads_within(60, &c).await, "no later check has run");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_reports_end_with_the_node_even_if_the_check_hangs() {
+    let (_, handle) = start(&MemoryNetwork::new(), config("a"));
+    let reports = tokio::spawn(report_health(handle.clone(), future::pending));
+    time::sleep(Duration::from_secs(10)).await;
+    assert!(!reports.is_finished());
+
+    handle.send(Command::Stop).await.unwrap();
+    assert!(timeout(Duration::from_secs(10), reports).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_does_not_get_the_job_before_its_first_check_has_passed() {
-    use futures::future;
-    use streamraft::transport::{Adapter, MemoryNetwork};
-    use streamraft::{Config, TinyRaft};
-    use tokio::time::{sleep, timeout};
-
     let network = MemoryNetwork::new();
-    let start = |name: &str, warm_up: Duration| {
-        let config = Config::new(name, ["a", "b", "c"]).unwrap();
-        let node = TinyRaft::new(config.leader_priority(u64::from(name == "c"))).unwrap();
-        let (view, transport) = (node.leadership(), network.connect(node.node_id().clone()));
-        let node = node.stop_on(future::pending::<()>());
-        let check = move || futures::FutureExt::map(sleep(warm_up), |()| true);
-        tokio::spawn(report_health(node.handle(), check));
-        let (to_peers, from_peers) = futures::StreamExt::split(Adapter::new(&node, transport));
-        let (to_node, from_node) = futures::StreamExt::split(node);
-        tokio::spawn(futures::StreamExt::forward(from_node, to_peers));
-        tokio::spawn(futures::StreamExt::forward(from_peers, to_node));
+    let warm_up = |name: &str, duration: Duration| {
+        let (view, handle) = start(&network, config(name));
+        let check = move || futures::FutureExt::map(time::sleep(duration), |()| true);
+        tokio::spawn(report_health(handle, check));
         view
     };
-    let healthy = ["a", "b"].map(|name| start(name, Duration::ZERO));
-    sleep(Duration::from_secs(10)).await;
-    assert!(healthy.iter().any(streamraft::Leadership::is_leader));
-    let preferred = start("c", Duration::from_millis(2_900));
+    let healthy = ["a", "b"].map(|name| warm_up(name, Duration::ZERO));
+    time::sleep(Duration::from_secs(10)).await;
+    assert!(healthy.iter().any(Leadership::is_leader));
+
+    let preferred = warm_up("c", Duration::from_millis(2_900));
     let early = timeout(Duration::from_millis(2_800), preferred.elected()).await;
     assert!(early.is_err(), "its first check is still running");
-    let late = timeout(Duration::from_secs(60), preferred.elected()).await;
-    assert!(late.is_ok());
+    assert!(leads_within(60, &preferred).await);
+}
+
+/// An unfit node can win the first election, as the page of limits says, but it does not stay.
+#[tokio::test(start_paused = true)]
+async fn the_only_fit_node_soon_leads_if_all_nodes_start_together() {
+    for seed in 0..20 {
+        let network = MemoryNetwork::new();
+        let [_, fit, _] = ["a", "b", "c"].map(|name| {
+            let (view, handle) = start(&network, config(name).seed(seed));
+            tokio::spawn(report_health(handle, move || future::ready(name == "b")));
+            view
+        });
+        assert!(leads_within(5, &fit).await, "seed {seed}");
+    }
 }

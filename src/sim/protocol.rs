@@ -150,6 +150,13 @@ pub trait Protocol: Sized + 'static {
         false
     }
 
+    /// Returns the term and the leader in the record that a register sends to a reader, if this message is such an answer.
+    #[doc(hidden)]
+    fn registered_leader(message: &Self::Message) -> Option<(u64, Self::Id)> {
+        let _ = message;
+        None
+    }
+
     /// Returns the size of a message in bytes, for links with limited [bandwidth](super::Conditions::bandwidth).
     ///
     /// A message with a nonzero size queues behind earlier ones, and is lost if more than 4,000 bytes are already

@@ -21,7 +21,7 @@ use super::invariant::{
     shares_settle,
 };
 use super::protocol::{Boot, Output, Protocol, first_word};
-use super::register;
+use super::register::{self, Done, Outcome};
 use super::world::World;
 use crate::config::ConfigError;
 use crate::election::Election;
@@ -276,6 +276,18 @@ impl<I: Id> Protocol for Node<I> {
 
     fn has_forgotten(saved: &Self::Saved) -> bool {
         saved.as_ref().is_some_and(|stored| stored.has_forgotten)
+    }
+
+    fn registered_leader(letter: &Letter<I>) -> Option<(u64, I)> {
+        let Letter::Done(Done {
+            outcome: Outcome::Read(Some(record)),
+            ..
+        }) = letter
+        else {
+            return None;
+        };
+        let (machine, _) = record.leader.as_ref()?;
+        Some((record.token, machine.clone()))
     }
 
     fn exited(&self) -> Option<Letter<I>> {

@@ -1,6 +1,6 @@
 //! At most one node leads a term (paper figure 3, election safety).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::{Event, Invariant};
 use crate::sim::protocol::{Protocol, heartbeats};
@@ -12,12 +12,16 @@ use crate::types::id::Id;
 pub(super) struct OneLeader<I> {
     /// By group and term.
     leaders: HashMap<(u64, u64), I>,
+    /// The terms and leaders that a register has shown. The write elects a leader, even if that leader never gets the answer.
+    registered: HashSet<(u64, I)>,
 }
 
 impl<I> Default for OneLeader<I> {
     fn default() -> Self {
-        let leaders = HashMap::new();
-        Self { leaders }
+        Self {
+            leaders: HashMap::new(),
+            registered: HashSet::new(),
+        }
     }
 }
 
@@ -46,6 +50,7 @@ impl<P: Protocol> Invariant<P> for OneLeader<P::Id> {
                 for (group, term) in heartbeats::<P>(message) {
                     self.leads(group, term, from)?;
                 }
+                self.registered.extend(P::registered_leader(message));
                 return Ok(());
             }
             Event::Drained { node } if !world.has_forgotten_terms() => *node,
@@ -66,6 +71,9 @@ impl<P: Protocol> Invariant<P> for OneLeader<P::Id> {
                     return Err(format!(
                         "{known:?} leads term {term}, but {node:?} follows {leader:?}"
                     ));
+                }
+                None if self.registered.contains(&(term, leader.clone())) => {
+                    self.leads(*group, term, leader)?;
                 }
                 None => {
                     return Err(format!(

@@ -60,3 +60,9 @@ fn a_leader_restores_a_lost_record_even_if_it_has_no_other_reason_to_write() {
         cluster(seed).run(seed).unwrap();
     }
 }
+
+/// In this run, a leader writes a new token and crashes before it gets the answer. A follower then reads that record.
+#[test]
+fn a_follower_may_name_a_leader_that_never_learned_of_its_token() {
+    cluster(12_757_749).run(12_757_749).unwrap();
+}

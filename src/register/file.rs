@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::{Register, RegisterError, Versioned};
 use crate::runtime::blocking::{Worker, pause};
-use crate::store::files::with_suffix;
+use crate::store::files::{is_in_use, with_suffix};
 use attempt::{Attempt, End};
 
 /// How the first line begins, before the version. The digit is the format version.
@@ -153,20 +153,6 @@ fn failed(path: &Path, error: &io::Error) -> RegisterError {
         "the register ",
         format!("{}: {error}{remedy}", path.display()),
     )
-}
-
-/// Whether Windows may have refused an operation only because another replica is reading, replacing or removing the same file.
-/// Missing permissions give one of these errors too, but they last.
-fn is_in_use(error: &io::Error) -> bool {
-    const ACCESS_DENIED: i32 = 5;
-    const SHARING_VIOLATION: i32 = 32;
-    const DELETE_PENDING: i32 = 303;
-    let code = error.raw_os_error();
-    cfg!(windows)
-        && matches!(
-            code,
-            Some(ACCESS_DENIED | SHARING_VIOLATION | DELETE_PENDING)
-        )
 }
 
 fn read_patiently(path: &Path) -> io::Result<Option<Versioned>> {

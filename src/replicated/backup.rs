@@ -16,6 +16,7 @@ use std::fs;
 use std::future::poll_fn;
 use std::io::{self, Write};
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 
@@ -28,10 +29,14 @@ use crate::raft::{DiskLog, LogStore, Snapshot, SnapshotPart};
 use crate::replica::{ReplicaConfig, ReplicaError};
 use crate::runtime::blocking;
 use crate::runtime::clock::{now, seeded};
-use crate::store::files::{sync_directory, with_suffix};
+use crate::store::files::{is_in_use, sync_directory, with_suffix};
 use crate::types::message::LogPosition;
 
 const MAGIC: [u8; 8] = *b"SRBACKP1";
+
+/// How often a restore retries an operation on a directory that is in use, and the pause before each retry.
+const RETRIES: u32 = 100;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl<T: StateMachine> ReplicatedHandle<T> {
     /// Writes the state to a file, including every write that had completed before this call. It works on any node, and
@@ -172,10 +177,7 @@ impl<T: StateMachine> Replicated<T> {
         Stored::<T>::decode(&snapshot, position).map_err(failed)?;
         let partial = with_suffix(directory, ".restoring");
         let written = write_log(&parts, &partial, position, snapshot).await;
-        // Only an empty directory can be removed, so a node that has started meanwhile keeps its log.
-        let moved = written.and_then(|()| Ok(fs::remove_dir(directory)?));
-        let moved = moved.and_then(|()| Ok(fs::rename(&partial, directory)?));
-        let moved = moved.and_then(|()| Ok(sync_directory(directory_of(directory))?));
+        let moved = written.and_then(|()| Ok(replace_directory(&partial, directory)?));
         moved.map_err(|error| failed(format!("{}: {error}", directory.display())))?;
         tracing::info!(entry = position.index, ?file, "restored the backup");
         Ok(())
@@ -241,4 +243,64 @@ async fn write_log(
         log.reset(position);
     }
     Ok(poll_fn(|cx| log.poll_flush(cx)).await?)
+}
+
+#[expect(clippy::disallowed_methods, reason = "runs before the node starts")]
+fn replace_directory(from: &Path, to: &Path) -> io::Result<()> {
+    // Only an empty directory can be removed, so a node that has started meanwhile keeps its log.
+    retry_while_in_use(|| fs::remove_dir(to))?;
+    retry_while_in_use(|| fs::rename(from, to))?;
+    sync_directory(directory_of(to))
+}
+
+/// Windows may refuse to move a directory while it is being listed, which a thread of a dropped [`DiskLog`] can still be doing.
+fn retry_while_in_use(operation: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    for _ in 0..RETRIES {
+        match operation() {
+            Err(error) if is_in_use(&error) => blocking::pause(RETRY_PAUSE),
+            result => return result,
+        }
+    }
+    operation()
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "a test may block")]
+mod tests {
+    use std::thread;
+
+    use super::*;
+    use crate::test_folder::Folder;
+
+    #[test]
+    fn a_directory_that_is_being_listed_is_still_replaced() {
+        for listed in ["from", "to"] {
+            let folder = Folder::new();
+            let (from, to) = (folder.join("from"), folder.join("to"));
+            fs::create_dir(&from).unwrap();
+            fs::create_dir(&to).unwrap();
+            fs::write(from.join("log"), "entries").unwrap();
+            let listing = fs::read_dir(folder.join(listed)).unwrap();
+            thread::scope(|scope| {
+                scope.spawn(|| {
+                    thread::sleep(RETRY_PAUSE * 3);
+                    drop(listing);
+                });
+                replace_directory(&from, &to).unwrap();
+            });
+            assert_eq!(fs::read(to.join("log")).unwrap(), b"entries");
+        }
+    }
+
+    #[test]
+    fn a_directory_with_a_log_is_not_replaced() {
+        let folder = Folder::new();
+        let (from, to) = (folder.join("from"), folder.join("to"));
+        fs::create_dir(&from).unwrap();
+        fs::create_dir(&to).unwrap();
+        fs::write(to.join("log"), "entries").unwrap();
+        let error = replace_directory(&from, &to).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::DirectoryNotEmpty);
+        assert_eq!(fs::read(to.join("log")).unwrap(), b"entries");
+    }
 }

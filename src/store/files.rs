@@ -38,6 +38,21 @@ fn is_out_of_files(error: &io::Error) -> bool {
     cfg!(unix) && matches!(error.raw_os_error(), Some(23 | 24))
 }
 
+/// Whether Windows may have refused an operation only because another thread or process is using the same file or directory.
+/// Missing permissions give one of these errors too, but they last.
+#[cfg(feature = "file")]
+pub(crate) fn is_in_use(error: &io::Error) -> bool {
+    const ACCESS_DENIED: i32 = 5;
+    const SHARING_VIOLATION: i32 = 32;
+    const DELETE_PENDING: i32 = 303;
+    let code = error.raw_os_error();
+    cfg!(windows)
+        && matches!(
+            code,
+            Some(ACCESS_DENIED | SHARING_VIOLATION | DELETE_PENDING)
+        )
+}
+
 /// Whether the disk, the quota or the file has no room left.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(

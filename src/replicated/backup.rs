@@ -265,8 +265,9 @@ fn retry_while_in_use(operation: impl Fn() -> io::Result<()>) -> io::Result<()> 
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "a test may block")]
 mod tests {
+    #![expect(clippy::disallowed_methods, reason = "a test may block")]
+
     use std::thread;
 
     use super::*;

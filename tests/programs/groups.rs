@@ -1,7 +1,7 @@
 //! The first program of the guide's chapter about groups. It runs as three processes, configured by environment
 //! variables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
@@ -40,16 +40,22 @@ mod shown {
 /// A shard, the process that reports, and whether it leads that shard.
 type Told = (u32, &'static str, bool);
 
+/// For each shard, the processes whose latest report says that they lead it. Lines from different processes arrive in any
+/// order, so a deposed leader's late line must not replace its successor's.
+type Leaders = BTreeMap<u32, BTreeSet<&'static str>>;
+
 /// Waits until each shard has a leader other than `dead`.
-fn wait(told: &Receiver<Told>, leaders: &mut BTreeMap<u32, &'static str>, dead: &str) {
-    while leaders.len() < 100 {
-        let (shard, id, leads) = told
-            .recv_timeout(PATIENCE)
-            .expect("a leader for each shard");
-        if leads && id != dead {
-            leaders.insert(shard, id);
-        } else if leaders.get(&shard) == Some(&id) {
-            leaders.remove(&shard);
+fn wait(told: &Receiver<Told>, leaders: &mut Leaders, dead: &str) {
+    let has_leader = |ids: &BTreeSet<&str>| ids.iter().any(|id| *id != dead);
+    while !(0..100).all(|shard| leaders.get(&shard).is_some_and(has_leader)) {
+        let Ok((shard, id, leads)) = told.recv_timeout(PATIENCE) else {
+            panic!("a shard has no leader other than {dead:?}: {leaders:?}");
+        };
+        let ids = leaders.entry(shard).or_default();
+        if leads {
+            ids.insert(id);
+        } else {
+            ids.remove(id);
         }
     }
 }
@@ -88,11 +94,10 @@ fn groups_start_from_the_variables_of_any_service_and_replace_a_dead_node() {
         (id, process)
     };
     let mut nodes = BTreeMap::from(ports.each_ref().map(|(id, _)| start(id)));
-    let mut led = BTreeMap::new();
+    let mut led = Leaders::new();
     wait(&told, &mut led, "");
-    let dead = led[&7];
+    let dead = *led[&7].first().expect("a leader");
     nodes.remove(dead);
-    led.retain(|_, id| *id != dead);
     wait(&told, &mut led, dead);
 }
 

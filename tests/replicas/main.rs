@@ -29,6 +29,8 @@ mod released_c45527e;
 mod released_d15a140;
 #[path = "../released/d1a7f9e.rs"]
 mod released_d1a7f9e;
+#[path = "../released/f783442.rs"]
+mod released_f783442;
 #[path = "../released/facc339.rs"]
 mod released_facc339;
 mod run_chances;

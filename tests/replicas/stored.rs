@@ -52,6 +52,7 @@ fn stored_votes(commit: &str) -> (Votes, Votes) {
         "d15a140" => ((920_982_214_698, 1, "b"), (920_982_217_297, 1, "b")),
         "facc339" => ((921_015_726_479, 1, "b"), (921_015_729_055, 0, "a")),
         "2e8c6a3" => ((921_054_105_576, 0, "a"), (921_054_108_140, 0, "a")),
+        "f783442" => ((921_102_260_086, 0, "a"), (921_102_262_664, 1, "b")),
         _ => panic!("add the votes in the archive of {commit} to this table"),
     }
 }
@@ -65,12 +66,17 @@ fn stored_votes_open_whole() {
 
 fn votes_open_whole(commit: &str) {
     let (plain, witnessed) = stored_votes(commit);
+    // In one archive, node c had begun a campaign when it was stopped.
+    let (c_ahead, c_vote) = match commit {
+        "f783442" => (1, "c"),
+        _ => (0, "a"),
+    };
     let folder = Folder::new();
     unpack(commit, &folder);
     for (place, cluster, third, name, term, voted_for) in [
         ("node", "", "c", "a", plain.0, "a"),
         ("node", "", "c", "b", plain.0 + plain.1, plain.2),
-        ("node", "", "c", "c", plain.0, "a"),
+        ("node", "", "c", "c", plain.0 + c_ahead, c_vote),
         ("witness", "demo", "witness", "a", witnessed.0, "a"),
         (
             "witness",

@@ -34,7 +34,7 @@ pub(super) struct Turns {
     budget: u32,
     /// The polls without a refill since the last yield that counted.
     repeats: u32,
-    /// `None` until the first refill.
+    /// In a task, `None` until the first refill.
     extra_yields: Option<u32>,
 }
 
@@ -51,7 +51,9 @@ impl Turns {
             items,
             budget: mark(read_budget()?),
             repeats: 0,
-            extra_yields: None,
+            // The future of `block_on` is not a task, so it cannot be one of a `LocalSet`. There,
+            // extra yields would only give the gate's share to the other branches of a `select!`.
+            extra_yields: tokio::task::try_id().is_none().then_some(0),
         })
     }
 

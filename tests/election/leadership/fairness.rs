@@ -227,6 +227,31 @@ fn a_pause_in_main_stays_short_after_an_idle_time_and_behind_a_busy_neighbor() {
     }
 }
 
+/// The batches are slow, but only because they wait, so the other branch is owed no extra turns.
+#[test]
+fn a_gate_in_main_gets_its_share_beside_a_busy_branch() {
+    let (_manual, term) = granted();
+    let mut batches = backlog(&term, ITEMS).chunks(WIDTH);
+    let mut requests = 0;
+    multi_thread().block_on(async {
+        loop {
+            tokio::select! {
+                biased;
+                batch = batches.next() => match batch {
+                    Some(_) => tokio::time::sleep(ms(10)).await,
+                    None => break,
+                },
+                () = future::ready(()) => {
+                    requests += 1;
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+    });
+    // A pause takes two turns, and a slow machine can add one pause per item.
+    assert!(requests <= 2 * ITEMS, "{requests} requests");
+}
+
 /// Released programs poll it by hand, so it cannot pause as a gate does.
 #[tokio::test]
 async fn while_leader_never_holds_back_an_item_that_is_ready() {

@@ -15,7 +15,7 @@ use streamraft::{Election, HardState};
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
 /// Fields that no rule reads after a node's start, within the bounds of a run.
-const NEVER: [(&str, &str); 15] = [
+const NEVER: [(&str, &str); 19] = [
     // Constant for a node's whole life, or read only at its start.
     ("Election", "settings"),
     ("Election", "stats"),
@@ -37,13 +37,18 @@ const NEVER: [(&str, &str); 15] = [
     ("Campaign", "attempts"),
     // Ranks only use classes of 64 heartbeats.
     ("Progress", "steadiness"),
+    // No run has enough short terms for an excuse to matter, or lasts until a leader is stable.
+    ("Probation", "crashes"),
+    ("Probation", "is_excused"),
+    ("Tenure", "since"),
+    ("Tenure", "end"),
 ];
 
 /// Whether a field is idle in the state that is being written.
 type IsIdle = fn(&Writer<'_>) -> bool;
 
 /// Fields that, in some states, no rule reads before they are set again.
-const IDLE: [(&str, &str, IsIdle); 9] = [
+const IDLE: [(&str, &str, IsIdle); 11] = [
     // Only candidates read votes. Every campaign resets them.
     ("Peer", "vote", |it| it.campaign.is_none()),
     ("Peer", "answered_pre_vote", |it| {
@@ -58,11 +63,15 @@ const IDLE: [(&str, &str, IsIdle); 9] = [
     // Only leaders read these fields. Every election resets them.
     ("Peer", "progress", |it| !it.leads),
     ("Extra", "position", |it| !it.leads),
-    ("Extra", "priority", |it| !it.leads),
     ("Extra", "preferred_since", |it| !it.leads),
     ("Extra", "lag", |it| !it.leads),
-    // Every election restarts a probation, and no run lasts until one ends.
-    ("Extra", "probation", |it| !it.leads),
+    // Only a leader that succeeds itself keeps these fields. No run lasts until a probation ends.
+    ("Extra", "priority", |it| !it.leads && !it.renews),
+    ("Probation", "since", |it| !it.leads && !it.renews),
+    ("Probation", "is_healthy", |it| !it.leads && !it.renews),
+    ("Probation", "transfers_since_removal", |it| {
+        !it.leads && !it.renews
+    }),
 ];
 
 /// Fields of which several values are equivalent.
@@ -77,7 +86,7 @@ const SIMPLIFIED: [(&str, &str, Show); 6] = [
 
 /// The `Debug` text of a default `Extra`. A peer without an `Extra` is equivalent.
 const NO_EXTRA: &str = "Extra { withheld: None, deferred_to: None, position: LogPosition { term: 0, index: 0 }, \
-    priority: Some(0), preferred_since: None, transfer_attempts: 0, short_leaderships: 0, leads_since: None, \
+    priority: Some(0), preferred_since: None, \
     lost_disk: None, resigned_at: None, probation: None, granted: 0, bound_until: None, is_untold: false, lag: None }";
 
 /// One value in a `Debug` text.
@@ -145,6 +154,7 @@ pub(crate) fn write(
         has_request: is_request_open(root.field("state").field("hard_state")),
         campaign: campaign.map(|campaign| campaign.field("ballot").name()),
         by_order: campaign.is_some_and(|campaign| campaign.field("transfer").name() == "true"),
+        renews: campaign.is_some_and(|campaign| campaign.field("is_renewal").name() == "true"),
     };
     writer.write(root, out);
     campaign.map(|campaign| Round {
@@ -192,6 +202,7 @@ struct Writer<'a> {
     has_request: bool,
     campaign: Option<&'a str>,
     by_order: bool,
+    renews: bool,
 }
 
 impl Writer<'_> {

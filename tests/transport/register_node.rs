@@ -13,8 +13,10 @@ use streamraft::{
 };
 use support::PATIENCE;
 use support::row::Row;
+use support::traces::listen;
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::Encoder;
+use tracing::Level;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -70,6 +72,29 @@ async fn the_contacts_name_the_leader_and_its_secret_before_any_message_leaves()
             .is_err()
     );
     assert!(bytes.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resignation_warns_only_if_there_is_no_successor() {
+    for names in [&["a"][..], &["a", "b"]] {
+        let (log, _guard) = listen(Level::WARN);
+        let (register, network) = (Row::new(Vec::new()), MemoryNetwork::new());
+        let mut handles = Vec::new();
+        for name in names {
+            let node = node(name, &register);
+            let transport = network.connect(node.node_id().clone());
+            let node = node.stop_on(future::pending::<()>());
+            handles.push(node.handle());
+            tokio::spawn(streamraft::Over::new(node, transport).count());
+            tokio::time::sleep(5 * SECOND).await;
+        }
+        // A follower ignores the command.
+        for handle in handles.iter().rev() {
+            handle.send(Command::Resign).await.unwrap();
+        }
+        let warnings = log.count("resigned without a successor");
+        assert_eq!(warnings, usize::from(names.len() == 1));
+    }
 }
 
 fn id(name: &str) -> ReplicaId {

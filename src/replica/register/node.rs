@@ -431,7 +431,10 @@ impl Sink<Inbound<ReplicaId, RegisterMessage>> for RegisterNode {
         match input {
             Inbound::FromNode(from, message) => self.receive(from, message),
             Inbound::FromSelf(Command::Stop) => self.stop(),
-            Inbound::FromSelf(Command::Resign) => self.handle(Input::Resign),
+            Inbound::FromSelf(Command::Resign) => {
+                self.warn_of_missing_successor();
+                self.handle(Input::Resign);
+            }
             Inbound::FromSelf(Command::SetFit(is_fit)) => self.set_fit(is_fit),
             Inbound::FromSelf(Command::SetPriority(it)) => self.handle(Input::SetPriority(it)),
             Inbound::FromSelf(_) => {

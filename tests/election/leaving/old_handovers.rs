@@ -1,5 +1,7 @@
 //! What a leader remembers of earlier handovers delays the next one only for a limited time.
 
+use std::time::Duration;
+
 use streamraft::sim::Failure;
 use streamraft::{Command, LogPosition, MessageKind};
 
@@ -162,9 +164,10 @@ fn seconds_until_handover(node: &mut One) -> u64 {
     (node.now - start).as_secs()
 }
 
+/// The longest backoff counts from the last transfer, which has taken a second to fail.
 #[test]
 fn each_failed_transfer_doubles_the_backoff_up_to_1024_election_timeouts() {
-    for (failures, seconds) in [(0, 1), (1, 2), (3, 8), (11, 1_024)] {
+    for (failures, seconds) in [(0, 1), (1, 2), (3, 8), (11, 1_023)] {
         let mut node = One::leader_with_lease(3);
         fail_transfers(&mut node, failures);
         assert_eq!(seconds_until_handover(&mut node), seconds);
@@ -184,4 +187,118 @@ fn the_time_under_another_leader_does_not_count_towards_a_backoff() {
     node.receive(3, term, MessageKind::TimeoutNow);
     elect(&mut node);
     assert_eq!(seconds_until_handover(&mut node), 8);
+}
+
+/// A failed transfer to node 3 gives the leader a new term, as a retry of its job would.
+#[test]
+fn a_leader_that_succeeds_itself_does_not_restart_a_backoff() {
+    let mut node = One::leader_with_lease(3);
+    fail_transfers(&mut node, 6);
+    for _ in 0..2 {
+        node.wait_answered(ELECTION_TIMEOUT * 29, &[2, 3]);
+        node.command(Command::Transfer(3)).unwrap();
+        node.wait_answered(ELECTION_TIMEOUT, &[2]);
+        elect(&mut node);
+    }
+    assert!((1..=4).contains(&seconds_until_handover(&mut node)));
+}
+
+/// How node 1 sees node 2 go on after leading for a while.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Then {
+    Retries,
+    Crashes,
+    /// Node 1 is cut off for a moment, and node 2 keeps its term.
+    Stays,
+}
+
+/// Node 1 hands over to node 2 and follows it through this history. Then node 3 leads for a moment,
+/// and hands over to node 1.
+fn after_following(was_fit: bool, history: &[(usize, u64, Then)]) -> One {
+    let mut node = One::leader_with_lease(3);
+    node.command(Command::SetFit(was_fit)).unwrap();
+    node.command(Command::Transfer(2)).unwrap();
+    node.command(Command::SetFit(true)).unwrap();
+    let (mut term, mut round) = (node.state().term() + 1, 0);
+    for &(count, seconds, then) in history {
+        for _ in 0..count {
+            for _ in 0..seconds * 2 {
+                round += 1;
+                node.receive(2, term, heartbeat(round));
+                node.wait(ELECTION_TIMEOUT / 2);
+            }
+            if then != Then::Retries {
+                node.wait(ELECTION_TIMEOUT * 3);
+            }
+            term += u64::from(then != Then::Stays);
+        }
+    }
+    node.receive(3, term + 1, heartbeat(0));
+    node.receive(3, term + 1, MessageKind::TimeoutNow);
+    elect(&mut node);
+    node
+}
+
+/// Node 2 reports a higher priority. Counts the whole seconds until a fit leader hands over to it.
+fn seconds_until_preferred_node_leads(node: &mut One) -> u64 {
+    let start = node.now;
+    while node.leads() && node.now - start < Duration::from_secs(2_000) {
+        for (term, kind) in node.wait(HEARTBEAT).to(2) {
+            if let MessageKind::Heartbeat { round, .. } = kind {
+                let response = MessageKind::HeartbeatResponse {
+                    round,
+                    position: LogPosition::default(),
+                    priority: Some(1),
+                };
+                node.receive(2, term, response);
+            }
+        }
+    }
+    assert_eq!(node.state().transferring_to(), Some(&2));
+    (node.now - start).as_secs()
+}
+
+#[test]
+fn an_unfit_leader_excuses_retries_but_not_crashes() {
+    for (then, seconds) in [(Then::Retries, 32), (Then::Crashes, 128), (Then::Stays, 1)] {
+        let mut node = after_following(true, &[(8, 1, then)]);
+        assert_eq!(seconds_until_handover(&mut node), seconds, "{then:?}");
+    }
+}
+
+#[test]
+fn retries_delay_a_preferred_node_unless_its_predecessor_has_failed_too() {
+    for (was_fit, seconds) in [(true, 128), (false, 32)] {
+        let mut node = after_following(was_fit, &[(8, 1, Then::Retries)]);
+        assert_eq!(seconds_until_preferred_node_leads(&mut node), seconds);
+    }
+}
+
+#[test]
+fn an_hour_of_leading_clears_a_crash_loop_even_with_retries() {
+    for (calm, seconds) in [
+        ((1, 3_600, Then::Retries), 1),
+        ((6, 600, Then::Retries), 1),
+        ((6, 600, Then::Crashes), 1_024),
+    ] {
+        let mut node = after_following(true, &[(12, 1, Then::Crashes), calm]);
+        let waited = seconds_until_preferred_node_leads(&mut node);
+        assert_eq!(waited, seconds, "{calm:?}");
+    }
+}
+
+#[test]
+fn old_failed_transfers_do_not_send_a_removed_leader_to_the_tie_breaker() -> Result<(), Failed> {
+    let (mut cluster, leader, other) = two_workers()?;
+    cluster.cut(&leader, &other);
+    cluster.mute(&other);
+    order(&mut cluster, leader, Command::Transfer(other))?;
+    cluster.run(ms(2_000))?;
+    cluster.heal();
+    cluster.run(ms(10_000))?;
+    assert_eq!(holder(cluster.world()), Some(leader));
+    order(&mut cluster, leader, Command::SetNodes(vec![other, 3]))?;
+    let took = cluster.run_until(ms(10_000), |world| holder(world) == Some(other))?;
+    assert!(took.is_some_and(|took| took <= ms(200)), "{took:?}");
+    Ok(())
 }

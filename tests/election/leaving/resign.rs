@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use streamraft::{Command, LogPosition, MessageKind, NodeType};
+use streamraft::{Command, Config, LogPosition, MessageKind, NodeType};
+use support::traces;
+use tracing::Level;
 
 use crate::one::{
     ELECTION_TIMEOUT, HEARTBEAT, One, heartbeat_response, heartbeat_response_at, is_heartbeat,
-    is_timeout_now, vote,
+    is_timeout_now, saved, vote,
 };
 
 /// Resigning hands over to the first successor: alive, with the longest log, and with the highest priority.
@@ -124,4 +126,48 @@ fn a_removed_leader_hands_over_to_live_nodes_only() {
         }
     }
     assert_eq!(tried, BTreeSet::from([3, 4]), "those who answer first");
+}
+
+#[test]
+fn a_removed_leader_never_hands_over_to_the_witness() {
+    let config = Config::with_id(1, [1, 2]).unwrap().witness(3);
+    let mut node = One::new(config.restore(Some(saved(1, None, 3))));
+    node.campaign(&[2, 3]);
+    let mut tried = Vec::new();
+    for round in 0..3 {
+        let term = node.state().term();
+        let votes = [2, 3].map(|id| node.receive(id, term, vote(true)));
+        let answers = [2, 3].map(|id| node.receive(id, term, heartbeat_response(0)));
+        let mut outputs = Vec::from_iter(votes.into_iter().chain(answers));
+        if round == 0 {
+            outputs.push(node.command(Command::SetNodes(vec![2])).unwrap());
+        }
+        // No node obeys `TimeoutNow`, so this node is elected again each time.
+        while node.state().node_type() == NodeType::Leader {
+            assert!(outputs.len() < 100, "no handover");
+            outputs.push(node.wait_answered(HEARTBEAT, &[2, 3]));
+        }
+        tried.extend(outputs.iter().flat_map(|out| out.receivers(is_timeout_now)));
+    }
+    assert_eq!(BTreeSet::from_iter(tried), BTreeSet::from([2]));
+}
+
+#[test]
+fn only_a_resignation_without_a_successor_warns() {
+    for (command, priority, warnings) in [
+        (Command::Resign, None, 1),
+        (Command::Resign, Some(0), 0),
+        (Command::Stop, None, 0),
+    ] {
+        let (log, _guard) = traces::listen(Level::WARN);
+        let mut node = One::leader(2);
+        let response = MessageKind::HeartbeatResponse {
+            round: 0,
+            position: LogPosition::default(),
+            priority,
+        };
+        node.receive(2, 1, response);
+        node.command(command).unwrap();
+        assert_eq!(log.count("resigned without a successor"), warnings);
+    }
 }

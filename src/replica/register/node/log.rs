@@ -164,6 +164,16 @@ impl RegisterNode {
         }
     }
 
+    /// Call it when the owner tells this replica to resign.
+    pub(super) fn warn_of_missing_successor(&mut self) {
+        if self.election.lacks_successor(now()) && self.log.incidents.take(now()).is_ok() {
+            tracing::warn!(
+                node = %self.me,
+                "this replica has resigned without a successor, and may lead again: no other replica is known to be able to take over"
+            );
+        }
+    }
+
     /// A leader that has crashed logs nothing, so its successor is the only witness.
     fn warn_of_failover(&mut self) {
         let (election, log) = (&self.election, &mut self.log);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::Leadership;
 use super::busy::Busy;
 use super::jobs::{Jobs, Owner};
-use super::runs::RECOVERY;
+use super::retries::RECOVERY;
 use super::scheduled_runs::ScheduledRuns;
 use crate::types::id::Id;
 

@@ -58,7 +58,7 @@ impl<I: Id> Term<I> {
     /// Like a timer, the gate panics if it has to wait outside a tokio runtime that has time enabled.
     pub fn gate<S: Stream>(&self, stream: S) -> Gate<S, I> {
         let (leadership, token) = (self.leadership(), self.token());
-        let signal = self.shutdown_signal();
+        let signal = self.hold_until_ending();
         // The signal alone would miss a lease that expires while nobody polls the node.
         let ending = Box::pin(async move {
             leadership.until_lost(token, signal).await;
@@ -120,7 +120,11 @@ impl<S: Stream, I: Id> Open<S, I> {
             return this.ending.as_mut().poll(cx).map(|()| None);
         };
         this.burst.on_item();
-        Poll::Ready(item.map(|item| (this.term.duplicate(), item)))
+        Poll::Ready(item.map(|item| {
+            let mut term = this.term.duplicate();
+            term.has_item = true;
+            (term, item)
+        }))
     }
 }
 

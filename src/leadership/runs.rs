@@ -15,11 +15,13 @@ use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::activity::Activity;
 use super::busy::Busy;
 use super::dead_consumers::Departure;
 use super::job_log::{Cause, JobLog, log};
 use super::jobs::Failure;
 use super::publisher::LeaseCell;
+use super::retries::{FIRST_PAUSE, RECOVERY, Retries, Verdict};
 use super::scheduled_runs::Blocked;
 use super::unsupervised::{Hold, Unsupervised};
 use super::{Leadership, Term, Token};
@@ -27,25 +29,11 @@ use crate::runtime::clock::now;
 use crate::types::id::Id;
 use crate::types::state::NodeState;
 
-/// The pause after the first failure of a job. It doubles with each one that follows.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-
-const MAX_PAUSE: Duration = Duration::from_secs(30);
-
-/// After this many doublings, a pause exceeds the longest one.
-const MAX_DOUBLINGS: u32 = 10;
-
 /// For how long a run waits without a word: for the threads of the last one, or for a replica that nobody polls.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// How often the log repeats that a job waits for a scheduled run.
 const WAIT_REPEAT: Duration = Duration::from_secs(600);
-
-/// How many failures in a row make a node unfit for its job.
-const MAX_FAILURES: u32 = 3;
-
-/// A failure so long after the last one counts as the first. An unfit node counts as fit again after this time.
-pub(super) const RECOVERY: Duration = Duration::from_secs(60);
 
 /// The facts that all [`Term`]s of one run share.
 #[derive(Debug, Default)]
@@ -71,6 +59,7 @@ pub(super) struct Run {
     pub(super) was_told_to_finish: AtomicBool,
     /// The work was told that an outage of the register is about to end the lease.
     pub(super) has_had_notice: AtomicBool,
+    pub(super) activity: Activity,
     pub(super) terms: Busy,
     /// The threads on which it does blocking work.
     pub(super) threads: Busy,
@@ -176,11 +165,7 @@ pub(super) struct Runs<I> {
     last: Arc<Run>,
     /// The token of the last run.
     token: Option<Token>,
-    /// How often the job has failed in a row, and when it last did.
-    failures: u32,
-    failed_at: Option<Instant>,
-    /// Its last failure has asked for another replica to take it.
-    is_unfit: bool,
+    retries: Retries,
 }
 
 impl<I: Id> Runs<I> {
@@ -193,9 +178,7 @@ impl<I: Id> Runs<I> {
             survives_panics: can_fail || leadership.lease.owner().share.is_some(),
             last: Arc::default(),
             token: None,
-            failures: 0,
-            failed_at: None,
-            is_unfit: false,
+            retries: Retries::default(),
         }
     }
 
@@ -236,16 +219,15 @@ impl<I: Id> Runs<I> {
     /// Ends this token, once no scheduled run is in progress. A request of the run that has failed may still be on its way, and with
     /// the same token, no fence could tell it from a request of the next run.
     async fn renew(&mut self, token: Token) {
-        let (leadership, began) = (&self.leadership, Instant::now());
+        let (leadership, began) = (&self.leadership, now());
         let blocked = await_scheduled_runs(&self.log);
         let blocked = leadership.until_lost(token, blocked).await;
-        // The wait is no sign of recovery. Otherwise a job beside long runs would never fail often enough to move.
-        self.failed_at = self.failed_at.map(|at| at + began.elapsed());
+        self.retries.postpone(now() - began);
         let Some(_blocked) = blocked else {
             return;
         };
-        if let Some(at) = self.failed_at.filter(|_| self.is_unfit) {
-            (leadership.lease).set_unfit_for(RECOVERY.saturating_sub(at.elapsed()));
+        if let Some(time) = self.retries.unfit_for(now()) {
+            leadership.lease.set_unfit_for(time);
         }
         leadership.end_token(token).await;
     }
@@ -284,15 +266,27 @@ impl<I: Id> Runs<I> {
     /// Pass the work in a box. Each future on the way has room for its own copy, so work with a buffer could overflow the stack.
     pub(super) async fn attempt(&mut self, token: Token, work: impl Future<Output = Outcome>) {
         let pause = {
+            let (began, mut has_progress) = (now(), false);
             let mut watched = Box::pin(self.watch(token, work));
             let unfinished = Unfinished(self, token);
-            let failed = supervise(watched.as_mut(), self.last.overdue());
-            let failure = self.leadership.until_lost(token, failed).await;
+            let failure = {
+                // Work that fails drops its items, so its last poll must not count as progress.
+                let sampled = pin!(poll_fn(|cx| {
+                    has_progress = self.last.activity.has_progress();
+                    let polled = watched.as_mut().poll(cx);
+                    has_progress |= polled.is_pending() && self.last.activity.has_progress();
+                    polled
+                }));
+                let failed = supervise(sampled, self.last.overdue());
+                self.leadership.until_lost(token, failed).await
+            };
             if failure.is_some() {
                 self.last.is_accounted_for.store(true, Ordering::Relaxed);
             }
             drop(unfinished);
-            match drop_caught(watched, failure.and_then(|it| it.unwrap_or_else(Some))) {
+            let failure = drop_caught(watched, failure.and_then(|it| it.unwrap_or_else(Some)));
+            self.retries.on_run(now() - began, has_progress);
+            match failure {
                 Some(failure) => self.note_failure(token, failure),
                 None => return,
             }
@@ -375,30 +369,26 @@ impl<I: Id> Runs<I> {
     fn note_failure(&mut self, token: Token, failure: Failure) -> Duration {
         let lease = &self.leadership.lease;
         lease.owner().jobs.count(self.log.name(), Some(&failure));
-        let is_calm = |at: Instant| at.elapsed() >= RECOVERY;
-        if self.failed_at.replace(Instant::now()).is_none_or(is_calm) {
-            self.failures = 0;
-        }
-        self.failures = self.failures.saturating_add(1);
-        let failures = self.failures;
-        let weight = match failure {
+        let is_timeout = match failure {
             Failure::Panic(panic) if !self.survives_panics => {
                 // In a task of its own, the panic does not end the process.
                 lease.set_unfit_for(RECOVERY);
                 log!(warn, self.log, %token, "a panic has ended the job for good: use `try_each` to retry it");
                 resume_unwind(panic)
             }
-            // The job has lost enough time here.
-            Failure::Timeout(_) => failures.max(MAX_FAILURES),
-            Failure::Error(_) | Failure::Panic(_) => failures,
+            Failure::Timeout(_) => true,
+            Failure::Error(_) | Failure::Panic(_) => false,
         };
-        let pause = MAX_PAUSE.min(FIRST_PAUSE * (1 << (weight.min(MAX_DOUBLINGS) - 1)));
+        let Verdict {
+            failures,
+            pause,
+            moves,
+        } = self.retries.on_failure(now(), is_timeout);
         let error: &(dyn Error + 'static) = &*failure.into_error();
-        self.is_unfit = weight >= MAX_FAILURES;
-        if self.is_unfit {
+        if moves {
             lease.set_unfit_for(RECOVERY);
         }
-        let or = if self.is_unfit && self.can_move() {
+        let or = if moves && self.can_move() {
             ", unless another replica takes it"
         } else {
             ""

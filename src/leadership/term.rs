@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::activity::Step;
 use super::jobs::Jobs;
 use super::publisher::LeaseCell;
 use super::runs::Run;
@@ -44,6 +45,8 @@ pub struct Term<I = NodeId> {
     caller: Option<Weak<()>>,
     /// It belongs to a job that loads and saves a state, so it is not among the owner's `job_terms`.
     is_keeper: bool,
+    /// It came with an item of a gate, so dropping it shows that the item is finished.
+    pub(super) has_item: bool,
 }
 
 impl<I: Id> Term<I> {
@@ -69,6 +72,7 @@ impl<I: Id> Term<I> {
             run: Arc::clone(run),
             caller: None,
             is_keeper: false,
+            has_item: false,
         }
     }
 
@@ -86,6 +90,12 @@ impl<I: Id> Term<I> {
     ///
     /// This method is cancel safe. To pass such a future to a library, use [`shutdown_signal`](Self::shutdown_signal).
     pub async fn ending(&mut self) {
+        // The work that runs beside this wait is invisible, so assume that it makes progress.
+        self.run.activity.on_progress();
+        self.pause_until_ending().await;
+    }
+
+    async fn pause_until_ending(&mut self) {
         let _break = self.round_timeout.map(|it| Break::new(&self.run, it));
         await_ending(
             self.token,
@@ -111,6 +121,15 @@ impl<I: Id> Term<I> {
     /// # }
     /// ```
     pub fn shutdown_signal(&self) -> impl Future<Output = ()> + Send + Sync + 'static + use<I> {
+        // The work that gets this signal is invisible, so assume that it makes progress.
+        self.run.activity.on_progress();
+        self.hold_until_ending()
+    }
+
+    /// Like [`shutdown_signal`](Self::shutdown_signal), for work that shows its own progress.
+    pub(super) fn hold_until_ending(
+        &self,
+    ) -> impl Future<Output = ()> + Send + Sync + 'static + use<I> {
         self.run.hold(&self.lease);
         // No `Term`: a library may keep this future after the work has ended, and each later handover would wait for it.
         let (token, run) = (self.token, Arc::downgrade(&self.run));
@@ -188,6 +207,7 @@ impl<I: Id> Term<I> {
         if let Some(unsupervised) = self.run.unsupervised.get() {
             unsupervised.warn_of_round_timeout();
         }
+        self.run.activity.on_step(Step::SetRoundTimeout);
         self.round_timeout = Some(limit);
         drop(Break::new(&self.run, limit));
     }
@@ -196,6 +216,7 @@ impl<I: Id> Term<I> {
     /// or the caller of this [blocking work](Self::spawn_blocking) no longer awaits its result.
     #[must_use]
     pub fn is_ending(&self) -> bool {
+        self.run.activity.on_step(Step::IsEnding);
         self.is_ending_at(now())
     }
 
@@ -312,13 +333,16 @@ impl<I: Id> Term<I> {
     /// Returns `true` when the round is due, and `false` as soon as the work should finish. If a round takes longer
     /// than `period`, the next one starts immediately. This method is cancel safe.
     pub async fn tick(&mut self, period: Duration) -> bool {
+        if self.next.is_some() {
+            self.run.activity.on_progress();
+        }
         let due = self.next.unwrap_or_else(Instant::now);
         if due <= Instant::now() {
             // Work that never waits would keep its task from polling the node, and from seeing that leadership is lost.
             yield_now().await;
         }
         // Nothing wakes this task if the lease runs out while nobody polls the node.
-        if timeout_at(due, self.ending()).await.is_ok() || self.is_ending() {
+        if timeout_at(due, self.pause_until_ending()).await.is_ok() || self.is_ending_at(now()) {
             self.run.was_told_to_finish.store(true, Ordering::Relaxed);
             return false;
         }
@@ -518,6 +542,9 @@ impl<I> Drop for Term<I> {
     fn drop(&mut self) {
         if self.round_timeout.is_some() {
             self.run.round.send_replace(None);
+        }
+        if self.has_item {
+            self.run.activity.on_progress();
         }
         self.run.warn_if_outlived(&self.lease);
         self.run.terms.end();

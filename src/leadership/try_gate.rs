@@ -62,7 +62,10 @@ impl<S: TryStream, I: Id> Stream for TryGate<S, I> {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let item = ready!(self.project().gate.poll_next(cx));
-        Poll::Ready(item.map(|(term, result)| result.map(|item| (term, item))))
+        Poll::Ready(item.map(|(mut term, result)| {
+            term.has_item = result.is_ok();
+            result.map(|item| (term, item))
+        }))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {

@@ -343,7 +343,8 @@ async fn other_jobs_finish_before_failed_work_is_tried_again() {
     let leadership = nodes[0].leadership();
     // The third failure comes a minute after the second, so it does not move the work.
     let mut times = [0, 0, 60_000].map(ms).into_iter();
-    let fails = leadership.try_each(async |_term| {
+    let fails = leadership.try_each(async |mut term| {
+        assert!(term.tick(ms(0)).await && term.tick(ms(0)).await, "a round");
         tokio::time::sleep(times.next().expect("three runs")).await;
         Err("no connection".into())
     });

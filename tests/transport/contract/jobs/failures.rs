@@ -3,7 +3,10 @@
 use std::error::Error;
 use std::future::pending;
 use std::sync::mpsc;
+use std::time::Duration;
 
+use futures::future::BoxFuture;
+use futures::prelude::*;
 use streamraft::{Id, Term};
 use tokio::time::{Instant, advance, sleep};
 
@@ -130,16 +133,92 @@ pub(super) async fn a_job_that_returns_stays_stopped_until_all_jobs_restart<I: I
     assert_eq!((record.events().len(), cluster.has_moved()), (4, false));
 }
 
-pub(super) async fn failures_that_are_a_minute_apart_move_nothing<I: Id>(setup: Setup<I>) {
+/// Work that takes a minute to fail.
+async fn fail_slowly() -> Outcome {
+    sleep(MINUTE).await;
+    Err("no route".into())
+}
+
+type Work<I> = fn(Term<I>) -> BoxFuture<'static, Outcome>;
+
+pub(super) async fn failures_a_minute_apart_move_no_job_that_makes_progress<I: Id>(
+    setup: Setup<I>,
+) {
+    let jobs: [Work<I>; 6] = [
+        |mut term| {
+            Box::pin(async move {
+                assert!(term.tick(Duration::ZERO).await && term.tick(Duration::ZERO).await);
+                fail_slowly().await
+            })
+        },
+        |term| {
+            Box::pin(async move {
+                assert!(!term.is_ending() && !term.is_ending());
+                fail_slowly().await
+            })
+        },
+        |mut term| {
+            term.set_round_timeout(2 * MINUTE);
+            term.set_round_timeout(2 * MINUTE);
+            Box::pin(fail_slowly().inspect(move |_| drop(term)))
+        },
+        |term| {
+            let source = stream::iter([Ok(())]).chain(fail_slowly().into_stream());
+            Box::pin(term.try_gate(source).try_for_each(|_| future::ok(())))
+        },
+        // The progress of these two is invisible.
+        |mut term| {
+            Box::pin(async move {
+                tokio::select! { () = term.ending() => Ok(()), failed = fail_slowly() => failed }
+            })
+        },
+        |term| {
+            drop(term.shutdown_signal());
+            Box::pin(fail_slowly())
+        },
+    ];
     let cluster = setup.start().await;
-    let work = |term| async {
-        sleep(MINUTE).await;
-        fail(term).await
-    };
-    let record = start_jobs(&cluster, |_| true, work);
+    // Each has a record of its own, but they share their tokens and so fail at the same moments.
+    let records = jobs.map(|work| start_jobs(&cluster, |_| true, work));
     sleep(3 * MINUTE + 10 * SECOND).await;
-    assert_eq!((record.pauses(), cluster.has_moved()), (vec![61; 3], false));
-    cluster.assert_warnings(&["retrying in 1s"; 3]);
+    for record in records {
+        assert_eq!((record.pauses(), cluster.has_moved()), (vec![61; 3], false));
+    }
+    cluster.assert_warnings(&["retrying in 1s"; 18]);
+}
+
+pub(super) async fn slow_failures_without_progress_move_the_job<I: Id>(setup: Setup<I>) {
+    let jobs: [Work<I>; 3] = [
+        |mut term| {
+            Box::pin(async move {
+                term.set_round_timeout(2 * MINUTE);
+                assert!(term.tick(SECOND).await && !term.is_ending());
+                fail_slowly().await
+            })
+        },
+        // The source fails, and the job skips its first error.
+        |term| {
+            let source = stream::iter([Err("reset".into())]).chain(fail_slowly().into_stream());
+            let items = term.try_gate(source).skip(1);
+            Box::pin(items.try_for_each(|_| future::ok(())))
+        },
+        // The source works, but no item gets finished.
+        |term| {
+            let ship = |(term, ())| fail_slowly().inspect(move |_| drop(term));
+            let items = term.gate(stream::repeat(())).map(Ok);
+            Box::pin(items.try_for_each_concurrent(8, ship))
+        },
+    ];
+    let cluster = setup.start().await;
+    for work in jobs {
+        start_jobs(&cluster, |node| node == cluster.first, work);
+    }
+    sleep(3 * MINUTE).await;
+    assert!(!cluster.has_moved());
+    cluster.assert_warnings(&["retrying in 1s"; 6]);
+    sleep(5 * SECOND).await;
+    assert_eq!(cluster.has_moved(), setup.moves_jobs);
+    cluster.assert_warnings(&["retrying in 4s"; 3]);
 }
 
 /// All jobs of a node share its token.

@@ -9,7 +9,7 @@ use streamraft::codec::MessageCodec;
 use streamraft::register_election::{Message, ReplicaId};
 use streamraft::transport::{Contacts, MemoryNetwork, Mesh, MeshBuilder};
 use streamraft::{
-    Command, Error, MsgRouter, RegisterMessage, RegisterNode, Replica, ReplicaConfig,
+    Command, Error, Inbound, MsgRouter, RegisterMessage, RegisterNode, Replica, ReplicaConfig,
 };
 use support::PATIENCE;
 use support::row::Row;
@@ -79,18 +79,18 @@ async fn a_resignation_warns_only_if_there_is_no_successor() {
     for names in [&["a"][..], &["a", "b"]] {
         let (log, _guard) = listen(Level::WARN);
         let (register, network) = (Row::new(Vec::new()), MemoryNetwork::new());
-        let mut handles = Vec::new();
+        let mut nodes = Vec::new();
         for name in names {
             let node = node(name, &register);
             let transport = network.connect(node.node_id().clone());
-            let node = node.stop_on(future::pending::<()>());
-            handles.push(node.handle());
-            tokio::spawn(streamraft::Over::new(node, transport).count());
-            tokio::time::sleep(5 * SECOND).await;
+            nodes.push(node.over(transport));
+            let all = future::join_all(nodes.iter_mut().map(StreamExt::count));
+            assert!(timeout(5 * SECOND, all).await.is_err());
         }
         // A follower ignores the command.
-        for handle in handles.iter().rev() {
-            handle.send(Command::Resign).await.unwrap();
+        for node in &mut nodes {
+            let resign = Inbound::FromSelf(Command::Resign);
+            node.get_mut().send(resign).await.unwrap();
         }
         let warnings = log.count("resigned without a successor");
         assert_eq!(warnings, usize::from(names.len() == 1));
@@ -243,7 +243,7 @@ async fn a_replica_with_a_custom_register_needs_no_environment_variable() {
 #[tokio::test(start_paused = true)]
 #[ignore = "second level: `tests/long` runs it"]
 async fn a_link_to_the_leader_that_comes_and_goes_does_not_flood_the_log() {
-    let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+    let (log, _guard) = listen(Level::WARN);
     let (register, network) = (Row::new(Vec::new()), MemoryNetwork::new());
     let mut follower = None;
     for name in ["a", "b"] {

@@ -18,6 +18,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::config::Config;
+use crate::diagnostics::fault_log::FaultLog;
 use crate::register::Register;
 use crate::register::probe::{self, BoxError, Probe};
 use crate::runtime::clock::{Alarm, now, seed};
@@ -54,7 +55,8 @@ type Operate<I> = Box<dyn Fn(Option<String>, Action<I>) -> Operation<I> + Send>;
 ///   detects this and logs it at `ERROR`.
 /// - **Latency.** `lease_duration` should be at least four times the register's longest response time.
 /// - **Errors.** Register errors are counted in [`failures`](Self::failures). The first, second, fourth, eighth and
-///   so on are logged at `WARN`.
+///   so on are logged at `WARN`, and then at least one every 15 minutes. That count restarts after 15 minutes
+///   without an error.
 /// - **Wakeups.** The register, the timer and the transport wake the task that last polled this stream.
 /// - **Cancel safety.** `next()` and `send()` are cancel safe.
 ///
@@ -79,9 +81,10 @@ struct Witness<I> {
     /// The last known version of the register.
     version: Option<String>,
     failures: u64,
+    failure_log: FaultLog,
     lease: Duration,
-    /// How many operations were too slow for this lease.
-    slow: u64,
+    /// The operations that were too slow for this lease.
+    slow: FaultLog,
     alarm: Alarm,
 }
 
@@ -119,8 +122,9 @@ impl<I: Id + Serialize + DeserializeOwned> Witness<I> {
             running: None,
             version: None,
             failures: 0,
+            failure_log: FaultLog::default(),
             lease: config.get_lease_duration(),
-            slow: 0,
+            slow: FaultLog::default(),
             alarm: Alarm::default(),
         }
     }
@@ -298,10 +302,9 @@ impl<I: Id> Witness<I> {
         if took <= self.lease / 4 {
             return;
         }
-        self.slow += 1;
-        if self.slow.is_power_of_two() {
+        if let Some(slow) = self.slow.record_repeat(now()) {
             tracing::warn!(
-                witness = ?self.id, ?took, lease_duration = ?self.lease, slow = self.slow,
+                witness = ?self.id, ?took, lease_duration = ?self.lease, slow,
                 "the witness register is slow: set `lease_duration` to at least four times its longest response time"
             );
         }
@@ -310,7 +313,7 @@ impl<I: Id> Witness<I> {
     fn on_failure(&mut self, error: &BoxError) {
         self.failures += 1;
         let failures = self.failures;
-        if failures.is_power_of_two() {
+        if self.failure_log.record_repeat(now()).is_some() {
             tracing::warn!(witness = ?self.id, failures, "witness register: {error}");
         }
     }

@@ -216,6 +216,25 @@ fn a_register_that_never_answers_counts_as_a_failure() {
 }
 
 #[test]
+fn an_old_outage_hides_no_later_fault_of_the_register() {
+    run(async {
+        let (log, _listening) = support::traces::listen(tracing::Level::WARN);
+        // The first faults are slow answers, and the others are timeouts.
+        for (latency, line) in [(400, "register is slow"), (86_400_000, "no response")] {
+            let row = Row::default();
+            let mut port = Box::pin(outside("orders", &row).for_each(async |_| ()));
+            let mut counts = Vec::new();
+            for (latency, minutes) in [(latency, 9), (1, 20), (latency, 4)] {
+                row.with(|state| state.latency = ms(latency));
+                let _ = tokio::time::timeout(ms(minutes * 60_000 - 10_000), &mut port).await;
+                counts.push(log.count(line));
+            }
+            assert!(counts[0] == 4 && counts[2] >= counts[1] + 2, "{counts:?}");
+        }
+    });
+}
+
+#[test]
 fn a_register_of_another_cluster_is_refused() {
     run(async {
         let orders = Cluster::pair(ms(5));

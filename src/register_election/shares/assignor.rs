@@ -238,7 +238,7 @@ impl<I: Id> Assignor<I> {
         let mut evidence = Evidence {
             is_all_failing: is_able && !is_working && !ack.unfit.is_empty(),
             has_released: false,
-            is_working,
+            working_since: None,
         };
         for (number, share) in (0..).zip(&mut self.shares) {
             let is_owner = matches!(&share.owner, Owner::Replica(id) if id == from);
@@ -247,10 +247,18 @@ impl<I: Id> Assignor<I> {
                 if share.owner == Owner::Unknown {
                     share.owner = Owner::Replica(from.clone());
                     share.is_taken = true;
-                }
-                if is_owner {
+                } else if is_owner {
                     share.take(now, gaps);
+                } else {
+                    continue;
                 }
+                let since = share.working_since.unwrap_or(now);
+                share.working_since = (!ack.unfit.contains(number)).then_some(since);
+                let both = evidence
+                    .working_since
+                    .into_iter()
+                    .chain(share.working_since);
+                evidence.working_since = both.min();
             } else if is_owner && share.assignment <= ack.assignment.1 {
                 // The owner has seen the last assignment that listed the share. An earlier ack could lack a share that is still on its
                 // way to it (case 16).

@@ -34,8 +34,9 @@ pub(super) struct Evidence {
     pub(super) is_all_failing: bool,
     /// It has released a share without being asked, as it does after each failed attempt.
     pub(super) has_released: bool,
-    /// It owns a share that is not unfit.
-    pub(super) is_working: bool,
+    /// Since when its longest-running share has not failed. Among many shares, one or another keeps having a harmless error, which must
+    /// not restart the probation.
+    pub(super) working_since: Option<Timestamp>,
 }
 
 impl Probation {
@@ -52,8 +53,7 @@ impl Probation {
             self.pause = Some((now + (period << doublings), doublings));
             self.is_active = true;
         }
-        let since = self.working_since.filter(|_| !evidence.has_released);
-        self.working_since = evidence.is_working.then(|| since.unwrap_or(now));
+        self.working_since = evidence.working_since;
     }
 
     /// Ends the probation if a share has run for a whole period.

@@ -23,6 +23,8 @@ pub(super) struct Share<I> {
     pub(super) assignment: u64,
     /// The owner has acknowledged it.
     pub(super) is_taken: bool,
+    /// Since when the owner has run it under one token, without reporting it as unfit.
+    pub(super) working_since: Option<Timestamp>,
     /// The owner was told to release it.
     pub(super) is_revoked: bool,
     /// While nobody owns it: the last owner, if that replica has released it without being asked.
@@ -37,6 +39,7 @@ impl<I: Id> Share<I> {
             owner,
             assignment: 0,
             is_taken: false,
+            working_since: None,
             is_revoked: false,
             released_by: None,
             before: None,

@@ -151,6 +151,31 @@ fn if_work_fails_on_all_replicas_each_share_keeps_an_owner_and_the_balance_retur
     assert!(world.is_even(12), "{:?}", world.loads());
 }
 
+/// Each replica has one share that keeps being retried, and three that run undisturbed.
+#[test]
+fn harmless_errors_do_not_prolong_a_probation() {
+    let mut world = World::new(2, 8);
+    for unfit in [Vec::from_iter(0..8), Vec::new()] {
+        for id in [1, 2] {
+            world.tell(id, Input::SetUnfitShares(unfit.clone()));
+        }
+        world.run(1_000);
+    }
+    let retry = |world: &mut World, id| {
+        let (share, token, ..) = world.replicas[&id].shares().next().unwrap();
+        world.tell(id, Input::SharesDone(vec![(share, token)]));
+    };
+    for _ in 0..2 {
+        world.run(10_000);
+        retry(&mut world, 2);
+    }
+    // Both have passed by then. A replica on probation would lose the share to the other one.
+    world.run(11_000);
+    retry(&mut world, 2);
+    world.run(1_000);
+    assert_eq!((world.moves, world.loads()[&2]), (0, 4));
+}
+
 #[test]
 fn a_replica_that_only_stalled_takes_free_shares_at_once_but_no_running_ones() {
     let mut world = established(3, 12);

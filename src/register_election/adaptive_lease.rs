@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::settings::Settings;
+use crate::diagnostics::notices::CALM_PERIOD;
 use crate::election::delay_history::DelayHistory;
 use crate::election::timestamp::{MILLISECOND, Nanos, Timestamp, nanos};
 use crate::types::id::Id;
@@ -50,7 +51,9 @@ pub(super) struct AdaptiveLease<I> {
     /// The end of all promises that this replica has asked for.
     asked_until: Timestamp,
     logged: Option<Cause>,
-    has_logged_no_standby: bool,
+    /// When the round-trip time last lengthened the promise, and when it last ruled out every standby.
+    distant_at: Timestamp,
+    out_of_reach_at: Option<Timestamp>,
 }
 
 impl<I: Id> AdaptiveLease<I> {
@@ -68,7 +71,8 @@ impl<I: Id> AdaptiveLease<I> {
             max_rtt: 0,
             asked_until: now,
             logged: None,
-            has_logged_no_standby: false,
+            distant_at: now,
+            out_of_reach_at: None,
         }
     }
 
@@ -105,9 +109,13 @@ impl<I: Id> AdaptiveLease<I> {
     }
 
     fn wanted(&self, settings: &Settings) -> Nanos {
+        self.promise_for_delays(settings)
+            .max(self.promise_for(settings, self.max_rtt))
+    }
+
+    fn promise_for_delays(&self, settings: &Settings) -> Nanos {
         let learned = if self.is_suspended { 0 } else { self.learned };
         self.bounded_by(settings, learned, settings.lifetime / 2)
-            .max(self.promise_for(settings, self.max_rtt))
     }
 
     /// Whether this replica keeps stalling for so long that the fixed lease of shares is likely to expire again. One stall is not enough,
@@ -139,10 +147,14 @@ impl<I: Id> AdaptiveLease<I> {
         // A standby misses most stalls while its promise is long, so it leaves it to the leader to say that a delay was a single one.
         let is_needed = self.heard > Some(self.min_promise(settings))
             && self.learned > self.min_promise(settings);
-        // Distance stays logged, because a round-trip time near the threshold would be logged again and again.
-        if self.logged > Some(Cause::Distance) && self.extra(settings) == 0 && !is_needed {
-            self.logged = None;
-            let promise = Duration::from_nanos(self.min_promise(settings));
+        // Distance stays logged for a while, because a round-trip time near the threshold would be logged again and again.
+        self.logged
+            .take_if(|it| *it == Cause::Distance && self.distant_at + nanos(CALM_PERIOD) <= now);
+        // The delays can end while distance keeps the promise long.
+        let is_over = self.promise_for_delays(settings) == self.min_promise(settings) && !is_needed;
+        if self.logged > Some(Cause::Distance) && is_over {
+            self.logged = (self.extra(settings) > 0).then_some(Cause::Distance);
+            let promise = Duration::from_nanos(self.wanted(settings));
             tracing::info!(node = ?self.node, "delays have stopped, so the lease is back to {promise:?}");
         }
     }
@@ -241,16 +253,18 @@ impl<I: Id> AdaptiveLease<I> {
         }
     }
 
-    pub(super) fn set_max_rtt(&mut self, settings: &Settings, rtt: Nanos) {
+    pub(super) fn set_max_rtt(&mut self, now: Timestamp, settings: &Settings, rtt: Nanos) {
         self.max_rtt = rtt;
         if self.promise_for(settings, rtt) > self.min_promise(settings) {
+            self.distant_at = now;
             self.log(settings, Cause::Distance);
         }
     }
 
-    /// Warns once that even the longest promise is too short for the nearest peer, so that there is no standby.
-    pub(super) fn warn_of_distance(&mut self, rtt: Nanos, lifetime: Duration) {
-        if !std::mem::replace(&mut self.has_logged_no_standby, true) {
+    /// Warns once per episode that even the longest promise is too short for the nearest peer, so that there is no standby.
+    pub(super) fn warn_of_distance(&mut self, now: Timestamp, rtt: Nanos, lifetime: Duration) {
+        let before = self.out_of_reach_at.replace(now);
+        if before.is_none_or(|at| at + nanos(CALM_PERIOD) <= now) {
             let rtt = Duration::from_nanos(rtt);
             tracing::warn!(
                 node = ?self.node,

@@ -243,6 +243,10 @@ impl Timetable {
                 due: next(calendar, mark),
                 ..Plan::default()
             });
+            if plan.succeeded_at > self.plan.succeeded_at {
+                // Another leader has succeeded since, so the failures of an earlier leadership are no longer in a row.
+                self.failures = 0;
+            }
             (self.mark, self.plan) = (mark, plan);
         }
     }

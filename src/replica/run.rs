@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::signals::{Listener, another_signal, are_caught};
 use super::{Replica, ReplicaError};
+use crate::diagnostics::fault_log::FaultLog;
 use crate::runtime::clock::now;
 
 impl Replica {
@@ -83,7 +84,7 @@ impl Replica {
         let mut shutdown = pin!(shutdown);
         let mut stop = None;
         // How often the job has stalled this task.
-        let mut stalls = 0;
+        let mut stalls = FaultLog::default();
         let driven = poll_fn(|cx| {
             while poll_stop_request(&mut stop, shutdown.as_mut(), cx).is_ready() {
                 let _span = span.enter();
@@ -172,15 +173,14 @@ async fn finish(replica: &mut Replica, until: Instant) {
 }
 
 /// Warns if one poll of the job took so long that the node may miss heartbeats and lose its lease.
-fn warn_if_stalled(stalls: &mut u32, time: Duration, lease_span: Duration) {
+fn warn_if_stalled(stalls: &mut FaultLog, time: Duration, lease_span: Duration) {
     if time < lease_span / 2 {
         return;
     }
-    *stalls = stalls.saturating_add(1);
-    if stalls.is_power_of_two() {
+    if let Some(times) = stalls.record_repeat(now()) {
         let time = Duration::from_millis(time.as_millis().try_into().unwrap_or(u64::MAX));
         tracing::warn!(
-            times = *stalls,
+            times,
             "the job has blocked its thread for {time:?}, which stalls this replica: move blocking work to \
              `Term::spawn_blocking`, unless the whole process was starved of CPU"
         );

@@ -19,6 +19,9 @@ use crate::runtime::clock::seed;
 /// shows why the other servers have refused.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(12);
 
+/// A longer `connect_timeout`, such as the one that stands for "no limit", gets no timer.
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(86_400);
+
 /// A server to which a connection was made.
 #[derive(Clone)]
 pub(super) struct Server {
@@ -122,7 +125,9 @@ impl Dial<'_> {
         step: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         let default = has_choice.then_some(CONNECT_TIMEOUT);
-        match self.settings.connect_timeout.or(default) {
+        // The operation's own limit ends a longer wait, and before tokio 1.54, a timer of years can keep other timers from firing.
+        let limit = self.settings.connect_timeout.or(default);
+        match limit.filter(|it| *it <= MAX_CONNECT_TIMEOUT) {
             Some(limit) => (timeout(limit, step).await).unwrap_or(Err(Failure::Silent(limit))),
             None => step.await,
         }

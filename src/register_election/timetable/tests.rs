@@ -548,6 +548,25 @@ fn failures_in_a_row_ask_for_a_move_and_then_count_again() {
 }
 
 #[test]
+fn a_success_of_another_leader_ends_a_series_of_failures() {
+    let policy = Policy {
+        move_after: 2,
+        ..policy(true, false, 99)
+    };
+    let mut leader = Leader::new(policy, planned(1, 10));
+    for second in [10, 30] {
+        assert_eq!(leader.at(second, &every(10, 0)), Run(second * S));
+        leader.timetable.on_failed(second * S, false);
+        assert!(!leader.timetable.take_move());
+        leader.at(second, &every(10, 0));
+        let mut other = leader.successor();
+        assert_eq!(other.runs(second + 10..second + 11, &every(10, 0)).len(), 1);
+        let (stored, _) = other.timetable.unsaved().unwrap();
+        (leader.now.token, leader.now.stored) = (second, stored);
+    }
+}
+
+#[test]
 fn a_start_that_was_never_stored_skips_nothing() {
     let mut leader = Leader::new(policy(false, true, 999), Progress::default());
     assert_eq!(leader.try_at(45, &every(10, 0)), Save);

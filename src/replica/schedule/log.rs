@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use humantime_serde::re::humantime::{format_duration, format_rfc3339_millis};
 
 use super::{millis, to_date};
+use crate::diagnostics::fault_log::FaultLog;
 use crate::register_election::timetable::{Moment, Notice, Sequel};
 use crate::runtime::clock;
 
@@ -17,8 +18,7 @@ const MAX_CLOCK_SKEW: u64 = 60_000;
 pub(super) struct Log {
     /// The last reason for waiting that was logged, and under which token.
     waiting: Option<(WaitReason, u64)>,
-    /// An unstable calendar stays unstable, so one warning per process is enough.
-    has_named_instability: bool,
+    instability: FaultLog,
     /// The last overdue time that was logged after an edit. Each attempt at it brings the notice again.
     owed: Option<u64>,
     /// The last failover that was checked for a repeated run.
@@ -114,7 +114,7 @@ impl Log {
                 text(time),
                 text(until)
             ),
-            Notice::Unstable if std::mem::replace(&mut self.has_named_instability, true) => {}
+            Notice::Unstable if !self.instability.record(clock::now()) => {}
             Notice::Unstable => tracing::warn!(
                 "the calendar keeps returning different times for the same argument, so runs can be late or never due: compute the next \
                  time from the argument, not from the clock or a random number"

@@ -200,6 +200,37 @@ fn a_round_trip_that_varies_a_little_is_logged_once() {
 }
 
 #[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_distance_that_returns_after_a_calm_period_is_logged_again() {
+    // Shares limit the promise to a second.
+    for (delay, line) in [
+        (50, "to other replicas takes"),
+        (400, "too long for a lease"),
+    ] {
+        let (traced, _listening) = support::traces::listen(Level::INFO);
+        let mut world = World::new(2, 1);
+        for (delay, time) in [(delay, 20_000), (1, 910_000), (delay, 20_000)] {
+            world.delay = ms(delay);
+            world.run(time);
+        }
+        assert_eq!(traced.count(line), 2, "{:#?}", traced.lines());
+    }
+}
+
+#[test]
+fn a_stall_is_logged_again_although_distance_keeps_the_promise_long() {
+    let mut world = World::new(2, 0);
+    world.delay = ms(50);
+    world.run(5_000);
+    let (traced, _listening) = support::traces::listen(Level::WARN);
+    for _ in 0..2 {
+        world.stalled.insert(world.leader(), world.now + ms(450));
+        world.run(200_000);
+    }
+    assert_eq!(traced.count("starved of CPU"), 2, "{:#?}", traced.lines());
+}
+
+#[test]
 fn a_minimum_promise_delays_a_failover_but_not_a_handover() {
     let mut world = World::new(3, 0);
     for replica in world.replicas.values_mut() {

@@ -216,6 +216,36 @@ async fn the_log_names_the_cause_and_a_promise_that_is_long_enough() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+#[ignore = "second level: `tests/long` runs it"]
+async fn a_register_that_keeps_failing_and_recovering_does_not_flood_the_log() {
+    let store = Store::new(Fault::None);
+    let config = ReplicaConfig::named("orders").address("127.0.0.1:7000");
+    let mut nodes = [RegisterNode::new(&config, store.clone()).unwrap()];
+    run(&mut nodes, 1_000).await;
+    let (log, _guard) = support::traces::listen(Level::INFO);
+    let mut fail_and_recover = async |calm| {
+        store.with(|it| it.fault = Fault::Fails);
+        run(&mut nodes, 11_000).await;
+        store.with(|it| it.fault = Fault::None);
+        run(&mut nodes, calm).await;
+    };
+    for _ in 0..45 {
+        fail_and_recover(2_000).await;
+    }
+    let lines = ["times=", "is unavailable", "available again"];
+    let counts = lines.map(|it| log.count(it));
+    assert!(counts.iter().all(|it| (1..40).contains(it)), "{counts:?}");
+    fail_and_recover(300_000).await;
+    log.take();
+    fail_and_recover(2_000).await;
+    assert!(
+        lines.iter().all(|it| log.count(it) > 0),
+        "{:?}",
+        log.lines()
+    );
+}
+
 /// The reads between the refused creates succeed, but the register has not recovered.
 #[tokio::test(start_paused = true)]
 async fn refused_creates_are_logged_as_one_outage_that_ends_when_the_value_exists() {

@@ -76,6 +76,8 @@ pub(super) struct NodeLog {
     no_shares_at: Option<Instant>,
     /// When to repeat the warning about an outage of the register.
     outage_at: Option<Instant>,
+    /// Limits the first warnings of outages, because each failed renewal begins one.
+    outages: LineBudget,
     unfit: UnfitWarning,
     unheard: Option<UnheardLeader>,
     /// The end of the lease at the last poll.
@@ -225,7 +227,11 @@ impl RegisterNode {
             return;
         };
         let time = now();
-        if *self.log.outage_at.get_or_insert(time) <= time && has_all_standbys() {
+        let first_at = || match self.log.outages.take(time) {
+            Ok(()) => time,
+            Err(_) => time + OUTAGE_REPEAT,
+        };
+        if *self.log.outage_at.get_or_insert_with(first_at) <= time && has_all_standbys() {
             let seconds = (deadline - time).as_secs();
             tracing::warn!(
                 "the register is unavailable: the job stops in {seconds}s unless the register recovers or a standby \

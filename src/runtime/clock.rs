@@ -36,6 +36,23 @@ pub(crate) fn is_paused() -> bool {
 /// A clock that does not move within so many looks is broken.
 const MOST_LOOKS: u32 = 1 << 20;
 
+/// The longest wait that one of tokio's timers may get. Its wheel spans about two years, and before tokio 1.54, a timer beyond that
+/// can keep other timers of the runtime from firing.
+#[cfg(feature = "raft")]
+const MAX_TIMER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// Like tokio's `sleep`, for a time that may be longer than [`MAX_TIMER`]. A time beyond the range of the clock never ends.
+#[cfg(feature = "raft")]
+pub(crate) async fn sleep(time: Duration) {
+    let Some(end) = now().checked_add(time) else {
+        return std::future::pending().await;
+    };
+    while now() + MAX_TIMER < end {
+        tokio::time::sleep(MAX_TIMER).await;
+    }
+    tokio::time::sleep_until(end.into()).await;
+}
+
 /// A seed that differs between nodes and between runs.
 pub(crate) fn seed() -> u64 {
     #[cfg(all(feature = "sim", feature = "tcp", feature = "file"))]

@@ -113,8 +113,8 @@ pub struct Elections<K, I> {
     answered_rounds: HashMap<u64, Arc<AnsweredRound>>,
     /// When the groups were last told of a pause, and its length.
     last_pause: Option<(Instant, Duration)>,
-    /// The cause of longer leases that the log has named.
-    cause: Option<Cause>,
+    /// The cause of longer leases that the log has named, and when.
+    cause: Option<(Cause, Instant)>,
     is_stopped: bool,
     stats: Stats,
     /// One log for all groups.

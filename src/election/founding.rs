@@ -23,9 +23,10 @@ use std::sync::Arc;
 use super::campaign::{Ballot, names};
 use super::follow::NO_HEARTBEAT;
 use super::peer::{Delivery, Peer, Request};
-use super::receive::{MAX_REMOVED, Rejection, is_worth_telling};
+use super::receive::{MAX_REMOVED, Rejection};
 use super::timer::Timer;
 use super::timestamp::{Nanos, Timestamp};
+use super::warnings::MessageFault;
 use super::{Election, Role};
 use crate::config::MAX_TERM;
 use crate::diagnostics::no_leader::NoLeader;
@@ -123,11 +124,13 @@ impl<I: Id> Election<I> {
         let is_founded = message.cluster_id != 0 && message.membership_version.number > 1;
         match (self.membership().is_founded(), is_founded) {
             (true, true) => {
-                let is_news = is_worth_telling(self.stats().foreign_cluster);
-                if is_news && !self.is_blank() && !self.settings.has_groups {
+                if !self.is_blank()
+                    && !self.settings.has_groups
+                    && let Some(before) = self.count_fault_at(now, MessageFault::OtherCluster)
+                {
                     tracing::warn!(
                         node = ?self.settings.me, ?from, ours = self.membership().cluster_id, theirs = message.cluster_id,
-                        before = self.stats().foreign_cluster,
+                        before,
                         "received a message from a node of another cluster: correct the address in the peer list of one of the \
                          two clusters, or, if a node is meant to join this cluster, stop it and move its store aside. Keep that store, \
                          because it may hold the only copy of some writes"
@@ -163,7 +166,9 @@ impl<I: Id> Election<I> {
         }
         if !membership.contains(&self.settings.me) {
             let warning = "a node in the peer list already belongs to a cluster: this new node waits until it is added to that cluster";
-            if is_worth_telling(self.stats().strangers) && !self.warn_as_group(warning) {
+            if self.count_fault_at(now, MessageFault::NotAdded).is_some()
+                && !self.warn_as_group(warning)
+            {
                 tracing::warn!(
                     node = ?self.settings.me, cluster_id = membership.cluster_id, voters = ?membership.voters,
                     "{warning}"
@@ -280,10 +285,9 @@ impl<I: Id> Election<I> {
         let sent = lead.sent_at(sent_micros);
         let newest = peer.extra().lost_disk.max(peer.progress.acked);
         if is_current && sent <= lead.last_sent && Some(sent) > newest {
-            let before = self.stats.as_ref().map_or(0, |stats| stats.other_disks);
             peer.update_extra(|extra| extra.lost_disk = Some(sent));
-            if is_worth_telling(before) {
-                let voter = peer.id.clone();
+            let voter = peer.id.clone();
+            if let Some(before) = self.count_fault_at(now, MessageFault::ChangedDisk) {
                 let warning = "a voter's disk has changed, so the voter cannot vote until it has caught up: if this warning repeats \
                      after that, two processes are running with the same node id";
                 if !self.warn_as_group(&format!("{warning} voter={voter:?}")) {

@@ -54,7 +54,7 @@ pub(super) struct Pace {
     pub(super) calm_at: Timestamp,
     /// The extra time for ballots, until a leader has measured the round trip.
     pub(super) patience: Nanos,
-    /// The cause that the log has named.
+    /// The cause that the log has named. For a group, the cause that the log of all groups has not taken yet.
     pub(super) cause: Option<Cause>,
     /// For a leader: all heartbeats after this one ask for at least `wanted`. `None`: all of this term do.
     pub(super) asked_after: Option<Timestamp>,

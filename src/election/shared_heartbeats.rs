@@ -130,9 +130,9 @@ impl<I: Id> Election<I> {
         Some(acked.instant(self.settings.origin))
     }
 
-    /// Why this node wants a longer lease.
-    pub(crate) fn cause(&self) -> Option<Cause> {
-        self.pace.as_ref()?.cause
+    /// Why this node has asked for a longer lease since the last call.
+    pub(crate) fn take_cause(&mut self) -> Option<Cause> {
+        self.pace.as_mut()?.cause.take()
     }
 
     /// Reports that the node was stalled for this long.

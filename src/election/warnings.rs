@@ -6,15 +6,28 @@ use std::hash::{Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use super::Election;
-use super::receive::is_worth_telling;
 use super::timestamp::{Timestamp, nanos};
 use crate::diagnostics::drop_log::{DropLog, Dropped};
+use crate::diagnostics::fault_log::FaultLog;
 use crate::diagnostics::notices::LineBudget;
 use crate::types::id::Id;
 
 /// `None` until there is trouble. All values are equal, so that the log does not tell two elections apart.
 #[derive(Clone, Default)]
 pub(super) struct Warnings(Option<Box<Trouble>>);
+
+/// A fault that every message of a peer can repeat, and that has a line of its own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MessageFault {
+    SecondLeader,
+    OtherCluster,
+    NotAdded,
+    ChangedDisk,
+    ConflictingMembership,
+    UnsupportedKind,
+    #[cfg(feature = "raft")]
+    ConflictingLog,
+}
 
 #[derive(Clone, Default)]
 struct Trouble {
@@ -30,8 +43,8 @@ struct Trouble {
     /// For the faults that a peer can repeat at any time.
     #[cfg(feature = "raft")]
     peer_faults: LineBudget,
-    /// How many memberships have conflicted with this node's, whether or not their senders were members.
-    conflicts: u64,
+    /// The faults that have occurred recently, each at most once.
+    faults: Vec<(MessageFault, FaultLog)>,
     /// The peers, by index, that were heard after a campaign had failed, and until when they count as running.
     running_peers: BTreeMap<usize, Timestamp>,
     /// How long the owner has waited for its store, and until when that explains a delay.
@@ -43,6 +56,8 @@ impl Trouble {
     #[inline(never)]
     fn expire(&mut self, now: Timestamp, origin: Instant) {
         self.drops.expire(|| now.instant(origin));
+        self.faults
+            .retain(|(_, log)| !log.is_calm(now.instant(origin)));
         self.running_peers.retain(|_, until| now < *until);
         self.store_wait.take_if(|(_, until)| *until <= now);
     }
@@ -92,20 +107,29 @@ impl<I: Id> Election<I> {
         trouble.peer_faults.take(now).is_ok()
     }
 
-    /// Counts a conflicting membership. Returns how many came before it, if this one is to be logged.
+    /// Counts a fault. If it is to be logged, returns how often it has occurred before, since the last calm period.
+    ///
+    /// A fault is logged less and less often, so that a wrong setting cannot flood the log (hashicorp/consul#454).
     #[cold]
-    pub(super) fn count_conflict(&mut self) -> Option<u64> {
-        let trouble = self.warnings.0.get_or_insert_default();
-        let before = trouble.conflicts;
-        trouble.conflicts = before.saturating_add(1);
-        is_worth_telling(before).then_some(before)
+    pub(crate) fn count_fault(&mut self, now: Instant, fault: MessageFault) -> Option<u64> {
+        let faults = &mut self.warnings.0.get_or_insert_default().faults;
+        if faults.iter().all(|(known, _)| *known != fault) {
+            faults.push((fault, FaultLog::default()));
+        }
+        let (_, log) = faults.iter_mut().find(|(known, _)| *known == fault)?;
+        Some(log.record_repeat(now)? - 1)
+    }
+
+    pub(super) fn count_fault_at(&mut self, now: Timestamp, fault: MessageFault) -> Option<u64> {
+        self.count_fault(now.instant(self.settings.origin), fault)
     }
 
     /// Ends each call of a group: returns its warnings about commands, and frees their memory.
     #[cfg(feature = "groups")]
     pub(crate) fn take_failed_commands(&mut self) -> Option<Vec<String>> {
         let warnings = std::mem::take(&mut self.warnings.0.as_mut()?.failed_commands);
-        self.warnings.0.take_if(|it| it.running_peers.is_empty());
+        let is_unused = |it: &mut Box<Trouble>| it.running_peers.is_empty() && it.faults.is_empty();
+        self.warnings.0.take_if(is_unused);
         Some(warnings)
     }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::Elections;
 use super::link::End;
+use crate::diagnostics::notices::CALM_PERIOD;
 use crate::election::CALM_LEASES;
 use crate::types::id::Id;
 
@@ -40,9 +41,10 @@ impl<K: Id, I: Id> Elections<K, I> {
         }
     }
 
-    /// A group may have changed its lease. Its links must notice when that runs out, and the log names each cause once.
-    pub(super) fn follow_pace(&mut self, index: u32) {
-        let Some(group) = self.groups.get(index) else {
+    /// A group may have changed its lease. Its links must notice when that runs out, and the log names each cause once per
+    /// [`CALM_PERIOD`].
+    pub(super) fn follow_pace(&mut self, index: u32, now: Instant) {
+        let Some(group) = self.groups.get_mut(index) else {
             return;
         };
         for attachment in group.attachments.iter().filter(|_| group.election.leads()) {
@@ -53,8 +55,10 @@ impl<K: Id, I: Id> Elections<K, I> {
                 link.speaker.extra = link.speaker.extra.min(extra);
             }
         }
-        if let Some(cause) = group.election.cause().filter(|it| Some(*it) > self.cause) {
-            self.cause = Some(cause);
+        if let Some(cause) = group.election.take_cause()
+            && (self.cause).is_none_or(|(named, at)| cause > named || now >= at + CALM_PERIOD)
+        {
+            self.cause = Some((cause, now));
             cause.trace(&self.common.me);
         }
     }

@@ -93,7 +93,7 @@ impl<K: Id, I: Id> Elections<K, I> {
     /// Call this after a group may have changed. Updates its views, its outputs, its link heartbeats and its timer.
     pub(super) fn settle(&mut self, index: u32, now: Instant) {
         self.mark_changed(index);
-        self.follow_pace(index);
+        self.follow_pace(index, now);
         let is_quiescent = self.is_quiescent(index, now);
         if !is_quiescent {
             self.request_heartbeats(index, now);

@@ -26,7 +26,7 @@ use super::store::{Recovered, Snapshot};
 use super::tail::Tail;
 use super::terms::Terms;
 use crate::config::{Config, ConfigError};
-use crate::election::{Election, LeaseEnd, trace_unsupported};
+use crate::election::{Election, LeaseEnd};
 use crate::types::error::Error;
 use crate::types::id::{Id, NodeId};
 use crate::types::message::{ClusterTag, Command, Inbound, LogPosition, MessageKind, MsgRouter};
@@ -246,7 +246,7 @@ impl<I: Id> Replication<I> {
             }
             RaftMessage::AppendEntries(append) => self
                 .admit(append.header)
-                .and_then(|()| self.on_append_entries(from, append)),
+                .and_then(|()| self.on_append_entries(now, from, append)),
             RaftMessage::AppendEntriesResponse(response) => self
                 .admit(response.header)
                 .and_then(|()| self.on_append_entries_response(from, &response)),
@@ -267,7 +267,7 @@ impl<I: Id> Replication<I> {
             self.election.mark_alive(now);
         }
         if let Err(reason) = result {
-            self.discard(from, reason);
+            self.discard(now, from, reason);
         }
     }
 
@@ -501,7 +501,7 @@ impl<I: Id> Replication<I> {
     }
 
     #[cold]
-    fn discard(&mut self, from: &I, reason: Discarded) {
+    fn discard(&mut self, now: Instant, from: &I, reason: Discarded) {
         tracing::debug!(node = ?self.election.node_id(), ?from, ?reason, "discarded a replication message");
         let count = match reason {
             Discarded::ForeignCluster => &mut self.stats.foreign_cluster,
@@ -513,7 +513,7 @@ impl<I: Id> Replication<I> {
         };
         *count = count.saturating_add(1);
         if reason == Discarded::Unsupported {
-            trace_unsupported(self.election.node_id(), from, *count);
+            self.election.trace_unsupported(now, from);
         }
     }
 }

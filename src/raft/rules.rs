@@ -11,6 +11,8 @@ use super::client::Client;
 use super::feed::Feeder;
 use super::replication::{MachineView, Replication, Survey};
 use super::session::Sessions;
+#[cfg(feature = "serde")]
+use crate::diagnostics::fault_log::FaultLog;
 use crate::types::id::Id;
 
 /// Shared by a node and its clients. A change wakes nobody: the node looks at each heartbeat, and before it takes requests.
@@ -23,6 +25,9 @@ pub(super) struct SharedRules {
     cluster_id: AtomicU32,
     skips_digests: AtomicBool,
     digest: watch::Sender<Option<(u64, u64)>>,
+    /// The states that were too deeply nested for a digest. The channel only serves as a cell.
+    #[cfg(feature = "serde")]
+    too_deep: watch::Sender<FaultLog>,
 }
 
 impl SharedRules {
@@ -59,13 +64,17 @@ impl<I: Id> Client<I> {
     /// that you maintain incrementally. The order of the elements in maps, sets and lists is ignored.
     #[cfg(feature = "serde")]
     pub fn report_state(&self, index: u64, state: &impl serde::Serialize) {
-        static TOO_DEEP: std::sync::Once = std::sync::Once::new();
         match crate::encoding::digest::digest(state) {
             // Any digest would differ from that of a replica whose release has no limit.
-            0 if crate::encoding::digest::is_too_deep(state) => TOO_DEEP.call_once(|| {
-                let limit = crate::encoding::digest::MAX_LEVELS;
-                tracing::warn!("the state is not compared with other replicas while it has more than {limit} levels of nesting");
-            }),
+            0 if crate::encoding::digest::is_too_deep(state) => {
+                let now = crate::runtime::clock::now();
+                if self.rules.too_deep.send_if_modified(|log| log.record(now)) {
+                    let limit = crate::encoding::digest::MAX_LEVELS;
+                    tracing::warn!(
+                        "the state is not compared with other replicas while it has more than {limit} levels of nesting"
+                    );
+                }
+            }
             digest => self.report_digest(index, digest),
         }
     }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::applied_index::AppliedIndex;
 use super::replication::Replication;
+use crate::diagnostics::fault_log::FaultLog;
 use crate::types::id::Id;
 
 /// A state machine hangs if it applies nothing for this long. Encoding a large snapshot can take seconds.
@@ -28,6 +29,7 @@ pub(super) struct Watchdog {
     worked_at: Instant,
     checks: u32,
     hangs: bool,
+    log: FaultLog,
 }
 
 impl Watchdog {
@@ -39,6 +41,7 @@ impl Watchdog {
             worked_at: now,
             checks: 0,
             hangs: false,
+            log: FaultLog::default(),
         }
     }
 
@@ -73,12 +76,9 @@ impl Watchdog {
             (self.worked_at, self.checks) = (now, 0);
         }
         (self.applied, self.commit) = (applied, core.commit());
-        let hangs = self.checks >= MIN_CHECKS && now >= self.worked_at + PATIENCE;
-        if std::mem::replace(&mut self.hangs, hangs) == hangs {
-            return;
-        }
+        self.hangs = self.checks >= MIN_CHECKS && now >= self.worked_at + PATIENCE;
         let node = core.election().node_id();
-        if hangs {
+        if self.hangs && self.log.record(now) {
             tracing::warn!(
                 ?node,
                 entry = applied + 1,
@@ -86,7 +86,7 @@ impl Watchdog {
                 "the state machine has applied nothing for {PATIENCE:?}, so this node is not eligible to lead: find out what is \
                  blocking the state machine, or restart the node"
             );
-        } else {
+        } else if !self.hangs && self.log.end().is_some() {
             // Logged as a warning, so that every log that shows the problem also shows the recovery.
             tracing::warn!(?node, "the state machine is making progress again");
         }

@@ -7,6 +7,9 @@
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::diagnostics::fault_log::FaultLog;
+use crate::runtime::clock::now;
+
 /// The last value that could be loaded.
 pub(crate) struct LastGood<T> {
     /// The beginning of the warning, which says what stays in use.
@@ -16,14 +19,14 @@ pub(crate) struct LastGood<T> {
 
 struct State<T> {
     value: T,
-    is_failing: bool,
+    failures: FaultLog,
 }
 
 impl<T: Clone> LastGood<T> {
     pub(crate) fn new(value: T, warning: &'static str) -> Self {
         let state = Mutex::new(State {
             value,
-            is_failing: false,
+            failures: FaultLog::default(),
         });
         Self { warning, state }
     }
@@ -33,15 +36,19 @@ impl<T: Clone> LastGood<T> {
     }
 
     /// Loads the value again, and returns the newest good one. `load` gets the previous value, so that it can reuse it if the files
-    /// are unchanged. The first of a series of errors is logged.
+    /// are unchanged. Errors are logged, with a rate limit.
     pub(crate) fn reload(&self, load: impl FnOnce(T) -> Result<T, String>) -> T {
         let loaded = load(self.get());
         let mut state = self.state();
-        let was_failing = std::mem::replace(&mut state.is_failing, loaded.is_err());
         match loaded {
-            Ok(value) => state.value = value,
-            Err(_) if was_failing => {}
-            Err(error) => tracing::warn!("{}: {error}", self.warning),
+            Ok(value) => {
+                state.value = value;
+                state.failures.end();
+            }
+            Err(error) if state.failures.record(now()) => {
+                tracing::warn!("{}: {error}", self.warning)
+            }
+            Err(_) => {}
         }
         state.value.clone()
     }

@@ -51,3 +51,32 @@ async fn stray_entries_are_logged_a_few_times() {
     let _ = timeout(Duration::from_secs(1), node.count()).await;
     assert_eq!(log.count("skipped an entry"), 16);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_listener_that_fails_again_after_an_hour_without_clients_is_logged_again() {
+    let (log, _guard) = listen(Level::WARN);
+    let failures = stream::iter([0, 0, 3_600]).then(async |seconds| {
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        Err::<tokio::io::Empty, _>(io::Error::other("full"))
+    });
+    let acceptor = Acceptor::with_incoming(Box::pin(failures), future::ok::<_, io::Error>);
+    assert_eq!(acceptor.count().await, 0);
+    assert_eq!(log.count("cannot accept connections"), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_that_is_too_deep_to_compare_is_logged_once_and_again_after_an_hour() {
+    let (log, _guard) = listen(Level::WARN);
+    let config = Config::with_id(1_u64, [1]).unwrap();
+    let node = Raft::new(config, LogLimits::default(), MemoryLog::new()).unwrap();
+    let state = (0..1_100).fold(Chain(None), |rest, _| Chain(Some(Box::new(rest))));
+    for lines in [1, 2] {
+        node.client().report_state(1, &state);
+        node.client().report_state(2, &state);
+        assert_eq!(log.count("levels of nesting"), lines);
+        tokio::time::advance(Duration::from_secs(3_600)).await;
+    }
+}
+
+#[derive(serde::Serialize)]
+struct Chain(Option<Box<Self>>);

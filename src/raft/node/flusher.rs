@@ -1,9 +1,9 @@
 //! [`Flusher`]: when a node flushes its store, and how it retries while the disk is full.
 
-use std::mem;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
+use crate::diagnostics::fault_log::FaultLog;
 use crate::store::last_write::LastWrite;
 
 /// The state of a node's flushes. The node calls the store and the log, and reports the results here.
@@ -12,8 +12,10 @@ pub(super) struct Flusher {
     state: FlushState,
     /// When the first attempt began that has not succeeded yet.
     unflushed_since: Option<Instant>,
-    /// How often the store has failed since its last flush.
-    failures: u32,
+    /// The errors of the store since its last flush, from flushes and from reads.
+    pub(super) failures: FaultLog,
+    /// The flushes that have left the disk nearly full.
+    pub(super) low_space: FaultLog,
     /// When the state machine may be asked for a snapshot again.
     next_snapshot: Option<Instant>,
     last_write: LastWrite,
@@ -51,10 +53,9 @@ impl Flusher {
         self.state == FlushState::Running
     }
 
-    /// The flush has succeeded. Returns how often the store had failed since the previous success.
-    pub(super) fn succeed(&mut self) -> u32 {
+    /// The flush has succeeded.
+    pub(super) fn succeed(&mut self) {
         (self.state, self.unflushed_since) = (FlushState::Idle, None);
-        mem::take(&mut self.failures)
     }
 
     /// The flush has failed. No other flush begins before `retry_at`.
@@ -68,12 +69,6 @@ impl Flusher {
             FlushState::RetryAt(at) => Some(at),
             FlushState::Idle | FlushState::Running => None,
         }
-    }
-
-    /// Counts an error of the store, from a flush or from a read. Returns the number of errors since the last successful flush.
-    pub(super) fn count_failure(&mut self) -> u32 {
-        self.failures = self.failures.saturating_add(1);
-        self.failures
     }
 
     /// Returns `true` if the state machine may be asked for a snapshot now, which happens at most once per `interval`.

@@ -133,8 +133,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
                     } else {
                         self.store_watch.cancel();
                     }
-                    let failures = self.flusher.succeed();
-                    if failures > 0 {
+                    self.flusher.succeed();
+                    if let Some(failures) = self.flusher.failures.end() {
                         // Logged as a warning, so that every log that shows the error also shows the recovery.
                         tracing::warn!(node = ?self.core.election().node_id(), failures, "the log store has recovered");
                     }
@@ -163,11 +163,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Asks for snapshots while the disk is nearly full. Only a snapshot frees the room of data that clients have deleted.
     fn check_room(&mut self, now: Instant) {
         let room = self.store.room_left();
-        match (self.core.set_room_left(room), room) {
-            (None, Some(free)) => {
+        self.core.set_room_left(room);
+        match room {
+            Some(free) if self.flusher.low_space.record(now) => {
                 tracing::warn!(node = ?self.node_id(), free, "the disk is nearly full: enlarge the volume, or shrink the state with commands, but delete no file of the log");
             }
-            (Some(_), None) => {
+            None if self.flusher.low_space.end().is_some() => {
                 tracing::warn!(node = ?self.node_id(), "the disk has enough free space again");
             }
             _ => {}
@@ -237,15 +238,16 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         self.publisher.update(self.core.state());
         self.watch_drain();
         if let Err(error) = result {
-            let failures = self.flusher.count_failure();
+            let is_fatal = !matches!(error, LogStoreError::Full(_));
             // A full disk fails again and again, so only some failures are logged. The log file may be on the same disk.
-            if failures.is_power_of_two() {
+            let failures = self.flusher.failures.record_repeat(now);
+            if failures.is_some() || is_fatal {
                 tracing::error!(
                     node = ?self.core.election().node_id(), %error, failures,
                     "the log store has failed"
                 );
             }
-            self.has_ended |= !matches!(error, LogStoreError::Full(_));
+            self.has_ended |= is_fatal;
             self.error = Some(error);
         }
     }

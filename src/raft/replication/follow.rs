@@ -1,7 +1,10 @@
 //! The follower: it takes entries from its leader, and responds when they are durable (paper 5.3).
 
+use std::time::Instant;
+
 use super::snapshot::SnapshotReceiver;
 use super::{Discarded, LogRole, Replication};
+use crate::election::MessageFault;
 use crate::raft::entry::Batch;
 use crate::raft::message::{
     AppendEntries, AppendEntriesResponse, Conflict, InstallSnapshot, InstallSnapshotResponse,
@@ -70,6 +73,7 @@ impl<I: Id> Replication<I> {
     #[inline(always)]
     pub(super) fn on_append_entries(
         &mut self,
+        now: Instant,
         from: &I,
         append: AppendEntries,
     ) -> Result<(), Discarded> {
@@ -95,7 +99,8 @@ impl<I: Id> Replication<I> {
         let own_term = self.terms.term_at(previous.index);
         if own_term.is_some_and(|term| term != previous.term) {
             // Both entries are committed, and differ. One of the logs is damaged, or belongs to another cluster.
-            if self.stats.malformed.saturating_add(1).is_power_of_two() {
+            let fault = MessageFault::ConflictingLog;
+            if self.election.count_fault(now, fault).is_some() {
                 tracing::error!(
                     node = ?self.election.node_id(), leader = ?from, index = previous.index, ?own_term, leader_term = previous.term,
                     "the leader's log conflicts with a committed entry: ignoring the message"

@@ -201,13 +201,12 @@ impl<I: Id> Replication<I> {
         }
     }
 
-    /// Takes the value of [`LogStore::room_left`](crate::raft::LogStore::room_left), and returns the previous one.
-    pub(in crate::raft) fn set_room_left(&mut self, room: Option<u64>) -> Option<u64> {
-        let before = self.store.set_room_left(room);
+    /// Takes the value of [`LogStore::room_left`](crate::raft::LogStore::room_left).
+    pub(in crate::raft) fn set_room_left(&mut self, room: Option<u64>) {
+        self.store.set_room_left(room);
         if room.is_some() {
             self.purge_old_entries();
         }
-        before
     }
 
     /// Whether the installed snapshot is on its way to a live follower, or one is on its way to this node.

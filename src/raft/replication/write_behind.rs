@@ -219,9 +219,9 @@ impl<I: Id> WriteBehind<I> {
         self.install.is_none() && self.installed_state == Durability::Durable
     }
 
-    /// Records how much room a nearly full store has left, and returns the previous value.
-    pub(super) fn set_room_left(&mut self, room: Option<u64>) -> Option<u64> {
-        std::mem::replace(&mut self.load.room_left, room)
+    /// Records how much room a nearly full store has left.
+    pub(super) fn set_room_left(&mut self, room: Option<u64>) {
+        self.load.room_left = room;
     }
 
     pub(super) fn is_nearly_full(&self) -> bool {

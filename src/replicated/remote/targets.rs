@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::diagnostics::notices::CALM_PERIOD;
 use crate::raft::LeaderFinder;
 use crate::types::id::NodeId;
 
@@ -68,7 +69,9 @@ impl Targets {
     /// Avoids this address for a while. Concurrent calls fail together, so failures during the backoff do not extend it.
     pub(super) fn back_off(&mut self, address: usize) {
         if let Some(target) = self.targets.get_mut(address).filter(|it| !it.is_avoided()) {
-            let time = target.backoff.map_or(FIRST_BACKOFF, |(_, last)| last * 2);
+            // No response resets the backoff of an address that the client has not needed since.
+            let recent = target.backoff.filter(|(at, _)| at.elapsed() < CALM_PERIOD);
+            let time = recent.map_or(FIRST_BACKOFF, |(_, last)| last * 2);
             target.backoff = Some((Instant::now(), time.min(MAX_BACKOFF)));
         }
     }
@@ -166,6 +169,14 @@ mod tests {
             assert_eq!(fail(&mut targets).await, seconds);
         }
         respond(&mut targets, 0, "a", "a");
+        assert_eq!(fail(&mut targets).await, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_calm_period_resets_the_backoff() {
+        let mut targets = targets(2);
+        assert_eq!(fail(&mut targets).await, 2);
+        advance(CALM_PERIOD).await;
         assert_eq!(fail(&mut targets).await, 2);
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt;
 
-use crate::diagnostics::notices::LineBudget;
+use crate::diagnostics::fault_log::FaultLog;
 
 /// Pauses that double from the minimum to the maximum. Each is shortened at random, by up to a half.
 #[derive(Clone, Debug)]
@@ -53,10 +53,8 @@ pub(super) struct ListenerBackoff {
     backoff: Backoff,
     /// The listener has failed, and is not asked again before this instant.
     paused_until: Option<Instant>,
-    /// The failure of the listener was logged, and nothing has been accepted since.
-    is_failing: bool,
     /// At the limit of file descriptors, each client that leaves lets one `accept` succeed, and the next one fails again.
-    lines: LineBudget,
+    failures: FaultLog,
 }
 
 /// Classifies an error of `accept`.
@@ -74,8 +72,7 @@ impl ListenerBackoff {
         Self {
             backoff,
             paused_until: None,
-            is_failing: false,
-            lines: LineBudget::default(),
+            failures: FaultLog::default(),
         }
     }
 
@@ -92,11 +89,10 @@ impl ListenerBackoff {
 
     /// The listener has accepted a connection.
     pub(super) fn reset(&mut self) {
-        self.is_failing = false;
-        self.backoff.reset();
+        self.failures.end();
     }
 
-    /// Starts a pause if the listener itself has failed, and logs the first failure in a row.
+    /// Starts a pause if the listener itself has failed, and logs the failure if that is due.
     pub(super) fn on_error(
         &mut self,
         error: &io::Error,
@@ -112,14 +108,17 @@ impl ListenerBackoff {
         ) {
             return AcceptError::OfConnection;
         }
+        let kind = if self.failures.is_calm(now) {
+            self.backoff.reset();
+            AcceptError::First
+        } else {
+            AcceptError::Repeated
+        };
         self.paused_until = Some(now + self.backoff.pause(rng));
-        if std::mem::replace(&mut self.is_failing, true) {
-            return AcceptError::Repeated;
-        }
-        if self.lines.take(now).is_ok() {
+        if self.failures.record(now) {
             tracing::warn!(%error, "cannot accept connections");
         }
-        AcceptError::First
+        kind
     }
 }
 

@@ -18,6 +18,7 @@ use super::peer::MeshPeer;
 use super::ready::{ReadyQueue, Ticket};
 use super::tie_break::Dialler;
 use crate::codec::Wire;
+use crate::diagnostics::fault_log::FaultLog;
 use crate::transport::queue::Overflow;
 use crate::types::id::Id;
 use crate::types::message::Payload;
@@ -32,6 +33,8 @@ pub(super) struct MeshPeers<I, M: Payload> {
     unsent: BTreeSet<I>,
     /// No peer has an earlier deadline.
     next_deadline: Option<Instant>,
+    /// The strangers for which there was no room.
+    refusals: FaultLog,
 }
 
 struct Entry<I, M: Payload> {
@@ -48,6 +51,7 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
             ready: ReadyQueue::new(),
             unsent: BTreeSet::new(),
             next_deadline: None,
+            refusals: FaultLog::default(),
         }
     }
 
@@ -127,9 +131,9 @@ impl<I: Id + Serialize + DeserializeOwned, M: Wire> MeshPeers<I, M> {
         let strangers = self.iter().filter(|peer| peer.addr().is_none()).count();
         if !self.by_id.contains_key(&id) && strangers >= mesh.settings.max_strangers {
             mesh.stats.strangers += 1;
-            if mesh.stats.strangers.is_power_of_two() {
+            if let Some(times) = self.refusals.record_repeat(mesh.now) {
                 tracing::warn!(
-                    peer = ?id, times = mesh.stats.strangers,
+                    peer = ?id, times,
                     "refused a node: {strangers} unlisted nodes are already connected, which is the limit"
                 );
             }

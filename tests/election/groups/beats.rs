@@ -238,6 +238,19 @@ async fn stall(world: &mut World<Machine>) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stall_is_logged_once_for_all_groups_and_again_if_it_returns_much_later() {
+    let mut world = World::with(3, 0..6);
+    world.rest(0..6).await;
+    let (log, _guard) = support::traces::listen(tracing::Level::WARN);
+    for calm in [0, 900] {
+        world.run(Duration::from_secs(calm)).await;
+        stall(&mut world).await;
+        assert_eq!(log.count("not scheduled in time"), 3, "{:#?}", log.lines());
+        log.take();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn shared_heartbeats_alone_renew_a_long_lease_and_the_view_shows_all_of_it() {
     let mut world = World::with(3, 0..1);
     world.rest(0..1).await;

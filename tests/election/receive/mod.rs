@@ -4,3 +4,4 @@ mod bad_input;
 mod bytes;
 mod ignored;
 mod repeated;
+mod returning;

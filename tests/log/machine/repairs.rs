@@ -305,3 +305,28 @@ async fn a_command_that_panics_is_named_and_a_release_that_refuses_it_goes_on() 
         store = node.into_store();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_differs_now_and_then_does_not_flood_the_log_and_is_named_if_that_lasts() {
+    let (log, _guard) = listen(Level::WARN);
+    let mut group = Group::new(3, LogLimits::default());
+    for (id, node) in &mut group.nodes {
+        let has_fault = *id == 3;
+        let run = move |state: &mut bool, command: &[u8]| {
+            *state = has_fault && command == b"odd";
+            ""
+        };
+        tokio::spawn(node.state_machine(false, run).1);
+    }
+    group.run(ms(1_000)).await;
+    for command in ["odd", "even"].into_iter().cycle().take(21) {
+        write(&mut group, command).await.unwrap();
+        group.run(ms(6_000)).await;
+    }
+    assert_eq!(log.count("the replicas"), 16, "{:#?}", log.lines());
+    log.take();
+    for _ in 0..26 {
+        group.run(ms(5_000)).await;
+    }
+    assert_eq!(log.count("replicas [3] differ"), 1, "{:#?}", log.lines());
+}

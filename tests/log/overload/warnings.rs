@@ -203,3 +203,52 @@ async fn a_leader_does_not_blame_its_peers_while_it_saves_a_membership() {
         "{lines:#?}"
     );
 }
+
+/// Lets a follower's disk switch 40 times between a fault and health, in a few minutes.
+async fn flap(group: &mut Group, set: impl Fn(&mut Trouble, bool)) {
+    for is_faulty in [true, false].repeat(40) {
+        set(&mut disk(group, 3), is_faulty);
+        write(group, 1).await;
+        group.run(ms(400)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_is_full_now_and_then_does_not_flood_the_log_or_hide_a_fatal_error() {
+    let (mut group, log, _guard) = start(LogLimits::default()).await;
+    flap(&mut group, |disk, is_full| {
+        disk.fails = is_full.then_some(LogStoreError::Full);
+    })
+    .await;
+    assert_eq!(log.count("the log store has failed"), 16);
+    assert!((1..=16).contains(&log.count("the log store has recovered")));
+    disk(&group, 3).fails = Some(LogStoreError::Broken);
+    write(&mut group, 1).await;
+    group.run(ms(400)).await;
+    assert_eq!(log.count("the log store has failed"), 17);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_is_nearly_full_now_and_then_does_not_flood_the_log() {
+    let (mut group, log, _guard) = start(LogLimits::default()).await;
+    flap(&mut group, |disk, is_low| {
+        disk.room_left = is_low.then_some(1 << 20)
+    })
+    .await;
+    let counts = ["nearly full", "enough free space"].map(|it| log.count(it));
+    assert_eq!(counts, [16, 16]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_machine_that_hangs_at_every_entry_does_not_flood_the_log() {
+    let (mut group, log, _guard) = start(LogLimits::default()).await;
+    let mut applied = group.nodes.get_mut(&3).unwrap().applied(0);
+    for _ in 0..20 {
+        write(&mut group, 1).await;
+        group.run(ms(11_000)).await;
+        let applying = tokio::time::timeout(ms(200), applied.by_ref().count());
+        group.until(applying).await.unwrap_err();
+    }
+    let counts = ["has applied nothing", "making progress"].map(|it| log.count(it));
+    assert_eq!(counts, [16, 16]);
+}

@@ -460,4 +460,9 @@ fn a_leader_whose_log_keeps_conflicting_does_not_flood_the_log() {
         node.receive(2, node.append(at(4, 2), 0, None));
     }
     assert_eq!(log.count("conflicts with a committed entry"), 10);
+    // A conflict that returns after an hour is news again.
+    node.now += std::time::Duration::from_secs(3_600);
+    node.heartbeat(2, node.term());
+    node.receive(2, node.append(at(4, 2), 0, None));
+    assert_eq!(log.count("conflicts with a committed entry"), 11);
 }

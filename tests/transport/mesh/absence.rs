@@ -190,6 +190,46 @@ async fn connections_that_keep_closing_are_reported_at_growing_intervals() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn connections_that_keep_falling_silent_are_not_logged_one_by_one() {
+    let (log, _guard) = listen(Level::INFO);
+    // The peer completes each handshake, and then sends nothing.
+    let dial = |_| {
+        let (here, there) = duplex(4096);
+        tokio::spawn(async {
+            let _socket = Hello::new(CLUSTER, 2_u64).handshake(there).await;
+            wait(60).await;
+        });
+        future::ok::<_, io::Error>(here)
+    };
+    let nobody = stream::pending::<io::Result<future::Ready<io::Result<DuplexStream>>>>();
+    let mesh = Mesh::builder(CLUSTER, 1_u64).peers([(2, "2")]);
+    let mut mesh = mesh.build_over(nobody, dial).unwrap();
+    let _ = timeout(Duration::from_secs(600), mesh.by_ref().count()).await;
+    assert!(mesh.stats().lost > 30, "{:?}", mesh.stats());
+    assert_count(&log, "lost a connection", 18);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unlisted_node_that_is_refused_again_after_an_hour_is_logged_again() {
+    let (log, _guard) = listen(Level::WARN);
+    let (listener, incoming) = mpsc::unbounded();
+    let mesh = Mesh::builder(CLUSTER, 1_u64).accept_strangers(0);
+    let dial = |_| future::pending::<io::Result<DuplexStream>>();
+    let mesh = mesh.build_over(incoming.map(future::ok).map(Ok), dial);
+    let _running = Running(tokio::spawn(mesh.unwrap().count()));
+    for (dials, lines) in [(20, 5), (1, 6)] {
+        for _ in 0..dials {
+            let (here, there) = duplex(4096);
+            listener.unbounded_send(there).unwrap();
+            let _socket = Hello::new(CLUSTER, 2_u64).handshake(here).await;
+            wait(1).await;
+        }
+        assert_count(&log, "which is the limit", lines);
+        wait(3_600).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn connections_that_close_rarely_or_belong_to_an_unlisted_node_cause_no_warning() {
     with_each_kind(Level::WARN, async |mut network, log| {
         network.cuts_after = Some(Duration::from_secs(30));

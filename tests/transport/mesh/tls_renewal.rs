@@ -128,3 +128,17 @@ async fn two_expiring_certificates_in_turn_do_not_flood_the_log() {
     }
     assert_eq!(log.count("expires soon"), 16);
 }
+
+#[tokio::test(start_paused = true)]
+async fn files_that_are_unreadable_now_and_then_do_not_flood_the_log() {
+    let (files, (log, _guard)) = (Files::new(), listen(tracing::Level::WARN));
+    let issued = files.1.node(1);
+    files.write(&issued);
+    let mesh = secure(1, files.follow().unwrap()).build().unwrap();
+    for key in ["", &issued.key].repeat(60) {
+        std::fs::write(files.0.join("key"), key).unwrap();
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert!(mesh.certificate_expires_in().is_some());
+    }
+    assert_eq!(log.count("still use the previous certificate"), 45);
+}

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::{MachineView, Replication};
+use crate::diagnostics::notices::LineBudget;
 use crate::types::id::Id;
 
 /// The shortest pause between two comparisons.
@@ -17,6 +18,7 @@ const PAUSES: u32 = 50;
 
 /// How long the leader first waits for its own digest. Its state machine may have skipped the request, because it was still busy with
 /// the digests for earlier leaders. The wait doubles each time, so that it finally suffices for a digest of any duration.
+/// Each digest that arrives early halves it again.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -32,6 +34,9 @@ pub(super) struct Comparison<I> {
     digests: BTreeMap<I, u64>,
     /// Each with the entry at which it was noticed.
     differing: BTreeMap<I, u64>,
+    /// `differing` has changed since the last line. A state that differs only now and then changes it in every round.
+    owes_line: bool,
+    lines: LineBudget,
 }
 
 impl<I: Id> Comparison<I> {
@@ -43,6 +48,8 @@ impl<I: Id> Comparison<I> {
             patience: PATIENCE,
             digests: BTreeMap::new(),
             differing: BTreeMap::new(),
+            owes_line: false,
+            lines: LineBudget::default(),
         }
     }
 
@@ -63,6 +70,9 @@ impl<I: Id> Comparison<I> {
         if self.insert(me, machine.digest) || !machine.compares {
             let took = now.saturating_duration_since(self.began);
             self.next = now.checked_add(took.saturating_mul(PAUSES).max(PAUSE));
+            if took <= self.patience / 4 {
+                self.patience = PATIENCE.max(self.patience / 2);
+            }
         } else if machine.applied < self.index {
             self.began = now;
         }
@@ -82,7 +92,7 @@ impl<I: Id> Comparison<I> {
         let waited = now.saturating_duration_since(self.began);
         let has_asked = waited >= log.leadership_timeout.saturating_mul(3);
         let is_over = has_asked && self.next.map_or(waited >= self.patience, |at| at <= now);
-        self.judge(log.election.node_id(), &members, is_over);
+        self.judge(now, log.election.node_id(), &members, is_over);
         if is_over && self.next.is_none() {
             tracing::warn!(
                 node = ?log.election.node_id(), entry = self.index,
@@ -101,7 +111,7 @@ impl<I: Id> Comparison<I> {
     }
 
     /// Names the members whose digests differ from that of a majority of all members. Without such a majority, it names them all.
-    fn judge(&mut self, me: &I, members: &BTreeSet<&I>, is_over: bool) {
+    fn judge(&mut self, now: Instant, me: &I, members: &BTreeSet<&I>, is_over: bool) {
         let index = self.index;
         let count = |digest: u64| self.digests.values().filter(|it| **it == digest).count();
         let agrees = |(id, digest): (_, &u64)| (count(*digest) * 2 > members.len()).then_some(id);
@@ -124,9 +134,11 @@ impl<I: Id> Comparison<I> {
                 self.differing.entry(id.clone()).or_insert(index);
             }
         }
-        if self.differing == before {
+        self.owes_line |= self.differing != before;
+        if !self.owes_line || self.lines.take(now).is_err() {
             return;
         }
+        self.owes_line = false;
         let named: Vec<_> = self.differing.keys().collect();
         if named.is_empty() {
             // Logged as a warning, so that every log that shows the error also shows the recovery.
@@ -145,5 +157,32 @@ impl<I: Id> Comparison<I> {
 
     pub(super) fn differing(&self) -> impl Iterator<Item = (&I, u64)> {
         self.differing.iter().map(|(id, index)| (id, *index))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_for_a_digest_shrinks_again_unless_digests_need_it() {
+        for (took, expected) in [(PAUSE, PATIENCE), (PATIENCE * 3, PATIENCE * 8)] {
+            let start = Instant::now();
+            let mut comparison = Comparison::new(start);
+            comparison.patience = PATIENCE * 16;
+            for index in 1..10 {
+                (comparison.index, comparison.next) = (index, None);
+                let machine = MachineView {
+                    applied: index,
+                    newest: 0,
+                    allowed: 0,
+                    in_force: 0,
+                    compares: true,
+                    digest: Some((index, 7)),
+                };
+                comparison.watch(start + took, &1_u64, &machine);
+            }
+            assert_eq!(comparison.patience, expected);
+        }
     }
 }

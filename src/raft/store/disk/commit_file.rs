@@ -16,8 +16,10 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use bytes::{Buf, BufMut};
 use tokio::sync::watch;
 
+use crate::diagnostics::fault_log::FaultLog;
 use crate::raft::SavedCommit;
 use crate::runtime::blocking;
+use crate::runtime::clock::now;
 use crate::types::message::LogPosition;
 
 pub(super) const NAME: &str = "commit";
@@ -77,14 +79,14 @@ impl CommitWriter {
         let ((newest, value), (requests, queue)) = (watch::channel(commit), sync_channel(1));
         let path = folder.join(NAME);
         let started = blocking::run("log-commit", move || {
-            let (mut file, mut has_failed) = (None, false);
+            let (mut file, mut failures) = (None, FaultLog::default());
             for request in std::iter::once(Request::Write).chain(queue) {
                 let commit = *value.borrow();
-                let error = write(&mut file, &path, commit, request).err();
-                if let Some(error) = error.as_ref().filter(|_| !has_failed) {
-                    warn_unsaved(&path, error);
+                match write(&mut file, &path, commit, request) {
+                    Ok(()) => _ = failures.end(),
+                    Err(error) if failures.record(now()) => warn_unsaved(&path, &error),
+                    Err(_) => {}
                 }
-                has_failed = error.is_some();
                 if request == Request::Close {
                     // Windows cannot move a directory with an open file, and the owner continues as soon as the queue is dropped.
                     return drop(file);

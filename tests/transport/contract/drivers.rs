@@ -3,15 +3,15 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::channel::oneshot;
+use futures::channel::{mpsc, oneshot};
 use futures::prelude::*;
 use futures::stream::FusedStream;
 use streamraft::transport::Adapter;
-use streamraft::{Error, Inbound, MsgRouter, Over, OverError, StopOn};
+use streamraft::{Command, Error, Inbound, MsgRouter, Over, OverError, StopOn};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
-use tracing::instrument::WithSubscriber;
+use tracing::instrument::{Instrument, WithSubscriber};
 
 use super::kinds::{Id, Kind, Message, State};
 
@@ -115,6 +115,38 @@ impl Driver {
             token,
             stop: Some(stop),
         }
+    }
+}
+
+/// Drives a node with two `forward`s, and passes these commands to its handle. `save` sees each state before the messages that follow it.
+pub(super) fn with_handle<K: Kind>(
+    node: K::Node,
+    transport: AnyTransport<K>,
+    mut commands: mpsc::UnboundedReceiver<Command<u64>>,
+    save: impl Fn(&State<K>) + Send + 'static,
+) -> Running {
+    let (stop, signal) = oneshot::channel();
+    let node = StopOn::new(node, signal);
+    let handle = node.handle();
+    tokio::spawn(async move {
+        while let Some(command) = commands.next().await {
+            // The node logs a command that it rejects.
+            let _ = handle.send(K::command(command)).await;
+        }
+    });
+    let (to_peers, from_peers) = Adapter::new(&node, transport).split();
+    let (to_node, from_node) = node.split();
+    let outputs = from_node.inspect_ok(move |item| {
+        if let MsgRouter::ToSelf(state) = item {
+            save(state);
+        }
+    });
+    let both = future::try_join(outputs.forward(to_peers), from_peers.forward(to_node));
+    let both = both.map(|result| result.map(|_| None).unwrap());
+    Running {
+        task: tokio::spawn(both.in_current_span()),
+        token: watch::channel(None).1,
+        stop: Some(stop),
     }
 }
 

@@ -1,6 +1,6 @@
 //! One `Stream` and `Sink` checklist for every kind of node. Each check in `driven` runs with every [`drivers::Driver`].
 //!
-//! A new kind of node needs an implementation of [`kinds::Kind`], and an entry in the lists at the end of this file and of `jobs`.
+//! A new kind of node needs an implementation of [`kinds::Kind`], and an entry in the lists at the end of this file and of `jobs`, and a layout in `past`.
 
 mod alone;
 mod driven;
@@ -10,6 +10,8 @@ mod faults;
 mod jobs;
 mod kinds;
 mod network;
+mod past;
+mod shared_log;
 mod sinks;
 mod stopping;
 

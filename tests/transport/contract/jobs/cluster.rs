@@ -3,19 +3,16 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::channel::{mpsc, oneshot};
-use futures::prelude::*;
+use futures::channel::mpsc;
 use streamraft::store::MemoryStore;
-use streamraft::transport::Adapter;
-use streamraft::{Config, Id, Leadership, StopOn, TinyRaft, Token, Witnessed};
+use streamraft::{Command, Config, Id, Leadership, TinyRaft, Token, Witnessed};
 use support::row::Row;
 use support::traces::{Log, listen};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 use tracing::subscriber::DefaultGuard;
 
-use crate::contract::drivers::{AnyTransport, Driver, Running};
+use crate::contract::drivers::{AnyTransport, Driver, Running, with_handle};
 use crate::contract::kinds::{Kind, WithStore};
 use crate::contract::network::Port;
 
@@ -124,7 +121,7 @@ pub(super) struct Member<I> {
     pub(super) view: Leadership<I>,
     pub(super) running: Running,
     /// Only a node [with a handle](Setup::with_handles) listens.
-    health: mpsc::UnboundedSender<bool>,
+    commands: mpsc::UnboundedSender<Command<u64>>,
 }
 
 impl<I: Id> Member<I> {
@@ -133,48 +130,26 @@ impl<I: Id> Member<I> {
         mut node: K::Node,
         transport: AnyTransport<K>,
     ) -> Self {
-        let (view, (health, checks)) = (K::leadership(&mut node), mpsc::unbounded());
+        let (view, (commands, received)) = (K::leadership(&mut node), mpsc::unbounded());
         let running = match driver {
             Some(driver) => driver.start::<K>(node, transport, NEVER),
-            None => report_health::<K>(node, transport, checks),
+            None => with_handle::<K>(node, transport, received, |_| {}),
         };
         Self {
             view,
             running,
-            health,
+            commands,
         }
     }
 
     pub(super) fn set_fit(&self, is_fit: bool) {
-        self.health.unbounded_send(is_fit).unwrap();
+        self.commands
+            .unbounded_send(Command::SetFit(is_fit))
+            .unwrap();
     }
 
     pub(super) fn stop(&mut self) {
         self.running.stop.take().unwrap().send(()).unwrap();
-    }
-}
-
-/// Drives a node, and passes each of these results on as `SetFit`.
-fn report_health<K: Kind>(
-    node: K::Node,
-    transport: AnyTransport<K>,
-    mut checks: mpsc::UnboundedReceiver<bool>,
-) -> Running {
-    let (stop, signal) = oneshot::channel();
-    let node = StopOn::new(node, signal);
-    let handle = node.handle();
-    tokio::spawn(async move {
-        while let Some(is_fit) = checks.next().await {
-            handle.send(K::set_fit(is_fit)).await.unwrap();
-        }
-    });
-    let (to_peers, from_peers) = Adapter::new(&node, transport).split();
-    let (to_node, from_node) = node.split();
-    let both = future::try_join(from_node.forward(to_peers), from_peers.forward(to_node));
-    Running {
-        task: tokio::spawn(both.map(|result| result.map(|_| None).unwrap())),
-        token: watch::channel(None).1,
-        stop: Some(stop),
     }
 }
 

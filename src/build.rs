@@ -4,8 +4,8 @@
 //!
 //! ```text
 //! [alerts](operations.md#alerts)                 crate::guide::operations#alerts
-//! [`Term::tick`](../leadership/term.rs)          crate::Term::tick
-//! [a round](../leadership/term.rs "Term::tick")  crate::Term::tick
+//! [`Term::tick`](../leadership/work/term.rs)          crate::Term::tick
+//! [a round](../leadership/work/term.rs "Term::tick")  crate::Term::tick
 //! ```
 
 use std::path::Path;

@@ -40,7 +40,7 @@ use crate::config::{Config, ConfigError, Settings};
 use crate::diagnostics::drop_log::DropLog;
 use crate::diagnostics::notices::LineBudget;
 use crate::election::{Cause, CommonSettings, Election, Start};
-use crate::leadership::lease_extension::AnsweredRound;
+use crate::leadership::lease::extension::AnsweredRound;
 use crate::types::error::Error;
 use crate::types::id::Id;
 use crate::types::message::{Command, Inbound, Message, MsgRouter};

@@ -167,6 +167,8 @@ mod replica;
 #[cfg(feature = "replicated")]
 pub mod replicated;
 mod runtime;
+#[cfg(all(feature = "tcp", feature = "file"))]
+mod serving;
 #[cfg(feature = "sim")]
 pub mod sim;
 pub mod store;
@@ -190,8 +192,6 @@ pub use election::Election;
 pub use leadership::{
     Gate, Leaders, Leadership, ManualLeadership, Term, Terms, Token, TryGate, WhileLeader,
 };
-#[cfg(all(feature = "tcp", feature = "file"))]
-pub use leadership::{Route, RouteError, RouteGuard, StateGuard, StateRoute, Stateful};
 pub use node::contract::Node;
 pub use node::stop_on::{NodeHandle, StopOn};
 #[cfg(all(feature = "process", target_os = "linux"))]
@@ -202,6 +202,11 @@ pub use register::{Register, Versioned};
 pub use replica::{
     RegisterMessage, RegisterNode, Replica, ReplicaConfig, ReplicaError, ReplicaHandle, Schedule,
     Shares, StatefulShares,
+};
+#[cfg(all(feature = "tcp", feature = "file"))]
+pub use serving::{
+    route::{Route, RouteError, RouteGuard},
+    stateful::{StateGuard, StateRoute, Stateful},
 };
 pub use tiny_raft::TinyRaft;
 pub use transport::driver::over::{Over, OverError};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::Elections;
 use super::group::AttachmentState;
 use crate::election::LeaseEnd;
-use crate::leadership::lease_extension::{AnsweredRound, LeaseExtension};
+use crate::leadership::lease::extension::{AnsweredRound, LeaseExtension};
 use crate::types::id::Id;
 use crate::types::state::NodeState;
 

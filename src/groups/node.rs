@@ -15,7 +15,7 @@ use super::leaderless::Leaderless;
 use super::{Elections, Output};
 use crate::config::{Config, ConfigError};
 use crate::diagnostics::outage_log::OutageLog;
-use crate::leadership::{Leadership, LeadershipTracker};
+use crate::leadership::{Leadership, port::Port, reports::Kind};
 use crate::node::sink_state::log_rejected;
 use crate::node::stop_on::StopOn;
 use crate::runtime::clock::{self, Alarm, now, seeded};
@@ -71,7 +71,7 @@ pub struct Groups<K, I = NodeId> {
     elections: Elections<K, I>,
     alarm: Alarm,
     /// The groups that have views of their leadership.
-    trackers: HashMap<K, LeadershipTracker<I>>,
+    ports: HashMap<K, Port<I>>,
     /// The lease of a group must end, as its views know.
     must_end: Arc<AtomicBool>,
     /// The group whose state was emitted last, until the owner polls again.
@@ -93,7 +93,7 @@ impl<K: Id, I: Id> Groups<K, I> {
         Ok(Self {
             elections: Elections::new(&seeded(config.clone()), clock::seed())?,
             alarm: Alarm::default(),
-            trackers: HashMap::new(),
+            ports: HashMap::new(),
             must_end: Arc::default(),
             unconfirmed: None,
             leaderless: Leaderless::new(OutageLog::new(config)),
@@ -149,26 +149,21 @@ impl<K: Id, I: Id> Groups<K, I> {
     /// if there is no such group. The handle ends when the group is removed.
     pub fn leadership(&mut self, key: &K) -> Option<Leadership<I>> {
         let state = self.elections.watch(key)?;
-        let tracker = self.trackers.entry(key.clone()).or_insert_with(|| {
-            let must_end = Arc::clone(&self.must_end);
-            let mut tracker = LeadershipTracker::new(
-                self.elections.lease_span(),
-                std::time::Duration::ZERO,
-                Some(must_end),
-            );
+        let port = self.ports.entry(key.clone()).or_insert_with(|| {
+            let mut port = Port::new(self.elections.lease_span(), Some(std::time::Duration::ZERO));
             if !self.elections.has_news(key) {
-                tracker.emit(&state);
+                port.emit(&state);
                 if self.unconfirmed.as_ref() != Some(key) {
-                    tracker.confirm(&state);
+                    port.confirm(&state);
                 }
             }
-            tracker
+            port
         });
-        let view = tracker.view(&state);
+        let view = port.open(Kind::Group(Arc::clone(&self.must_end)), &state);
         if self.has_ended {
-            tracker.report_stop(&state);
+            port.report_stop(&state);
         }
-        tracker.set_extension(self.elections.lease_extension(key));
+        port.set_extension(self.elections.lease_extension(key));
         Some(view)
     }
 
@@ -294,12 +289,12 @@ impl<K: Id, I: Id> Groups<K, I> {
     fn update_views(&mut self) {
         while let Some(key) = self.elections.take_changed() {
             let Some(state) = self.elections.state(&key) else {
-                self.trackers.remove(&key);
+                self.ports.remove(&key);
                 continue;
             };
-            if let Some(tracker) = self.trackers.get(&key) {
-                tracker.update(&state);
-                tracker.set_extension(self.elections.lease_extension(&key));
+            if let Some(port) = self.ports.get(&key) {
+                port.update(&state);
+                port.set_extension(self.elections.lease_extension(&key));
             }
         }
         self.elections.publish_answers();
@@ -310,10 +305,9 @@ impl<K: Id, I: Id> Groups<K, I> {
         if !self.must_end.swap(false, Ordering::AcqRel) {
             return;
         }
-        for (key, tracker) in &self.trackers {
-            tracker.report_dead_consumers();
+        for (key, port) in &self.ports {
             let state = self.elections.state(key);
-            if let Some(why) = state.and_then(|state| tracker.lease_end(&state)) {
+            if let Some(why) = state.and_then(|state| port.poll(&state, true).end_lease) {
                 self.elections.end_lease(now(), key, why);
             }
         }
@@ -323,11 +317,11 @@ impl<K: Id, I: Id> Groups<K, I> {
     /// The owner polls again, so it has saved the state that came out last.
     fn confirm_output(&mut self) {
         if let Some(key) = self.unconfirmed.take()
-            && let Some(tracker) = self.trackers.get_mut(&key)
+            && let Some(port) = self.ports.get_mut(&key)
             && let Some(state) = self.elections.state(&key)
         {
-            tracker.confirm(&state);
-            tracker.set_extension(self.elections.lease_extension(&key));
+            port.confirm(&state);
+            port.set_extension(self.elections.lease_extension(&key));
         }
     }
 }
@@ -355,8 +349,8 @@ impl<K: Id, I: Id> Stream for Groups<K, I> {
             let next_line = this.leaderless.update(now, &this.elections);
             if let Some(output) = this.elections.poll_output() {
                 if let MsgRouter::ToSelf((key, state)) = &output {
-                    if let Some(tracker) = this.trackers.get_mut(key) {
-                        tracker.emit(state);
+                    if let Some(port) = this.ports.get_mut(key) {
+                        port.emit(state);
                     }
                     this.unconfirmed = Some(key.clone());
                     this.leaderless.set(now, key, state.leader().is_some());
@@ -368,12 +362,10 @@ impl<K: Id, I: Id> Stream for Groups<K, I> {
                 // Nobody needs to be woken any more.
                 this.alarm = Alarm::default();
                 this.update_views();
-                for publisher in this
-                    .trackers
-                    .values()
-                    .filter_map(LeadershipTracker::publisher)
-                {
-                    publisher.report_stop();
+                for (key, port) in &this.ports {
+                    if let Some(state) = this.elections.state(key) {
+                        port.report_stop(&state);
+                    }
                 }
                 return Poll::Ready(None);
             }

@@ -1,5 +1,9 @@
 //! [`Gate`]: a stream that lasts for one term of leadership.
 
+mod burst;
+pub(crate) mod try_gate;
+mod turns;
+
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -8,16 +12,16 @@ use std::task::{Context, Poll, ready};
 use futures_core::{FusedStream, Stream};
 use pin_project::pin_project;
 
-use super::Term;
-use super::burst::Burst;
+use super::work::term::Term;
 use crate::runtime::clock::now;
 use crate::types::id::{Id, NodeId};
+use burst::Burst;
 
 impl<I: Id> Term<I> {
     /// Takes items from `stream` until this term [is ending](Self::is_ending), and yields each of them with a `Term` of its own.
     ///
     /// When a handover is planned, the gate ends, so the rest of your pipeline finishes its items and flushes its sink. Inside
-    /// [`each`](super::Leadership::each), the handover waits until your closure returns, up to [`drain_timeout`](crate::Config::drain_timeout).
+    /// [`each`](crate::Leadership::each), the handover waits until your closure returns, up to [`drain_timeout`](crate::Config::drain_timeout).
     ///
     /// ```
     /// use std::time::Duration;

@@ -64,5 +64,6 @@ pub const fn drain_timeout(config: &ReplicaConfig) -> Duration {
 /// Stops asking for another replica to take a job that has failed here. The job's next failure asks again.
 #[cfg(feature = "cli")]
 pub fn report_fit(leadership: &crate::leadership::Leadership) {
-    leadership.report_fit();
+    leadership.shared.fitness.set_fit();
+    leadership.shared.kind.notify();
 }

@@ -8,7 +8,7 @@ use metrics::{Label, counter, gauge, histogram};
 
 use crate::diagnostics::help::describe_metrics;
 use crate::diagnostics::metrics::ElectionReporter;
-use crate::leadership::Jobs;
+use crate::leadership::reports::Jobs;
 use crate::register_election::{Election, ReplicaId};
 use crate::runtime::clock::now;
 use crate::transport::Mesh;

@@ -4,7 +4,7 @@ use std::future::{Future, pending};
 use std::time::Duration;
 
 use super::Shares;
-use crate::leadership::{Route, RouteError};
+use crate::serving::route::{Route, RouteError};
 
 impl Shares {
     /// The share to which a key belongs: the CRC-32 of its bytes, modulo the number of shares.

@@ -149,7 +149,10 @@ fn begin_stop(replica: &mut Replica, is_repeated: bool, cx: &mut Context<'_>) ->
         return stop;
     }
     let is_complete = &replica.0.leadership.jobs().is_complete;
-    let has_work = replica.0.backend.has_work() || replica.0.leadership.has_work();
+    let workload = &replica.0.leadership.shared.workload;
+    let has_work = replica.0.backend.has_work()
+        || workload.has_term_or_guard()
+        || !workload.threads().are_idle();
     if has_work && !is_complete.load(Ordering::Relaxed) {
         let hint = if are_caught() {
             "; send another signal to stop immediately"
@@ -164,7 +167,7 @@ fn begin_stop(replica: &mut Replica, is_repeated: bool, cx: &mut Context<'_>) ->
 /// Sends the last messages, and waits for the threads of the job. The end of the process would cut them off.
 async fn finish(replica: &mut Replica, until: Instant) {
     poll_fn(|cx| replica.0.backend.poll_disconnect(cx)).await;
-    let threads = replica.0.leadership.threads();
+    let threads = replica.0.leadership.shared.workload.threads();
     if timeout_at(until, threads.idle()).await.is_err() {
         tracing::warn!(
             "the job's blocking work is still running, and will be aborted when the process exits"

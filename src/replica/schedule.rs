@@ -15,7 +15,7 @@ use futures_util::future::{Either, select};
 use tracing::Instrument;
 
 use super::watermark::WatermarkHandle;
-use crate::leadership::{Leadership, ManualLeadership, Outcome, Term};
+use crate::leadership::{Leadership, ManualLeadership, Term, work::runs::Outcome};
 use runner::{Runner, beside, move_on_request};
 
 pub use runner::NoRetry;

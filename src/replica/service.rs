@@ -17,7 +17,7 @@ use super::handle::Shared;
 use super::metrics::Reporter;
 use super::register::RegisterBackend;
 use super::{ReplicaError, ReplicaHandle};
-use crate::leadership::{Jobs, Leadership};
+use crate::leadership::{Leadership, reports::Jobs};
 use crate::node::contract::Node;
 use crate::transport::driver::over::Over;
 use crate::types::error::Error;
@@ -94,7 +94,8 @@ impl<B: Backend> Service<B> {
         jobs.is_unstarted.store(true, Ordering::Relaxed);
         tracing::debug!("this replica is set up, and starts when `run` is called");
         jobs.drain_timeout.get_or_init(|| drain_timeout);
-        jobs.directory
+        jobs.serving()
+            .directory
             .set_own(backend.own_address().unwrap_or_default());
         Box::new(Self {
             #[cfg(feature = "metrics")]
@@ -140,7 +141,7 @@ impl<B: Backend + ?Sized> Service<B> {
         if std::mem::replace(&mut self.is_fit, is_fit) != is_fit {
             backend.set_fit(is_fit);
         }
-        let directory = &self.leadership.jobs().directory;
+        let directory = &self.leadership.jobs().serving().directory;
         directory.register(cx.waker());
         if !self.has_warned_of_address && directory.lacks_own_address() {
             self.has_warned_of_address = true;
@@ -196,5 +197,5 @@ pub(crate) fn name_jobs(leadership: &Leadership, service: &str) {
         label: crate::diagnostics::metrics::ServiceLabel(service.into()).into(),
         ..Jobs::default()
     };
-    leadership.belong_to(&Arc::new(jobs), None);
+    leadership.shared.belong_to(Arc::new(jobs));
 }

@@ -12,7 +12,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use crate::election::LeaseEnd;
-use crate::leadership::{Jobs, Leadership, ManualLeadership, Publisher, Term};
+use crate::leadership::reports::{Jobs, Kind};
+use crate::leadership::{Leadership, ManualLeadership, Term, port::Port};
 use crate::register_election::{Election, Input, ReplicaId};
 use crate::runtime::clock::now;
 use crate::types::id::NodeId;
@@ -134,7 +135,7 @@ struct OwnedShare {
 #[derive(Debug)]
 pub(super) struct ShareViews {
     /// One for each share, with what it has published last. `None`: this replica does not own the share.
-    publishers: Vec<(Publisher<NodeId>, Option<OwnedShare>)>,
+    ports: Vec<(Port<NodeId>, Option<OwnedShare>)>,
     /// The revision of the election that the views show.
     revision: u64,
     /// A job needs another token, or has seen its lease end.
@@ -159,14 +160,14 @@ impl ShareViews {
         let mut idle = NodeState::new(HardState::new(0, None, Membership::initial([])));
         idle.leader = Some(me);
         let must_end = Arc::new(AtomicBool::new(false));
-        let publisher = |number| {
-            let must_end = Some(Arc::clone(&must_end));
-            let publisher = Publisher::new(&idle, None, lease_span, must_end);
-            publisher.view().belong_to(jobs, Some(number));
-            (publisher, None)
+        let open = |number| {
+            let port = Port::new(lease_span, jobs.drain_timeout.get().copied());
+            let view = port.open(Kind::Share(Arc::clone(&must_end), number), &idle);
+            view.shared.belong_to(Arc::clone(jobs));
+            (port, None)
         };
         Self {
-            publishers: (0..count).map(publisher).collect(),
+            ports: (0..count).map(open).collect(),
             must_end,
             draining: Vec::new(),
             failed: BTreeSet::new(),
@@ -181,7 +182,8 @@ impl ShareViews {
     }
 
     pub(super) fn shares(&self) -> Shares {
-        Shares(self.publishers.iter().map(|(it, _)| it.view()).collect())
+        let view = |(port, _): &(Port<_>, _)| port.view(&self.idle);
+        Shares(self.ports.iter().map(view).collect())
     }
 
     /// Publishes what this replica owns, and tells the election what the work has done. Returns `false` if neither had any news.
@@ -195,7 +197,7 @@ impl ShareViews {
             && self.lease_end.replace(end) != Some(end)
         {
             let left = end.saturating_duration_since(now());
-            self.jobs.on_share_renewal(left);
+            self.jobs.serving().notices.on_share_renewal(left);
         }
         let owned = election.shares();
         let (done, spent) =
@@ -225,16 +227,16 @@ impl ShareViews {
 
     /// The end of the lease of any share whose work is running.
     pub(super) fn working_until(&self) -> Option<Instant> {
-        self.publishers.iter().find_map(|(publisher, owned)| {
+        self.ports.iter().find_map(|(port, owned)| {
             let lease_end = owned.as_ref()?.lease_end;
-            publisher.has_work().then_some(lease_end)
+            port.has_work().then_some(lease_end)
         })
     }
 
     fn has_news_of_work(&self) -> bool {
         let has_finished = |number: &u32| {
-            let publisher = self.publishers.get(*number as usize);
-            publisher.is_some_and(|(it, _)| !it.has_work())
+            let port = self.ports.get(*number as usize);
+            port.is_some_and(|(it, _)| !it.has_work())
         };
         self.must_end.load(Ordering::Acquire) || self.draining.iter().any(has_finished)
     }
@@ -248,10 +250,10 @@ impl ShareViews {
         let mut state = self.idle.clone();
         state.node_type = NodeType::Leader;
         let mut owned = owned.peekable();
-        for (number, (publisher, before)) in (0..).zip(&mut self.publishers) {
+        for (number, (port, before)) in (0..).zip(&mut self.ports) {
             let Some(share) = owned.next_if(|it| it.number == number) else {
                 if before.take().is_some() {
-                    publisher.show(self.idle.clone(), &self.idle);
+                    port.show(self.idle.clone(), &self.idle);
                 }
                 continue;
             };
@@ -263,24 +265,22 @@ impl ShareViews {
                 (it.token, it.is_draining) == (token, is_draining)
                     && it.lease_end <= share.lease_end
             };
+            state.set_draining(is_draining);
             if before.is_some_and(is_extended) {
-                publisher.update(&state);
+                port.update(&state);
             } else {
-                state.set_draining(is_draining);
-                publisher.show(state.clone(), &state);
-                state.set_draining(false);
+                port.show(state.clone(), &state);
             }
             if is_draining {
                 self.draining.push(number);
             }
-            let end = publisher.lease_end(&state);
-            if !publisher.is_fit() {
+            let wants = port.poll(&state, true);
+            if !wants.is_fit {
                 self.failed.insert(number);
             }
-            let must_finish = is_draining || end == Some(LeaseEnd::Spent);
-            if end == Some(LeaseEnd::Expired) || must_finish && !publisher.has_work() {
+            if wants.end_lease == Some(LeaseEnd::Expired) || wants.end_drain {
                 done.push((number, token));
-            } else if must_finish && !is_draining {
+            } else if wants.end_lease == Some(LeaseEnd::Spent) && !is_draining {
                 // One job has failed and needs a new token. Other jobs on the same share may finish before the token changes.
                 spent.push(number);
             }
@@ -290,10 +290,10 @@ impl ShareViews {
 
     /// The shares whose work keeps failing here.
     fn find_unfit(&mut self) -> Vec<u32> {
-        let publishers = &self.publishers;
+        let (ports, idle) = (&self.ports, &self.idle);
         let is_unfit = |number: &u32| {
-            let publisher = publishers.get(*number as usize);
-            publisher.is_some_and(|(it, _)| !it.is_fit())
+            let port = ports.get(*number as usize);
+            port.is_some_and(|(it, _)| !it.wants(idle).is_fit)
         };
         self.failed.retain(is_unfit);
         self.failed.iter().copied().collect()

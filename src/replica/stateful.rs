@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use super::Shares;
 use super::shares::join_all;
-use crate::leadership::{RouteError, StateGuard, StateRoute, Stateful, Term, Token, activate};
+use crate::leadership::{Term, Token};
+use crate::serving::stateful::{StateGuard, StateRoute, Stateful};
+use crate::serving::{activation::activate, route::RouteError};
 
 /// State that is divided into shares. Each part lives in the memory of its share's owner, and moves with the share.
 ///

@@ -7,7 +7,7 @@ use std::time::Instant;
 use super::TinyRaft;
 use crate::diagnostics::metrics::{ElectionReporter, ServiceLabel};
 use crate::election::Election;
-use crate::leadership::{Jobs, LeadershipTracker};
+use crate::leadership::{port::Port, reports::Jobs};
 use crate::runtime::clock::now;
 use crate::types::id::Id;
 
@@ -51,7 +51,7 @@ impl<I: Id> TinyRaft<I> {
     #[inline]
     pub(super) fn update_metrics(&mut self) -> Option<Instant> {
         let reporter = self.reporter.as_mut()?;
-        reporter.report(&self.election, &self.tracker)
+        reporter.report(&self.election, &self.port)
     }
 }
 
@@ -66,17 +66,13 @@ pub(super) struct NodeReporter<I> {
 
 impl<I: Id> NodeReporter<I> {
     #[inline(never)]
-    fn report(
-        &mut self,
-        election: &Election<I>,
-        tracker: &LeadershipTracker<I>,
-    ) -> Option<Instant> {
+    fn report(&mut self, election: &Election<I>, port: &Port<I>) -> Option<Instant> {
         if *self.has_stopped.get_mut() {
             return None;
         }
         let state = election.state();
         // A sole voter is elected before its vote is saved. If its disk hangs, no job runs, so the alert for no leader must fire.
-        let is_leader = tracker.is_confirmed(state) && state.leads_at(now());
+        let is_leader = port.is_confirmed(state) && state.leads_at(now());
         if std::mem::replace(&mut self.is_leader, is_leader) != is_leader {
             self.election.make_due();
         }

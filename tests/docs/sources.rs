@@ -124,13 +124,26 @@ fn paths(module: &str, code: &str) -> Vec<String> {
     found.filter(|it| !it.is_empty()).map(resolve).collect()
 }
 
-/// The top-level modules in the picture of the architecture, from the lowest to the highest.
-fn layers() -> Vec<String> {
+/// The modules in one picture of the architecture, from the lowest to the highest.
+fn picture(index: usize) -> Vec<String> {
     let page = "src/guide/contributing/architecture.md";
-    let picture = support::pages::snippets(page, "text").remove(0);
+    let pictures = support::pages::snippets(page, "text").into_iter();
+    let mut pictures = pictures.filter(|it| it.lines().all(|row| row.contains('│')));
+    let picture = pictures.nth(index).expect("a picture of layers");
     let rows = picture.lines().rev().filter_map(|it| it.split('│').nth(1));
     let modules = rows.flat_map(str::split_whitespace);
     modules.map(str::to_owned).collect()
+}
+
+/// The top-level modules, with `leadership` replaced by its parts.
+fn layers() -> Vec<String> {
+    let parts = || picture(1).into_iter().map(|it| format!("leadership::{it}"));
+    let expand = |module: String| match module == "leadership" {
+        // The module itself re-exports from all its parts.
+        true => parts().chain([module]).collect(),
+        false => vec![module],
+    };
+    picture(0).into_iter().flat_map(expand).collect()
 }
 
 /// The rules that the code of this module breaks.
@@ -176,6 +189,20 @@ fn the_cores_are_pure_the_driver_has_no_rules_and_imports_point_down() {
 }
 
 #[test]
+fn each_file_of_the_leadership_is_in_a_part_and_fits_400_lines() {
+    let parts = picture(1);
+    for file in files("src/leadership", ".rs") {
+        let path = file.strip_prefix(root().join("src/leadership"));
+        let path = path.expect("found there").with_extension("");
+        assert!(parts.iter().any(|it| path.starts_with(it)), "{file:?}");
+        let text = read(&file);
+        let lines = text.lines().take_while(|it| *it != "#[cfg(test)]");
+        let count = lines.filter(|it| !it.trim().starts_with("///")).count();
+        assert!(count <= 400, "{file:?} has {count} lines");
+    }
+}
+
+#[test]
 fn each_rule_finds_a_planted_violation_wherever_it_stands_in_a_file() {
     let planted = [
         ("election::vote", "fn f() { Instant::now(); }", "pure"),
@@ -185,6 +212,10 @@ fn each_rule_finds_a_planted_violation_wherever_it_stands_in_a_file() {
         ("codec", "use crate::{types::id, replica::Member};", "below"),
         ("codec::frame", "use super::super::raft::Raft;", "below"),
         ("codec", "use crate::Replica;", "below"),
+        ("leadership::lease", "use super::reports::Shared;", "below"),
+        ("leadership::work::run", "use super::super::port;", "below"),
+        ("leadership::views", "use crate::leadership::Term;", "below"),
+        ("leadership::port", "use crate::serving::Serving;", "below"),
         ("unknown", "", "no layer"),
     ];
     let beginnings = [

@@ -36,9 +36,9 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     }
 
     /// Tells the election if this node has become able or unable to do a leader's work.
-    fn update_fitness(&mut self, now: Instant) {
+    fn update_fitness(&mut self, now: Instant, are_jobs_fit: bool) {
         let can_apply = !self.watchdog.hangs() && self.pending.foreign_state.is_none();
-        if let Some(command) = self.fitness.update(can_apply && self.publisher.is_fit()) {
+        if let Some(command) = self.fitness.update(can_apply && are_jobs_fit) {
             // Only a stopped node returns an error, and it does not lead.
             let _ = self.core.command(now, command);
         }
@@ -50,7 +50,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     pub(crate) fn watch_state_machine(&mut self, failed: oneshot::Receiver<String>) {
         self.state_machine = Some(failed);
         self.pending.ready_term = Some(0);
-        self.publisher.set_ready_term(0);
+        self.port.set_ready_term(0);
     }
 
     /// Returns whether the log is no longer applied.
@@ -201,7 +201,8 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
         if self.has_failed_state_machine(cx) {
             return;
         }
-        if let Some(why) = self.publisher.lease_end(self.core.state()) {
+        let wants = self.port.poll(self.core.state(), self.sink.is_open());
+        if let Some(why) = wants.end_lease {
             self.core.end_lease(now, why);
         }
         if self.core.poll_timeout().is_some_and(|at| at <= now) {
@@ -213,10 +214,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             let is_writing = self.flusher.unflushed_since().is_some();
             self.stuck.check(now, &mut self.core, is_writing);
         }
-        self.update_fitness(now);
-        if self.sink.is_open() {
-            self.publisher.report_dead_consumers();
-        }
+        self.update_fitness(now, wants.is_fit);
         self.accept_requests(now, cx);
         let had_room = self.pending.has_room();
         let result = self.drive_store(now, cx);
@@ -230,12 +228,12 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
             true => 0,
             false => self.pending.ready_term.unwrap_or(u64::MAX),
         };
-        self.publisher.set_ready_term(ready_term);
+        self.port.set_ready_term(ready_term);
         if !had_room && self.pending.has_room() {
             // Requests may still wait in the channel. It was not polled until `Pending`, so it will not wake this task.
             cx.waker().wake_by_ref();
         }
-        self.publisher.update(self.core.state());
+        self.port.update(self.core.state());
         self.watch_drain();
         if let Err(error) = result {
             let is_fatal = !matches!(error, LogStoreError::Full(_));

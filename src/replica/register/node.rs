@@ -18,7 +18,7 @@ use futures_sink::Sink;
 use super::RegisterMessage;
 use super::client::Client;
 use super::exit_proof::ExitWatch;
-use crate::leadership::{ExpiryNotice, Leadership, LeadershipTracker};
+use crate::leadership::{Leadership, port::Port};
 use crate::node::contract::Node;
 use crate::node::sink_state::{SinkState, log_rejected};
 use crate::node::stop_on::StopOn;
@@ -30,6 +30,7 @@ use crate::replica::shares::ShareViews;
 use crate::replica::watermark::{WatermarkHandle, Watermarks};
 use crate::replica::{ReplicaConfig, ReplicaError, Schedule, Shares, service};
 use crate::runtime::clock::{Alarm, date_token, now};
+use crate::serving::expiry::ExpiryNotice;
 use crate::transport::driver::over::Over;
 use crate::types::error::Error;
 use crate::types::id::NodeId;
@@ -111,7 +112,7 @@ pub struct RegisterNode {
     state_built_from: Option<(u64, bool)>,
     /// The last contacts that the stream has returned.
     contacts: Contacts<ReplicaId>,
-    tracker: LeadershipTracker<NodeId>,
+    port: Port<NodeId>,
     leadership: Leadership,
     /// The last value that the election was given.
     is_job_fit: bool,
@@ -176,11 +177,12 @@ impl RegisterNode {
         election.set_min_promise(min_promise);
 
         let state = drive::node_state(&election, false);
-        let tracker = LeadershipTracker::new(settings.promise, settings.drain_timeout, None);
-        let leadership = tracker.view(&state);
+        let port = Port::new(settings.promise, Some(settings.drain_timeout));
+        let leadership = port.view(&state);
         service::name_jobs(&leadership, config.service_name());
         let _ = leadership.jobs().drain_timeout.set(config.drain_timeout);
-        let _ = leadership.jobs().expiry_notice.set(ExpiryNotice {
+        let notices = &leadership.jobs().serving().notices;
+        let _ = notices.longest.set(ExpiryNotice {
             // More than half of a promise has passed by then, so one lost heartbeat holds no request.
             silence: min_promise * 2 / 5,
             // The guide allows a save a quarter of the drain timeout. A brief outage must not reach the notice, even with a short lifetime.
@@ -206,7 +208,7 @@ impl RegisterNode {
             has_new_state: true,
             state_built_from: None,
             contacts: Contacts::default(),
-            tracker,
+            port,
             leadership,
             is_job_fit: true,
             run_blocker: None,

@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::log::{self, CutOff, Log};
 use super::{Sources, millis};
-use crate::leadership::{BRIEF_RUN, InProgress, Outcome, Term};
+use crate::leadership::reports::{BRIEF_RUN, InProgress};
+use crate::leadership::{Term, work::runs::Outcome};
 
 use crate::register_election::timetable::{Moment, Step, Timetable};
 

@@ -52,7 +52,7 @@ impl RegisterNode {
         self.drain.take_if(|it| it.token != token);
         let drain = self.drain.get_or_insert_with(|| {
             // This comes before the check below, so that a run either counts there or sees that it must not begin.
-            self.tracker.end_schedules(token);
+            self.port.end_schedules(token);
             Drain {
                 token,
                 tell_by: time + limit / 4 * 3,

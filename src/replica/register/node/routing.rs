@@ -9,7 +9,7 @@ use crate::runtime::clock::now;
 impl RegisterNode {
     /// Call it before each poll.
     pub(in crate::replica::register) fn take_requests(&mut self) {
-        let directory = &self.leadership.jobs().directory;
+        let directory = &self.leadership.jobs().serving().directory;
         if directory.take_requests() {
             self.election.on_request(now());
         }
@@ -39,7 +39,7 @@ impl RegisterNode {
         let ((hints, revision), is_unanswered) = (owners.hints(), owners.is_unanswered());
         if owners.is_subscribed() && *shown != (revision, is_unanswered) {
             *shown = (revision, is_unanswered);
-            let directory = &self.leadership.jobs().directory;
+            let directory = &self.leadership.jobs().serving().directory;
             let is_other_division =
                 !hints.is_empty() && hints.len() != self.settings.shares as usize;
             directory.set_owners(hints, is_unanswered, is_other_division);

@@ -1,0 +1,12 @@
+//! Terms, and the runs of a job.
+
+mod activity;
+mod attempt;
+mod each;
+pub(crate) mod job_log;
+mod retries;
+mod run;
+pub(crate) mod runs;
+pub(crate) mod term;
+pub(crate) mod terms;
+mod unsupervised;

@@ -1,0 +1,138 @@
+//! [`Terms`]: the terms of leadership as a stream.
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_core::{FusedStream, Stream};
+
+use super::runs::Runs;
+use super::term::Term;
+use super::unsupervised::Hold;
+use crate::leadership::views::Leadership;
+use crate::types::id::{Id, NodeId};
+
+impl<I: Id> Leadership<I> {
+    /// Returns a stream that yields a [`Term`] each time this node becomes the leader or gets a new token.
+    ///
+    /// **Prefer [`each`](Self::each) unless you need a stream**, as in a `select!` loop or in `poll_next`. Unlike `each`, a stream cannot
+    /// cancel your work when the lease is lost, enforce [`set_round_timeout`](Term::set_round_timeout), or retry work that fails.
+    ///
+    /// With [`Term::gate`], it makes one stream of items for all leaderships:
+    ///
+    /// ```
+    /// use futures::prelude::*;
+    /// use streamraft::ManualLeadership;
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)] async fn main() {
+    /// # let subscribe = || stream::repeat("book");
+    /// let manual = ManualLeadership::new();
+    /// let mut orders = manual.leadership().terms().flat_map(|term| term.gate(subscribe()));
+    /// for _ in 0..2 {
+    ///     let token = manual.grant();
+    ///     let (term, order) = orders.next().await.unwrap();
+    ///     assert_eq!((term.token(), order), (token, "book"));
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// Behind `flat_map`, nothing marks the end of a term. So put `chunks`, `peekable`, `timeout` and `throttle` inside the closure, and let
+    /// buffered or concurrent work keep its `Term`. The guide has [more about streams](crate::guide::leadership#consume-a-stream).
+    ///
+    /// # Panics
+    /// Like a timer, the stream panics if it has to wait outside a tokio runtime that has time enabled.
+    #[track_caller]
+    pub fn terms(&self) -> Terms<I> {
+        let first = next_term(Consumer(Runs::new(self, false)), None);
+        Terms {
+            next: Some(Box::pin(first)),
+        }
+    }
+}
+
+/// A stream of one node's terms of leadership. Created by [`Leadership::terms`].
+///
+/// - **Order.** Tokens increase, and each one is yielded at most once. A term that is already ending when you poll is skipped. The stream
+///   ends when the node is dropped.
+/// - **Handovers.** A planned handover waits, up to [`drain_timeout`](crate::Config::drain_timeout), until you have dropped every `Term`
+///   and have polled this stream again or dropped it. The log warns if the lease ends before that. It also warns if you poll
+///   again and drop every `Term` while the term is not ending, because the leader then has no work.
+/// - **Dropping.** If this stream and its last `Term` are dropped while the term is not ending, the node keeps leading without work,
+///   and warns once. A node that stops right afterwards stays quiet, but stop a node of groups before its consumers. If a panic drops the
+///   stream, even one that is caught, the node also becomes unfit, as it does when the work of [`each`](Leadership::each) panics. It
+///   can lead again after a minute, so end the process or start another consumer.
+/// - **Wakeups.** A new term and the drop of the node wake the task that polled last.
+/// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing a term.
+#[must_use = "streams do nothing unless polled"]
+pub struct Terms<I = NodeId> {
+    /// `None` once the stream has ended.
+    next: Option<NextTerm<I>>,
+}
+
+type NextTerm<I> = Pin<Box<dyn Future<Output = Option<Begun<I>>> + Send + Sync>>;
+
+/// A term, and the state from which the stream continues after it.
+struct Begun<I> {
+    term: Term<I>,
+    consumer: Consumer<I>,
+    hold: Hold,
+}
+
+/// Lives as long as the stream, and reports its drop.
+struct Consumer<I>(Runs<I>);
+
+impl<I> Drop for Consumer<I> {
+    fn drop(&mut self) {
+        self.0.abandon();
+    }
+}
+
+/// `previous` is released when this future is first polled, which is when the consumer asks for another term.
+async fn next_term<I: Id>(mut consumer: Consumer<I>, previous: Option<Hold>) -> Option<Begun<I>> {
+    let runs = &mut consumer.0;
+    if let Some(hold) = previous {
+        runs.follow(hold).await;
+    }
+    let term = runs.next().await?;
+    let hold = runs.hand_out(term.token());
+    Some(Begun {
+        term,
+        consumer,
+        hold,
+    })
+}
+
+impl<I: Id> Stream for Terms<I> {
+    type Item = Term<I>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Term<I>>> {
+        let Some(next) = &mut self.next else {
+            return Poll::Ready(None);
+        };
+        let Some(Begun {
+            term,
+            consumer,
+            hold,
+        }) = ready!(next.as_mut().poll(cx))
+        else {
+            self.next = None;
+            return Poll::Ready(None);
+        };
+        self.next = Some(Box::pin(next_term(consumer, Some(hold))));
+        Poll::Ready(Some(term))
+    }
+}
+
+impl<I: Id> FusedStream for Terms<I> {
+    /// Returns `true` once the stream has returned `None`.
+    fn is_terminated(&self) -> bool {
+        self.next.is_none()
+    }
+}
+
+impl<I> fmt::Debug for Terms<I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Terms").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,208 @@
+//! The job behind a [`Stateful`](crate::Stateful): under each token it loads the state, offers it to requests and jobs, and saves it.
+
+use std::error::Error;
+use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::{Either, join, select};
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, timeout};
+
+use super::expiry::Expiry;
+use super::saver::{Saver, Siblings};
+use super::slot::{Entry, Offer, Slot, Usage};
+use super::stateful::Stateful;
+use crate::diagnostics::notices::LineBudget;
+use crate::leadership::reports::DRAIN_TIMEOUT;
+use crate::leadership::work::job_log::{JobLog, log};
+use crate::leadership::work::runs::{Outcome, Runs};
+use crate::leadership::{Leadership, Term, Token};
+use crate::runtime::clock::now;
+use crate::types::id::NodeId;
+
+const LOG_TARGET: &str = "streamraft::leadership::activation";
+
+pub(super) type BoxError = Box<dyn Error + Send + Sync>;
+
+/// A load or a save that takes this long gets a warning, and another one each time that its duration has doubled.
+pub(super) const SLOW_CALL: Duration = Duration::from_secs(10);
+
+#[track_caller]
+pub(crate) fn activate<S, L, V>(
+    view: &Leadership,
+    siblings: Arc<Siblings>,
+    load: L,
+    save: V,
+) -> (Stateful<S>, impl Future<Output = ()> + use<S, L, V>)
+where
+    L: AsyncFn(Token) -> Result<S, BoxError>,
+    V: AsyncFn(Token, &S) -> Result<(), BoxError>,
+{
+    let (mut runs, slot) = (Runs::new(view, true), Arc::<Slot<S>>::default());
+    let keeper = Keeper {
+        log: runs.log(),
+        view: view.clone(),
+        slot: Arc::clone(&slot),
+        siblings,
+    };
+    let job = async move {
+        while let Some(term) = runs.next().await {
+            let token = term.token();
+            let is_open = || keeper.view.admitted_token() == Some(token);
+            keeper.slot.has_refused.store(false, Ordering::Relaxed);
+            keeper.attempt(&mut runs, term, &load, &save).await;
+            // The load has failed. The renewal closes the token at once, unless it has to wait for a scheduled run.
+            if is_open() {
+                let retries = async {
+                    while is_open() {
+                        let term = runs.begin(token);
+                        keeper.attempt(&mut runs, term, &load, &save).await;
+                    }
+                };
+                join(keeper.renew(token), retries).await;
+            }
+        }
+    };
+    let view = view.clone();
+    (Stateful { view, slot }, job)
+}
+
+/// Loads, offers and saves one state.
+pub(super) struct Keeper<S> {
+    pub(super) log: JobLog,
+    pub(super) view: Leadership,
+    pub(super) slot: Arc<Slot<S>>,
+    pub(super) siblings: Arc<Siblings>,
+}
+
+impl<S> Keeper<S> {
+    /// Returns when the token has ended, or after the pause that follows a failed load.
+    async fn attempt(
+        &self,
+        runs: &mut Runs<NodeId>,
+        mut term: Term,
+        load: &impl AsyncFn(Token) -> Result<S, BoxError>,
+        save: &impl AsyncFn(Token, &S) -> Result<(), BoxError>,
+    ) {
+        term.mark_keeper();
+        let (log, token) = (&self.log, term.token());
+        let work = Box::pin(async {
+            drop(self.slot.offer.send_replace(Offer::Loading(token)));
+            let _open = Open(&self.slot, token);
+            // Nobody has seen the state before it is loaded, so a handover waits for it only while a job could need it.
+            let unwanted = async {
+                term.ending().await;
+                log.owner().job_terms.idle().await;
+            };
+            let loading = select(Box::pin(unwanted), Box::pin(load(token)));
+            let loading = warn_while(loading, |waited| {
+                log!(warn, log, %token, "the state is still loading after {waited:?}, so its requests are waiting or failing: give `load` a timeout");
+            });
+            let state = match loading.await {
+                Either::Right((Ok(state), _)) => state,
+                Either::Right((Err(error), _)) => return Outcome(Err(error)),
+                Either::Left(_) => {
+                    log!(info, log, %token, "cancelled loading the state, because of a handover");
+                    return Outcome(Ok(()));
+                }
+            };
+            self.serve(term, Arc::new(state), save).await;
+            Outcome(Ok(()))
+        });
+        runs.attempt(token, work).await;
+        self.siblings.report_soon().await;
+    }
+
+    /// Ends the token of a failed load once no scheduled run is in progress, unless a retry succeeds first. A job that was refused
+    /// the state may have given up, so it gets its restart in either case.
+    async fn renew(&self, token: Token) {
+        let mut offers = self.slot.offer.subscribe();
+        let has_recovered = |offer: &Offer<S>| {
+            matches!(offer, Offer::Loaded(..)) && !self.slot.has_refused.load(Ordering::Relaxed)
+        };
+        let recovered = pin!(async { drop(offers.wait_for(has_recovered).await) });
+        // With hundreds of shares in one task, tokio's budget runs out, and the wait would pass for a scheduled run.
+        let blocked = pin!(unconstrained(self.view.scheduled_runs().block()));
+        let first = self.view.until_lost(token, select(recovered, blocked));
+        if let Some(Either::Right((_blocked, _))) = first.await {
+            self.view.end_token(token).await;
+        }
+    }
+
+    async fn serve(
+        &self,
+        term: Term,
+        state: Arc<S>,
+        save: &impl AsyncFn(Token, &S) -> Result<(), BoxError>,
+    ) {
+        term.report_itself();
+        let (token, usage) = (term.token(), Usage::default());
+        let mut saver = Saver::new(self, &term, &state, &usage);
+        let offer = Offer::Loaded(token, Arc::clone(&state), usage.clone());
+        drop(self.slot.offer.send_replace(offer));
+        let mut ending_since = Instant::now();
+        if !term.is_ending() {
+            // This runs beside the saves, so that a slow one delays neither holding the requests nor releasing them.
+            let admit = async {
+                let admit = self.admit_requests(token, &state, &usage);
+                select(pin!(term.watch_ending()), pin!(admit)).await;
+                drop(self.slot.entry.send_replace(None));
+                ending_since = Instant::now();
+            };
+            join(admit, saver.save_until_ending(save)).await;
+        }
+        saver.save_last_changes(ending_since, save).await;
+    }
+
+    /// Offers the state to requests, except while the lease is about to end. A request that began then could change the state after its last save.
+    async fn admit_requests(&self, token: Token, state: &Arc<S>, usage: &Usage) {
+        let (log, entry, expiry) = (&self.log, &self.slot.entry, Expiry::new(&self.view, token));
+        let (mut entries, mut lines) = (entry.subscribe(), LineBudget::default());
+        expiry.averted().await;
+        loop {
+            drop(entry.send_replace(Some(Entry::new(token, state, usage))));
+            let withdrawn = async { drop(entries.wait_for(Option::is_none).await) };
+            select(pin!(expiry.near()), pin!(withdrawn)).await;
+            drop(entry.send_replace(None));
+            // With a slow witness, the lease runs low at each renewal.
+            let left = expiry.time_left().filter(|_| lines.take(now()).is_ok());
+            if let Some(left) = left {
+                log!(info, log, %token, "the lease ends in {left:.1?} unless it is renewed, so new requests wait, and the state is saved if it has changed");
+            }
+            expiry.averted().await;
+            if left.is_some() {
+                log!(info, log, %token, "the lease was renewed, so the state serves requests again");
+            }
+        }
+    }
+}
+
+/// Awaits a load or a save, and warns for as long as it is slow.
+pub(super) async fn warn_while<F: Future>(work: F, warn: impl Fn(Duration)) -> F::Output {
+    let (mut work, mut waited, mut pause) = (pin!(work), Duration::ZERO, SLOW_CALL);
+    loop {
+        if let Ok(output) = timeout(pause, work.as_mut()).await {
+            return output;
+        }
+        waited += pause;
+        warn(waited);
+        pause = waited;
+    }
+}
+
+/// How long a handover waits for guards before the early save, and a job for a load. The other half is left for the last save.
+pub(super) fn patience(drain_timeout: Option<Duration>) -> Duration {
+    drain_timeout.unwrap_or(DRAIN_TIMEOUT) / 2
+}
+
+/// Closes the slot however the load ends. A scheduled run that kept waiting for a failed load would keep this replica from handing over.
+struct Open<'a, S>(&'a Slot<S>, Token);
+
+impl<S> Drop for Open<'_, S> {
+    fn drop(&mut self) {
+        self.0.close(self.1);
+    }
+}

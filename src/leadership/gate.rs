@@ -55,14 +55,14 @@ impl<I: Id> Term<I> {
     /// **The end of a gate does not mean that its input is exhausted.** If the work must be complete, as in a scheduled run, check
     /// [`is_ending`](Self::is_ending) afterwards, and do not report success if it returns `true`.
     ///
-    /// Waiting for an item does not end a round. If you handle one item at a time, call [`set_round_timeout`](Self::set_round_timeout) on
-    /// that item's `Term`. Limit concurrent items with `tokio::time::timeout`.
+    /// To limit the time for an item, call [`set_round_timeout`](Self::set_round_timeout) on that item's `Term`, and keep that `Term` until
+    /// the item is done. A limit on the job's own `Term` would also count the time in which the gate waits.
     ///
     /// # Panics
     /// Like a timer, the gate panics if it has to wait outside a tokio runtime that has time enabled.
     pub fn gate<S: Stream>(&self, stream: S) -> Gate<S, I> {
         let (leadership, token) = (self.leadership(), self.token());
-        let signal = self.hold_until_ending();
+        let signal = self.gate_signal();
         // The signal alone would miss a lease that expires while nobody polls the node.
         let ending = Box::pin(async move {
             leadership.until_lost(token, signal).await;

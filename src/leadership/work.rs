@@ -5,6 +5,7 @@ mod attempt;
 mod each;
 pub(crate) mod job_log;
 mod retries;
+mod rounds;
 mod run;
 pub(crate) mod runs;
 pub(crate) mod term;

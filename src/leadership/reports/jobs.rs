@@ -52,7 +52,7 @@ impl Jobs {
             for (reason, is_counted) in [
                 ("error", matches!(failure, Some(Failure::Error(_)))),
                 ("panic", matches!(failure, Some(Failure::Panic(_)))),
-                ("timeout", matches!(failure, Some(Failure::Timeout(_)))),
+                ("timeout", matches!(failure, Some(Failure::Timeout { .. }))),
             ] {
                 let mut labels = service.with_reason(reason);
                 // Not `job`, which Prometheus uses for the scraped service.
@@ -125,7 +125,11 @@ impl Drop for Returned<'_> {
 pub(crate) enum Failure {
     Error(Box<dyn Error + Send + Sync>),
     Panic(Box<dyn Any + Send>),
-    Timeout(Duration),
+    Timeout {
+        limit: Duration,
+        /// The limit has also counted the time in which a gate waited for an item.
+        covers_gate: bool,
+    },
 }
 
 impl Failure {
@@ -138,7 +142,15 @@ impl Failure {
                 // Quoted, because a panic often repeats the bad message that has caused it.
                 format!("it panicked: {:?}", text.unwrap_or("no text")).into()
             }
-            Self::Timeout(limit) => format!("it took longer than its timeout of {limit:?}").into(),
+            Self::Timeout { limit, covers_gate } => {
+                let hint = match covers_gate {
+                    true => {
+                        ", which includes the time that its gate waits for items: call `set_round_timeout` on each item's `Term` instead"
+                    }
+                    false => "",
+                };
+                format!("it took longer than its timeout of {limit:?}{hint}").into()
+            }
         }
     }
 }

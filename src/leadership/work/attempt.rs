@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::rounds::FOREVER;
 use super::runs::{Outcome, drop_caught, supervise};
-use super::term::{FOREVER, Term, await_ending};
+use super::term::{Term, await_ending};
 use crate::leadership::reports::Failure;
 use crate::leadership::views::Leadership;
 use crate::types::id::Id;
@@ -137,7 +138,8 @@ impl<I: Id> Term<I> {
                 .attempt
                 .has_timed_out
                 .store(true, Ordering::Relaxed);
-            limit
+            let covers_gate = false;
+            Failure::Timeout { limit, covers_gate }
         };
         let mut work = Box::pin(async { work.await.0.err().map(Failure::Error) });
         let failure = supervise(work.as_mut(), overdue).await;

@@ -2,13 +2,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
-
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
 
 use super::activity::Activity;
 use super::attempt::Attempt;
+use super::rounds::Rounds;
 use super::unsupervised::{Departure, Unsupervised};
 use crate::leadership::reports::{Busy, Shared};
 
@@ -23,8 +20,7 @@ pub(super) struct Run {
     pub(super) terms: Busy,
     /// The threads on which it does blocking work.
     pub(super) threads: Busy,
-    /// The end of the time for the present round, and its length.
-    pub(super) round: watch::Sender<Option<(Instant, Duration)>>,
+    pub(super) rounds: Rounds,
     /// The work counts like a `Term`, or has ended.
     is_held: AtomicBool,
     pub(super) is_scheduled: AtomicBool,
@@ -63,21 +59,6 @@ impl Run {
     pub(super) fn warn_if_outlived(&self, shared: &Shared) {
         if let Some(unsupervised) = self.unsupervised.get() {
             unsupervised.warn_if_outlived(shared);
-        }
-    }
-
-    /// Waits until a round has taken too long, and returns its limit.
-    pub(super) async fn overdue(&self) -> Duration {
-        let mut rounds = self.round.subscribe();
-        loop {
-            let round = *rounds.borrow_and_update();
-            let Some((end, limit)) = round else {
-                let _ = rounds.changed().await;
-                continue;
-            };
-            if timeout_at(end, rounds.changed()).await.is_err() {
-                return limit;
-            }
         }
     }
 }

@@ -185,7 +185,7 @@ impl<I: Id> Runs<I> {
                     has_progress |= polled.is_pending() && self.last.activity.has_progress();
                     polled
                 }));
-                let failed = supervise(sampled, self.last.overdue());
+                let failed = supervise(sampled, self.last.rounds.overdue());
                 self.leadership.until_lost(token, failed).await
             };
             if failure.is_some() {
@@ -284,7 +284,7 @@ impl<I: Id> Runs<I> {
                 log!(warn, self.log, %token, "a panic has ended the job for good: use `try_each` to retry it");
                 resume_unwind(panic)
             }
-            Failure::Timeout(_) => true,
+            Failure::Timeout { .. } => true,
             Failure::Error(_) | Failure::Panic(_) => false,
         };
         let Verdict {
@@ -380,17 +380,17 @@ async fn await_scheduled_runs(log: &JobLog) -> Blocked<'_> {
     }
 }
 
-/// Runs work until it returns or panics, or until `overdue` resolves with the limit that the work has exceeded.
+/// Runs work until it returns or panics, or until `overdue` resolves.
 pub(super) async fn supervise<T>(
     mut work: Pin<&mut impl Future<Output = T>>,
-    overdue: impl Future<Output = Duration>,
+    overdue: impl Future<Output = Failure>,
 ) -> Result<T, Failure> {
     // Work that loops forever may use up tokio's budget in each poll. After that, no timer would fire.
     let mut overdue = pin!(unconstrained(overdue));
     poll_fn(
         |cx| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx))) {
             Ok(Poll::Ready(output)) => Poll::Ready(Ok(output)),
-            Ok(Poll::Pending) => overdue.as_mut().poll(cx).map(Failure::Timeout).map(Err),
+            Ok(Poll::Pending) => overdue.as_mut().poll(cx).map(Err),
             Err(panic) => Poll::Ready(Err(Failure::Panic(panic))),
         },
     )

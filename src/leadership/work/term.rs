@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::activity::Step;
+use super::rounds::{FOREVER, Limit};
 use super::run::Run;
 use crate::leadership::lease::Token;
 use crate::leadership::reports::{Jobs, Shared};
@@ -21,9 +22,6 @@ use crate::runtime::blocking::Worker;
 use crate::runtime::clock::now;
 use crate::types::id::{Id, NodeId};
 use crate::types::state::NodeState;
-
-/// A century, for periods that no clock can measure.
-pub(super) const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// One term of leadership, as seen by the work that runs in it. [`Leadership::each`] passes it to your work, and
 /// [`Leadership::terms`] yields it.
@@ -39,7 +37,7 @@ pub struct Term<I = NodeId> {
     pub(super) states: watch::Receiver<NodeState<I>>,
     /// When `tick` returns next.
     next: Option<Instant>,
-    round_timeout: Option<Duration>,
+    round_timeout: Option<Limit>,
     pub(super) run: Arc<Run>,
     /// For blocking work: gone when nobody waits for its result any more.
     caller: Option<Weak<()>>,
@@ -96,7 +94,7 @@ impl<I: Id> Term<I> {
     }
 
     async fn pause_until_ending(&mut self) {
-        let _break = self.round_timeout.map(|it| Break::new(&self.run, it));
+        let _pause = (self.round_timeout.as_mut()).map(|it| self.run.rounds.pause(it));
         await_ending(
             self.token,
             self.run.is_scheduled(),
@@ -126,10 +124,13 @@ impl<I: Id> Term<I> {
         self.hold_until_ending()
     }
 
-    /// Like [`shutdown_signal`](Self::shutdown_signal), for work that shows its own progress.
-    pub(crate) fn hold_until_ending(
-        &self,
-    ) -> impl Future<Output = ()> + Send + Sync + 'static + use<I> {
+    /// Like [`shutdown_signal`](Self::shutdown_signal), for a gate, which shows its own progress.
+    pub(crate) fn gate_signal(&self) -> impl Future<Output = ()> + Send + Sync + 'static + use<I> {
+        self.run.rounds.on_gate();
+        self.hold_until_ending()
+    }
+
+    fn hold_until_ending(&self) -> impl Future<Output = ()> + Send + Sync + 'static + use<I> {
         self.run.hold(&self.shared);
         // No `Term`: a library may keep this future after the work has ended, and each later handover would wait for it.
         let (token, run) = (self.token, Arc::downgrade(&self.run));
@@ -194,7 +195,9 @@ impl<I: Id> Term<I> {
     ///
     /// A round starts with this call, and again after each [`tick`](Self::tick) or [`ending`](Self::ending). Time spent
     /// waiting in those two methods does not count. Work that uses neither should call this method again after each
-    /// step. The limit is removed when this `Term` is dropped. Set it on only one `Term` per run.
+    /// step. The limit is removed when this `Term` is dropped. Each `Term` has its own limit, and the earliest one counts.
+    ///
+    /// Waiting for a [gate](Self::gate) does not end a round, so set the limit on each item's `Term` instead of the job's.
     ///
     /// A future that runs concurrently with `tick` or `ending` in a `select!` is not limited, so do the work in the
     /// body of a branch.
@@ -208,8 +211,9 @@ impl<I: Id> Term<I> {
             unsupervised.warn_of_round_timeout();
         }
         self.run.activity.on_step(Step::SetRoundTimeout);
-        self.round_timeout = Some(limit);
-        drop(Break::new(&self.run, limit));
+        self.end_round();
+        let limit = Limit::new(limit, !self.has_item && self.caller.is_none());
+        drop(self.run.rounds.pause(self.round_timeout.insert(limit)));
     }
 
     /// Returns `true` if the work should finish now: a handover is planned, leadership was lost, the node was dropped,
@@ -364,24 +368,6 @@ pub(super) async fn await_ending<I: Id>(
     let _ = states.wait_for(is_over).await;
 }
 
-/// The time between two rounds. The next round begins when this value is dropped, even if that cancels a wait.
-struct Break<'a>(&'a Run, Duration);
-
-impl<'a> Break<'a> {
-    fn new(run: &'a Run, limit: Duration) -> Self {
-        run.round.send_replace(None);
-        Self(run, limit)
-    }
-}
-
-impl Drop for Break<'_> {
-    fn drop(&mut self) {
-        let Self(run, limit) = *self;
-        run.round
-            .send_replace(Some((Instant::now() + limit.min(FOREVER), limit)));
-    }
-}
-
 /// Blocking work that has not ended.
 struct Thread {
     run: Arc<Run>,
@@ -419,11 +405,17 @@ async fn yield_now() {
     .await;
 }
 
+impl<I> Term<I> {
+    fn end_round(&mut self) {
+        if let Some(limit) = &mut self.round_timeout {
+            self.run.rounds.end(limit);
+        }
+    }
+}
+
 impl<I> Drop for Term<I> {
     fn drop(&mut self) {
-        if self.round_timeout.is_some() {
-            self.run.round.send_replace(None);
-        }
+        self.end_round();
         if self.has_item {
             self.run.activity.on_progress();
         }

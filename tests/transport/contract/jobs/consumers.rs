@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::prelude::*;
-use streamraft::{Id, Leadership};
+use streamraft::{Id, Leadership, Term};
 use tokio::time::sleep;
 
 use super::cluster::{MINUTE, SECOND, Setup};
@@ -166,4 +166,32 @@ pub(super) async fn an_input_that_ends_is_reported_once<I: Id>(setup: Setup<I>) 
     sleep(5 * SECOND).await;
     cluster.assert_warnings(&["the job has returned"]);
     assert!(!cluster.has_moved());
+}
+
+pub(super) async fn an_item_that_hangs_among_others_times_out<I: Id>(setup: Setup<I>) {
+    let cluster = setup.start().await;
+    tokio::spawn(cluster.first_view().each(async |term| {
+        let ship = async |(mut term, order): (Term<I>, u32)| {
+            // Neither a later limit nor the end of another item may replace the earliest limit.
+            term.set_round_timeout(if order == 3 { 3 * SECOND } else { MINUTE });
+            sleep(if order == 3 { MINUTE } else { SECOND / 2 }).await;
+            drop(term);
+        };
+        term.gate(orders()).for_each_concurrent(8, ship).await;
+    }));
+    sleep(3 * SECOND).await;
+    cluster.assert_warnings(&[]);
+    sleep(SECOND).await;
+    cluster.assert_warnings(&["longer than its timeout of 3s failures"]);
+}
+
+pub(super) async fn a_limit_on_the_term_of_a_waiting_gate_is_explained<I: Id>(setup: Setup<I>) {
+    let cluster = setup.start().await;
+    tokio::spawn(cluster.first_view().each(async |mut term| {
+        term.set_round_timeout(3 * SECOND);
+        let idle = orders().take(2).chain(stream::pending());
+        term.gate(idle).count().await;
+    }));
+    sleep(4 * SECOND).await;
+    cluster.assert_warnings(&["its gate waits for items: call `set_round_timeout` on each item"]);
 }

@@ -64,6 +64,8 @@ table! {
         consumers::a_consumer_that_ends_with_its_node_is_not_reported: ANY,
         consumers::a_term_that_outlives_its_stream_is_reported_when_it_is_dropped: ONE,
         consumers::an_input_that_ends_is_reported_once: ONE,
+        consumers::an_item_that_hangs_among_others_times_out: ONE,
+        consumers::a_limit_on_the_term_of_a_waiting_gate_is_explained: ONE,
         handovers::a_handover_waits_for_the_round_in_progress: ONE,
         handovers::a_handover_waits_for_the_items_of_a_gate: ONE,
         handovers::a_handover_cancels_a_job_after_the_drain_timeout: ONE,

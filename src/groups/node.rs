@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use futures_core::{FusedStream, Stream};
 use futures_sink::Sink;
@@ -74,6 +75,8 @@ pub struct Groups<K, I = NodeId> {
     ports: HashMap<K, Port<I>>,
     /// The lease of a group must end, as its views know.
     must_end: Arc<AtomicBool>,
+    /// When to poll the ports even if `must_end` is not raised.
+    poll_ports_at: Option<Instant>,
     /// The group whose state was emitted last, until the owner polls again.
     unconfirmed: Option<K>,
     leaderless: Leaderless<K>,
@@ -95,6 +98,7 @@ impl<K: Id, I: Id> Groups<K, I> {
             alarm: Alarm::default(),
             ports: HashMap::new(),
             must_end: Arc::default(),
+            poll_ports_at: None,
             unconfirmed: None,
             leaderless: Leaderless::new(OutageLog::new(config)),
             has_ended: false,
@@ -150,7 +154,7 @@ impl<K: Id, I: Id> Groups<K, I> {
     pub fn leadership(&mut self, key: &K) -> Option<Leadership<I>> {
         let state = self.elections.watch(key)?;
         let port = self.ports.entry(key.clone()).or_insert_with(|| {
-            let mut port = Port::new(self.elections.lease_span(), Some(std::time::Duration::ZERO));
+            let mut port = Port::new(self.elections.lease_span(), Some(Duration::ZERO));
             if !self.elections.has_news(key) {
                 port.emit(&state);
                 if self.unconfirmed.as_ref() != Some(key) {
@@ -302,12 +306,17 @@ impl<K: Id, I: Id> Groups<K, I> {
 
     /// Ends the leases that must end, as their views know, and reports their dead consumers.
     fn end_leases(&mut self) {
-        if !self.must_end.swap(false, Ordering::AcqRel) {
+        let is_due = self.poll_ports_at.take_if(|at| *at <= now()).is_some();
+        if !self.must_end.swap(false, Ordering::AcqRel) && !is_due {
             return;
         }
         for (key, port) in &self.ports {
-            let state = self.elections.state(key);
-            if let Some(why) = state.and_then(|state| port.poll(&state, true).end_lease) {
+            let Some(state) = self.elections.state(key) else {
+                continue;
+            };
+            let wants = port.poll(&state, !self.elections.is_stopped());
+            self.poll_ports_at = self.poll_ports_at.into_iter().chain(wants.poll_at).min();
+            if let Some(why) = wants.end_lease {
                 self.elections.end_lease(now(), key, why);
             }
         }

@@ -46,6 +46,8 @@ pub(crate) struct Wants {
     /// Whether the jobs let this node lead. A handover would cut off the scheduled runs in progress, so a failing job gets its move
     /// only after them.
     pub(crate) is_fit: bool,
+    /// When to poll again, for a driver that does not poll with every heartbeat.
+    pub(crate) poll_at: Option<Instant>,
 }
 
 impl<I: Id> Port<I> {
@@ -115,14 +117,14 @@ impl<I: Id> Port<I> {
     /// Logs what the work has reported, unless the node was told to stop, and returns what the work wants.
     #[inline]
     pub(crate) fn poll(&self, state: &NodeState<I>, is_running: bool) -> Wants {
+        let mut wants = self.wants(state);
         if let Some(Publisher { shared, .. }) = self.publisher.get()
             && let Some(owner) = shared.try_owner()
-            && is_running
-            && owner.dead_consumers.is_pending()
+            && owner.dead_consumers.has_notices()
         {
-            owner.dead_consumers.report(shared);
+            wants.poll_at = owner.dead_consumers.report(shared, is_running);
         }
-        self.wants(state)
+        wants
     }
 
     /// Asks again, for a driver whose state has changed since it has polled.
@@ -143,6 +145,7 @@ impl<I: Id> Port<I> {
             end_drain: is_ending && !self.has_work(),
             has_failing_job,
             is_fit,
+            poll_at: None,
         }
     }
 

@@ -98,11 +98,6 @@ impl Shared {
         Some(Token(term)).filter(|token| !self.drain.is_spent(*token))
     }
 
-    /// Whether the lease with this token holds, and its work has never been told to finish.
-    pub(super) fn is_undisturbed(&self, token: Token) -> bool {
-        !self.drain.may_have_begun(token) && self.token_at(now()) == Some(token)
-    }
-
     /// A job cannot do its work on this node, and will hardly be able to for this long.
     pub(super) fn set_unfit_for(&self, time: Duration) {
         self.fitness.set_unfit_for(time);

@@ -187,7 +187,7 @@ impl ShareViews {
     }
 
     /// Publishes what this replica owns, and tells the election what the work has done. Returns `false` if neither had any news.
-    pub(super) fn sync(&mut self, election: &mut Election<ReplicaId>) -> bool {
+    pub(super) fn sync(&mut self, election: &mut Election<ReplicaId>, is_running: bool) -> bool {
         // Work that starts on 10,000 shares wakes the node thousands of times, and each `update` visits every share.
         if self.revision == election.revision() && !self.has_news_of_work() {
             return false;
@@ -199,16 +199,13 @@ impl ShareViews {
             let left = end.saturating_duration_since(now());
             self.jobs.serving().notices.on_share_renewal(left);
         }
-        let owned = election.shares();
-        let (done, spent) =
-            self.update(
-                owned.map(|(number, token, lease_end, is_draining)| OwnedShare {
-                    number,
-                    token,
-                    lease_end,
-                    is_draining,
-                }),
-            );
+        let owned = (election.shares()).map(|(number, token, lease_end, is_draining)| OwnedShare {
+            number,
+            token,
+            lease_end,
+            is_draining,
+        });
+        let (done, spent) = self.update(owned, is_running);
         let unfit = self.find_unfit();
         if self.unfit != unfit {
             self.unfit.clone_from(&unfit);
@@ -243,7 +240,11 @@ impl ShareViews {
 
     /// Publishes the shares in `owned`, which is sorted by number. Returns the shares whose work has finished, and those whose work must
     /// finish because it needs another token.
-    fn update(&mut self, owned: impl Iterator<Item = OwnedShare>) -> (Vec<(u32, u64)>, Vec<u32>) {
+    fn update(
+        &mut self,
+        owned: impl Iterator<Item = OwnedShare>,
+        is_running: bool,
+    ) -> (Vec<(u32, u64)>, Vec<u32>) {
         let (mut done, mut spent) = (Vec::new(), Vec::new());
         self.must_end.store(false, Ordering::Release);
         self.draining.clear();
@@ -254,6 +255,7 @@ impl ShareViews {
             let Some(share) = owned.next_if(|it| it.number == number) else {
                 if before.take().is_some() {
                     port.show(self.idle.clone(), &self.idle);
+                    let _ = port.poll(&self.idle, is_running);
                 }
                 continue;
             };
@@ -274,7 +276,7 @@ impl ShareViews {
             if is_draining {
                 self.draining.push(number);
             }
-            let wants = port.poll(&state, true);
+            let wants = port.poll(&state, is_running);
             if !wants.is_fit {
                 self.failed.insert(number);
             }

@@ -268,13 +268,15 @@ fn retry_while_in_use(operation: impl Fn() -> io::Result<()>) -> io::Result<()> 
 mod tests {
     #![expect(clippy::disallowed_methods, reason = "a test may block")]
 
-    use std::thread;
-
     use super::*;
     use crate::test_folder::Folder;
 
+    /// Other systems move such a directory at the first attempt.
+    #[cfg(windows)]
     #[test]
     fn a_directory_that_is_being_listed_is_still_replaced() {
+        use std::thread;
+
         for listed in ["from", "to"] {
             let folder = Folder::new();
             let (from, to) = (folder.join("from"), folder.join("to"));

@@ -134,7 +134,9 @@ impl Control {
         if let Some(extension) = view.jobs().extension.get() {
             extension.forget_manual_owner(view.shared.kind.share());
         }
+        self.poll();
         self.port.show(state.clone(), state);
+        self.poll();
     }
 
     fn grant(&self) -> Token {

@@ -107,15 +107,16 @@ impl Jobs {
     }
 
     /// Counts a job as returned until the result is dropped.
-    pub(crate) fn count_returned(&self) -> Returned<'_> {
+    pub(crate) fn count_returned(self: &Arc<Self>) -> Returned {
         self.returned.fetch_add(1, Ordering::Relaxed);
-        Returned(self)
+        Returned(Arc::clone(self))
     }
 }
 
-pub(crate) struct Returned<'a>(&'a Jobs);
+#[derive(Debug)]
+pub(crate) struct Returned(Arc<Jobs>);
 
-impl Drop for Returned<'_> {
+impl Drop for Returned {
     fn drop(&mut self) {
         self.0.returned.fetch_sub(1, Ordering::Relaxed);
     }

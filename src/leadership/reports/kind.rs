@@ -56,13 +56,11 @@ impl Kind {
     }
 
     /// How long the report of a dead consumer waits, because one signal can reach the consumer's
-    /// task before the node's. `None`: there is no report.
-    pub(crate) const fn grace_period(&self) -> Option<Duration> {
+    /// task before the node's. Nobody would poll a manual leadership afterwards.
+    pub(crate) const fn grace_period(&self) -> Duration {
         match self {
-            Self::Node => Some(Duration::from_millis(200)),
-            // A manual leadership has no node, and a node of groups looks at a group only on request.
-            Self::Group(_) | Self::Manual(..) => Some(Duration::ZERO),
-            Self::Share(..) => None,
+            Self::Node | Self::Group(_) | Self::Share(..) => Duration::from_millis(200),
+            Self::Manual(..) => Duration::ZERO,
         }
     }
 }

@@ -100,6 +100,10 @@ impl<I: Id> Runs<I> {
 
     /// Waits until the job can run. `None`: the node was dropped.
     pub(crate) async fn next(&mut self) -> Option<Term<I>> {
+        let notices = &self.log.owner().dead_consumers;
+        if notices.has_notices() {
+            notices.on_job(self.token.is_none(), self.log.label().as_deref());
+        }
         self.await_start().await;
         loop {
             let is_wanted = |state: &NodeState<I>| !state.is_draining();
@@ -313,35 +317,30 @@ impl<I: Id> Runs<I> {
 }
 
 impl<I> Runs<I> {
-    /// The stream that hands out these runs is being dropped.
-    pub(super) fn abandon(&self) {
+    /// The stream that hands out these runs is being dropped. `is_after_first_term`: it has yielded
+    /// one term, and was not polled again.
+    pub(super) fn abandon(&self, is_after_first_term: bool) {
         let (shared, log) = (&self.leadership.shared, &self.log);
-        let token = shared.token_at(now());
-        if thread::panicking() {
+        let (token, is_panic) = (shared.token_at(now()), thread::panicking());
+        if is_panic {
             let failure = Failure::Panic(Box::new(()));
             shared.owner().jobs.count(log.name(), Some(&failure));
             shared.set_unfit_for(RECOVERY);
-            let token = token.map(Token::get);
-            return log!(
+            log!(
                 warn,
                 log,
-                token,
+                token = token.map(Token::get),
                 "a panic has dropped the stream of terms, so its job has stopped"
             );
         }
-        let Some(token) = token else {
-            return;
-        };
-        let is_current = self.token == Some(token);
-        if is_current && self.last.is_accounted_for.load(Ordering::Relaxed) {
-            return;
-        }
-        let (shared, log) = (Arc::clone(shared), log.clone());
-        let departure = Departure { shared, log, token };
-        // Without a run under this token, no `Term` remains, and the departure is dropped right here.
-        if is_current {
-            let _ = self.last.departure.set(departure);
-        }
+        let has_returned =
+            self.token == token && self.last.is_accounted_for.load(Ordering::Relaxed);
+        let warned_under = token.filter(|_| is_panic || has_returned);
+        let is_wait = is_after_first_term && log.name().is_none() && !is_panic;
+        (shared.owner().dead_consumers).post(log.label(), is_wait, warned_under);
+        // The run keeps it for as long as a `Term` remains.
+        let (shared, job) = (Arc::clone(shared), log.label());
+        let _ = self.last.departure.set(Departure { shared, job });
     }
 }
 

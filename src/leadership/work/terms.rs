@@ -44,7 +44,11 @@ impl<I: Id> Leadership<I> {
     /// Like a timer, the stream panics if it has to wait outside a tokio runtime that has time enabled.
     #[track_caller]
     pub fn terms(&self) -> Terms<I> {
-        let first = next_term(Consumer(Runs::new(self, false)), None);
+        let consumer = Consumer {
+            runs: Runs::new(self, false),
+            is_after_first_term: false,
+        };
+        let first = next_term(consumer, None);
         Terms {
             next: Some(Box::pin(first)),
         }
@@ -58,8 +62,9 @@ impl<I: Id> Leadership<I> {
 /// - **Handovers.** A planned handover waits, up to [`drain_timeout`](crate::Config::drain_timeout), until you have dropped every `Term`
 ///   and have polled this stream again or dropped it. The log warns if the lease ends before that. It also warns if you poll
 ///   again and drop every `Term` while the term is not ending, because the leader then has no work.
-/// - **Dropping.** If this stream and its last `Term` are dropped while the term is not ending, the node keeps leading without work,
-///   and warns once. A node that stops right afterwards stays quiet, but stop a node of groups before its consumers. If a panic drops the
+/// - **Dropping.** Once this stream and its last `Term` are dropped, the node leads without that work. It warns once in each leadership,
+///   until a job with the same [name](Leadership::named), or from the same line, starts. A node that stops right afterwards stays quiet,
+///   and so does a program that awaits one term and starts a job within 5 s of dropping it. If a panic drops the
 ///   stream, even one that is caught, the node also becomes unfit, as it does when the work of [`each`](Leadership::each) panics. It
 ///   can lead again after a minute, so end the process or start another consumer.
 /// - **Wakeups.** A new term and the drop of the node wake the task that polled last.
@@ -80,22 +85,28 @@ struct Begun<I> {
 }
 
 /// Lives as long as the stream, and reports its drop.
-struct Consumer<I>(Runs<I>);
+struct Consumer<I> {
+    runs: Runs<I>,
+    /// The stream has yielded one term, and was not polled again.
+    is_after_first_term: bool,
+}
 
 impl<I> Drop for Consumer<I> {
     fn drop(&mut self) {
-        self.0.abandon();
+        self.runs.abandon(self.is_after_first_term);
     }
 }
 
 /// `previous` is released when this future is first polled, which is when the consumer asks for another term.
 async fn next_term<I: Id>(mut consumer: Consumer<I>, previous: Option<Hold>) -> Option<Begun<I>> {
-    let runs = &mut consumer.0;
+    let (runs, is_first) = (&mut consumer.runs, previous.is_none());
+    consumer.is_after_first_term = false;
     if let Some(hold) = previous {
         runs.follow(hold).await;
     }
     let term = runs.next().await?;
     let hold = runs.hand_out(term.token());
+    consumer.is_after_first_term = is_first;
     Some(Begun {
         term,
         consumer,

@@ -74,24 +74,20 @@ impl Drop for Hold {
     }
 }
 
-/// The stream was dropped under this token. Posts a notice when the last of its `Term`s is gone.
+/// The stream was dropped. This value lives until the last of its `Term`s is gone too.
 #[derive(Debug)]
 pub(super) struct Departure {
     pub(super) shared: Arc<Shared>,
-    pub(super) log: JobLog,
-    pub(super) token: Token,
+    pub(super) job: Option<String>,
 }
 
 impl Drop for Departure {
     fn drop(&mut self) {
-        let Self { shared, log, token } = self;
-        let delay = shared.kind.grace_period();
-        if let Some(delay) = delay.filter(|_| shared.is_undisturbed(*token)) {
-            (shared.owner().dead_consumers).post(*token, log.label(), now() + delay);
-            shared.kind.notify();
-            if let Some(manual) = shared.kind.manual() {
-                manual.poll();
-            }
+        let (kind, notices) = (&self.shared.kind, &self.shared.owner().dead_consumers);
+        notices.on_last_term(self.job.as_deref(), kind.grace_period());
+        kind.notify();
+        if let Some(manual) = kind.manual() {
+            manual.poll();
         }
     }
 }

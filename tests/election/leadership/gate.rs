@@ -333,8 +333,10 @@ async fn a_try_gate_is_forwarded_and_flushed_during_a_handover() {
     );
     let gate = term.try_gate(source.chain(stream::pending()));
     drop(term);
-    let ended = future::join(gate.forward(ship.buffer(4)), manual.hand_over(20 * SECOND));
-    assert_eq!(ended.await, (Ok(()), true));
+    let began = Instant::now();
+    let handover = (manual.hand_over(20 * SECOND)).map(|ok| (ok, began.elapsed().as_secs()));
+    let ended = future::join(gate.forward(ship.buffer(4)), handover);
+    assert_eq!(ended.await, (Ok(()), (true, 3)), "it waits for the flush");
     assert_eq!(shipped, [0, 1, 2]);
 }
 

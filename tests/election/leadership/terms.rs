@@ -167,10 +167,28 @@ async fn a_manual_leadership_reports_a_dropped_stream_once_for_each_token() {
     for _ in 0..2 {
         manual.grant();
         for _ in 0..3 {
-            let term = manual.leadership().terms().next().await;
+            let term = manual.leadership().named("orders").terms().next().await;
             drop(term);
         }
-        assert_one_line(&log, &["the stream of terms was dropped", file!()]);
+        assert_one_line(&log, &["the stream of terms was dropped", "orders"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_manual_leadership_reports_a_wait_only_if_no_job_follows() {
+    for has_job in [true, false] {
+        let (manual, (log, _listening)) = (ManualLeadership::new(), listen(Level::WARN));
+        manual.grant();
+        drop(manual.leadership().terms().next().await);
+        if has_job {
+            tokio::spawn(manual.leadership().each(async |mut it| it.ending().await));
+        }
+        sleep(10 * SECOND).await;
+        assert!(manual.hand_over(SECOND).await);
+        match has_job {
+            true => assert_eq!(log.take(), [""; 0]),
+            false => assert_one_line(&log, &["the stream of terms was dropped", file!()]),
+        }
     }
 }
 

@@ -1,7 +1,12 @@
 //! Replicas that share a register and nothing else, under random faults.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use streamraft::NodeType;
 use streamraft::register_election::Settings;
-use streamraft::sim::{Builder, Cluster, Protocol};
+use streamraft::sim::{Builder, Cluster, Event, Invariant, Protocol, World};
 
 use crate::cluster::ms;
 use support::cores::run_random;
@@ -64,5 +69,41 @@ fn a_leader_restores_a_lost_record_even_if_it_has_no_other_reason_to_write() {
 /// In this run, a leader writes a new token and crashes before it gets the answer. A follower then reads that record.
 #[test]
 fn a_follower_may_name_a_leader_that_never_learned_of_its_token() {
-    cluster(12_757_749).run(12_757_749).unwrap();
+    let terms = Rc::<RefCell<Terms>>::default();
+    let shared = Rc::clone(&terms);
+    let cluster = cluster(12_757_749).invariant(move || Recorder(Rc::clone(&shared)));
+    cluster.run(12_757_749).unwrap();
+    let Terms { named, shown } = &*terms.borrow();
+    assert!(!named.is_subset(shown), "choose a seed with such a crash");
+}
+
+/// The terms and leaders that any node has named, and those that the leader has shown itself.
+#[derive(Debug, Default)]
+struct Terms {
+    named: BTreeSet<(u64, u64)>,
+    shown: BTreeSet<(u64, u64)>,
+}
+
+#[derive(Debug)]
+struct Recorder(Rc<RefCell<Terms>>);
+
+impl<P: Protocol<Id = u64>> Invariant<P> for Recorder {
+    fn name(&self) -> &'static str {
+        "a record of the leaders"
+    }
+
+    fn check(&mut self, event: &Event<'_, P>, world: &World<P>) -> Result<(), String> {
+        if let Event::Drained { node } = event
+            && let Some(state) = world.state(node)
+        {
+            let mut terms = self.0.borrow_mut();
+            terms
+                .named
+                .extend(state.leader().map(|it| (state.term(), *it)));
+            if state.node_type() == NodeType::Leader {
+                terms.shown.insert((state.term(), **node));
+            }
+        }
+        Ok(())
+    }
 }

@@ -225,6 +225,28 @@ async fn a_node_and_its_jobs_report_only_after_opting_in() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_dropped_stream_of_terms_counts_as_a_returned_job_until_a_job_replaces_it() {
+    let (exporter, _guard) = record();
+    let mut node = node(1, 1);
+    let view = node.leadership();
+    let mut count = async || {
+        poll_for(10 * SECOND, &mut node).await;
+        exporter.sum("jobs_returned").unwrap()
+    };
+    let start = |name| tokio::spawn(view.named(name).each(async |mut it| it.ending().await));
+    drop(view.named("orders").terms());
+    assert_eq!(count().await, 1.0, "dropped before the election");
+    drop(view.terms().next().await);
+    assert_eq!(count().await, 2.0, "a wait that no job has followed");
+    start("invoices");
+    assert_eq!(count().await, 1.0);
+    drop(view.terms().next().await);
+    assert_eq!(count().await, 1.0, "a wait beside a running job");
+    start("orders");
+    assert_eq!(count().await, 0.0);
+}
+
 /// A node that waits to be added and a mesh without peers have no timers of their own.
 #[tokio::test(start_paused = true)]
 async fn an_idle_node_and_an_idle_mesh_set_their_gauges_every_second() {

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures::channel::mpsc;
 use streamraft::store::MemoryStore;
-use streamraft::{Command, Config, Id, Leadership, TinyRaft, Token, Witnessed};
+use streamraft::{
+    Command, Config, Id, Leadership, NodeId, RegisterNode, TinyRaft, Token, Witnessed,
+};
 use support::row::Row;
 use support::traces::{Log, listen};
 use tokio::time::{Instant, sleep};
@@ -13,7 +15,7 @@ use tracing::Level;
 use tracing::subscriber::DefaultGuard;
 
 use crate::contract::drivers::{AnyTransport, Driver, Running, with_handle};
-use crate::contract::kinds::{Kind, WithStore};
+use crate::contract::kinds::{Kind, WithRegister, WithStore};
 use crate::contract::network::Port;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -28,6 +30,7 @@ pub(super) struct Setup<I> {
     is_single: bool,
     pub(super) drain_timeout: Duration,
     pub(super) moves_jobs: bool,
+    pub(super) is_share: bool,
 }
 
 impl<I: Id> Setup<I> {
@@ -41,6 +44,7 @@ impl<I: Id> Setup<I> {
             is_single: false,
             drain_timeout: K::DRAIN_TIMEOUT,
             moves_jobs: K::MOVES_JOBS,
+            is_share: false,
         }
     }
 
@@ -113,6 +117,29 @@ impl Setup<u64> {
         Self {
             start,
             ..Self::of::<WithStore>(driver)
+        }
+    }
+}
+
+impl Setup<NodeId> {
+    /// Nodes with a register, whose jobs run on their only share. Its owner counts as the leader.
+    pub(super) fn with_share(driver: Driver) -> Self {
+        fn connect<const N: usize>(setup: &Setup<NodeId>) -> Vec<Member<NodeId>> {
+            let nodes = WithRegister::draining::<N>(setup.drain_timeout);
+            let ports = Port::connect(nodes.each_ref().map(|(id, _)| id.clone()));
+            let start = |((_, mut node), port): ((_, RegisterNode), _)| Member {
+                view: node.shares(1).unwrap().get(0).unwrap().clone(),
+                ..Member::start::<WithRegister>(setup.driver, node, Box::new(port))
+            };
+            nodes.into_iter().zip(ports).map(start).collect()
+        }
+        Self {
+            start: |setup| match setup.is_single {
+                true => connect::<1>(setup),
+                false => connect::<3>(setup),
+            },
+            is_share: true,
+            ..Self::of::<WithRegister>(driver)
         }
     }
 }

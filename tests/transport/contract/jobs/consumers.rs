@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use futures::prelude::*;
 use streamraft::{Id, Leadership, Term};
@@ -104,12 +103,6 @@ pub(super) async fn a_follower_whose_consumer_has_panicked_does_not_take_over<I:
 }
 
 pub(super) async fn a_consumer_that_ends_with_its_node_is_not_reported<I: Id>(setup: Setup<I>) {
-    // A node of groups reports at its next poll, so its stop must not come later than that.
-    let delay = if setup.moves_jobs {
-        SECOND / 10
-    } else {
-        Duration::ZERO
-    };
     for shutdown in ["stop first", "stop later", "abort"] {
         let mut cluster = setup.start().await;
         let mut consumer = Box::pin(consume(cluster.first_view(), u32::MAX, false));
@@ -121,9 +114,9 @@ pub(super) async fn a_consumer_that_ends_with_its_node_is_not_reported<I: Id>(se
                 sleep(SECOND / 100).await;
                 drop(consumer);
             }
-            "stop later" if !delay.is_zero() => {
+            "stop later" => {
                 drop(consumer);
-                sleep(delay).await;
+                sleep(SECOND / 10).await;
                 leader.stop();
             }
             _ => {
@@ -156,6 +149,55 @@ pub(super) async fn a_term_that_outlives_its_stream_is_reported_when_it_is_dropp
     sleep(MINUTE).await;
     cluster.assert_warnings(&[DROPPED]);
     assert_eq!(view.token(), Some(token));
+}
+
+pub(super) async fn a_consumer_that_ended_on_a_follower_is_reported_in_each_leadership<I: Id>(
+    setup: Setup<I>,
+) {
+    let cluster = setup.with_handles().start().await;
+    for (_, view) in cluster.views().filter(|(node, _)| *node != cluster.first) {
+        let consumer = consume(view.named("orders"), u32::MAX, false);
+        assert!(tokio::time::timeout(SECOND, consumer).await.is_err());
+    }
+    sleep(10 * SECOND).await;
+    cluster.assert_warnings(&[]);
+    cluster.members[cluster.first].set_fit(false);
+    sleep(20 * SECOND).await;
+    cluster.assert_warnings(&[DROPPED]);
+
+    // The retry of another job begins a new leadership on the same node.
+    let (_, view) = cluster.views().find(|it| it.1.is_leader()).unwrap();
+    let retry = async || {
+        let token = view.token();
+        let job = view.try_each(async |mut term| match Some(term.token()) == token {
+            true => Err("no route".into()),
+            false => Ok(term.ending().await),
+        });
+        assert!(tokio::time::timeout(5 * SECOND, job).await.is_err());
+    };
+    retry().await;
+    cluster.assert_warnings(&["no route", DROPPED]);
+    tokio::spawn(consume(view.named("orders"), u32::MAX, false));
+    retry().await;
+    assert_eq!(cluster.log.count(DROPPED), 0, "the consumer is back");
+}
+
+pub(super) async fn a_wait_for_a_term_before_a_job_is_not_reported<I: Id>(setup: Setup<I>) {
+    for keeps_term in [false, true] {
+        let cluster = setup.start().await;
+        let view = cluster.first_view();
+        let term = view.terms().next().await.filter(|_| keeps_term);
+        sleep(3 * SECOND).await;
+        tokio::spawn(view.named("orders").each(async |mut it| it.ending().await));
+        sleep(SECOND).await;
+        drop(term);
+        sleep(10 * SECOND).await;
+        cluster.assert_warnings(&[]);
+        cluster
+            .members
+            .iter()
+            .for_each(|it| it.running.task.abort());
+    }
 }
 
 pub(super) async fn an_input_that_ends_is_reported_once<I: Id>(setup: Setup<I>) {

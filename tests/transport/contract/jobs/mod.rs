@@ -63,6 +63,8 @@ table! {
         consumers::a_follower_whose_consumer_has_panicked_does_not_take_over: ONE,
         consumers::a_consumer_that_ends_with_its_node_is_not_reported: ANY,
         consumers::a_term_that_outlives_its_stream_is_reported_when_it_is_dropped: ONE,
+        consumers::a_consumer_that_ended_on_a_follower_is_reported_in_each_leadership: ONE,
+        consumers::a_wait_for_a_term_before_a_job_is_not_reported: ONE,
         consumers::an_input_that_ends_is_reported_once: ONE,
         consumers::an_item_that_hangs_among_others_times_out: ONE,
         consumers::a_limit_on_the_term_of_a_waiting_gate_is_explained: ONE,
@@ -78,6 +80,7 @@ table! {
         durable = Setup::of::<WithStore>,
         witnessed = Setup::with_witness,
         register = Setup::of::<WithRegister>,
+        share = Setup::with_share,
         groups = Setup::of::<Grouped>,
         log = Setup::of::<WithLog>,
     ]

@@ -6,11 +6,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep, sleep_until};
 
 use crate::leadership::reports::{Cause, Shared};
 use crate::leadership::{Leadership, Token};
-use crate::runtime::clock::now;
+use crate::runtime::clock::{now, timeout};
 
 /// How long before the end of a leader's lease its state is saved.
 #[derive(Clone, Copy, Debug)]
@@ -156,7 +156,7 @@ impl<'a> Expiry<'a> {
             match self.forecast() {
                 Ok(left) => return left,
                 Err(wait) => {
-                    let _ = timeout(wait, outages.changed()).await;
+                    timeout(wait, outages.changed()).await;
                 }
             }
         }

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::directory::{Directory, NoAddress};
 use crate::leadership::reports::Generation;
 use crate::leadership::{Leadership, ManualLeadership, Term, Token};
+use crate::runtime::clock::sleep;
 use crate::types::state::NodeState;
 
 /// Where a request must be served. Returned by [`Leadership::route`] and [`Shares::route`](crate::Shares::route).
@@ -374,7 +375,7 @@ impl Leadership {
     ) -> Result<T, RouteError> {
         let share = self.shared.kind.share();
         let (mut states, mut addresses) = (self.states.clone(), self.directory().watch(share));
-        let mut timer = pin!(async { tokio::time::sleep(timeout).await });
+        let mut timer = pin!(sleep(timeout));
         let mut is_late = timeout.is_zero();
         loop {
             states.mark_unchanged();

@@ -19,6 +19,7 @@ use crate::leadership::reports::Cause;
 use crate::leadership::work::job_log::{JobLog, log};
 use crate::leadership::work::runs::Outcome;
 use crate::leadership::{Term, Token};
+use crate::runtime::clock;
 
 const LOG_TARGET: &str = "streamraft::leadership::saver";
 
@@ -149,7 +150,7 @@ impl<'a, S> Saver<'a, S> {
             let interval = intervals.borrow_and_update().unwrap_or(Duration::MAX);
             let due = {
                 let (ending, changed) = (pin!(self.term.watch_ending()), pin!(intervals.changed()));
-                let due = pin!(timeout(interval, self.await_expiry()));
+                let due = pin!(clock::timeout(interval, self.await_expiry()));
                 match select(select(ending, changed), due).await {
                     Either::Left((Either::Left(_), _)) => return,
                     Either::Left((Either::Right(_), _)) => None,
@@ -160,7 +161,7 @@ impl<'a, S> Saver<'a, S> {
             (self.turn_deadline, self.guard_deadline) = (None, None);
             if let Some(due) = due
                 && self.try_save(save).await
-                && let Ok(Some(uses)) = due
+                && let Some(Some(uses)) = due
             {
                 self.saved = uses;
             }

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::Port;
 use crate::leadership::lease::Token;
 use crate::leadership::reports::{DRAIN_TIMEOUT, Kind, ManualNode};
 use crate::leadership::views::Leadership;
-use crate::runtime::clock::now;
+use crate::runtime::clock::{now, timeout};
 use crate::types::id::NodeId;
 use crate::types::membership::Membership;
 use crate::types::state::{HardState, NodeState, NodeType};
@@ -165,7 +165,7 @@ impl Control {
                 sleep(STEP).await;
             }
         };
-        timeout(limit, finished).await.is_ok()
+        timeout(limit, finished).await.is_some()
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use crate::runtime::clock::now;
+use crate::runtime::clock::{now, timeout};
 
 /// All views of a replica share one value, also those of its shares.
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl Jobs {
             if self.expires_within(time) {
                 return;
             }
-            let _ = tokio::time::timeout(left, deadlines.changed()).await;
+            timeout(left, deadlines.changed()).await;
         }
     }
 

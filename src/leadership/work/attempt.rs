@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::rounds::FOREVER;
 use super::runs::{Outcome, drop_caught, supervise};
 use super::term::{Term, await_ending};
 use crate::leadership::reports::Failure;
 use crate::leadership::views::Leadership;
+use crate::runtime::clock::sleep;
 use crate::types::id::Id;
 
 /// The state of a run's program, and of its schedule's current attempt.
@@ -94,7 +94,7 @@ impl<I: Id> Term<I> {
     /// Waits until the replica's drain timeout has passed since this work was told to finish.
     pub(crate) async fn drain_ended(mut self) {
         self.ending().await;
-        tokio::time::sleep(self.drain_timeout().unwrap_or(FOREVER)).await;
+        sleep(self.drain_timeout().unwrap_or(Duration::MAX)).await;
     }
 
     /// Makes this the term of a job that loads and saves a state.
@@ -131,9 +131,9 @@ impl<I: Id> Term<I> {
         limit: Option<Duration>,
         work: impl Future<Output = Outcome>,
     ) -> Option<Box<dyn std::error::Error + Send + Sync>> {
-        let limit = limit.unwrap_or(FOREVER).min(FOREVER);
+        let limit = limit.unwrap_or(Duration::MAX);
         let overdue = async {
-            tokio::time::sleep(limit).await;
+            sleep(limit).await;
             self.run
                 .attempt
                 .has_timed_out

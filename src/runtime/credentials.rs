@@ -46,7 +46,7 @@ impl<T: Clone> LastGood<T> {
                 state.failures.end();
             }
             Err(error) if state.failures.record(now()) => {
-                tracing::warn!("{}: {error}", self.warning)
+                tracing::warn!("{}: {error}", self.warning);
             }
             Err(_) => {}
         }

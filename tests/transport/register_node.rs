@@ -84,7 +84,7 @@ async fn a_resignation_warns_only_if_there_is_no_successor() {
             let node = node(name, &register);
             let transport = network.connect(node.node_id().clone());
             nodes.push(node.over(transport));
-            let all = future::join_all(nodes.iter_mut().map(StreamExt::count));
+            let all = future::join_all(nodes.iter_mut().map(futures::StreamExt::count));
             assert!(timeout(5 * SECOND, all).await.is_err());
         }
         // A follower ignores the command.

@@ -30,7 +30,8 @@ pub(super) struct Setup<I> {
     is_single: bool,
     pub(super) drain_timeout: Duration,
     pub(super) moves_jobs: bool,
-    pub(super) is_share: bool,
+    /// A share moves only after the pause that follows its third failure.
+    pub(super) move_delay: Duration,
 }
 
 impl<I: Id> Setup<I> {
@@ -44,7 +45,7 @@ impl<I: Id> Setup<I> {
             is_single: false,
             drain_timeout: K::DRAIN_TIMEOUT,
             moves_jobs: K::MOVES_JOBS,
-            is_share: false,
+            move_delay: Duration::ZERO,
         }
     }
 
@@ -138,7 +139,7 @@ impl Setup<NodeId> {
                 true => connect::<1>(setup),
                 false => connect::<3>(setup),
             },
-            is_share: true,
+            move_delay: 4 * SECOND,
             ..Self::of::<WithRegister>(driver)
         }
     }

@@ -47,7 +47,7 @@ pub(super) async fn a_source_that_fails_on_one_node_loses_no_item<I: Id>(setup: 
             })
         }));
     }
-    sleep(6 * SECOND).await;
+    sleep(6 * SECOND + setup.move_delay).await;
     let count = if setup.moves_jobs { 20 } else { 10 };
     assert_eq!(*shipped.lock().unwrap(), Vec::from_iter(0..count));
     cluster.assert_warnings(&["no route"; 3]);
@@ -84,6 +84,18 @@ pub(super) async fn a_consumer_that_panics_hands_over<I: Id>(setup: Setup<I>) {
     assert!(consumer.await.unwrap_err().is_panic());
     sleep(2 * SECOND).await;
     assert_eq!(cluster.has_moved(), setup.moves_jobs);
+    cluster.assert_warnings(&["a panic has dropped the stream of terms"]);
+}
+
+/// A known limit: a share moves only when its job asks for a new token.
+pub(super) async fn a_consumer_that_panics_on_a_share_is_reported_and_moves_nothing<I: Id>(
+    setup: Setup<I>,
+) {
+    let cluster = setup.start().await;
+    let consumer = tokio::spawn(consume(cluster.first_view(), 3, true));
+    assert!(consumer.await.unwrap_err().is_panic());
+    sleep(10 * SECOND).await;
+    assert!(!cluster.has_moved());
     cluster.assert_warnings(&["a panic has dropped the stream of terms"]);
 }
 

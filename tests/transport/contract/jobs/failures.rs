@@ -51,7 +51,7 @@ async fn hang<I: Id>(mut term: Term<I>) -> Outcome {
 
 /// Checks that the job has failed three times on the first leader, and has then moved if it can.
 async fn check_three_failures<I: Id>(setup: &Setup<I>, cluster: &Cluster<I>, record: &Record) {
-    sleep(6 * SECOND).await;
+    sleep(6 * SECOND + setup.move_delay).await;
     let nodes = Vec::from_iter(record.runs().iter().map(|it| it.node == cluster.first));
     assert_eq!(record.pauses()[..2], [1, 2]);
     assert_eq!(cluster.has_moved(), setup.moves_jobs);
@@ -92,6 +92,14 @@ pub(super) async fn a_panic_in_each_hands_over<I: Id>(setup: Setup<I>) {
     cluster.assert_warnings(&["a panic has ended the job"]);
 }
 
+pub(super) async fn each_treats_a_panic_on_a_share_like_an_error<I: Id>(setup: Setup<I>) {
+    let cluster = setup.start().await;
+    let job = tokio::spawn(cluster.first_view().each(async |_| panic!("a bad order")));
+    sleep(6 * SECOND + setup.move_delay).await;
+    assert!(cluster.has_moved() && !job.is_finished());
+    cluster.assert_warnings(&["a bad order"; 3]);
+}
+
 pub(super) async fn a_round_timeout_moves_the_job_at_once<I: Id>(setup: Setup<I>) {
     for can_fail in [false, true] {
         let cluster = setup.start().await;
@@ -103,7 +111,7 @@ pub(super) async fn a_round_timeout_moves_the_job_at_once<I: Id>(setup: Setup<I>
         }
         sleep(4 * SECOND).await;
         assert!(!cluster.has_moved());
-        sleep(3 * SECOND).await;
+        sleep(3 * SECOND + setup.move_delay).await;
         assert_eq!(cluster.has_moved(), setup.moves_jobs);
         assert_eq!(cluster.log.count(MAY_MOVE), usize::from(setup.moves_jobs));
         cluster.assert_warnings(&["longer than its timeout of 5s"]);
@@ -216,7 +224,7 @@ pub(super) async fn slow_failures_without_progress_move_the_job<I: Id>(setup: Se
     sleep(3 * MINUTE).await;
     assert!(!cluster.has_moved());
     cluster.assert_warnings(&["retrying in 1s"; 6]);
-    sleep(5 * SECOND).await;
+    sleep(5 * SECOND + setup.move_delay).await;
     assert_eq!(cluster.has_moved(), setup.moves_jobs);
     cluster.assert_warnings(&["retrying in 4s"; 3]);
 }

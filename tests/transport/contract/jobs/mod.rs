@@ -23,22 +23,27 @@ const ANY: &[Driver] = &[
 /// For a promise in which the driver plays no part.
 const ONE: &[Driver] = &[Driver::Forward];
 
+/// The first checks run on all kinds, and each further list on the kinds that follow it.
 macro_rules! table {
-    ($checks:tt on [$($kind:ident = $setup:expr,)*]) => {
-        $(table!($kind = $setup, $checks);)*
-    };
-    ($kind:ident = $setup:expr, [$($module:ident::$check:ident: $drivers:ident,)*]) => {
-        mod $kind {
+    ($all:tt $($own:tt on [$($kind:ident = $setup:expr,)*])*) => {
+        $($(mod $kind {
             use super::*;
 
-            $(#[test]
-            fn $check() {
-                for &driver in $drivers {
-                    println!("{driver:?}");
-                    run($module::$check($setup(driver)));
-                }
-            })*
-        }
+            checks!($setup, $all);
+            checks!($setup, $own);
+        })*)*
+    };
+}
+
+macro_rules! checks {
+    ($setup:expr, [$($module:ident::$check:ident: $drivers:ident,)*]) => {
+        $(#[test]
+        fn $check() {
+            for &driver in $drivers {
+                println!("{driver:?}");
+                run($module::$check($setup(driver)));
+            }
+        })*
     };
 }
 
@@ -46,7 +51,6 @@ table! {
     [
         failures::the_third_error_moves_the_job: ANY,
         failures::try_each_treats_a_panic_like_an_error: ANY,
-        failures::a_panic_in_each_hands_over: ANY,
         failures::a_round_timeout_moves_the_job_at_once: ANY,
         failures::a_job_that_returns_stays_stopped_until_all_jobs_restart: ANY,
         failures::failures_a_minute_apart_move_no_job_that_makes_progress: ONE,
@@ -54,13 +58,8 @@ table! {
         failures::other_jobs_finish_before_a_retry: ONE,
         failures::a_single_node_keeps_retrying: ONE,
         failures::a_job_that_fails_everywhere_keeps_its_retries: ONE,
-        failures::a_healthy_owner_does_not_override_a_failing_job: ONE,
-        failures::a_job_that_recovers_does_not_override_its_owner: ONE,
-        failures::blocking_work_that_hangs_moves_the_job: ONE,
         consumers::a_source_that_fails_on_one_node_loses_no_item: ANY,
         consumers::a_consumer_that_ends_is_reported_once_and_moves_nothing: ANY,
-        consumers::a_consumer_that_panics_hands_over: ANY,
-        consumers::a_follower_whose_consumer_has_panicked_does_not_take_over: ONE,
         consumers::a_consumer_that_ends_with_its_node_is_not_reported: ANY,
         consumers::a_term_that_outlives_its_stream_is_reported_when_it_is_dropped: ONE,
         consumers::a_consumer_that_ended_on_a_follower_is_reported_in_each_leadership: ONE,
@@ -75,13 +74,27 @@ table! {
         handovers::a_lost_lease_cancels_the_job_and_blames_no_setting: ONE,
         handovers::a_handover_without_a_drain_timeout_names_that_setting: ONE,
     ]
+    [
+        failures::a_panic_in_each_hands_over: ANY,
+        failures::a_healthy_owner_does_not_override_a_failing_job: ONE,
+        failures::a_job_that_recovers_does_not_override_its_owner: ONE,
+        failures::blocking_work_that_hangs_moves_the_job: ONE,
+        consumers::a_consumer_that_panics_hands_over: ANY,
+        consumers::a_follower_whose_consumer_has_panicked_does_not_take_over: ONE,
+    ]
     on [
         plain = Setup::of::<Plain>,
         durable = Setup::of::<WithStore>,
         witnessed = Setup::with_witness,
         register = Setup::of::<WithRegister>,
-        share = Setup::with_share,
         groups = Setup::of::<Grouped>,
         log = Setup::of::<WithLog>,
+    ]
+    [
+        failures::each_treats_a_panic_on_a_share_like_an_error: ONE,
+        consumers::a_consumer_that_panics_on_a_share_is_reported_and_moves_nothing: ONE,
+    ]
+    on [
+        share = Setup::with_share,
     ]
 }

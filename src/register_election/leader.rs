@@ -5,18 +5,12 @@ use crate::election::timestamp::Timestamp;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leader {
-    /// [`Settings::date`](super::Settings::date) at the takeover.
-    date: u64,
     /// When the last confirmed write was first sent. Other replicas may count the record's lifetime from then on (case 5).
     renewed_at: Option<Timestamp>,
     /// The end of the current lease.
     lease: Option<Timestamp>,
     /// How many leases have ended under the token of this record. Each lease takes the next token (case 12).
     lapses: u64,
-    /// How many of them a write of this leader has reported in the field `used`, whether or not it has succeeded.
-    reported_lapses: u64,
-    /// How many of them the register is known to hold. The reserve of tokens counts from there.
-    stored_lapses: u64,
     lease_ended_at: Option<Timestamp>,
     /// Since when the work has waited for another token, although the lease has the last one of this record.
     token_wanted_at: Option<Timestamp>,
@@ -27,38 +21,10 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    pub(super) fn new(date: u64) -> Self {
-        Self {
-            date,
-            ..Self::default()
-        }
-    }
-
-    pub(super) fn date(&self) -> u64 {
-        self.date
-    }
-
     pub(super) fn on_write_confirmed(&mut self, first_sent_at: Timestamp) {
         self.renewed_at = Some(first_sent_at);
         self.is_write_requested = false;
         self.is_evidence_requested = false;
-    }
-
-    /// The next write reports all lapses so far.
-    pub(super) fn report_lapses(&mut self) {
-        self.reported_lapses = self.lapses;
-    }
-
-    pub(super) fn reported_lapses(&self) -> u64 {
-        self.reported_lapses
-    }
-
-    /// The register holds a record that makes the next leader skip this many further tokens.
-    pub(super) fn refill_tokens(&mut self, skipped: u64) {
-        let stored = skipped.min(self.reported_lapses);
-        if stored > self.stored_lapses {
-            (self.stored_lapses, self.token_wanted_at) = (stored, None);
-        }
     }
 
     pub(super) fn request_evidence(&mut self) {
@@ -124,11 +90,11 @@ impl Leader {
     }
 
     pub(super) fn has_tokens_left(&self) -> bool {
-        self.lapses < self.stored_lapses + TOKENS_PER_RECORD
+        self.lapses < TOKENS_PER_RECORD
     }
 
     /// Whether another lease can follow the current one without a write.
     pub(super) fn has_spare_token(&self) -> bool {
-        self.lapses + 1 < self.stored_lapses + TOKENS_PER_RECORD
+        self.lapses + 1 < TOKENS_PER_RECORD
     }
 }

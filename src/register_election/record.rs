@@ -112,7 +112,7 @@ impl<I: Id> Record<I> {
         self.rank() == (0, 0) && !self.is_free && !is_unique
     }
 
-    /// A token that has been used already, by this leader or by one whose record was deleted. 0: there is none.
+    /// A token that has been used already, although this leader did not know it. 0: there is none.
     pub(super) fn used(&self) -> u64 {
         let used = self.more.get(USED).and_then(|text| text.parse().ok());
         used.filter(|token| *token <= MAX_NUMBER).unwrap_or(0)

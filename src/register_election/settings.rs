@@ -10,7 +10,7 @@ use crate::types::state::TOKENS_PER_SECOND;
 /// How many heartbeats in a row a standby may miss.
 pub(super) const MAX_MISSED_HEARTBEATS: u64 = 3;
 
-/// How many leases a leader can have one after the other before it needs a write to the register.
+/// How many leases a leader can have one after the other before it needs a new token from the register.
 pub(super) const TOKENS_PER_RECORD: u64 = 16;
 
 pub(super) const fn tokens_in(time: Nanos) -> u64 {

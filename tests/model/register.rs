@@ -88,9 +88,6 @@ impl Model for Bounds {
                 if self.has_restarts && matches!(event, Event::Wake(_)) {
                     actions.push(Some(Fault::Restart));
                 }
-                if self.begins == [Fault::UseTokens] && matches!(event, Event::Wake(_)) {
-                    actions.push(Some(Fault::EndAllLeases));
-                }
                 if self.shares > 0 && matches!(event, Event::Wake(_)) {
                     actions.extend([Fault::EndLease, Fault::ResignAndPause].map(Some));
                 }
@@ -514,22 +511,6 @@ fn a_share_has_one_owner_after_all_replicas_have_stalled() {
         rates: if is_large() { two().rates } else { &[100] },
         begins: &[Fault::PauseAll(LONG + 100 * MS)],
         shares: 2,
-        ..two()
-    });
-}
-
-/// Case 12. Further faults can hit every step of the renewal that refills the tokens.
-#[test]
-fn tokens_grow_after_a_leader_has_refilled_its_reserve() {
-    check(Bounds {
-        name: "register-refill",
-        faults: 3,
-        first: if is_large() { 100 * MS } else { 20 * MS },
-        quiet: 20_650 * MS,
-        next: if is_large() { LONG } else { LONG / 6 },
-        lifetime: 2,
-        rates: &[100],
-        begins: &[Fault::UseTokens],
         ..two()
     });
 }

@@ -94,12 +94,8 @@ impl<I: Id> Election<I> {
             return;
         };
         if self.claims.claimed().is_none() {
-            let last = self.register.greatest_token() + TOKENS_PER_RECORD;
-            shares.forget_false_assignments(
-                now,
-                &self.settings,
-                self.register.newest_token()..=last,
-            );
+            let token = self.register.newest_token();
+            shares.forget_false_assignments(now, &self.settings, token..=token + TOKENS_PER_RECORD);
         }
         if !self.leads() && self.follower.is_leader_silent() {
             shares.await_leader();

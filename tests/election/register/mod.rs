@@ -22,7 +22,6 @@ mod rules;
 mod shares;
 mod slow_register;
 mod throttling;
-mod token_reserve;
 mod unfit_owners;
 mod watermarks;
 pub(crate) mod world;

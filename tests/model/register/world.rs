@@ -29,10 +29,6 @@ pub(super) enum Fault {
     PauseAll(u64),
     /// The leader takes a new token, as it does for the retry of a job.
     EndLease,
-    /// The leader has led for long, and has used its last token, so its next renewal refills them.
-    UseTokens,
-    /// The leader takes all the tokens that it can without a write.
-    EndAllLeases,
     /// The leader hands over, and then stalls for longer than its successor waits for the owners of shares.
     ResignAndPause,
     /// Nothing that the replica sends arrives any more.
@@ -83,11 +79,7 @@ impl Fault {
     pub(super) fn must_be_first(self) -> bool {
         matches!(
             self,
-            Self::Replace(_)
-                | Self::UseTokens
-                | Self::DrainSlowly
-                | Self::DrainIntoOutage
-                | Self::MissHandover
+            Self::Replace(_) | Self::DrainSlowly | Self::DrainIntoOutage | Self::MissHandover
         )
     }
 }
@@ -518,22 +510,6 @@ impl World {
         self.call(leader, Some(Input::SetJobFit(false)));
     }
 
-    fn end_leases(&mut self, id: usize, count: u8) {
-        (0..count).for_each(|_| self.call(id, Some(Input::LeaseSeenToEnd)));
-    }
-
-    /// The leader's wall clock is ahead, so a successor must learn from the record which tokens were used.
-    fn use_tokens(&mut self, leader: usize) {
-        let clock = self.clock(leader, self.now);
-        if let Some(replica) = &mut self.replicas[leader] {
-            replica.set_date(clock, 3_600 * 512);
-        }
-        // The leader takes a record whose token is above the other clocks, and refills no tokens for ten lifetimes.
-        self.end_leases(leader, 16);
-        self.run(self.now + 20_010 * MS);
-        self.end_leases(leader, 15);
-    }
-
     fn drain_slowly(&mut self, leader: usize, is_outage: bool) {
         self.latency = LONG;
         self.fail_job(leader, false);
@@ -671,8 +647,6 @@ impl World {
             Fault::Pause(time) => self.paused_until[id] = at + time,
             Fault::PauseAll(time) => self.paused_until.fill(at + time),
             Fault::EndLease => self.call(id, Some(Input::LeaseSeenToEnd)),
-            Fault::UseTokens => self.use_tokens(leader),
-            Fault::EndAllLeases => self.end_leases(id, 16),
             Fault::ResignAndPause => {
                 self.call(id, Some(Input::Resign));
                 self.paused_until[id] = at + 3 * LONG;

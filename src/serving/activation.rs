@@ -15,7 +15,7 @@ use super::expiry::Expiry;
 use super::saver::{Saver, Siblings};
 use super::slot::{Entry, Offer, Slot, Usage};
 use super::stateful::Stateful;
-use crate::diagnostics::notices::LineBudget;
+use crate::diagnostics::notices::{CALM_PERIOD, LineBudget};
 use crate::leadership::reports::DRAIN_TIMEOUT;
 use crate::leadership::work::job_log::{JobLog, log};
 use crate::leadership::work::runs::{Outcome, Runs};
@@ -189,7 +189,7 @@ pub(super) async fn warn_while<F: Future>(work: F, warn: impl Fn(Duration)) -> F
         }
         waited += pause;
         warn(waited);
-        pause = waited;
+        pause = waited.min(CALM_PERIOD);
     }
 }
 

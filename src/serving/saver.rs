@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::activation::{BoxError, Keeper, patience, warn_while};
 use super::expiry::Expiry;
 use super::slot::Usage;
+use crate::diagnostics::fault_log::FaultLog;
 use crate::leadership::reports::Cause;
 use crate::leadership::work::job_log::{JobLog, log};
 use crate::leadership::work::runs::Outcome;
@@ -90,6 +91,7 @@ pub(super) struct Saver<'a, S> {
     /// The number of failed saves in a row.
     failures: u32,
     is_saving: bool,
+    failure_log: FaultLog,
 }
 
 impl<'a, S> Saver<'a, S> {
@@ -112,6 +114,7 @@ impl<'a, S> Saver<'a, S> {
             guard_deadline: None,
             failures: 0,
             is_saving: false,
+            failure_log: FaultLog::default(),
         }
     }
 
@@ -211,7 +214,8 @@ impl<'a, S> Saver<'a, S> {
         let (jobs, patience) = (&log.owner().job_terms, patience(log.drain_timeout()));
         let (mut half_time, mut has_waited) =
             (pin!(sleep(patience.saturating_sub(since.elapsed()))), false);
-        self.failures = 0;
+        // The first failure of the last save is always logged.
+        (self.failures, self.failure_log) = (0, FaultLog::default());
         loop {
             while self.has_changes() {
                 self.await_turn().await;
@@ -268,13 +272,14 @@ impl<'a, S> Saver<'a, S> {
         self.is_saving = false;
         let Some(error) = error else {
             (self.failures, self.priority) = (0, None);
+            self.failure_log.end();
             if is_complete {
                 self.saved_accesses = accesses;
             }
             return true;
         };
         self.failures = self.failures.saturating_add(1);
-        if self.failures.is_power_of_two() {
+        if self.failure_log.record_repeat(clock::now()).is_some() {
             let error: &(dyn Error + 'static) = &*error;
             log!(warn, log, %token, error, failures = self.failures, "cannot save the state (will retry)");
         }

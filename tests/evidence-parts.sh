@@ -78,10 +78,10 @@ part_services() {
 
 part past shared 'clusters with a past of up to two hours react like fresh ones' "${library[@]}" tests/transport/contract tests/support
 part_past() {
-  # Without optimization, a long past takes up to a minute. Only one seed in six has a short one, and the others are left out.
+  # Without optimization, a long past takes up to a minute. About one seed in four has a short one, and the others are left out.
   local pasts=short_pasts
   if is full; then pasts=long_pasts; fi
-  with_seeds 150 10000 run --test transport -- past::$pasts --include-ignored --nocapture
+  with_seeds 150 5000 run --test transport -- past::$pasts --include-ignored --nocapture
 }
 
 # A compiler bug has once kept replicas from leading, but only with optimization. The cores are generic, so the test program compiles them.

@@ -36,7 +36,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const SHORT_PLAN: u32 = 3_000;
 
 /// Short plans that together contain each layout.
-const DEFAULT_SEEDS: [u64; 8] = [33, 73, 276, 494, 547, 1_360, 12_363, 15_586];
+const DEFAULT_SEEDS: [u64; 8] = [33, 73, 276, 494, 547, 7_110, 12_363, 15_586];
 
 /// Runs a plan, and returns its verdict and its history, which includes the log from this level on.
 fn simulate(plan: &Plan, level: Level) -> (Verdict, Vec<String>) {

@@ -183,6 +183,8 @@ pub(super) struct Plan {
     pub(super) is_crash_noticed: bool,
     pub(super) past: Vec<Episode>,
     pub(super) calm: Duration,
+    /// For an unfit leader: how long the jobs have been failing on all nodes when its health check fails too.
+    pub(super) outage: Duration,
 }
 
 struct Dice(Xoshiro256PlusPlus);
@@ -244,6 +246,7 @@ impl Plan {
             is_crash_noticed: dice.pick(&[false, true]),
             past: Vec::new(),
             calm: dice.seconds(probe.calm()),
+            outage: Duration::ZERO,
         };
         let has_preferred = match (probe, layout) {
             (Probe::PreferredReturns | Probe::PreferredRestarts, _) => true,
@@ -257,6 +260,9 @@ impl Plan {
             if plan.length() + episode.length + episode.gap <= LONGEST_PAST {
                 plan.past.push(episode);
             }
+        }
+        if probe == Probe::UnfitLeader {
+            plan.outage = dice.seconds(&[0, 0, 600]);
         }
         plan
     }
@@ -307,7 +313,7 @@ impl Plan {
             Probe::PreferredRestarts => HOUR,
             _ => 3 * self.attempt,
         };
-        let time = self.length() + self.calm + probe;
+        let time = self.length() + self.calm + self.outage + probe;
         let weight = match self.layout {
             Layout::Shares => 3,
             Layout::Register => 2,

@@ -41,6 +41,7 @@ impl World {
                 self.set_broken(&[leader]);
                 self.moves(&self.jobs(), leader, limit).await
             }
+            Probe::UnfitLeader if !plan.outage.is_zero() => self.unfit_in_outage(calm_since).await,
             Probe::UnfitLeader => {
                 let limit = MOVE + self.backoff(leader, calm_since);
                 self.set_unfit(&[leader]);
@@ -129,6 +130,19 @@ impl World {
         let limit = MOVE + self.backoff(leader, since);
         self.set_unfit(&[leader]);
         self.moves(&[Job::Leader], leader, limit).await
+    }
+
+    /// The leader's own retries must not keep it from handing over.
+    async fn unfit_in_outage(&self, calm_since: Instant) -> Verdict {
+        self.set_broken(&self.nodes());
+        sleep(self.plan.outage).await;
+        let has_leader = || self.leader().is_some();
+        self.expect("a node leads", 5 * SECOND, has_leader).await?;
+        let leader = self.leader().unwrap();
+        let limit = MOVE + self.backoff(leader, calm_since);
+        self.set_unfit(&[leader]);
+        let has_moved = || self.leader().is_some_and(|it| it != leader);
+        self.expect("another node leads", limit, has_moved).await
     }
 
     async fn crash_leader(&self, leader: usize) -> Verdict {

@@ -78,6 +78,11 @@ impl Ledger {
         Some((lease.node, lease.held_since.elapsed()))
     }
 
+    /// The token of this job's last lease.
+    pub(super) fn token(&self, job: Job) -> u64 {
+        self.entries().leases[&job].token.get()
+    }
+
     /// Checks that each lease of this view begins after the previous lease has ended, and has a higher token.
     pub(super) async fn check_leases<I: Id>(self, node: usize, job: Job, view: Leadership<I>) {
         loop {

@@ -181,9 +181,12 @@ pub(super) async fn a_consumer_that_ended_on_a_follower_is_reported_in_each_lead
     let (_, view) = cluster.views().find(|it| it.1.is_leader()).unwrap();
     let retry = async || {
         let token = view.token();
-        let job = view.try_each(async |mut term| match Some(term.token()) == token {
-            true => Err("no route".into()),
-            false => Ok(term.ending().await),
+        let job = view.try_each(async |mut term| {
+            if Some(term.token()) == token {
+                return Err("no route".into());
+            }
+            term.ending().await;
+            Ok(())
         });
         assert!(tokio::time::timeout(5 * SECOND, job).await.is_err());
     };

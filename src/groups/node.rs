@@ -331,6 +331,9 @@ impl<K: Id, I: Id> Groups<K, I> {
         {
             port.confirm(&state);
             port.set_extension(self.elections.lease_extension(&key));
+            // A new leadership lacks the same consumers as the last one.
+            let poll_at = port.poll(&state, !self.elections.is_stopped()).poll_at;
+            self.poll_ports_at = self.poll_ports_at.into_iter().chain(poll_at).min();
         }
     }
 }

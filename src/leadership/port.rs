@@ -120,7 +120,7 @@ impl<I: Id> Port<I> {
         let mut wants = self.wants(state);
         if let Some(Publisher { shared, .. }) = self.publisher.get()
             && let Some(owner) = shared.try_owner()
-            && owner.dead_consumers.has_notices()
+            && owner.dead_consumers.is_any_gone()
         {
             wants.poll_at = owner.dead_consumers.report(shared, is_running);
         }

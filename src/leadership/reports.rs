@@ -21,6 +21,7 @@ use crate::types::id::Id;
 use crate::types::state::NodeState;
 pub(crate) use busy::Busy;
 use dead_consumers::DeadConsumers;
+pub(crate) use dead_consumers::{Exit, Label};
 pub(crate) use drain::{Cause, DRAIN_TIMEOUT, Drain};
 use fitness::JobFitness;
 pub(crate) use guard_count::Generation;

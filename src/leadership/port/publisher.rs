@@ -67,10 +67,6 @@ impl<I: Id> Publisher<I> {
         self.decide(lease.filter(|(led, _)| Some(*led) == term));
         self.shared.progress.before_show(&mut state, present);
         self.states.send_replace(state);
-        // A new leadership lacks the same consumers as the last one.
-        if (self.shared.try_owner()).is_some_and(|it| it.dead_consumers.has_notices()) {
-            self.shared.kind.notify();
-        }
     }
 
     /// Writes a lease that the running node has decided on.

@@ -4,6 +4,7 @@
 //! leaves a leader without work. It only posts a notice, which the node logs if it keeps running.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
@@ -20,15 +21,30 @@ const SETUP_TIME: Duration = Duration::from_secs(5);
 const MAX_NOTICES: usize = 64;
 
 /// The values of `checked_term` that are no term. 0 stands for the time without a lease.
-const NO_NOTICES: u64 = u64::MAX;
+const NOBODY_GONE: u64 = u64::MAX;
 const UNCHECKED: u64 = u64::MAX - 1;
+
+/// The label of a consumer's job. Its stream keeps this value alive.
+pub(crate) type Label = Arc<Option<String>>;
+
+/// What the drop of a stream suggests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exit {
+    /// The job has ended.
+    Dead,
+    /// The stream had no name, and was waiting for its first term. That wait may have timed out.
+    GaveUp,
+    /// The stream had no name, and was dropped right after its first term. The program may only
+    /// have waited for the leadership.
+    Waited,
+    /// Another stream of the same job exists, as when a task is aborted and spawned again.
+    Doubled,
+}
 
 #[derive(Debug)]
 struct Notice {
     job: Option<String>,
-    /// The stream had no name, and was dropped after its first term. The program may only have
-    /// waited for the leadership.
-    is_wait: bool,
+    exit: Exit,
     stage: Stage,
     warned_under: Option<Token>,
     /// Counts the job in the metrics for as long as the leadership lacks it.
@@ -41,39 +57,62 @@ enum Stage {
     Finishing,
     /// The consumer is gone, and is reported from this time on.
     Gone(Instant),
-    /// The job has started again. The notice stays, or a loop around `terms().next()` could warn in
+    /// The work seems to go on. The notice stays, or a loop around `terms().next()` could warn in
     /// each of its rounds.
-    Replaced,
+    Closed,
 }
 
-/// The notices of one node: at most one for each job.
+#[derive(Debug, Default)]
+struct Consumers {
+    live: Vec<Weak<Option<String>>>,
+    /// At most one for each job.
+    notices: Vec<Notice>,
+}
+
+/// The consumers of one node.
 #[derive(Debug)]
 pub(crate) struct DeadConsumers {
-    notices: watch::Sender<Vec<Notice>>,
-    /// The term for which nothing is left to report. It spares the node the lock of `notices`.
+    consumers: watch::Sender<Consumers>,
+    /// The term for which nothing is left to report. It spares the node the lock of `consumers`.
     checked_term: AtomicU64,
 }
 
 impl Default for DeadConsumers {
     fn default() -> Self {
         Self {
-            notices: watch::Sender::default(),
-            checked_term: NO_NOTICES.into(),
+            consumers: watch::Sender::default(),
+            checked_term: NOBODY_GONE.into(),
         }
     }
 }
 
 impl DeadConsumers {
+    pub(crate) fn register(&self, job: Option<String>) -> Label {
+        let label = Arc::new(job);
+        self.consumers.send_modify(|Consumers { live, .. }| {
+            live.retain(|it| it.strong_count() > 0);
+            live.push(Arc::downgrade(&label));
+        });
+        label
+    }
+
+    /// Whether another stream has the same label.
+    pub(crate) fn is_doubled(&self, label: &Label) -> bool {
+        let consumers = self.consumers.borrow();
+        let mut live = consumers.live.iter().filter_map(Weak::upgrade);
+        live.any(|it| it == *label && !Arc::ptr_eq(&it, label))
+    }
+
     /// A stream was dropped. Call [`on_last_term`](Self::on_last_term) once its `Term`s are gone too.
     /// `warned_under` is the token under which the log already explains why the job does no work.
-    pub(crate) fn post(&self, job: Option<String>, is_wait: bool, warned_under: Option<Token>) {
+    pub(crate) fn post(&self, job: Option<String>, exit: Exit, warned_under: Option<Token>) {
         self.change(|notices| {
             let before = notices.iter().position(|it| it.job == job);
             let before = before.and_then(|index| notices.remove(index).warned_under);
             notices.drain(..notices.len().saturating_sub(MAX_NOTICES - 1));
             notices.push(Notice {
                 job,
-                is_wait,
+                exit,
                 stage: Stage::Finishing,
                 warned_under: warned_under.max(before),
                 returned: None,
@@ -87,40 +126,48 @@ impl DeadConsumers {
             if let Some(it) = notices.iter_mut().find(is_ours)
                 && it.stage == Stage::Finishing
             {
-                let delay = if it.is_wait { SETUP_TIME } else { grace_period };
-                it.stage = Stage::Gone(now() + delay);
+                it.stage = Stage::Gone(match it.exit {
+                    Exit::GaveUp | Exit::Waited => now() + SETUP_TIME,
+                    Exit::Dead | Exit::Doubled => now() + grace_period,
+                });
             }
         });
     }
 
-    /// A job asks for a term. Any job explains a wait, and a new job replaces one of the same name.
-    pub(crate) fn on_job(&self, is_new: bool, job: Option<&str>) {
+    /// A job asks for its first term. That explains any wait, and replaces a job of the same name.
+    pub(crate) fn on_new_job(&self, job: Option<&str>) {
         self.change(|notices| {
             for it in notices {
-                if it.is_wait || is_new && it.job.as_deref() == job {
-                    (it.stage, it.returned) = (Stage::Replaced, None);
+                if matches!(it.exit, Exit::GaveUp | Exit::Waited) || it.job.as_deref() == job {
+                    (it.stage, it.returned) = (Stage::Closed, None);
                 }
             }
         });
     }
 
     fn change(&self, change: impl FnOnce(&mut Vec<Notice>)) {
-        self.notices.send_modify(|notices| {
+        self.consumers.send_modify(|Consumers { notices, .. }| {
             change(notices);
-            self.checked_term.store(UNCHECKED, Ordering::Relaxed);
+            self.set_checked(notices, UNCHECKED);
         });
     }
 
+    fn set_checked(&self, notices: &[Notice], term: u64) {
+        let is_any_gone = notices.iter().any(|it| matches!(it.stage, Stage::Gone(_)));
+        let checked = if is_any_gone { term } else { NOBODY_GONE };
+        self.checked_term.store(checked, Ordering::Relaxed);
+    }
+
     #[inline]
-    pub(crate) fn has_notices(&self) -> bool {
-        self.checked_term.load(Ordering::Relaxed) != NO_NOTICES
+    pub(crate) fn is_any_gone(&self) -> bool {
+        self.checked_term.load(Ordering::Relaxed) != NOBODY_GONE
     }
 
     /// Warns about the consumers that the current leadership lacks, once each, and counts them.
     /// Returns when the next one is due.
     #[cold]
     pub(crate) fn report(&self, shared: &Shared, is_running: bool) -> Option<Instant> {
-        let (now, owner) = (now(), shared.owner());
+        let (now, jobs) = (now(), &shared.owner().jobs);
         let token = shared.token_at(now).filter(|_| is_running);
         let term = token.map_or(0, Token::get);
         if self.checked_term.load(Ordering::Relaxed) == term {
@@ -128,33 +175,33 @@ impl DeadConsumers {
         }
         let is_serving = token.is_some_and(|it| !shared.drain.may_have_begun(it));
         let (mut missing, mut next) = (Vec::new(), None);
-        self.notices.send_modify(|notices| {
+        self.consumers.send_modify(|Consumers { notices, .. }| {
             for it in notices.iter_mut() {
                 it.returned.take_if(|_| it.warned_under != token);
-                match it.stage {
-                    Stage::Gone(due) if is_serving && now < due => {
-                        next = Some(due.min(next.unwrap_or(due)));
-                    }
-                    Stage::Gone(_) if is_serving => {
-                        // A wait beside a job that was already running must not raise an alert.
-                        if !it.is_wait || !shared.workload.has_term_or_guard() {
-                            it.returned
-                                .get_or_insert_with(|| owner.jobs.count_returned());
-                        }
-                        if std::mem::replace(&mut it.warned_under, token) != token {
-                            missing.push(it.job.clone());
-                        }
-                    }
-                    Stage::Gone(_) | Stage::Finishing | Stage::Replaced => {}
+                let (Stage::Gone(due), true) = (it.stage, is_serving) else {
+                    continue;
+                };
+                if now < due {
+                    next = Some(due.min(next.unwrap_or(due)));
+                    continue;
+                }
+                if std::mem::replace(&mut it.warned_under, token) != token {
+                    missing.push(it.job.clone());
+                }
+                // The work may well be running, so one warning must do, and no alert may fire.
+                let is_working = shared.workload.has_term_or_guard();
+                if it.exit == Exit::Doubled || it.exit == Exit::Waited && is_working {
+                    (it.stage, it.returned) = (Stage::Closed, None);
+                } else {
+                    it.returned.get_or_insert_with(|| jobs.count_returned());
                 }
             }
-            let checked = if next.is_some() { UNCHECKED } else { term };
-            self.checked_term.store(checked, Ordering::Relaxed);
+            self.set_checked(notices, if next.is_some() { UNCHECKED } else { term });
         });
         for job in missing {
             tracing::warn!(
                 target: "streamraft::leadership::dead_consumers",
-                service = owner.jobs.service.as_deref(),
+                service = jobs.service.as_deref(),
                 share = shared.kind.share(),
                 job,
                 token = %term,

@@ -20,7 +20,7 @@ use super::run::Run;
 use super::term::Term;
 use super::unsupervised::{Departure, Hold, Unsupervised};
 use crate::leadership::lease::Token;
-use crate::leadership::reports::{Blocked, Cause, Failure, Shared};
+use crate::leadership::reports::{Blocked, Cause, Exit, Failure, Label, Shared};
 use crate::leadership::views::Leadership;
 use crate::runtime::clock::now;
 use crate::types::id::Id;
@@ -100,9 +100,8 @@ impl<I: Id> Runs<I> {
 
     /// Waits until the job can run. `None`: the node was dropped.
     pub(crate) async fn next(&mut self) -> Option<Term<I>> {
-        let notices = &self.log.owner().dead_consumers;
-        if notices.has_notices() {
-            notices.on_job(self.token.is_none(), self.log.label().as_deref());
+        if self.token.is_none() {
+            (self.log.owner().dead_consumers).on_new_job(self.log.label().as_deref());
         }
         self.await_start().await;
         loop {
@@ -317,9 +316,8 @@ impl<I: Id> Runs<I> {
 }
 
 impl<I> Runs<I> {
-    /// The stream that hands out these runs is being dropped. `is_after_first_term`: it has yielded
-    /// one term, and was not polled again.
-    pub(super) fn abandon(&self, is_after_first_term: bool) {
+    /// The stream that hands out these runs is being dropped.
+    pub(super) fn abandon(&self, label: &Label, mut exit: Exit) {
         let (shared, log) = (&self.leadership.shared, &self.log);
         let (token, is_panic) = (shared.token_at(now()), thread::panicking());
         if is_panic {
@@ -336,8 +334,15 @@ impl<I> Runs<I> {
         let has_returned =
             self.token == token && self.last.is_accounted_for.load(Ordering::Relaxed);
         let warned_under = token.filter(|_| is_panic || has_returned);
-        let is_wait = is_after_first_term && log.name().is_none() && !is_panic;
-        (shared.owner().dead_consumers).post(log.label(), is_wait, warned_under);
+        let notices = &shared.owner().dead_consumers;
+        if notices.is_doubled(label) {
+            // On a follower, the other stream is ready for the next leadership.
+            let Some(_) = token else { return };
+            exit = Exit::Doubled;
+        } else if is_panic || log.name().is_some() {
+            exit = Exit::Dead;
+        }
+        notices.post(log.label(), exit, warned_under);
         // The run keeps it for as long as a `Term` remains.
         let (shared, job) = (Arc::clone(shared), log.label());
         let _ = self.last.departure.set(Departure { shared, job });

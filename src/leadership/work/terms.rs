@@ -4,14 +4,20 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use futures_core::{FusedStream, Stream};
 
 use super::runs::Runs;
 use super::term::Term;
 use super::unsupervised::Hold;
+use crate::leadership::reports::{Exit, Label};
 use crate::leadership::views::Leadership;
+use crate::runtime::clock::now;
 use crate::types::id::{Id, NodeId};
+
+/// A stream that is dropped this soon after its first term may only have served as a wait.
+const BRIEF_USE: Duration = Duration::from_secs(1);
 
 impl<I: Id> Leadership<I> {
     /// Returns a stream that yields a [`Term`] each time this node becomes the leader or gets a new token.
@@ -44,9 +50,11 @@ impl<I: Id> Leadership<I> {
     /// Like a timer, the stream panics if it has to wait outside a tokio runtime that has time enabled.
     #[track_caller]
     pub fn terms(&self) -> Terms<I> {
+        let runs = Runs::new(self, false);
         let consumer = Consumer {
-            runs: Runs::new(self, false),
-            is_after_first_term: false,
+            label: (self.shared.owner().dead_consumers).register(runs.log().label()),
+            runs,
+            phase: Phase::Unpolled,
         };
         let first = next_term(consumer, None);
         Terms {
@@ -64,7 +72,8 @@ impl<I: Id> Leadership<I> {
 ///   again and drop every `Term` while the term is not ending, because the leader then has no work.
 /// - **Dropping.** Once this stream and its last `Term` are dropped, the node leads without that work. It warns once in each leadership,
 ///   until a job with the same [name](Leadership::named), or from the same line, starts. A node that stops right afterwards stays quiet,
-///   and so does a program that awaits one term and starts a job within 5 s of dropping it. If a panic drops the
+///   and so does a program that awaits `terms().next()` and starts a job within 5 s of dropping that term. A `ManualLeadership` reports such
+///   a wait without a job only at your next call. If a panic drops the
 ///   stream, even one that is caught, the node also becomes unfit, as it does when the work of [`each`](Leadership::each) panics. It
 ///   can lead again after a minute, so end the process or start another consumer.
 /// - **Wakeups.** A new term and the drop of the node wake the task that polled last.
@@ -87,26 +96,45 @@ struct Begun<I> {
 /// Lives as long as the stream, and reports its drop.
 struct Consumer<I> {
     runs: Runs<I>,
-    /// The stream has yielded one term, and was not polled again.
-    is_after_first_term: bool,
+    label: Label,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    Unpolled,
+    AwaitsFirstTerm,
+    /// The stream has yielded its first term at this time, and was not polled again.
+    HasFirstTerm(Instant),
+    Consuming,
 }
 
 impl<I> Drop for Consumer<I> {
     fn drop(&mut self) {
-        self.runs.abandon(self.is_after_first_term);
+        let exit = match self.phase {
+            Phase::AwaitsFirstTerm => Exit::GaveUp,
+            Phase::HasFirstTerm(at) if now() < at + BRIEF_USE => Exit::Waited,
+            Phase::Unpolled | Phase::HasFirstTerm(_) | Phase::Consuming => Exit::Dead,
+        };
+        self.runs.abandon(&self.label, exit);
     }
 }
 
 /// `previous` is released when this future is first polled, which is when the consumer asks for another term.
 async fn next_term<I: Id>(mut consumer: Consumer<I>, previous: Option<Hold>) -> Option<Begun<I>> {
     let (runs, is_first) = (&mut consumer.runs, previous.is_none());
-    consumer.is_after_first_term = false;
+    consumer.phase = match is_first {
+        true => Phase::AwaitsFirstTerm,
+        false => Phase::Consuming,
+    };
     if let Some(hold) = previous {
         runs.follow(hold).await;
     }
     let term = runs.next().await?;
     let hold = runs.hand_out(term.token());
-    consumer.is_after_first_term = is_first;
+    if is_first {
+        consumer.phase = Phase::HasFirstTerm(now());
+    }
     Some(Begun {
         term,
         consumer,

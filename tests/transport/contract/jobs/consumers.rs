@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures::prelude::*;
 use streamraft::{Id, Leadership, Term};
@@ -213,6 +214,56 @@ pub(super) async fn a_wait_for_a_term_before_a_job_is_not_reported<I: Id>(setup:
             .iter()
             .for_each(|it| it.running.task.abort());
     }
+}
+
+/// Has another job fail once, which begins a new leadership on the same node.
+fn start_job_with_one_error<I: Id>(view: &Leadership<I>, delay: Duration) {
+    let mut has_failed = false;
+    tokio::spawn(view.try_each(async move |mut term| {
+        if !std::mem::replace(&mut has_failed, true) {
+            let _ = tokio::time::timeout(delay, term.ending()).await;
+            return Err("no route".into());
+        }
+        term.ending().await;
+        Ok(())
+    }));
+}
+
+pub(super) async fn another_job_does_not_hide_a_consumer_that_ends_in_its_first_term<I: Id>(
+    setup: Setup<I>,
+) {
+    let cluster = setup.start().await;
+    let view = cluster.first_view();
+    start_job_with_one_error(&view, 5 * SECOND);
+    assert!(consume(view, 20, false).await.is_err());
+    sleep(10 * SECOND).await;
+    cluster.assert_warnings(&[DROPPED, "no route", DROPPED]);
+}
+
+pub(super) async fn a_consumer_that_was_replaced_early_is_reported_only_once<I: Id>(
+    setup: Setup<I>,
+) {
+    let cluster = setup.start().await;
+    let view = cluster.first_view();
+    start_job_with_one_error(&view, 5 * SECOND);
+    let [old, _new] = [(); 2].map(|()| tokio::spawn(consume(view.clone(), u32::MAX, false)));
+    sleep(2 * SECOND).await;
+    old.abort();
+    sleep(10 * SECOND).await;
+    cluster.assert_warnings(&[DROPPED, "no route"]);
+}
+
+pub(super) async fn a_wait_that_times_out_before_a_job_is_not_reported<I: Id>(setup: Setup<I>) {
+    let cluster = setup.with_handles().start().await;
+    for (_, view) in cluster.views().filter(|(node, _)| *node != cluster.first) {
+        let wait = tokio::time::timeout(SECOND, view.terms().into_future());
+        assert!(wait.await.is_err());
+        tokio::spawn(view.named("orders").each(async |mut it| it.ending().await));
+    }
+    cluster.members[cluster.first].set_fit(false);
+    sleep(20 * SECOND).await;
+    assert!(cluster.has_moved());
+    cluster.assert_warnings(&[]);
 }
 
 pub(super) async fn an_input_that_ends_is_reported_once<I: Id>(setup: Setup<I>) {

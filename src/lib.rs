@@ -1,6 +1,9 @@
 //! Leader election and replicated state for tokio. The core is a Raft node that is a `Stream` and a `Sink`, so you can `forward` it into
 //! sockets, poll it in a `select!` loop, or embed it in your own stream.
 //!
+//! To start, you need five items: the node [`TinyRaft`], its [`Config`], its outputs [`MsgRouter`], its inputs [`Inbound`], and
+//! [`Leadership`], which runs your work on the leader.
+//!
 //! Everything else is optional. A [`Replica`] sets up a node for you, and replicated state lets the nodes share data.
 //! [How it works](guide::how_it_works) states the guarantee, and the [guide] covers deployment.
 //!

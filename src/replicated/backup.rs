@@ -52,7 +52,9 @@ impl<T: StateMachine> ReplicatedHandle<T> {
     ///
     /// On a mounted bucket, this call waits for the upload, unless the mount uploads in the
     /// background. `rclone mount` does so with `--vfs-cache-mode writes` or `full`, and the backup
-    /// may then be only in its local cache.
+    /// may then be only in its local cache. Such mounts also ignore the file's mode, so restrict access in the mount's options and in
+    /// the bucket. According to its documentation, Mountpoint for Amazon S3 cannot rename files in general purpose buckets. A backup
+    /// fails there and can leave its `.part` file behind, so write it to a local disk and upload it.
     ///
     /// # Errors
     /// Fails if no leader confirms the state in time, if the state cannot be stored, or if the file cannot be written. An existing file

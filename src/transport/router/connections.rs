@@ -63,8 +63,8 @@ const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 ///   [`idle_timeout`](Self::idle_timeout). A connection is dropped if it fails, ends, or stays silent for that timeout.
 ///   Its sink need not be usable after an error.
 /// - **Lost peers.** When the last connection to a peer is dropped, the stream yields a [report](Wire::disconnected)
-///   for the node, then one [`ConnectionError`] for you, and then continues. A `Dialer` redials by itself. If you
-///   dial without one, redial when you see the error, for example in `inspect_err`.
+///   for the node, then one [`ConnectionError`] for you, and then continues. Use a `Dialer`, which redials until it
+///   succeeds. Redialing once for each error is not enough, because an attempt that fails causes no further error here.
 /// - **A slow peer** does not delay other peers, because sending never waits. Each peer has a bounded queue; see
 ///   [`Payload`](crate::transport::Payload) and [`overflowed`](Self::overflowed). Messages to a peer without a
 ///   connection are dropped.

@@ -7,8 +7,8 @@ use crate::codec::CodecError;
 use crate::types::error::debug_as_display;
 use crate::types::id::NodeId;
 
-/// The reason why [`Connections`](super::Connections) no longer has a connection to a peer. Redial that
-/// [`peer`](Self::peer), or wait for it to dial.
+/// The reason why [`Connections`](super::Connections) no longer has a connection to a peer. It is reported once, so keep redialing that
+/// [`peer`](Self::peer) as a `Dialer` does, or wait for it to dial.
 ///
 /// `E` is the error of the connection's codec.
 #[non_exhaustive]

@@ -21,6 +21,9 @@ const TABLES: &str = "
     create table if not exists invoices (hour bigint, token bigint);
 ";
 
+/// The functions from the guide's page about fencing.
+const FENCE: &str = include_str!("../outbox/fence.sql");
+
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Calls `process` at once, and then whenever `now` shows another hour. A test passes a clock of its own.
@@ -44,18 +47,25 @@ async fn process_hour(address: &str, hour: i64, token: Token) -> Result<(), Fail
     let (mut database, connection) = tokio_postgres::connect(address, NoTls).await?;
     tokio::spawn(connection);
     database.batch_execute(TABLES).await?;
-    // The insert waits if an old leader is still at work on this hour. The limit ends that transaction if its leader has vanished.
+    let installed = "select to_regproc('claim_fence') is not null";
+    if !database.query_one(installed, &[]).await?.get::<_, bool>(0) {
+        database.batch_execute(FENCE).await?;
+    }
+    let (text, token) = (token.to_text(), i64::try_from(token.get())?); // a `bigint` does not round it
+
+    // If a former leader has frozen while it worked on this hour, the claim ends its transaction, for which the insert would wait.
+    let claim = "select claim_fence('invoices', $1)";
+    database.execute(claim, &[&token]).await?;
     let tx = database.transaction().await?;
-    let limit = "set local idle_in_transaction_session_timeout = '10s'";
-    tx.batch_execute(limit).await?;
+    let check = "select check_fence('invoices', $1)";
+    tx.execute(check, &[&token]).await?;
     let insert = "insert into runs values ('invoices', $1) on conflict do nothing";
     if tx.execute(insert, &[&hour]).await? == 1 {
         // Do your work here. All writes must go through `tx`.
-        let number = i64::try_from(token.get())?; // a `bigint` does not round it
         let insert = "insert into invoices values ($1, $2)";
-        tx.execute(insert, &[&hour, &number]).await?;
+        tx.execute(insert, &[&hour, &token]).await?;
         tx.commit().await?;
-        println!("hour {hour} is done, with token {}", token.to_text());
+        println!("hour {hour} is done, with token {text}");
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ pub(crate) fn list() -> Option<String> {
 #[test]
 fn the_package_has_the_template_and_the_sources_of_all_examples() {
     let Some(list) = list() else { return };
-    for ending in [".rs", ".yaml", ".yml", ".service", "Containerfile"] {
+    for ending in [".rs", ".yaml", ".yml", ".service", ".sql", "Containerfile"] {
         for file in files("examples", ending) {
             let file = file.strip_prefix(root()).expect("found there");
             if file.ends_with("package/lib.rs") {

@@ -63,6 +63,9 @@ fn the_recipes_show_the_code_that_is_tested() {
     for line in block("fn process_hour").lines().skip(1) {
         assert!(example.contains(line), "{line}");
     }
+    let functions = snippets("src/guide/fencing.md", "sql").remove(0);
+    let file = read("examples/outbox/fence.sql");
+    assert!(functions.lines().eq(file.lines()), "the guide's SQL");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,11 +1,14 @@
-//! The Postgres fence from the guide's page "Operate a service", on a real server.
+//! The guide's fences on a real Postgres. This file tests the short recipe.
 
-use std::fs;
+mod database;
+mod functions;
+
 use std::process::Stdio;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use support::PATIENCE;
+use support::pages::snippets;
 use support::postgres::Server;
 use support::process::Process;
 
@@ -40,16 +43,15 @@ impl Session {
     }
 }
 
-/// The statements in the guide: those that create the fence, and the one with which each transaction begins.
+/// The guide's block of SQL that contains this text.
+pub(crate) fn sql(text: &str) -> String {
+    let mut blocks = snippets("src/guide/fencing.md", "sql").into_iter();
+    blocks.find(|block| block.contains(text)).expect(text)
+}
+
+/// The statements of the short recipe: those that create the fence, and the one with which each transaction begins.
 fn statements() -> (Vec<String>, String) {
-    let page = support::root().join("src/guide/fencing.md");
-    let page = fs::read_to_string(page).expect("the page");
-    let sql = page
-        .split("```sql\n")
-        .find(|rest| rest.starts_with("-- Once:"))
-        .and_then(|rest| rest.split("```").next());
-    let mut statements: Vec<String> = sql
-        .expect("a block of SQL")
+    let mut statements: Vec<String> = sql("-- Once:")
         .split_inclusive(';')
         .map(|statement| statement.trim().to_owned())
         .filter(|statement| !statement.is_empty())

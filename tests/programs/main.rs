@@ -17,6 +17,7 @@ mod manifests;
 mod member;
 #[cfg(target_os = "linux")]
 mod once;
+mod outbox;
 mod processes;
 mod replicas;
 mod routing;

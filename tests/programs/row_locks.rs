@@ -15,20 +15,22 @@ async fn connect(server: &Server) -> Client {
 }
 
 #[tokio::test]
-async fn the_fence_and_the_hourly_job_free_the_row_of_a_silent_leader() {
+async fn without_functions_the_fence_and_the_hourly_job_free_the_row_of_a_silent_leader() {
     let Some(server) = Server::start() else {
         return;
     };
-    let fence = snippets("src/guide/fencing.md", "sql").remove(0);
+    let fence = crate::fences::sql("-- Once:");
     let fence = fence.split_once("\n\n").expect("tables, and a transaction");
-    let runs = snippets("src/guide/fencing.md", "sql").remove(1);
+    let runs = crate::fences::sql("create table runs");
     let blocks = snippets("src/guide/fencing.md", "");
     let once = blocks
         .iter()
         .find(|it| it.contains("fn process_hour"))
         .unwrap();
-    let once: Vec<&str> = once.split('"').skip(1).step_by(2).collect();
-    for (tables, round) in [fence, (&runs, &once.join(";"))] {
+    let insert = once.split('"').find(|it| it.starts_with("insert")).unwrap();
+    let limit = fence.1.lines().find(|it| it.starts_with("set local"));
+    let once = format!("{} {insert}", limit.unwrap());
+    for (tables, round) in [fence, (&runs, &once)] {
         let round = round.replace("$1", "7").replace("'10s'", "'100ms'");
         let (old, new) = (connect(&server).await, connect(&server).await);
         old.batch_execute(tables).await.unwrap();

@@ -1,20 +1,34 @@
 //! A Postgres server for one test.
 
-use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
+use std::{env, fs};
 
-use super::folder::Folder;
+use crate::folder::Folder;
+use crate::process::Process;
+use crate::reserved_port::ReservedPort;
+use crate::{PATIENCE, until_async};
 
 const MISSING: &str = "there is no PostgreSQL here; `apt-get install postgresql` installs it";
+const MISSING_PGBOUNCER: &str =
+    "there is no PgBouncer here; `apt-get install pgbouncer` installs it";
 
 /// The programs of Postgres, which Debian keeps out of `PATH`.
 fn programs() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
     let versions = versions.flatten().map(|version| version.path().join("bin"));
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut folders = versions.chain(std::env::split_paths(&path));
+    let path = env::var_os("PATH").unwrap_or_default();
+    let mut folders = versions.chain(env::split_paths(&path));
     folders.find(|folder| folder.join("initdb").is_file())
+}
+
+/// Whether Postgres is installed. Reports a skip if it is not.
+pub fn has_postgres() -> bool {
+    let is_installed = programs().is_some();
+    if !is_installed {
+        crate::skip("postgres", MISSING);
+    }
+    is_installed
 }
 
 /// A server that listens on a Unix socket in a folder, and on TCP only if its options say so.
@@ -27,11 +41,7 @@ pub struct Server {
 impl Server {
     /// Starts a server. If Postgres is not installed, reports a skip and returns `None`.
     pub fn start() -> Option<Self> {
-        if programs().is_none() {
-            crate::skip("postgres", MISSING);
-            return None;
-        }
-        Some(Self::require(""))
+        has_postgres().then(|| Self::require(""))
     }
 
     /// Starts a server with these options. Panics if Postgres is not installed.
@@ -156,6 +166,44 @@ impl Drop for Server {
         // This fails if the server did not start. A second panic would abort all tests.
         let _ = self.stop().status();
     }
+}
+
+/// Starts `pgbouncer` in front of the database `postgres`, for the user `test` with the password `secret`. `pool` has further settings.
+pub async fn pgbouncer(server: &Server, port: &ReservedPort, pool: &str) -> Process {
+    let (folder, number) = (server.folder.display(), port.address().port());
+    let settings = format!(
+        "[databases]\npostgres = host={folder}\n\
+         [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {number}\nunix_socket_dir =\n\
+         auth_type = md5\nauth_file = {folder}/users\n{pool}\n"
+    );
+    let file = server.folder.join("pgbouncer.ini");
+    fs::write(&file, settings).unwrap();
+    fs::write(server.folder.join("users"), "\"test\" \"secret\"\n").unwrap();
+    server.take_folder();
+    let mut command = pgbouncer_command();
+    if is_root() {
+        command.args(["-u", "postgres"]);
+    }
+    let child = Process::try_start(command.arg("-q").arg(file));
+    let pgbouncer = child.expect(MISSING_PGBOUNCER);
+    let listens = async || port.connect().is_ok();
+    until_async(PATIENCE, listens).await;
+    pgbouncer
+}
+
+/// Whether `pgbouncer` is installed. Reports a skip if it is not.
+pub fn has_pgbouncer() -> bool {
+    let is_installed = pgbouncer_command().arg("--version").output().is_ok();
+    if !is_installed {
+        crate::skip("pgbouncer", MISSING_PGBOUNCER);
+    }
+    is_installed
+}
+
+fn pgbouncer_command() -> Command {
+    let mut command = Command::new("pgbouncer");
+    command.env("PATH", env::var("PATH").unwrap_or_default() + ":/usr/sbin");
+    command
 }
 
 /// Whether the tests run as root. Servers then run as the user `postgres`.

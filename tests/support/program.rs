@@ -61,15 +61,18 @@ pub fn in_own_process(files: u32) -> bool {
 
 /// The path of an example's program, which is built again if its sources are newer.
 pub fn of_example(name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("a test has a path");
-    // <target>/<profile>/deps/<test>-<hash>
-    let mut above = test.ancestors().skip(2);
-    let (Some(profile), Some(target)) = (above.next(), above.next()) else {
-        panic!("{} is not where cargo puts tests", test.display());
-    };
-    let program = profile.join("examples").join(format!("{name}{EXE_SUFFIX}"));
+    of_example_with(name, "")
+}
+
+/// Like [`of_example`], for an example that requires these features.
+pub fn of_example_with(name: &str, features: &str) -> PathBuf {
+    let program = profile_directory().join(format!("examples/{name}{EXE_SUFFIX}"));
     if !is_new(&program) {
-        build(name, profile, target);
+        let status = build_example(name, features).status();
+        assert!(
+            status.as_ref().is_ok_and(ExitStatus::success),
+            "`cargo build --example {name}` has failed: {status:?}"
+        );
     }
     assert!(
         program.is_file(),
@@ -86,26 +89,36 @@ pub fn cargo() -> Command {
     // Cargo sets these variables for tests. With them, build scripts that depend on such variables would run again.
     for (variable, _) in std::env::vars_os() {
         let text = variable.to_string_lossy();
-        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+        if text.starts_with("CARGO_PKG_")
+            || text.starts_with("CARGO_MANIFEST_")
+            || text == "OUT_DIR"
+        {
             cargo.env_remove(&variable);
         }
     }
     cargo
 }
 
-fn build(name: &str, profile: &Path, target: &Path) {
-    let profile = profile.file_name().and_then(|name| name.to_str());
+/// The command that builds an example with the profile and the build directory of this test.
+#[must_use]
+pub fn build_example(name: &str, features: &str) -> Command {
+    let directory = profile_directory();
+    let profile = directory.file_name().and_then(|name| name.to_str());
     let profile = profile.map_or("dev", |name| if name == "debug" { "dev" } else { name });
-    let status = cargo()
+    let mut cargo = cargo();
+    cargo
         .args(["build", "--quiet", "--example", name, "--profile", profile])
-        .arg("--target-dir")
-        .arg(target)
-        .current_dir(crate::root())
-        .status();
-    assert!(
-        status.as_ref().is_ok_and(ExitStatus::success),
-        "`cargo build --example {name}` has failed: {status:?}"
-    );
+        .args(["--features", features, "--target-dir"])
+        .arg(directory.parent().expect("a build directory"))
+        .current_dir(crate::root());
+    cargo
+}
+
+/// A test's program is `<target>/<profile>/deps/<test>-<hash>`.
+fn profile_directory() -> PathBuf {
+    let test = std::env::current_exe().expect("a test has a path");
+    let directory = test.ancestors().nth(2);
+    directory.expect("cargo's layout").to_owned()
 }
 
 /// Whether a program is newer than all its sources. Cargo lists them in a file beside it.

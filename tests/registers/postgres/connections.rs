@@ -2,17 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::future::pending;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
-use std::{env, fs, io};
+use std::{fs, io};
 
 use example_support::reserved_port::ReservedPort;
 use streamraft::register::{Opened, check, open};
 use streamraft::{Register, Replica, ReplicaConfig};
-use support::postgres::{Server, is_root};
-use support::process::Process;
+use support::postgres::{Server, pgbouncer};
 use support::{PATIENCE, until_async};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
@@ -307,29 +305,6 @@ async fn a_dropped_operation_stops_connecting() {
     let mut sent = Vec::new();
     let end = time::timeout(Duration::from_secs(120), stream.read_to_end(&mut sent));
     assert!(end.await.is_ok());
-}
-
-pub(super) async fn pgbouncer(server: &Server, port: &ReservedPort, pool: &str) -> Process {
-    let (folder, number) = (server.folder.display(), port.address().port());
-    let settings = format!(
-        "[databases]\npostgres = host={folder}\n\
-         [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {number}\nunix_socket_dir =\n\
-         auth_type = md5\nauth_file = {folder}/users\n{pool}\n"
-    );
-    let file = server.folder.join("pgbouncer.ini");
-    fs::write(&file, settings).unwrap();
-    fs::write(server.folder.join("users"), "\"test\" \"secret\"\n").unwrap();
-    server.take_folder();
-    let mut command = Command::new("pgbouncer");
-    command.env("PATH", env::var("PATH").unwrap() + ":/usr/sbin");
-    if is_root() {
-        command.args(["-u", "postgres"]);
-    }
-    let child = Process::try_start(command.arg("-q").arg(file));
-    let pgbouncer = child.expect("`apt-get install pgbouncer` installs it");
-    let listens = async || port.connect().is_ok();
-    until_async(PATIENCE, listens).await;
-    pgbouncer
 }
 
 #[tokio::test]

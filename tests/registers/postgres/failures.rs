@@ -2,12 +2,11 @@
 
 use streamraft::Register;
 use streamraft::register::{Opened, open};
-use support::postgres::Server;
+use support::postgres::{Server, pgbouncer};
 use support::reserved_port::ReservedPort;
 use support::{PATIENCE, until_async};
 use tokio_postgres::Client;
 
-use super::connections::pgbouncer;
 use super::{address, admin, assert_cure, count, run};
 
 const SESSIONS: &str = "pg_stat_activity where application_name = 'streamraft'";

@@ -48,6 +48,13 @@ use crate::types::message::{ClusterTag, Contacts, Message, MessageKind, Payload}
 ///     }
 /// }
 /// ```
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot be encoded, because it does not implement `Wire`",
+    note = "a node yields `MsgRouter`s, which a socket cannot send: forward the node into a `transport::Router` that holds one socket \
+            per peer, or into `transport::Lossy::new(socket)` if it has a single peer",
+    note = "see \"Plain framed sockets\" in `streamraft::guide::transports`",
+    note = "to send a message type of your own, implement `Payload` and `Wire` for it"
+)]
 pub trait Wire: Payload + 'static {
     /// The name of this type in the [`Hello`](super::Hello) of a connection. Nodes reject a peer that announces a
     /// different type, so choose a new name whenever old programs cannot read a new format. Only [`Message`] has the

@@ -5,6 +5,7 @@
 mod alerts;
 mod bucket_mounts;
 mod certs;
+mod compiler_errors;
 mod disk;
 mod faults;
 mod fences;

@@ -44,7 +44,7 @@ pub(super) struct Probation {
     transfers_since_removal: u32,
     /// The peer's terms that ended before it had become stable. Each retry of a job ends a term.
     short_terms: u8,
-    /// The short terms that ended without a handover or a retry.
+    /// The short terms after which another node had to take over without a handover.
     crashes: u8,
     /// This node was unfit when it last led, so the peer may fail through no fault of its own.
     is_excused: bool,
@@ -130,11 +130,12 @@ impl Probation {
             return None;
         }
         self.short_terms = self.short_terms.saturating_add(1);
-        if end == Some(End::Silence) {
-            self.crashes = self.crashes.saturating_add(1);
-        } else if next == NextLeader::SamePeer {
+        match (end == Some(End::Silence), next == NextLeader::SamePeer) {
+            (true, false) => self.crashes = self.crashes.saturating_add(1),
             // A job that has an error now and then must not keep its node on probation forever.
-            self.tenure = continued;
+            (false, true) => self.tenure = continued,
+            // The peer has handed over, or this node was cut off while the peer took a new token.
+            (false, false) | (true, true) => {}
         }
         self.apply_excuse();
         Some(self)

@@ -207,6 +207,9 @@ fn a_leader_that_succeeds_itself_does_not_restart_a_backoff() {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Then {
     Retries,
+    /// Node 1 is cut off for a moment, during which node 2 takes a new token.
+    RetriesUnseen,
+    /// Node 3 takes over, and soon hands the leadership back.
     Crashes,
     /// Node 1 is cut off for a moment, and node 2 keeps its term.
     Stays,
@@ -229,6 +232,10 @@ fn after_following(was_fit: bool, history: &[(usize, u64, Then)]) -> One {
             }
             if then != Then::Retries {
                 node.wait(ELECTION_TIMEOUT * 3);
+            }
+            if then == Then::Crashes {
+                term += 1;
+                node.receive(3, term, heartbeat(0));
             }
             term += u64::from(then != Then::Stays);
         }
@@ -260,7 +267,12 @@ fn seconds_until_preferred_node_leads(node: &mut One) -> u64 {
 
 #[test]
 fn an_unfit_leader_excuses_retries_but_not_crashes() {
-    for (then, seconds) in [(Then::Retries, 32), (Then::Crashes, 128), (Then::Stays, 1)] {
+    for (then, seconds) in [
+        (Then::Retries, 32),
+        (Then::RetriesUnseen, 32),
+        (Then::Crashes, 128),
+        (Then::Stays, 1),
+    ] {
         let mut node = after_following(true, &[(8, 1, then)]);
         assert_eq!(seconds_until_handover(&mut node), seconds, "{then:?}");
     }

@@ -74,8 +74,9 @@ impl<I: Id> Leadership<I> {
 ///   until a job with the same [name](Leadership::named), or from the same line, starts. A node that stops right afterwards stays quiet,
 ///   and so does a program that awaits `terms().next()` and starts a job within 5 s of dropping that term. A `ManualLeadership` reports such
 ///   a wait without a job only at your next call. If a panic drops the
-///   stream, even one that is caught, the node also becomes unfit, as it does when the work of [`each`](Leadership::each) panics. It
-///   can lead again after a minute, so end the process or start another consumer.
+///   stream, the node also becomes unfit, as it does when the work of [`each`](Leadership::each) panics. It
+///   can lead again after a minute, so end the process or start another consumer. A panic that is caught directly around a combinator, as by
+///   `catch_unwind()` or `remote_handle()`, only warns.
 /// - **Wakeups.** A new term and the drop of the node wake the task that polled last.
 /// - **Cancel safety.** The future of `next()` can be dropped at any await point without losing a term.
 #[must_use = "streams do nothing unless polled"]

@@ -219,7 +219,13 @@ impl<I: Id> Election<I> {
         }
     }
 
+    /// Most nodes have none, and are spared the calls that change them.
+    pub(super) fn has_probations(&self) -> bool {
+        self.peers.iter().any(Peer::has_probation)
+    }
+
     /// Notes when and how this node stops following its leader.
+    #[cold]
     pub(super) fn end_tenure(&mut self, now: Timestamp) {
         // A leader that hands over or takes a new token was heard a moment ago.
         let end = match self.is_leader_disconnected || !self.withholds_vote(now) {
@@ -238,6 +244,7 @@ impl<I: Id> Election<I> {
 
     /// Assesses the previous leader, now that the peer with this index leads. `None`: this node
     /// leads. Call it before the new leader's heartbeat is recorded.
+    #[cold]
     pub(super) fn begin_tenure(&mut self, now: Timestamp, leader: Option<usize>) {
         let (timeout, is_same_term) = (self.settings.election_timeout, self.heard.0 == self.term());
         for (index, peer) in self.peers.iter_mut().enumerate() {

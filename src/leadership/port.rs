@@ -81,6 +81,11 @@ impl<I: Id> Port<I> {
         })
     }
 
+    /// Without a view there is no work, so the driver may skip its polls.
+    pub(crate) fn has_view(&self) -> bool {
+        self.publisher.get().is_some()
+    }
+
     /// The node's state may have changed.
     pub(crate) fn update(&self, state: &NodeState<I>) {
         if let Some(publisher) = self.publisher.get() {
@@ -115,7 +120,8 @@ impl<I: Id> Port<I> {
     }
 
     /// Logs what the work has reported, unless the node was told to stop, and returns what the work wants.
-    #[inline]
+    // Without inlining, each poll of a `TinyRaft` takes 40 more instructions.
+    #[inline(always)]
     pub(crate) fn poll(&self, state: &NodeState<I>, is_running: bool) -> Wants {
         let mut wants = self.wants(state);
         if let Some(Publisher { shared, .. }) = self.publisher.get()
@@ -128,7 +134,7 @@ impl<I: Id> Port<I> {
     }
 
     /// Asks again, for a driver whose state has changed since it has polled.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn wants(&self, state: &NodeState<I>) -> Wants {
         let (mut end_lease, mut has_failing_job, mut is_fit) = (None, false, true);
         if let Some(Publisher { shared, .. }) = self.publisher.get() {

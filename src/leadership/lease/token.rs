@@ -13,7 +13,7 @@ use std::str::FromStr;
 /// Send the token [as text](Self::to_text) unless the receiver supports 64-bit integers. serde serializes it as that
 /// text, and [`parse`](str::parse) reads it back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Token(pub(in crate::leadership) u64);
+pub struct Token(pub(crate) u64);
 
 impl Token {
     /// Returns the token as a number, which is never zero.

@@ -250,7 +250,8 @@ pub(super) async fn a_consumer_that_was_replaced_early_is_reported_only_once<I: 
     sleep(2 * SECOND).await;
     old.abort();
     sleep(10 * SECOND).await;
-    cluster.assert_warnings(&[DROPPED, "no route"]);
+    let counts = [DROPPED, "no route"].map(|it| cluster.log.count(it));
+    assert_eq!(counts, [1, 1]);
 }
 
 pub(super) async fn a_wait_that_times_out_before_a_job_is_not_reported<I: Id>(setup: Setup<I>) {

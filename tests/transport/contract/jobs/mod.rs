@@ -60,7 +60,6 @@ table! {
         failures::a_job_that_fails_everywhere_keeps_its_retries: ONE,
         consumers::a_source_that_fails_on_one_node_loses_no_item: ANY,
         consumers::a_consumer_that_ends_is_reported_once_and_moves_nothing: ANY,
-        consumers::a_consumer_that_ends_with_its_node_is_not_reported: ANY,
         consumers::a_term_that_outlives_its_stream_is_reported_when_it_is_dropped: ONE,
         consumers::a_consumer_that_ended_on_a_follower_is_reported_in_each_leadership: ONE,
         consumers::a_wait_for_a_term_before_a_job_is_not_reported: ONE,
@@ -82,6 +81,7 @@ table! {
         failures::a_healthy_owner_does_not_override_a_failing_job: ONE,
         failures::a_job_that_recovers_does_not_override_its_owner: ONE,
         failures::blocking_work_that_hangs_moves_the_job: ONE,
+        consumers::a_consumer_that_ends_with_its_node_is_not_reported: ANY,
         consumers::a_consumer_that_panics_hands_over: ANY,
         consumers::a_follower_whose_consumer_has_panicked_does_not_take_over: ONE,
     ]
@@ -95,6 +95,8 @@ table! {
     ]
     [
         failures::each_treats_a_panic_on_a_share_like_an_error: ONE,
+        // If only one of two tasks is aborted, the other keeps the node and its share, so it warns.
+        consumers::a_consumer_that_ends_with_its_node_is_not_reported: ONE,
         consumers::a_consumer_that_panics_on_a_share_is_reported_and_moves_nothing: ONE,
     ]
     on [

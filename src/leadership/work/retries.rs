@@ -37,6 +37,7 @@ pub(super) struct Retries {
     led_for: Duration,
     /// The last failure has asked for another node to take the job.
     is_unfit: bool,
+    is_share: bool,
 }
 
 /// What follows a failure.
@@ -50,6 +51,13 @@ pub(super) struct Verdict {
 }
 
 impl Retries {
+    pub(super) fn new(is_share: bool) -> Self {
+        Self {
+            is_share,
+            ..Self::default()
+        }
+    }
+
     /// A run has ended, for whatever reason. Call it before [`on_failure`](Self::on_failure).
     pub(super) fn on_run(&mut self, length: Duration, has_progress: bool) {
         self.led_for = self.led_for.saturating_add(length);
@@ -60,9 +68,14 @@ impl Retries {
 
     pub(super) fn on_failure(&mut self, now: Instant, is_timeout: bool) -> Verdict {
         let previous = self.failed_at.replace(now);
-        if previous.is_none_or(|at| now.saturating_duration_since(at) >= MEMORY) {
+        let gap = previous.map_or(MEMORY, |at| now.saturating_duration_since(at));
+        // A share also recovers while another replica owns it. Otherwise, after an outage, the next
+        // harmless error would move each share that has just returned. Its retries disturb no
+        // other share.
+        let calm = if self.is_share { gap } else { self.led_for };
+        if gap >= MEMORY {
             (self.failures, self.failures_without_progress) = (0, 0);
-        } else if self.led_for >= RECOVERY {
+        } else if calm >= RECOVERY {
             self.failures = 0;
         }
         self.failures = self.failures.saturating_add(1);
@@ -117,7 +130,11 @@ mod tests {
 
     /// Returns the pause after each failure in seconds, with a `!` if the job moves.
     fn verdicts(events: &[Event]) -> String {
-        let (mut retries, mut now, mut seen) = (Retries::default(), Instant::now(), Vec::new());
+        verdicts_of(Retries::new(false), events)
+    }
+
+    fn verdicts_of(mut retries: Retries, events: &[Event]) -> String {
+        let (mut now, mut seen) = (Instant::now(), Vec::new());
         for &event in events {
             let (Fails(seconds)
             | WorksAndFails(seconds)
@@ -170,6 +187,14 @@ mod tests {
             (&[Fails(127), Fails(127), Works(1), Fails(127)], "1 1 1"),
         ] {
             assert_eq!(verdicts(events), expected, "{events:?}");
+        }
+    }
+
+    #[test]
+    fn a_share_that_makes_progress_recovers_on_another_replica() {
+        for (last, expected) in [(WorksAndFails(1), "1 2 1"), (Fails(1), "1 2 4!")] {
+            let events = [Fails(0), Fails(0), Follows(60), last];
+            assert_eq!(verdicts_of(Retries::new(true), &events), expected);
         }
     }
 

@@ -90,7 +90,7 @@ impl<I: Id> Runs<I> {
             survives_panics: can_fail || leadership.shared.kind.share().is_some(),
             last: Arc::default(),
             token: None,
-            retries: Retries::default(),
+            retries: Retries::new(leadership.shared.kind.share().is_some()),
         }
     }
 

@@ -232,7 +232,7 @@ async fn a_disk_that_is_full_now_and_then_does_not_flood_the_log_or_hide_a_fatal
 async fn a_disk_that_is_nearly_full_now_and_then_does_not_flood_the_log() {
     let (mut group, log, _guard) = start(LogLimits::default()).await;
     flap(&mut group, |disk, is_low| {
-        disk.room_left = is_low.then_some(1 << 20)
+        disk.room_left = is_low.then_some(1 << 20);
     })
     .await;
     let counts = ["nearly full", "enough free space"].map(|it| log.count(it));

@@ -29,7 +29,7 @@ use futures::prelude::*;
 use streamraft::transport::{Adapter, Mesh};
 use streamraft::{Config, NodeId, Replica, Term, TinyRaft, store::FileStore};
 use tokio::{io::AsyncWriteExt, runtime::Handle, task::JoinSet, time};
-use tokio_postgres::{Client, NoTls, error::SqlState, types::Type};
+use tokio_postgres::{Client, IsolationLevel, NoTls, error::SqlState, types::Type};
 
 /// The name of the cluster, and of its row in the table `fence`.
 const JOB: &str = "outbox";
@@ -129,7 +129,10 @@ async fn pending_ids(reader: &Client) -> Result<Vec<i64>> {
 
 /// Sends and deletes rows in one fenced transaction. It commits last, so a failure leaves the rows in the table.
 async fn send(client: &mut Client, token: i64, ids: &[i64]) -> Result<()> {
-    let tx = client.transaction().await?;
+    // If the database defaulted to `serializable`, the concurrent deletes would abort each other.
+    let level = IsolationLevel::ReadCommitted;
+    let tx = client.build_transaction().isolation_level(level);
+    let tx = tx.start().await?;
     let fence = [(&JOB as _, Type::TEXT), (&token as _, Type::INT8)];
     tx.query_typed("select check_fence($1, $2)", &fence).await?;
     let delete = "delete from outbox where id = any($1) returning id, payload";

@@ -209,6 +209,29 @@ fn row(line: &str) -> Option<(i64, i64)> {
 }
 
 #[tokio::test]
+async fn batches_do_not_conflict_in_a_serializable_database() {
+    if !has_postgres() {
+        return;
+    }
+    let server = Server::require("-c default_transaction_isolation=serializable");
+    let (database, harness) = (connect(&server).await, Harness::default());
+    install(&database, "fence.sql").await;
+    install(&database, "outbox.sql").await;
+    let insert = "insert into outbox (payload) select 'hello' from generate_series(1, 2000)";
+    database.batch_execute(insert).await.unwrap();
+    let (folder, ports) = (Folder::new(), [ReservedPort::new().unwrap()]);
+    let address = format!("host={} user=test dbname=postgres", server.folder.display());
+    let _node = harness.start(&mut node(&folder, &ports, 0, &address));
+    let has_conflict = || server.log().contains("could not serialize");
+    until_async(PATIENCE, async || {
+        let rows = database.query("select from outbox limit 1", &[]).await;
+        has_conflict() || rows.unwrap().is_empty()
+    })
+    .await;
+    assert!(!has_conflict(), "{}", server.log());
+}
+
+#[tokio::test]
 async fn the_errors_of_the_database_name_their_fix() {
     let Some(server) = Server::start() else {
         return;

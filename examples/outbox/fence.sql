@@ -7,8 +7,9 @@ language sql as $$
 $$;
 
 -- Holds the job's row until the transaction ends, so that no successor can claim it meanwhile.
+-- Both functions avoid a scan of the whole table, which would make serializable transactions of different jobs conflict.
 create function check_fence(my_job text, my_token bigint) returns void
-language plpgsql as $$
+language plpgsql set enable_seqscan = off as $$
 begin
   perform from fence where job = my_job and token = my_token for share;
   if not found then
@@ -20,7 +21,7 @@ end $$;
 
 -- Raises the job's token, and terminates the sessions that hold its row under an older token.
 create function claim_fence(my_job text, my_token bigint) returns void
-language plpgsql set lock_timeout = '100ms' as $$
+language plpgsql set enable_seqscan = off set lock_timeout = '100ms' as $$
 begin
   for attempt in 1..150 loop
     begin

@@ -54,11 +54,20 @@ async fn process_hour(address: &str, hour: i64, token: Token) -> Result<(), Fail
     let (text, token) = (token.to_text(), i64::try_from(token.get())?); // a `bigint` does not round it
 
     // If a former leader has frozen while it worked on this hour, the claim ends its transaction, for which the insert would wait.
-    let claim = "select claim_fence('invoices', $1)";
-    database.execute(claim, &[&token]).await?;
+    // The primary key makes the work safe, so a token that is too low for the fence only loses that shortcut.
+    let higher = "select from fence where job = 'invoices' and token > $1";
+    let can_claim = database.execute(higher, &[&token]).await? == 0;
+    if can_claim {
+        let claim = "select claim_fence('invoices', $1)";
+        database.execute(claim, &[&token]).await?;
+    }
     let tx = database.transaction().await?;
-    let check = "select check_fence('invoices', $1)";
-    tx.execute(check, &[&token]).await?;
+    let limit = "set local idle_in_transaction_session_timeout = '10s'";
+    tx.batch_execute(limit).await?;
+    if can_claim {
+        let check = "select check_fence('invoices', $1)";
+        tx.execute(check, &[&token]).await?;
+    }
     let insert = "insert into runs values ('invoices', $1) on conflict do nothing";
     if tx.execute(insert, &[&hour]).await? == 1 {
         // Do your work here. All writes must go through `tx`.

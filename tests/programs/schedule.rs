@@ -82,6 +82,20 @@ async fn the_successor_of_a_frozen_leader_completes_the_round_in_the_tables_of_a
 }
 
 #[tokio::test]
+async fn rounds_run_although_another_cluster_has_left_a_higher_token() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let database = connect(&server).await;
+    let (functions, token) = (crate::fences::sql("create function"), i64::MAX);
+    let past = format!("{functions}; select claim_fence('invoices', {token})");
+    database.batch_execute(&past).await.unwrap();
+    let start = starter(&server, "100000000000");
+    let _replicas = IDS.map(&start);
+    assert_eq!(one_more(&database, 0).await.len(), 1);
+}
+
+#[tokio::test]
 async fn each_round_runs_once_though_leaders_are_killed() {
     let Some(server) = Server::start() else {
         return;

@@ -133,6 +133,29 @@ async fn a_claim_needs_a_free_connection(database: &Database<'_>, new: &Session)
     claim.await.unwrap();
 }
 
+#[tokio::test]
+async fn the_claims_of_different_shares_do_not_conflict() {
+    in_each_database(async |database| {
+        let owner = database.install().await;
+        let jobs = [0, 1, 2, 3].map(|share| format!("{JOB}/{share}"));
+        for job in &jobs {
+            owner.claim(job, 1).await.unwrap();
+        }
+        // Once the planner knows how small the table is, it prefers to scan all of it.
+        owner.run("analyze fence").await.unwrap();
+        for token in 1..5 {
+            // The open transactions make the claims wait, so that they overlap.
+            let _old = join_all(jobs.iter().map(|job| database.transaction(job, token))).await;
+            let claims = jobs.iter().map(async |job| {
+                let new = database.session("app").await;
+                new.claim(job, token + 1).await.expect(&database.name);
+            });
+            join_all(claims).await;
+        }
+    })
+    .await;
+}
+
 /// A copy of a database has the same table id.
 #[tokio::test]
 async fn a_claim_leaves_a_copy_of_its_database_alone() {

@@ -177,24 +177,31 @@ impl World {
 
     async fn preferred_returns(&self) -> Verdict<usize> {
         let preferred = self.plan.preferred.unwrap();
-        let limit = self.plan.attempt + MOVE + self.preferred_backoff(preferred);
+        let limit = self.time_to_return(preferred);
         let leads = || self.leader() == Some(preferred);
         (self.expect("the preferred node leads", limit, leads)).await?;
         Ok(preferred)
     }
 
     /// Troubles of the preferred node itself may keep it away. Those that it shares with all nodes may not.
-    fn preferred_backoff(&self, preferred: usize) -> Duration {
+    fn time_to_return(&self, preferred: usize) -> Duration {
         let mut troubles = self.plan.past.iter().flat_map(|it| &it.troubles);
         let is_blamed = troubles.any(|it| it.singles_out(preferred, self.plan.candidates()));
         let may_wait = self.plan.layout.has_voters() && (is_blamed || self.losses(preferred) > 0);
-        MAX_BACKOFF * u32::from(may_wait)
+        self.plan.attempt + MOVE + MAX_BACKOFF * u32::from(may_wait)
     }
 
     /// After an hour as the leader, a node's past no longer counts.
     async fn preferred_restarts(&self) -> Verdict {
         let preferred = self.preferred_returns().await?;
         sleep(HOUR + MINUTE).await;
+        // If the node was still unfit when the probe began, it may have handed over, and its hour has begun with its return.
+        let has_led = || {
+            let holder = self.ledger.holder(Job::Leader);
+            holder.is_some_and(|(node, led_for)| node == preferred && led_for >= HOUR + SECOND)
+        };
+        let limit = self.time_to_return(preferred);
+        (self.expect("the preferred node has led for an hour", limit, has_led)).await?;
         self.stop(preferred).await;
         sleep(40 * SECOND).await;
         self.start(preferred);

@@ -1,16 +1,16 @@
 //! A bare node in production. The leader relays the rows of a Postgres table to its standard output, and deletes them.
 //!
-//! No row is lost. A row is repeated only if its transaction was cut off, so the receiver should deduplicate by id. Several
-//! transactions run at once, so rows can arrive out of order.
+//! No row is lost. A row is repeated only if its transaction was cut off, so the receiver should deduplicate by id. Rows can arrive
+//! out of order, because several transactions run at once, and a leader that resumes after a freeze may still print its last ones.
 //!
 //! `examples/outbox/run` starts three nodes and a temporary Postgres. For a project of your own, copy this file to `src/main.rs`,
-//! and the two SQL files beside `Cargo.toml`. Then run these commands once:
+//! and the two SQL files beside `Cargo.toml`. Then run these commands once, with a role that owns the database:
 //!
 //! ```sh
 //! cargo add streamraft --path /path/to/streamraft --features tls
 //! cargo add anyhow futures tokio tokio-postgres tracing tracing-subscriber --features tokio/full
 //! (umask 077; openssl rand -hex 32 > peers-secret)
-//! psql postgres://user:password@localhost/shop -f fence.sql -f outbox.sql
+//! psql postgres://user:password@localhost/shop -v ON_ERROR_STOP=1 -f fence.sql -f outbox.sql
 //! ```
 //!
 //! Start three nodes, each with a different `ME`, and `insert into outbox (payload) values ('hello')`:
@@ -21,10 +21,13 @@
 //! ```
 //!
 //! A node listens on `ME` unless you set `LISTEN`, and saves its vote in the working directory, which must be persistent.
+//!
+//! A failover normally takes less than a second. After a node has stalled, it takes up to 8 s, because the cluster assumes that its
+//! hosts are overloaded. If you freeze leaders to try this, wait 15 s after the first freeze, and three minutes after further ones.
 
 use std::{env, fs, io, pin::pin, time::Duration};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use futures::prelude::*;
 use streamraft::transport::{Adapter, Mesh};
 use streamraft::{Config, NodeId, Replica, Term, TinyRaft, store::FileStore};
@@ -43,12 +46,13 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(20);
 #[tokio::main]
 async fn main() -> Result<()> {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
-    let var = |name| env::var(name).with_context(|| format!("set {name}"));
     let database = var("DATABASE")?.parse();
     let database = database.context("set DATABASE to postgres://user:password@host/database")?;
-    let (me, nodes) = (NodeId::new(var("ME")?.trim())?, var("NODES")?);
-    let nodes = nodes.split(',').map(|node| NodeId::new(node.trim()));
-    let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
+    let (me, nodes) = (NodeId::new(var("ME")?).context("ME")?, var("NODES")?);
+    let nodes = nodes.split([',', ' ']).filter(|node| !node.is_empty());
+    let nodes: Result<Vec<_>, _> = nodes.map(NodeId::new).collect();
+    let nodes = nodes.context("NODES")?;
+    ensure!(nodes.contains(&me), "set ME to one of {nodes:?}, not {me}");
     let listen = var("LISTEN").unwrap_or(me.to_string());
     let path = var("SECRET_FILE")?;
     let secret = fs::read_to_string(&path).with_context(|| format!("SECRET_FILE={path}"))?;
@@ -63,13 +67,22 @@ async fn main() -> Result<()> {
     let node = node.stop_on(Replica::stop_signal());
 
     let peers = nodes.iter().map(|id| (id.clone(), id.as_str())); // each id is also an address
-    let mesh = Mesh::builder(JOB, me).listen(listen.trim());
+    let mesh = Mesh::builder(JOB, me).listen(listen);
     let mesh = mesh.peers(peers).secret(secret).build()?;
     let (to_peers, from_peers) = Adapter::new(&node, mesh).split();
     let (to_node, from_node) = node.split();
     let (outgoing, incoming) = (from_node.forward(to_peers), from_peers.forward(to_node));
     tokio::try_join!(outgoing, incoming, job.map(Ok))?;
     Ok(())
+}
+
+/// Reads a variable, without the spaces and quotes that an environment file may leave around it.
+fn var(name: &str) -> Result<String> {
+    let value = env::var(name).unwrap_or_default();
+    let unquote = |quote| value.trim().strip_prefix(quote)?.strip_suffix(quote);
+    let value = unquote('"').or(unquote('\'')).unwrap_or(&value).trim();
+    ensure!(!value.is_empty(), "set {name}");
+    Ok(value.to_owned())
 }
 
 /// Relays rows for one term. After an error, `try_each` calls this function again, with a new token.

@@ -265,6 +265,46 @@ async fn the_errors_of_the_database_name_their_fix() {
     prints("app", ["row 1 with token", "\"hello\""]);
 }
 
+#[tokio::test]
+async fn settings_may_have_spaces_and_quotes() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let (database, mut harness) = (connect(&server).await, Harness::default());
+    install(&database, "fence.sql").await;
+    install(&database, "outbox.sql").await;
+    let (folder, ports) = (Folder::new(), [ReservedPort::new().unwrap()]);
+    let (host, me) = (server.folder.display(), ports[0].address());
+    let address = format!(" \"host={host} user=test dbname='postgres'\"\r");
+    let mut command = node(&folder, &ports, 0, &address);
+    command
+        .envs([("ME", format!("'{me}'")), ("NODES", format!(" {me} , "))])
+        .envs([("SECRET_FILE", "secret-0 "), ("LISTEN", "")]);
+    let mut node = harness.start(&mut command);
+    harness.find("the job", |line| {
+        line.text.contains("relaying with token").then_some(())
+    });
+    node.signal("TERM");
+    assert!(node.finish().0.success());
+}
+
+#[test]
+fn the_errors_of_settings_name_their_variable() {
+    let (folder, ports) = (Folder::new(), [ReservedPort::new().unwrap()]);
+    for (name, value, error) in [
+        ("DATABASE", " ", "set DATABASE"),
+        ("ME", "", "set ME"),
+        ("ME", "localhost:7001", "set ME to one of"),
+        ("NODES", "\"\"", "set NODES"),
+        ("NODES", &"a".repeat(64), "NODES"),
+    ] {
+        let mut command = node(&folder, &ports, 0, "host=/none");
+        let mut node = Harness::default().start(command.env(name, value));
+        let (status, output) = node.finish();
+        assert!(!status.success() && output.contains(error), "{output}");
+    }
+}
+
 #[test]
 fn the_script_runs_three_nodes_and_cleans_up() {
     if !has_postgres() {

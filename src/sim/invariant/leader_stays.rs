@@ -44,12 +44,22 @@ impl<I> Default for LeaderStays<I> {
 }
 
 /// How long a leader and a quorum of these voters have been healthy and connected.
-fn healthy_for<P: Protocol>(world: &World<P>, leader: &P::Id, voters: &[P::Id]) -> Duration {
+fn healthy_for<P: Protocol>(
+    world: &World<P>,
+    group: u64,
+    leader: &P::Id,
+    voters: &[P::Id],
+) -> Duration {
     let mut healthy: Vec<Duration> = voters
         .iter()
         .map(|id| {
             if id == leader {
                 return Duration::MAX;
+            }
+            // A voter that has lost its disk is a learner, and it takes a quorum to restore its vote.
+            let mut states = world.states(id).iter();
+            if states.any(|(it, state)| *it == group && state.node_type() == NodeType::Learner) {
+                return Duration::ZERO;
             }
             let connected = world.connected_for(leader, id);
             let connected = connected.min(world.connected_for(id, leader));
@@ -89,7 +99,7 @@ impl<I: Id> LeaderStays<I> {
             };
             let asked = self.asked.get(id).copied().unwrap_or_default();
             let undisturbed = now.saturating_sub(before.since.max(asked));
-            let healthy = healthy_for(world, id, &membership.voters).min(undisturbed);
+            let healthy = healthy_for(world, *group, id, &membership.voters).min(undisturbed);
             let enough = world.timing.two_campaigns();
             let has_reason = before.is_transferring || before.version != membership.version;
             // The higher term began before the leader and the quorum had been healthy for two campaigns.

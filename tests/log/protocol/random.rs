@@ -219,6 +219,12 @@ fn two_stand_ins_do_not_split_the_votes_forever() {
     }
 }
 
+/// Two of the four voters that the leader can reach have lost their disks, so it must step down.
+#[test]
+fn voters_without_their_disks_are_no_quorum_for_a_healthy_leader() {
+    assert!(heal_after_lost_voters(62_485_178).unwrap());
+}
+
 /// A voter loses its disk during a growth. Node 4 may start at about the same time, and node 5 never does.
 fn lose_disk_during_growth(seed: u64) -> Result<(), Failure> {
     let (mut rng, limit) = (StdRng::seed_from_u64(seed), ms(30_000));

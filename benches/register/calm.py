@@ -116,8 +116,10 @@ async def busy(options: argparse.Namespace, programs: int) -> None:
         for group, crew in zip(groups, crews):
             for process in crew.processes:
                 group.write_text(str(process.pid))
+        spin = [sys.executable, "-c", f"import time\nwhile time.time() < {since + options.seconds}: pass"]
         for _ in range(programs):
-            stack.enter_context(running([sys.executable, "-c", f"import time\nwhile time.time() < {since + options.seconds}: pass"]))
+            # With Linux's autogroups, the programs of one session would share the weight of one.
+            stack.enter_context(running(spin, start_new_session=True))
         await asyncio.sleep(options.seconds)
         for crew in crews:
             print(f"| {programs} | {crew.report(since, options.seconds)} |", flush=True)

@@ -21,6 +21,8 @@ mod released_565b25b;
 mod released_591148c;
 #[path = "../released/6d02ae6.rs"]
 mod released_6d02ae6;
+#[path = "../released/93650de.rs"]
+mod released_93650de;
 #[path = "../released/aa73668.rs"]
 mod released_aa73668;
 #[path = "../released/c45527e.rs"]

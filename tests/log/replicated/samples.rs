@@ -244,6 +244,7 @@ async fn bank_has_all_accounts_and_takes_writes(commit: &str) {
         "0c803b8" | "6d02ae6" | "565b25b" | "d15a140" | "facc339" | "2e8c6a3" | "f783442" => {
             [27, 24, 24]
         }
+        "93650de" => [26, 26, 24],
         "d1a7f9e" => [26, 25, 26],
         _ => panic!("add the last index of each log in the archive of {commit} to this table"),
     };

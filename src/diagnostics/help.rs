@@ -18,7 +18,7 @@ const METRICS: &[(Kind, &str, &str)] = &[
     (Kind::Counter, "streamraft_leader_changes_total", "The leader changes that this node has seen."),
     (Kind::Histogram, "streamraft_leaderless_seconds", "The periods without a leader."),
     (Kind::Histogram, "streamraft_heartbeat_seconds", "The time for all standbys, or a Raft majority, to answer a heartbeat."),
-    (Kind::Gauge, "streamraft_jobs_returned", "The jobs that have returned while this node is still the leader."),
+    (Kind::Gauge, "streamraft_jobs_returned", "The jobs that this node leads without, because they have returned, have panicked in `each`, or have dropped their stream of terms."),
     (Kind::Counter, "streamraft_job_failures_total", "Failed job runs, by reason."),
     (Kind::Gauge, "streamraft_schedule_next_run_timestamp_seconds", "When the oldest unfinished run of a schedule is or was due."),
     (Kind::Gauge, "streamraft_schedule_last_success_timestamp_seconds", "The time of a schedule's last successful run."),

@@ -9,7 +9,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_core::{FusedStream, Stream};
 use tokio::sync::watch;
@@ -71,6 +71,8 @@ pub struct Leadership<I = NodeId> {
     has_ended: bool,
     /// The name of the jobs that run on this view.
     pub(super) name: Option<Arc<str>>,
+    /// Caps the pause between two attempts of a job on this view. `Retries` has a cap of its own.
+    pub(super) max_backoff: Duration,
     /// `Some` if the job on this view is one of many that run the same work, and should warn only once among them.
     pub(super) has_warned_of_term: Option<Arc<AtomicBool>>,
 }
@@ -85,6 +87,7 @@ impl<I: Id> Leadership<I> {
             stream: None,
             has_ended: false,
             name: None,
+            max_backoff: Duration::MAX,
             has_warned_of_term: None,
         }
     }
@@ -102,6 +105,29 @@ impl<I: Id> Leadership<I> {
         let name = Some(name.into());
         Self {
             name,
+            ..self.clone()
+        }
+    }
+
+    /// Returns a view whose failing jobs pause for at most `limit` between two attempts, so that they resume sooner after an
+    /// outage. The default is 30 s.
+    ///
+    /// A limit below 4 s counts as 4 s, because the pause must leave time for a handover. A limit above 30 s changes nothing.
+    ///
+    /// ```
+    /// # async fn publish(_: streamraft::Term) -> std::io::Result<()> { Ok(()) }
+    /// # async fn job(leadership: streamraft::Leadership) {
+    /// let view = leadership.max_backoff(std::time::Duration::from_secs(4));
+    /// view.try_each(async |term| Ok(publish(term).await?)).await;
+    /// # }
+    /// ```
+    ///
+    /// **Each retry is a new term, which restarts the node's other jobs.** So while this job keeps failing, another job that needs
+    /// longer than `limit` for a round may never finish one. To isolate the jobs, give each a share, and use `Shares::max_backoff`.
+    /// In an outage of a register, the retries also use up the leader's [reserved tokens](crate::guide::limits#outages-and-deletions) sooner.
+    pub fn max_backoff(&self, limit: Duration) -> Self {
+        Self {
+            max_backoff: limit,
             ..self.clone()
         }
     }
@@ -302,6 +328,7 @@ impl<I: Id> Clone for Leadership<I> {
     fn clone(&self) -> Self {
         Self {
             name: self.name.clone(),
+            max_backoff: self.max_backoff,
             ..Self::new(Arc::clone(&self.shared), self.states.clone())
         }
     }

@@ -72,6 +72,13 @@ impl Shares {
         }))
     }
 
+    /// Returns the same shares, whose failing work pauses for at most `limit` between two attempts. See [`Leadership::max_backoff`].
+    ///
+    /// A retry restarts only the work on the share that has failed.
+    pub fn max_backoff(&self, limit: Duration) -> Self {
+        Self(self.0.iter().map(|it| it.max_backoff(limit)).collect())
+    }
+
     /// The numbers of the shares that this replica owns now.
     #[must_use]
     pub fn owned(&self) -> Vec<u32> {

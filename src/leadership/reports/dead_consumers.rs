@@ -1,4 +1,5 @@
-//! Reports a consumer of [`Terms`](crate::Terms) that has gone, in each leadership that lacks it.
+//! Reports a consumer of [`Terms`](crate::Terms) that has gone, or an `each` that has panicked, in
+//! each leadership that lacks it.
 //!
 //! A shutdown drops a consumer and its node in any order, so the drop itself cannot tell whether it
 //! leaves a leader without work. It only posts a notice, which the node logs if it keeps running.
@@ -27,11 +28,13 @@ const UNCHECKED: u64 = u64::MAX - 1;
 /// The label of a consumer's job. Its stream keeps this value alive.
 pub(crate) type Label = Arc<Option<String>>;
 
-/// What the drop of a stream suggests.
+/// How a job has gone, or what the drop of its stream suggests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
     /// The job has ended.
     Dead,
+    /// A panic has ended the future of `each`.
+    Panicked,
     /// The stream had no name, and was waiting for its first term. That wait may have timed out.
     GaveUp,
     /// The stream had no name, and was dropped right after its first term. The program may only
@@ -128,7 +131,7 @@ impl DeadConsumers {
             {
                 it.stage = Stage::Gone(match it.exit {
                     Exit::GaveUp | Exit::Waited => now() + SETUP_TIME,
-                    Exit::Dead | Exit::Doubled => now() + grace_period,
+                    Exit::Dead | Exit::Panicked | Exit::Doubled => now() + grace_period,
                 });
             }
         });
@@ -186,7 +189,7 @@ impl DeadConsumers {
                     continue;
                 }
                 if std::mem::replace(&mut it.warned_under, token) != token {
-                    missing.push(it.job.clone());
+                    missing.push((it.job.clone(), it.exit));
                 }
                 // The work may well be running, so one warning must do, and no alert may fire.
                 let is_working = shared.workload.has_term_or_guard();
@@ -198,14 +201,18 @@ impl DeadConsumers {
             }
             self.set_checked(notices, if next.is_some() { UNCHECKED } else { term });
         });
-        for job in missing {
+        for (job, exit) in missing {
+            let cause = match exit {
+                Exit::Panicked => "this node leads after a panic in `each`",
+                _ => "the stream of terms was dropped while this node leads",
+            };
             tracing::warn!(
                 target: "streamraft::leadership::dead_consumers",
                 service = jobs.service.as_deref(),
                 share = shared.kind.share(),
                 job,
                 token = %term,
-                "the stream of terms was dropped while this node leads, so its job does no work unless you restart it: use `try_each` for work that can fail"
+                "{cause}, so its job does no work unless you restart it: use `try_each` for work that can fail"
             );
         }
         next

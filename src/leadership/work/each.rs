@@ -42,6 +42,7 @@ impl<I: Id> Leadership<I> {
     /// ```
     ///
     /// Dropping the returned future drops the work. If the work panics, this future panics too, unless the work belongs to a share.
+    /// A node that outlives the panic warns in each later leadership, until a job with the same [name](Self::named), or from the same line, starts.
     ///
     /// **In a spawned task**, the work must own everything it uses. Write `async move`, or use [`try_each_boxed`](Self::try_each_boxed):
     ///
@@ -80,8 +81,8 @@ impl<I: Id> Leadership<I> {
 
     /// Runs work that can fail each time this node becomes the leader, and retries it. Returns when the node is dropped.
     ///
-    /// This is like [`each`](Self::each), but work that returns an error or panics is retried, with a backoff from 1 s to 30 s. Each failure
-    /// is logged at `WARN`. After a panic, the values that the work has captured may be in an inconsistent state.
+    /// This is like [`each`](Self::each), but work that returns an error or panics is retried, with a backoff from 1 s to 30 s, which
+    /// [`max_backoff`](Self::max_backoff) shortens. Each failure is logged at `WARN`. After a panic, the values that the work has captured may be in an inconsistent state.
     ///
     /// **Each attempt has its own fencing token**, because a request of the failed attempt may still be in flight. Getting a new token
     /// takes a few round trips, and does not change the leader. All jobs of the node share the token, so the other jobs are told to

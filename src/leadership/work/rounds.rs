@@ -47,6 +47,10 @@ impl Rounds {
         self.has_gate.store(true, Ordering::Relaxed);
     }
 
+    pub(super) fn has_gate(&self) -> bool {
+        self.has_gate.load(Ordering::Relaxed)
+    }
+
     /// Ends this limit's round until the result is dropped. The next round begins then, even if the
     /// drop cancels a wait.
     pub(super) fn pause<'a>(&'a self, limit: &'a mut Limit) -> Pause<'a> {
@@ -75,7 +79,7 @@ impl Rounds {
                     timeout_at(end.into(), rounds.changed()).await;
                 }
                 Some((_, limit)) => {
-                    let covers_gate = limit.is_for_job && self.has_gate.load(Ordering::Relaxed);
+                    let covers_gate = limit.is_for_job && self.has_gate();
                     let limit = limit.length;
                     return Failure::Timeout { limit, covers_gate };
                 }

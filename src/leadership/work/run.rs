@@ -28,7 +28,7 @@ pub(super) struct Run {
     pub(super) is_accounted_for: AtomicBool,
     /// Set if the run comes from [`Leadership::terms`](crate::Leadership::terms).
     pub(super) unsupervised: OnceLock<Unsupervised>,
-    /// Set if that stream was dropped during or after this run. The last `Term` drops it with the run.
+    /// Set if that stream was dropped during or after this run, or if a panic has ended the job. The last `Term` drops it with the run.
     pub(super) departure: OnceLock<Departure>,
 }
 

@@ -83,14 +83,15 @@ pub(crate) struct Runs<I> {
 impl<I: Id> Runs<I> {
     #[track_caller]
     pub(crate) fn new(leadership: &Leadership<I>, can_fail: bool) -> Self {
+        let is_share = leadership.shared.kind.share().is_some();
         Self {
             log: JobLog::new(leadership),
             leadership: leadership.clone(),
             // A share would take its bad message to each replica in turn, and end all their other shares.
-            survives_panics: can_fail || leadership.shared.kind.share().is_some(),
+            survives_panics: can_fail || is_share,
             last: Arc::default(),
             token: None,
-            retries: Retries::new(leadership.shared.kind.share().is_some()),
+            retries: Retries::new(is_share, leadership.max_backoff),
         }
     }
 
@@ -285,6 +286,7 @@ impl<I: Id> Runs<I> {
                 // In a task of its own, the panic does not end the process.
                 shared.set_unfit_for(RECOVERY);
                 log!(warn, self.log, %token, "a panic has ended the job for good: use `try_each` to retry it");
+                self.report_gone(Exit::Panicked, Some(token));
                 resume_unwind(panic)
             }
             Failure::Timeout { .. } => true,
@@ -334,17 +336,22 @@ impl<I> Runs<I> {
         let has_returned =
             self.token == token && self.last.is_accounted_for.load(Ordering::Relaxed);
         let warned_under = token.filter(|_| is_panic || has_returned);
-        let notices = &shared.owner().dead_consumers;
-        if notices.is_doubled(label) {
+        if shared.owner().dead_consumers.is_doubled(label) {
             // On a follower, the other stream is ready for the next leadership.
             let Some(_) = token else { return };
             exit = Exit::Doubled;
-        } else if is_panic || log.name().is_some() {
+        } else if is_panic || log.name().is_some() || self.last.rounds.has_gate() {
+            // A program that only waits for the leadership neither names that wait nor opens a gate.
             exit = Exit::Dead;
         }
-        notices.post(log.label(), exit, warned_under);
+        self.report_gone(exit, warned_under);
+    }
+
+    /// Has the node report this job in each leadership that lacks it.
+    fn report_gone(&self, exit: Exit, warned_under: Option<Token>) {
+        let (shared, job) = (Arc::clone(&self.leadership.shared), self.log.label());
+        (shared.owner().dead_consumers).post(job.clone(), exit, warned_under);
         // The run keeps it for as long as a `Term` remains.
-        let (shared, job) = (Arc::clone(shared), log.label());
         let _ = self.last.departure.set(Departure { shared, job });
     }
 }

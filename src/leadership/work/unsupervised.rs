@@ -74,7 +74,7 @@ impl Drop for Hold {
     }
 }
 
-/// The stream was dropped. This value lives until the last of its `Term`s is gone too.
+/// The job is gone. This value lives until the last of its `Term`s is gone too.
 #[derive(Debug)]
 pub(super) struct Departure {
     pub(super) shared: Arc<Shared>,

@@ -7,8 +7,9 @@ use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use futures::FutureExt;
-use streamraft::{ManualLeadership, Term};
+use futures::{FutureExt, StreamExt};
+use streamraft::{ManualLeadership, RegisterNode, ReplicaConfig, Term};
+use support::row::Row;
 use support::traces::listen;
 use tokio::join;
 use tokio::time::{Instant, sleep, timeout};
@@ -264,4 +265,31 @@ async fn a_granted_leadership_outlasts_any_jump_of_the_clock() {
     let view = manual.leadership();
     tokio::time::sleep_until(view.lease().unwrap().into()).await;
     assert!(view.is_leader());
+}
+
+#[tokio::test(start_paused = true)]
+async fn max_backoff_caps_the_pauses_of_shares() {
+    let (log, _guard) = listen(Level::WARN);
+    let (shares, manual) = ManualLeadership::shares(1);
+    manual[0].grant();
+    let job = (shares.max_backoff(5 * SECOND)).try_each(async |_, _| Err("no route".into()));
+    assert!(timeout(20 * SECOND, job).await.is_err());
+    assert_eq!(log.count("retrying in 5s"), 3, "{:?}", log.lines());
+}
+
+/// A node does not ask thousands of shares at each poll, so the share must tell it.
+#[tokio::test(start_paused = true)]
+async fn a_node_in_the_task_of_a_failing_share_renews_its_token_before_the_next_heartbeat() {
+    let config = ReplicaConfig::named("orders").id("a").address("a");
+    let mut node = RegisterNode::new(&config, Row::new(Vec::new())).unwrap();
+    let starts = RefCell::new(Vec::new());
+    let work = SECOND / 30;
+    let job = node.shares(1).unwrap().try_each(async |_, _term| {
+        starts.borrow_mut().push(Instant::now());
+        sleep(work).await;
+        Err("no route".into())
+    });
+    let _ = timeout(10 * SECOND, futures::future::join(job, node.count())).await;
+    let delay = starts.borrow()[1] - starts.borrow()[0] - work - SECOND;
+    assert!(delay < SECOND / 100, "{delay:?}");
 }

@@ -247,6 +247,19 @@ async fn a_dropped_stream_of_terms_counts_as_a_returned_job_until_a_job_replaces
     assert_eq!(count().await, 0.0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_job_that_has_panicked_counts_as_returned_until_a_job_replaces_it() {
+    let (exporter, _guard) = record();
+    let mut node = node(1, 1);
+    let view = node.leadership().named("orders");
+    tokio::spawn(view.each(async |_| panic!("a bad order")));
+    poll_for(10 * SECOND, &mut node).await;
+    assert_eq!(exporter.sum("jobs_returned"), Some(1.0));
+    tokio::spawn(view.each(async |mut it| it.ending().await));
+    poll_for(10 * SECOND, &mut node).await;
+    assert_eq!(exporter.sum("jobs_returned"), Some(0.0));
+}
+
 /// A node that waits to be added and a mesh without peers have no timers of their own.
 #[tokio::test(start_paused = true)]
 async fn an_idle_node_and_an_idle_mesh_set_their_gauges_every_second() {

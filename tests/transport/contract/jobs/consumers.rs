@@ -232,11 +232,29 @@ fn start_job_with_one_error<I: Id>(view: &Leadership<I>, delay: Duration) {
 pub(super) async fn another_job_does_not_hide_a_consumer_that_ends_in_its_first_term<I: Id>(
     setup: Setup<I>,
 ) {
+    for bad_order in [0, 20] {
+        let cluster = setup.start().await;
+        let view = cluster.first_view();
+        start_job_with_one_error(&view, 5 * SECOND);
+        assert!(consume(view, bad_order, false).await.is_err());
+        sleep(10 * SECOND).await;
+        cluster.assert_warnings(&[DROPPED, "no route", DROPPED]);
+        cluster
+            .members
+            .iter()
+            .for_each(|it| it.running.task.abort());
+    }
+}
+
+pub(super) async fn a_later_job_does_not_hide_a_consumer_that_fails_at_once<I: Id>(
+    setup: Setup<I>,
+) {
     let cluster = setup.start().await;
     let view = cluster.first_view();
-    start_job_with_one_error(&view, 5 * SECOND);
-    assert!(consume(view, 20, false).await.is_err());
-    sleep(10 * SECOND).await;
+    assert!(consume(view.clone(), 0, false).await.is_err());
+    sleep(2 * SECOND).await;
+    start_job_with_one_error(&view, SECOND);
+    sleep(5 * SECOND).await;
     cluster.assert_warnings(&[DROPPED, "no route", DROPPED]);
 }
 

@@ -92,6 +92,24 @@ pub(super) async fn a_panic_in_each_hands_over<I: Id>(setup: Setup<I>) {
     cluster.assert_warnings(&["a panic has ended the job"]);
 }
 
+pub(super) async fn a_panic_in_each_is_reported_in_each_later_leadership<I: Id>(setup: Setup<I>) {
+    const GONE: &str = "this node leads after a panic in `each`";
+    let cluster = setup.single().start().await;
+    let view = cluster.first_view().named("orders");
+    let job = tokio::spawn(view.each(async |_| panic!("a bad order")));
+    assert!(job.await.unwrap_err().is_panic());
+    sleep(2 * SECOND).await;
+    cluster.assert_warnings(&["a panic has ended the job"]);
+
+    // The retries of another job begin new leaderships, after 1 s, 3 s and 7 s.
+    start_jobs(&cluster, |_| true, fail);
+    sleep(5 * SECOND).await;
+    assert_eq!((cluster.log.count(GONE), view.is_leader()), (2, true));
+    tokio::spawn(view.each(async |mut term| term.ending().await));
+    sleep(5 * SECOND).await;
+    assert_eq!([GONE, "no route"].map(|it| cluster.log.count(it)), [2, 4]);
+}
+
 pub(super) async fn each_treats_a_panic_on_a_share_like_an_error<I: Id>(setup: Setup<I>) {
     let cluster = setup.start().await;
     let job = tokio::spawn(cluster.first_view().each(async |_| panic!("a bad order")));
@@ -229,6 +247,22 @@ pub(super) async fn slow_failures_without_progress_move_the_job<I: Id>(setup: Se
     cluster.assert_warnings(&["retrying in 4s"; 3]);
 }
 
+/// Otherwise a load balancer that resets idle connections would get a healthy replica suspended.
+pub(super) async fn failures_a_minute_apart_move_no_idle_share<I: Id>(setup: Setup<I>) {
+    let cluster = setup.start().await;
+    let record = start_jobs(
+        &cluster,
+        |_| true,
+        |term| {
+            let source = fail_slowly().into_stream();
+            term.try_gate(source).try_for_each(|_| future::ok(()))
+        },
+    );
+    sleep(3 * MINUTE + 10 * SECOND).await;
+    assert_eq!((record.pauses(), cluster.has_moved()), (vec![61; 3], false));
+    cluster.assert_warnings(&["retrying in 1s"; 3]);
+}
+
 /// All jobs of a node share its token.
 pub(super) async fn other_jobs_finish_before_a_retry<I: Id>(setup: Setup<I>) {
     let cluster = setup.start().await;
@@ -260,6 +294,48 @@ pub(super) async fn a_single_node_keeps_retrying<I: Id>(setup: Setup<I>) {
     let is_sole_voter = cluster.first_view().state().voters().len() == 1;
     assert_eq!(cluster.log.count(MAY_MOVE) == 0, is_sole_voter);
     assert_eq!(cluster.log.count("no route"), 8);
+}
+
+pub(super) async fn max_backoff_shortens_the_pauses_and_still_moves_the_job<I: Id>(
+    setup: Setup<I>,
+) {
+    let (cluster, record) = (setup.start().await, Record::new());
+    for (node, view) in cluster.views() {
+        let (view, record) = (view.max_backoff(Duration::ZERO), record.clone());
+        tokio::spawn(view.named("orders").try_each_boxed(move |term| {
+            record.add(node, term.token());
+            fail(term)
+        }));
+    }
+    sleep(40 * SECOND).await;
+    assert_eq!(cluster.has_moved(), setup.moves_jobs);
+    let pauses = record.pauses();
+    assert!(pauses.ends_with(&[4; 3]), "{pauses:?}");
+    assert!(pauses.iter().all(|it| *it <= 4), "{pauses:?}");
+}
+
+/// A proxy cuts connections that are idle for 10 s, so the first attempt after a longer pause fails.
+pub(super) async fn a_stale_connection_does_not_prolong_an_outage<I: Id>(setup: Setup<I>) {
+    let (cluster, successes) = (setup.start().await, Record::new());
+    let outage_ends_at = Instant::now() + 80 * SECOND;
+    for (node, view) in cluster.views() {
+        // A group's job has no successor that could start afresh, so only short pauses help it.
+        let limit = if setup.moves_jobs { MINUTE } else { 4 * SECOND };
+        let (successes, mut used_at) = (successes.clone(), Instant::now());
+        tokio::spawn(view.max_backoff(limit).try_each(async move |mut term| {
+            let idle = std::mem::replace(&mut used_at, Instant::now()).elapsed();
+            if idle > 10 * SECOND || used_at < outage_ends_at {
+                return Err("no route".into());
+            }
+            successes.add(node, term.token());
+            term.ending().await;
+            Ok(())
+        }));
+    }
+    while successes.events().is_empty() {
+        assert!(Instant::now() < outage_ends_at + MINUTE, "no work");
+        sleep(SECOND).await;
+    }
 }
 
 pub(super) async fn a_job_that_fails_everywhere_keeps_its_retries<I: Id>(setup: Setup<I>) {

@@ -54,9 +54,9 @@ table! {
         failures::a_round_timeout_moves_the_job_at_once: ANY,
         failures::a_job_that_returns_stays_stopped_until_all_jobs_restart: ANY,
         failures::failures_a_minute_apart_move_no_job_that_makes_progress: ONE,
-        failures::slow_failures_without_progress_move_the_job: ONE,
         failures::other_jobs_finish_before_a_retry: ONE,
         failures::a_single_node_keeps_retrying: ONE,
+        failures::max_backoff_shortens_the_pauses_and_still_moves_the_job: ONE,
         failures::a_job_that_fails_everywhere_keeps_its_retries: ONE,
         consumers::a_source_that_fails_on_one_node_loses_no_item: ANY,
         consumers::a_consumer_that_ends_is_reported_once_and_moves_nothing: ANY,
@@ -65,6 +65,7 @@ table! {
         consumers::a_wait_for_a_term_before_a_job_is_not_reported: ONE,
         consumers::a_wait_that_times_out_before_a_job_is_not_reported: ONE,
         consumers::another_job_does_not_hide_a_consumer_that_ends_in_its_first_term: ONE,
+        consumers::a_later_job_does_not_hide_a_consumer_that_fails_at_once: ONE,
         consumers::a_consumer_that_was_replaced_early_is_reported_only_once: ONE,
         consumers::an_input_that_ends_is_reported_once: ONE,
         consumers::an_item_that_hangs_among_others_times_out: ONE,
@@ -78,6 +79,9 @@ table! {
     ]
     [
         failures::a_panic_in_each_hands_over: ANY,
+        failures::a_panic_in_each_is_reported_in_each_later_leadership: ONE,
+        failures::slow_failures_without_progress_move_the_job: ONE,
+        failures::a_stale_connection_does_not_prolong_an_outage: ONE,
         failures::a_healthy_owner_does_not_override_a_failing_job: ONE,
         failures::a_job_that_recovers_does_not_override_its_owner: ONE,
         failures::blocking_work_that_hangs_moves_the_job: ONE,
@@ -95,6 +99,7 @@ table! {
     ]
     [
         failures::each_treats_a_panic_on_a_share_like_an_error: ONE,
+        failures::failures_a_minute_apart_move_no_idle_share: ONE,
         // If only one of two tasks is aborted, the other keeps the node and its share, so it warns.
         consumers::a_consumer_that_ends_with_its_node_is_not_reported: ONE,
         consumers::a_consumer_that_panics_on_a_share_is_reported_and_moves_nothing: ONE,

@@ -313,7 +313,12 @@ impl<I: Id> Witness<I> {
     fn on_failure(&mut self, error: &BoxError) {
         self.failures += 1;
         let failures = self.failures;
-        if self.failure_log.record_repeat(now()).is_some() {
+        if self
+            .failure_log
+            .caused_by(error)
+            .record_repeat(now())
+            .is_some()
+        {
             tracing::warn!(witness = ?self.id, failures, "witness register: {error}");
         }
     }

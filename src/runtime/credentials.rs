@@ -45,7 +45,7 @@ impl<T: Clone> LastGood<T> {
                 state.value = value;
                 state.failures.end();
             }
-            Err(error) if state.failures.record(now()) => {
+            Err(error) if state.failures.caused_by(&error).record(now()) => {
                 tracing::warn!("{}: {error}", self.warning);
             }
             Err(_) => {}

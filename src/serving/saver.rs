@@ -279,7 +279,9 @@ impl<'a, S> Saver<'a, S> {
             return true;
         };
         self.failures = self.failures.saturating_add(1);
-        if self.failure_log.record_repeat(clock::now()).is_some() {
+        // Unlike `Display`, `Debug` includes the sources of the error.
+        let failure_log = self.failure_log.caused_by(&format_args!("{error:?}"));
+        if failure_log.record_repeat(clock::now()).is_some() {
             let error: &(dyn Error + 'static) = &*error;
             log!(warn, log, %token, error, failures = self.failures, "cannot save the state (will retry)");
         }

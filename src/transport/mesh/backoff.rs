@@ -115,7 +115,7 @@ impl ListenerBackoff {
             AcceptError::Repeated
         };
         self.paused_until = Some(now + self.backoff.pause(rng));
-        if self.failures.record(now) {
+        if self.failures.caused_by(error).record(now) {
             tracing::warn!(%error, "cannot accept connections");
         }
         kind

@@ -246,6 +246,24 @@ async fn a_register_that_keeps_failing_and_recovering_does_not_flood_the_log() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_new_cause_and_its_recovery_are_logged_after_many_short_outages() {
+    let store = Store::new(Fault::None);
+    let config = ReplicaConfig::named("orders").address("127.0.0.1:7000");
+    let mut nodes = [RegisterNode::new(&config, store.clone()).unwrap()];
+    run(&mut nodes, 1_000).await;
+    let (log, _guard) = support::traces::listen(Level::INFO);
+    for fault in [[Fault::Fails; 14].as_slice(), &[Fault::Hangs]].concat() {
+        log.take();
+        store.with(|it| it.fault = fault);
+        run(&mut nodes, 15_000).await;
+        store.with(|it| it.fault = Fault::None);
+        run(&mut nodes, 10_000).await;
+    }
+    let counts = ["does not answer", "available again"].map(|it| log.count(it).min(1));
+    assert_eq!(counts, [1, 1], "{:?}", log.lines());
+}
+
 /// The reads between the refused creates succeed, but the register has not recovered.
 #[tokio::test(start_paused = true)]
 async fn refused_creates_are_logged_as_one_outage_that_ends_when_the_value_exists() {

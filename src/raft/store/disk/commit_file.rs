@@ -84,7 +84,9 @@ impl CommitWriter {
                 let commit = *value.borrow();
                 match write(&mut file, &path, commit, request) {
                     Ok(()) => _ = failures.end(),
-                    Err(error) if failures.record(now()) => warn_unsaved(&path, &error),
+                    Err(error) if failures.caused_by(&error).record(now()) => {
+                        warn_unsaved(&path, &error)
+                    }
                     Err(_) => {}
                 }
                 if request == Request::Close {

@@ -17,7 +17,7 @@ use super::{Elections, Output};
 use crate::config::{Config, ConfigError};
 use crate::diagnostics::outage_log::OutageLog;
 use crate::leadership::{Leadership, port::Port, reports::Kind};
-use crate::node::sink_state::log_rejected;
+use crate::node::sink_state::{log_end_of_input, log_rejected};
 use crate::node::stop_on::StopOn;
 use crate::runtime::clock::{self, Alarm, now, seeded};
 use crate::transport::driver::over::{Node, Over};
@@ -422,6 +422,10 @@ impl<K: Id, I: Id> Node for Groups<K, I> {
         8
     }
 
+    fn begin_stop(mut self: Pin<&mut Self>, _: &mut Context<'_>) {
+        self.stop();
+    }
+
     /// Returns `None`, because each group has its own state.
     fn state(&self) -> Option<&(K, NodeState<I>)> {
         None
@@ -476,6 +480,9 @@ impl<K: Id, I: Id> Sink<Input<K, I>> for Groups<K, I> {
     /// [Stops](Self::stop) all groups and returns `Ready` immediately. Keep polling the stream to send the last
     /// messages.
     fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        if !self.elections.is_stopped() {
+            log_end_of_input(self.node_id());
+        }
         self.stop();
         Poll::Ready(Ok(()))
     }

@@ -53,8 +53,11 @@ impl SinkState {
     ///
     /// `forward` closes its sink after the last item. If that item was `Stop` and the close counted as a second stop, the job would
     /// never get to drain.
-    pub(crate) fn on_close(&mut self, is_working: bool) -> bool {
+    pub(crate) fn on_close(&mut self, node: &dyn Debug, is_working: bool) -> bool {
         let before = std::mem::replace(&mut self.progress, Progress::Closed);
+        if before == Progress::Open {
+            log_end_of_input(node);
+        }
         if before != Progress::Closed {
             self.is_deaf = true;
         } else if is_working {
@@ -91,6 +94,13 @@ impl Drop for SinkState {
             );
         }
     }
+}
+
+/// Explains a stop that nobody has asked for by a command or a signal. Over plain sockets, the input ends when the last peer dies, and
+/// both `forward`s then return `Ok`. This is no warning, because closing the sink is also a way to stop a node on purpose.
+#[cold]
+pub(crate) fn log_end_of_input(node: &dyn Debug) {
+    tracing::info!(target: LOG_TARGET, ?node, "the node stops, because its input has ended or its driver was dropped");
 }
 
 /// A node has no drain timeout unless the program sets one, which a program with a job and a stop signal easily forgets.

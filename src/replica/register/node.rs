@@ -453,7 +453,8 @@ impl Sink<Inbound<ReplicaId, RegisterMessage>> for RegisterNode {
 
     fn poll_close(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let is_working = self.working_until().is_some();
-        if self.sink.on_close(is_working) {
+        let this = &mut *self;
+        if this.sink.on_close(&this.me.id, is_working) {
             self.stop();
         }
         self.watch_drain();

@@ -128,6 +128,24 @@ pub(super) async fn the_sink_logs_a_rejected_command<K: Kind>() {
     assert_eq!(log.count(&format!("rejected a command: {error}")), 1);
 }
 
+pub(super) async fn only_a_stop_by_the_end_of_the_input_logs_that_reason<K: Kind>() {
+    for has_signal in [false, true] {
+        let (_stop, silence) = oneshot::channel::<()>();
+        let signal = match has_signal {
+            true => future::ready(Ok(())).left_future(),
+            false => silence.right_future(),
+        };
+        let mut node = StopOn::new(node_and_input::<K>().await.0, signal);
+        let (log, _guard) = listen(Level::INFO);
+        let _ = node.next().now_or_never();
+        for _ in 0..2 {
+            futures::stream::empty().forward(&mut node).await.unwrap();
+        }
+        let count = log.count("its input has ended");
+        assert_eq!(count, usize::from(!has_signal), "{:?}", log.lines());
+    }
+}
+
 pub(super) async fn the_signal_and_a_handle_wake_only_the_task_that_polled_last<K: Kind>() {
     let (stop, stopped) = oneshot::channel::<()>();
     let mut node = StopOn::new(node_and_input::<K>().await.0, stopped);

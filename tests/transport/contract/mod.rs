@@ -35,6 +35,7 @@ macro_rules! checklist {
                 the_leaders_end_when_the_node_stops,
                 no_waker_is_kept_after_a_drop,
                 the_sink_logs_a_rejected_command,
+                only_a_stop_by_the_end_of_the_input_logs_that_reason,
                 the_signal_and_a_handle_wake_only_the_task_that_polled_last,
                 after_the_end_handles_fail_and_the_sink_of_stop_on_does_not
             ],

@@ -155,7 +155,7 @@ async fn tokens_in_json_are_text_that_sorts_like_their_numbers() {
             .bootstrap(),
     )
     .unwrap();
-    while futures::StreamExt::next(&mut node).now_or_never().is_some() {}
+    while node.next().now_or_never().is_some() {}
     let (small, manual) = (node.leadership().token().unwrap(), ManualLeadership::new());
     assert_eq!(small.to_string(), "9");
     let json = serde_json::to_string(&[small, manual.grant(), manual.grant()]).unwrap();

@@ -142,7 +142,9 @@ async fn periodic_saves_that_fail_keep_the_state_and_its_token() {
     })
     .await;
     assert_eq!(*database.saves.borrow(), [1, 1, 2]);
-    assert_eq!(log.count("WARN"), 5, "{:#?}", log.lines());
+    // Five lines are about the panics. The last failure gets a line too, because its cause is new.
+    let counts = ["WARN", "refused"].map(|it| log.count(it));
+    assert_eq!(counts, [6, 1], "{:#?}", log.lines());
 }
 
 #[tokio::test(start_paused = true)]

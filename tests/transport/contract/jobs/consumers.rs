@@ -253,7 +253,8 @@ pub(super) async fn a_later_job_does_not_hide_a_consumer_that_fails_at_once<I: I
     let view = cluster.first_view();
     assert!(consume(view.clone(), 0, false).await.is_err());
     sleep(2 * SECOND).await;
-    start_job_with_one_error(&view, SECOND);
+    // On a share, a job without a name would count as the consumer's replacement.
+    start_job_with_one_error(&view.named("mail"), SECOND);
     sleep(5 * SECOND).await;
     cluster.assert_warnings(&[DROPPED, "no route", DROPPED]);
 }

@@ -7,7 +7,7 @@ use super::{Event, Invariant};
 use crate::sim::protocol::Protocol;
 use crate::sim::world::World;
 use crate::types::id::Id;
-use crate::types::membership::MembershipVersion;
+use crate::types::membership::{Membership, MembershipVersion};
 use crate::types::state::NodeType;
 
 /// A leader keeps leading if it and a quorum have been healthy and connected in stable conditions for two campaigns.
@@ -43,22 +43,22 @@ impl<I> Default for LeaderStays<I> {
     }
 }
 
-/// How long a leader and a quorum of these voters have been healthy and connected.
+/// How long a leader and a quorum of its voters have been healthy and connected.
 fn healthy_for<P: Protocol>(
     world: &World<P>,
-    group: u64,
     leader: &P::Id,
-    voters: &[P::Id],
+    membership: &Membership<P::Id>,
 ) -> Duration {
+    let voters = &membership.voters;
     let mut healthy: Vec<Duration> = voters
         .iter()
         .map(|id| {
             if id == leader {
                 return Duration::MAX;
             }
-            // A voter that has lost its disk is a learner, and it takes a quorum to restore its vote.
-            let mut states = world.states(id).iter();
-            if states.any(|(it, state)| *it == group && state.node_type() == NodeType::Learner) {
+            // It takes a quorum to restore the vote of a wiped node. The node's own role is no
+            // evidence, or a bug that demotes voters would silence this check.
+            if world.waits_for_vote(id, membership) {
                 return Duration::ZERO;
             }
             let connected = world.connected_for(leader, id);
@@ -99,7 +99,7 @@ impl<I: Id> LeaderStays<I> {
             };
             let asked = self.asked.get(id).copied().unwrap_or_default();
             let undisturbed = now.saturating_sub(before.since.max(asked));
-            let healthy = healthy_for(world, *group, id, &membership.voters).min(undisturbed);
+            let healthy = healthy_for(world, id, membership).min(undisturbed);
             let enough = world.timing.two_campaigns();
             let has_reason = before.is_transferring || before.version != membership.version;
             // The higher term began before the leader and the quorum had been healthy for two campaigns.

@@ -4,27 +4,35 @@ use std::time::Instant;
 
 use serde_json::Value;
 use streamraft::sim::{Boot, Cluster, Event, Faults, Invariant, Output, Protocol, World};
-use streamraft::{Command, Config, ConfigError, Election, HardState, Message};
+use streamraft::{Command, Config, ConfigError, Election, HardState, Message, NodeState, NodeType};
 
-use crate::cluster::ms;
+use crate::cluster::{Failed, ms};
 
-/// An election that forgets its vote at every start.
+/// An election with a planted bug, and the time from which it resigns unasked.
 #[derive(Debug)]
-struct Forgetful(Election<u64>);
+struct Broken(Election<u64>, Option<Instant>);
 
-impl Forgetful {
-    fn new(boot: &Boot<'_, Self>) -> Result<Self, ConfigError> {
+impl Broken {
+    /// Steps down without a reason after 20 s.
+    fn fickle(boot: &Boot<'_, Self>) -> Result<Self, ConfigError> {
+        let config = boot.config().restore(boot.saved.clone());
+        let resigns_at = boot.now + ms(20_000);
+        Election::new(config, boot.now).map(|it| Self(it, Some(resigns_at)))
+    }
+
+    /// Forgets its vote at every start.
+    fn forgetful(boot: &Boot<'_, Self>) -> Result<Self, ConfigError> {
         let mut config = boot.config();
         if let Some(saved) = boot.saved {
             let membership = saved.membership().clone();
             let forgetful = HardState::new(saved.term(), None, membership);
             config = config.restore(forgetful.with_disk(saved.disk()));
         }
-        Election::new(config, boot.now).map(Self)
+        Election::new(config, boot.now).map(|it| Self(it, None))
     }
 }
 
-impl Protocol for Forgetful {
+impl Protocol for Broken {
     type Id = u64;
     type Message = Message<u64>;
     type Input = Command<u64>;
@@ -41,6 +49,9 @@ impl Protocol for Forgetful {
 
     fn handle_timeout(&mut self, now: Instant) {
         self.0.handle_timeout(now);
+        if self.1.take_if(|at| *at <= now).is_some() {
+            self.0.ask(now, Command::Resign);
+        }
     }
 
     fn poll_timeout(&self) -> Option<Instant> {
@@ -76,7 +87,7 @@ impl Protocol for Forgetful {
 #[ignore = "second level: `tests/long` runs it"]
 fn a_forgotten_vote_is_found_and_the_seed_replays_it() {
     let faults = Faults::none().crashes().cuts();
-    let cluster = Cluster::of([1, 2, 3, 4, 5], Forgetful::new);
+    let cluster = Cluster::of([1, 2, 3, 4, 5], Broken::forgetful);
     let cluster = cluster.faults(faults).shrinking(100);
     // The first seed that fails today. If a change of the simulator moves it, the search goes on.
     let failure = cluster.check(37..2_000).unwrap_err();
@@ -123,6 +134,27 @@ fn a_forgotten_vote_is_found_and_the_seed_replays_it() {
         report.trim(),
         "what unwrap shows"
     );
+}
+
+#[test]
+fn a_healthy_leader_that_steps_down_is_found_with_and_without_a_learner() -> Result<(), Failed> {
+    for has_learner in [false, true] {
+        let mut cluster = Cluster::of([1, 2, 3], Broken::fickle).build(1)?;
+        let leader = cluster.settle(ms(10_000))?;
+        let other = leader % 3 + 1;
+        if has_learner {
+            // The leader never hears of the new disk, so it cannot restore that node's vote.
+            cluster.wipe(&other)?;
+            cluster.mute(&other);
+            cluster.start(&other)?;
+        }
+        cluster.run(ms(5_000))?;
+        let role = cluster.world().state(&other).map(NodeState::node_type);
+        assert_eq!(role == Some(NodeType::Learner), has_learner);
+        let failure = cluster.run(ms(20_000)).unwrap_err();
+        assert_eq!(failure.invariant(), "a healthy leader stays");
+    }
+    Ok(())
 }
 
 #[test]

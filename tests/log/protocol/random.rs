@@ -153,9 +153,16 @@ fn network(rng: &mut StdRng) -> Conditions {
     Conditions::good().delay(least, most)
 }
 
-/// Loses a minority of the voters or their disks, cuts off other nodes for a while, and heals all
-/// links. Returns whether a leader was required, which is the case if a node that may lead runs.
-fn heal_after_lost_voters(seed: u64) -> Result<bool, Failure> {
+/// A cluster that has lost voters.
+struct Damaged {
+    cluster: Cluster<LogNode<u64>>,
+    /// The leader before the damage.
+    leader: u64,
+    tie_breakers: u64,
+}
+
+/// Loses a minority of the voters or their disks, and cuts off other nodes for a while.
+fn lose_voters(seed: u64) -> Result<Damaged, Failure> {
     let (mut rng, limit) = (StdRng::seed_from_u64(seed), ms(60_000));
     let (tie_breakers, size) = layout(&mut rng);
     let nodes = stand_in::idle_nodes(tie_breakers, size);
@@ -195,11 +202,25 @@ fn heal_after_lost_voters(seed: u64) -> Result<bool, Failure> {
         }
     }
     cluster.run(ms(rng.random_range(0..20_000)))?;
-    cluster.heal();
+    Ok(Damaged {
+        cluster,
+        leader,
+        tie_breakers,
+    })
+}
 
+/// Loses voters, and heals all links. Returns whether a leader was required, which is the case if
+/// a node that may lead runs.
+fn heal_after_lost_voters(seed: u64) -> Result<bool, Failure> {
+    let Damaged {
+        mut cluster,
+        tie_breakers,
+        ..
+    } = lose_voters(seed)?;
+    cluster.heal();
     let is_required = cluster.world().running().any(|(id, _)| *id > tie_breakers);
     if is_required {
-        cluster.settle(limit)?;
+        cluster.settle(ms(60_000))?;
     }
     Ok(is_required)
 }
@@ -222,7 +243,22 @@ fn two_stand_ins_do_not_split_the_votes_forever() {
 /// Two of the four voters that the leader can reach have lost their disks, so it must step down.
 #[test]
 fn voters_without_their_disks_are_no_quorum_for_a_healthy_leader() {
-    assert!(heal_after_lost_voters(62_485_178).unwrap());
+    const SEED: u64 = 62_485_178;
+    let Damaged {
+        mut cluster,
+        leader,
+        ..
+    } = lose_voters(SEED).unwrap();
+    let world = cluster.world();
+    let is_reached = |id: &&u64| !world.connected_for(&leader, id).is_zero() && **id != leader;
+    let reached = Vec::from_iter(world.running().map(|(id, _)| id).filter(is_reached));
+    let wiped = reached.iter().filter(|id| world.disks(id) > 1).count();
+    let sizes = (world.ids().count(), reached.len(), wiped);
+    assert_eq!(sizes, (7, 4, 2), "choose another seed");
+    let has_stepped_down = |it: &World<_>| it.node(&leader).is_some() && it.leader().is_none();
+    let took = cluster.run_until(ms(10_000), has_stepped_down).unwrap();
+    assert!(took.is_some(), "{}", cluster.chart());
+    assert!(heal_after_lost_voters(SEED).unwrap());
 }
 
 /// A voter loses its disk during a growth. Node 4 may start at about the same time, and node 5 never does.

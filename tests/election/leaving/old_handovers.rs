@@ -7,7 +7,7 @@ use streamraft::{Command, LogPosition, MessageKind};
 
 use crate::cluster::{Cluster, Failed, delay, holder, ms, nodes, order, set_position, tuned};
 use crate::leaving::{elect, fail_transfers};
-use crate::one::{ELECTION_TIMEOUT, HEARTBEAT, One, heartbeat};
+use crate::one::{ELECTION_TIMEOUT, HEARTBEAT, One, heartbeat, heartbeat_response, vote};
 
 /// Two workers and a tie-breaker that never leads. Returns the cluster, its leader, and the other worker.
 fn two_workers() -> Result<(Cluster, u64, u64), Failure> {
@@ -199,6 +199,24 @@ fn a_leader_that_succeeds_itself_does_not_restart_a_backoff() {
         node.command(Command::Transfer(3)).unwrap();
         node.wait_answered(ELECTION_TIMEOUT, &[2]);
         elect(&mut node);
+    }
+    assert!((1..=4).contains(&seconds_until_handover(&mut node)));
+}
+
+/// Node 3 always votes first, so each new term begins before the leader has heard from node 2.
+#[test]
+fn a_late_vote_for_a_leader_that_succeeds_itself_does_not_restart_a_backoff() {
+    let mut node = One::leader_with_lease(3);
+    fail_transfers(&mut node, 6);
+    for _ in 0..2 {
+        node.wait_answered(ELECTION_TIMEOUT * 29, &[2, 3]);
+        node.command(Command::Transfer(3)).unwrap();
+        node.wait_answered(ELECTION_TIMEOUT, &[2]);
+        let term = node.state().term();
+        node.receive(3, term, vote(true));
+        for id in [3, 2] {
+            node.receive(id, term, heartbeat_response(0));
+        }
     }
     assert!((1..=4).contains(&seconds_until_handover(&mut node)));
 }

@@ -140,7 +140,7 @@ fn a_removed_leader_never_hands_over_to_the_witness() {
         let answers = [2, 3].map(|id| node.receive(id, term, heartbeat_response(0)));
         let mut outputs = Vec::from_iter(votes.into_iter().chain(answers));
         if round == 0 {
-            outputs.push(node.command(Command::SetNodes(vec![2])).unwrap());
+            outputs.push(node.command(Command::SetNodes(vec![2, 3])).unwrap());
         }
         // No node obeys `TimeoutNow`, so this node is elected again each time.
         while node.state().node_type() == NodeType::Leader {

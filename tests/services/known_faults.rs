@@ -1,7 +1,7 @@
 //! The faults of the library that are known and not fixed. Unlike an allowance, an entry is counted, and must go once its seed passes.
 
 use crate::allowances::Judge;
-use crate::plan::Plan;
+use crate::plan::{Event, Plan};
 use crate::rules::{Quality, Rule, Violation};
 use crate::timeline::{Span, ms};
 use crate::verdict::Tally;
@@ -35,6 +35,12 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
         seed: 500_000_017,
         rule: Quality::OverlookedFitReplica,
         times: outages_after_recovery_of_leader,
+    },
+    KnownFault {
+        situation: "a leader whose successor is late on a slow register tries to lead again, which pauses a share for about a second longer",
+        seed: 62_486_093,
+        rule: Quality::PausedShare,
+        times: handovers_on_slow_register,
     },
 ];
 
@@ -74,6 +80,20 @@ fn outages_after_recovery_of_leader(judge: &Judge<'_>) -> Vec<Span> {
         Some(Span(write.at, outage.1))
     };
     outages.filter_map(|it| rest(judge.effect(it))).collect()
+}
+
+/// From the end of a leader's lease, for the time of three requests: its release, its attempt to lead again, and a read.
+fn handovers_on_slow_register(judge: &Judge<'_>) -> Vec<Span> {
+    let mut times = Vec::new();
+    for fault in &judge.timeline.faults {
+        let Event::SlowRegister(latency, _) = fault.event else {
+            continue;
+        };
+        let ends = judge.drains().map(|(_, it)| Span::at(it.span.1));
+        let ends = ends.filter(|end| fault.span.meets(*end));
+        times.extend(ends.map(|end| end.extended(latency * 3)));
+    }
+    times
 }
 
 impl KnownFault {

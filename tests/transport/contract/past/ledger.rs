@@ -9,7 +9,10 @@ use std::time::Duration;
 use streamraft::{Id, Leadership, Term, Token};
 use tokio::time::{Instant, sleep};
 
-use super::SECOND;
+use super::{MINUTE, SECOND};
+
+/// How long a job's connection may be idle before a proxy cuts it.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Job {
@@ -32,6 +35,11 @@ pub(super) struct Entries {
     pub(super) broken: BTreeSet<(usize, Job)>,
     /// The jobs whose next round fails, on any node.
     pub(super) errors: BTreeSet<Job>,
+    pub(super) cuts_idle_connections: bool,
+    /// When each job has last used its connection on each node.
+    used_at: BTreeMap<(usize, Job), Instant>,
+    /// When the leader's job has last failed on each node.
+    failed_at: BTreeMap<usize, Instant>,
     /// The node that has finished the last round of each job, since the map was cleared.
     pub(super) workers: BTreeMap<Job, usize>,
     /// The broken rules of safety.
@@ -76,6 +84,12 @@ impl Ledger {
         let entries = self.entries();
         let lease = entries.leases.get(&job).filter(|it| (it.is_valid)())?;
         Some((lease.node, lease.held_since.elapsed()))
+    }
+
+    /// Whether the leader's job has failed on this node within the last minute, which may have made the node unfit.
+    pub(super) fn has_just_failed(&self, node: usize) -> bool {
+        let failed_at = self.entries().failed_at.get(&node).copied();
+        failed_at.is_some_and(|at| at.elapsed() <= MINUTE)
     }
 
     /// The token of this job's last lease.
@@ -124,15 +138,31 @@ impl Ledger {
             if newest > Some(term.token()) {
                 self.violate(format!("node {node} works on {job:?} with an old token"));
             }
-            if self.entries().broken.contains(&(node, job)) {
-                sleep(self.attempt).await;
-                return Err("the database does not answer".into());
+            let answer = self.query(node, job).await;
+            let mut entries = self.entries();
+            entries.used_at.insert((node, job), Instant::now());
+            if answer.is_err() && job == Job::Leader {
+                entries.failed_at.insert(node, Instant::now());
             }
-            if self.entries().errors.remove(&job) {
-                return Err("one request has failed".into());
-            }
-            self.entries().workers.insert(job, node);
+            answer?;
+            entries.workers.insert(job, node);
         }
         Ok(())
+    }
+
+    async fn query(&self, node: usize, job: Job) -> Result<(), &'static str> {
+        let used_at = self.entries().used_at.get(&(node, job)).copied();
+        let is_idle = used_at.is_some_and(|at| at.elapsed() > IDLE_TIMEOUT);
+        if is_idle && self.entries().cuts_idle_connections {
+            return Err("the connection was reset");
+        }
+        if self.entries().broken.contains(&(node, job)) {
+            sleep(self.attempt).await;
+            return Err("the database does not answer");
+        }
+        match self.entries().errors.remove(&job) {
+            true => Err("one request has failed"),
+            false => Ok(()),
+        }
     }
 }

@@ -196,11 +196,12 @@ impl<K: Restartable> Machines for Rack<K> {
         let transport = K::transport(plan, node, link, network);
 
         let (view, mut jobs, worker) = (K::leadership(&mut opened), JoinSet::new(), ledger.clone());
+        let view = view.max_backoff(plan.max_backoff);
         let job = view.try_each_boxed(move |term| worker.clone().work(node, Job::Leader, term));
         jobs.spawn(job.in_current_span());
         jobs.spawn(ledger.clone().check_leases(node, Job::Leader, view));
         if let Some(shares) = shares {
-            let worker = ledger.clone();
+            let (shares, worker) = (shares.max_backoff(plan.max_backoff), ledger.clone());
             let work = move |number, term| worker.clone().work(node, Job::Share(number), term);
             jobs.spawn(shares.try_each_boxed(work).in_current_span());
             for number in 0..plan.shares() as u32 {

@@ -24,7 +24,8 @@ use tokio::time::sleep;
 use tracing::Level;
 
 use super::run;
-use plan::{Layout, Plan, Probe};
+use ledger::IDLE_TIMEOUT;
+use plan::{Layout, Plan, Probe, Trouble};
 use probes::Verdict;
 use world::World;
 
@@ -37,6 +38,13 @@ const SHORT_PLAN: u32 = 3_000;
 
 /// Short plans that together contain each layout.
 const DEFAULT_SEEDS: [u64; 8] = [33, 73, 276, 494, 547, 7_110, 12_363, 15_586];
+
+/// Returns the cheapest of the first seeds whose plans match, and panics if there is none.
+#[track_caller]
+fn cheapest_seed(is_match: impl Fn(&Plan) -> bool) -> u64 {
+    let plans = (0..2_000).map(Plan::random).filter(is_match);
+    plans.min_by_key(Plan::cost).expect("a matching seed").seed
+}
 
 /// Runs a plan, and returns its verdict and its history, which includes the log from this level on.
 fn simulate(plan: &Plan, level: Level) -> (Verdict, Vec<String>) {
@@ -126,6 +134,15 @@ impl Tally {
     }
 }
 
+fn check_seeds(seeds: impl IntoIterator<Item = u64>) {
+    let mut tally = Tally::default();
+    for seed in seeds {
+        let _repeat = Repeat::new(Some(seed));
+        tally.add(&Tally::of(seed));
+    }
+    tally.check();
+}
+
 /// Runs those of the seeds that the environment names, or else of the first `few`, whose plans have at most this cost.
 fn search(few: u64, max_cost: u32) {
     if let Some(seed) = number("STREAMRAFT_SEED").filter(|_| is_repeated()) {
@@ -152,12 +169,28 @@ fn short_pasts_leave_no_trace() {
     }
     let layouts = BTreeSet::from(DEFAULT_SEEDS.map(|seed| Plan::random(seed).layout));
     assert_eq!(layouts, Layout::ALL.into(), "choose new default seeds");
-    let mut tally = Tally::default();
-    for seed in DEFAULT_SEEDS {
-        let _repeat = Repeat::new(Some(seed));
-        tally.add(&Tally::of(seed));
-    }
-    tally.check();
+    check_seeds(DEFAULT_SEEDS);
+}
+
+/// Some probes need an hour of virtual time, so no short plan has them.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn each_probe_passes_after_a_short_past() {
+    check_seeds(Probe::ALL.map(|probe| cheapest_seed(|plan| plan.probe == probe)));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn work_resumes_after_a_common_outage_although_its_connections_are_stale() {
+    let has_outage = |plan: &Plan| {
+        let last = plan.past.last().filter(|it| it.length > 2 * MINUTE);
+        let troubles = last.map(|it| &it.troubles[..]);
+        matches!(troubles, Some([Trouble::FailingJobs(nodes)]) if nodes.len() == plan.nodes)
+    };
+    let is_stale = |plan: &Plan| plan.cuts_idle_connections && plan.max_backoff > IDLE_TIMEOUT;
+    check_seeds([cheapest_seed(|plan| {
+        has_outage(plan) && is_stale(plan) && plan.attempt.is_zero()
+    })]);
 }
 
 #[test]

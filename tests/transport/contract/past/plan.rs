@@ -7,6 +7,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use support::store::Fault;
 
+use super::ledger::IDLE_TIMEOUT;
 use super::{HOUR, SECOND};
 
 const LONGEST_PAST: Duration = Duration::from_secs(2 * HOUR.as_secs());
@@ -185,6 +186,9 @@ pub(super) struct Plan {
     pub(super) calm: Duration,
     /// For an unfit leader: how long the jobs have been failing on all nodes when its health check fails too.
     pub(super) outage: Duration,
+    pub(super) max_backoff: Duration,
+    /// Whether a proxy cuts idle connections until the probe begins, so that the first attempt after a long pause fails.
+    pub(super) cuts_idle_connections: bool,
 }
 
 struct Dice(Xoshiro256PlusPlus);
@@ -247,6 +251,8 @@ impl Plan {
             past: Vec::new(),
             calm: dice.seconds(probe.calm()),
             outage: Duration::ZERO,
+            max_backoff: Duration::MAX,
+            cuts_idle_connections: false,
         };
         let has_preferred = match (probe, layout) {
             (Probe::PreferredReturns | Probe::PreferredRestarts, _) => true,
@@ -263,6 +269,14 @@ impl Plan {
         }
         if probe == Probe::UnfitLeader {
             plan.outage = dice.seconds(&[0, 0, 600]);
+        }
+        plan.max_backoff = dice.seconds(&[4, 30, 30]);
+        // A group's job has no successor that could start afresh, so only short pauses help it.
+        let can_reconnect = layout != Layout::Groups || plan.max_backoff < IDLE_TIMEOUT;
+        plan.cuts_idle_connections = dice.pick(&[false, true]) && can_reconnect;
+        if layout == Layout::Shares && matches!(probe, Probe::FailingJob | Probe::FailingShare) {
+            // It is a known limit that slower failures move no share.
+            plan.attempt = plan.attempt.min(30 * SECOND);
         }
         plan
     }

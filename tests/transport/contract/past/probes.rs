@@ -33,6 +33,8 @@ impl World {
         self.ledger.note("== calm");
         sleep(plan.calm).await;
         let leader = self.working_leader().await?;
+        // The bounds of the probes leave no time for a successor's failed attempt.
+        self.ledger.entries().cuts_idle_connections = false;
         self.ledger.note(format_args!("== {:?}", plan.probe));
         match plan.probe {
             Probe::FailingJob if plan.layout == Layout::Groups => self.failing_group(leader).await,
@@ -178,8 +180,9 @@ impl World {
     async fn preferred_returns(&self) -> Verdict<usize> {
         let preferred = self.plan.preferred.unwrap();
         let limit = self.time_to_return(preferred);
-        let leads = || self.leader() == Some(preferred);
-        (self.expect("the preferred node leads", limit, leads)).await?;
+        // A node that leads while it is unfit is about to hand over, so it has not returned yet.
+        let leads = || self.leader() == Some(preferred) && !self.ledger.has_just_failed(preferred);
+        (self.expect("the preferred node leads and is fit", limit, leads)).await?;
         Ok(preferred)
     }
 

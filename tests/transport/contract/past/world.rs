@@ -48,6 +48,7 @@ impl World {
             unfit: RefCell::default(),
             losses: RefCell::new(vec![0; plan.nodes]),
         };
+        world.ledger.entries().cuts_idle_connections = plan.cuts_idle_connections;
         (0..plan.nodes).for_each(|node| world.start(node));
         world
     }

@@ -136,8 +136,9 @@ fn a_removed_leader_never_hands_over_to_the_witness() {
     let mut tried = Vec::new();
     for round in 0..3 {
         let term = node.state().term();
-        let votes = [2, 3].map(|id| node.receive(id, term, vote(true)));
-        let answers = [2, 3].map(|id| node.receive(id, term, heartbeat_response(0)));
+        // The witness answers first, so for a moment it is the only voter that is known to be alive.
+        let votes = [3, 2].map(|id| node.receive(id, term, vote(true)));
+        let answers = [3, 2].map(|id| node.receive(id, term, heartbeat_response(0)));
         let mut outputs = Vec::from_iter(votes.into_iter().chain(answers));
         if round == 0 {
             outputs.push(node.command(Command::SetNodes(vec![2, 3])).unwrap());

@@ -59,6 +59,18 @@ impl<I: Id> Term<I> {
     /// the item is done. A limit on the job's own `Term` would also count the time in which the gate waits.
     ///
     /// # Panics
+    /// **Nothing warns if one of two merged gates ends**, because the other one keeps the job running. Chain an error to each input that
+    /// must not end.
+    ///
+    /// Under `#[tokio::main]`, the gate's [fairness](Gate) has these limits:
+    ///
+    /// - In a `LocalSet`, a node outside the consumer's task is polled only every 20 to 30 items, so items that compute for 10 ms or more
+    ///   can cost the lease. Poll the node in the consumer's task, or spawn it with `tokio::spawn`.
+    /// - In a task of a `LocalSet`, the gate pauses for up to 64 turns after a slow batch, so a busy branch of the same `select!` crowds
+    ///   the gate out. Give that branch its own task.
+    /// - In the body of `main`, the gate's pauses take about twice as many turns behind a future that uses up tokio's whole budget in
+    ///   every turn. Spawn that future or the consumer.
+    ///
     /// Like a timer, the gate panics if it has to wait outside a tokio runtime that has time enabled.
     pub fn gate<S: Stream>(&self, stream: S) -> Gate<S, I> {
         let (leadership, token) = (self.leadership(), self.token());

@@ -93,6 +93,8 @@ impl LogLimits {
     /// The default is 32 MiB. With 0, no such entries are kept, and with `u64::MAX`, no entry is ever purged. With any
     /// other value, a leader keeps additional entries for a live follower that needs them, up to the size of the
     /// snapshot.
+    ///
+    /// With 0, a follower that forwards megabytes of writes can need one snapshot after another, so prefer the default.
     pub fn trailing(mut self, bytes: u64) -> Self {
         self.trailing = bytes;
         self

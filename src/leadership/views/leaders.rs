@@ -32,7 +32,7 @@ impl<I: Id> Leadership<I> {
     /// The stream names its own node only while that node holds the lease. It can name another node that is only a
     /// [stand-in](crate::Config::can_lead), or a lost leader for the current lease duration, which is up to 8 s after a stall.
     /// A node that is not in line to succeed that leader, such as an unfit one, waits for up to about `election_timeout` plus
-    /// `random_timeout` instead, and a stall extends that wait as much as it extends the lease.
+    /// `random_timeout` instead, which is about 1.5 s longer by default, and a stall extends that wait as much as it extends the lease.
     /// So use the items to report and to route, and use [`each`](Self::each) to run a leader's work.
     ///
     /// With a register, a follower's token is a lower bound, because the leader raises its token without a write when it restarts its

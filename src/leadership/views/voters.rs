@@ -30,7 +30,7 @@ impl<I: Id> Leadership<I> {
     ///
     /// A follower does not forward a list that it already has. It confirms such a list after an election timeout in which the leader has
     /// sent no other. If several changes happen within a follower's lag, even a lag of 80 ms, that follower can confirm a list that has
-    /// already been replaced. So make consecutive changes on one node.
+    /// already been replaced, and you might then stop a voter. So make consecutive changes on one node.
     ///
     /// The node must be polled meanwhile. The wait continues while there is no leader, and for as long as a new node does not answer,
     /// so give it a timeout. This method is cancel safe. Neither cancelling it nor an error takes the request back.

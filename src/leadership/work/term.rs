@@ -284,7 +284,8 @@ impl<I: Id> Term<I> {
     /// ```
     ///
     /// - **A planned handover** waits for blocking work, as it does for any other work.
-    /// - **The next run** of the job on this node waits until the blocking work has finished.
+    /// - **The next run** of the job on this node waits until the blocking work has finished. If that takes 5 s, the node counts as
+    ///   unfit and the job moves, so check `is_ending` often.
     /// - **Process exit** does not wait for the thread, unlike with `tokio::task::spawn_blocking`.
     ///   [`Replica::run`](crate::Replica::run) waits for it until `drain_timeout` has elapsed.
     /// - **Dropping the returned future** asks the work to finish. If the work panics, the future resumes the panic.

@@ -47,6 +47,8 @@ use peer::{DialContext, DialedPeer};
 /// - **Absent peers.** A peer that stays unreachable, or whose connections keep closing, gets the same [warnings](crate::guide::troubleshooting#connections-and-credentials)
 ///   as in a `Mesh`, except those about the listener.
 ///   If `Connections` polls the dialer, peers from a register get no warning, and a peer that has dialed this node is not absent.
+///   Outside `Connections`, the dialer cannot see incoming connections, so it also warns about such a peer. Dial only the peers that
+///   accept connections.
 /// - **Wakeups.** Sockets, timers, dropped connections and [`DialerHandle`] wake the task that last polled the stream.
 ///   Polling requires a tokio runtime with the time driver enabled.
 /// - **Closing.** The stream never ends. Dropping the dialer cancels its attempts. Connections that it has yielded stay open.

@@ -150,6 +150,7 @@ struct Cluster {
     disks: BTreeMap<u64, MemoryStore<u64>>,
     replicas: BTreeMap<u64, Replica>,
     lease: Duration,
+    heartbeat_interval: Duration,
     seed: u64,
 }
 
@@ -165,6 +166,16 @@ impl Cluster {
         lease: Duration,
         seed: u64,
     ) -> Self {
+        Self::with_heartbeat_interval(voters, latency, lease, ms(100), seed)
+    }
+
+    fn with_heartbeat_interval(
+        voters: impl IntoIterator<Item = u64>,
+        latency: Duration,
+        lease: Duration,
+        heartbeat_interval: Duration,
+        seed: u64,
+    ) -> Self {
         let mut cluster = Self {
             voters: voters.into_iter().collect(),
             row: Row::default(),
@@ -172,6 +183,7 @@ impl Cluster {
             disks: BTreeMap::new(),
             replicas: BTreeMap::new(),
             lease,
+            heartbeat_interval,
             seed,
         };
         cluster.row.with(|state| state.latency = latency);
@@ -194,6 +206,7 @@ impl Cluster {
         let disk = self.disks.entry(me).or_default().clone();
         let config = Config::with_id(me, self.replica_ids()).unwrap();
         let config = config.seed(self.seed * 10 + me).lease_duration(self.lease);
+        let config = config.heartbeat_interval(self.heartbeat_interval);
         let config = config.election_timeout(self.lease.max(ms(1_000)));
         let config = if self.voters.contains(&WITNESS) {
             config.witness(WITNESS)

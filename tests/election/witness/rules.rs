@@ -30,6 +30,24 @@ fn a_witness_delays_a_takeover_by_at_most_three_operations() {
     }
 }
 
+/// Each heartbeat then goes to the witness too, and renews its promise.
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_witness_delays_a_takeover_further_with_a_heartbeat_of_half_the_lease() {
+    let lease = ms(1_000);
+    for seed in 0..6 {
+        let took = run(async {
+            let voters = [1, 2, WITNESS];
+            let mut pair = Cluster::with_heartbeat_interval(voters, ms(2), lease, lease / 2, seed);
+            let leader = pair.settled().await;
+            pair.kill(leader).await;
+            pair.leader().await.1
+        });
+        println!("evidence | takeover with a heartbeat of half the lease | {took:?}");
+        assert!(took <= lease * 3, "{took:?}");
+    }
+}
+
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn either_replica_leads_alone_without_interruption() {

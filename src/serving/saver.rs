@@ -279,10 +279,11 @@ impl<'a, S> Saver<'a, S> {
             return true;
         };
         self.failures = self.failures.saturating_add(1);
-        // Unlike `Display`, `Debug` includes the sources of the error.
-        let failure_log = self.failure_log.caused_by(&format_args!("{error:?}"));
+        let error: &(dyn Error + 'static) = &*error;
+        // The text of a wrapper, such as "db error", is the same for all causes.
+        let sources = std::iter::successors(Some(error), |&it| it.source());
+        let failure_log = self.failure_log.caused_by(&sources.last().unwrap_or(error));
         if failure_log.record_repeat(clock::now()).is_some() {
-            let error: &(dyn Error + 'static) = &*error;
             log!(warn, log, %token, error, failures = self.failures, "cannot save the state (will retry)");
         }
         false

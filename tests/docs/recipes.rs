@@ -43,7 +43,7 @@ async fn talk(
     if timeout(wait, term.ending()).await.is_ok() {
         return Ok(()); // leadership ended during the wait
     }
-    let mut server = connect.await?;
+    let mut server = timeout(Duration::from_secs(10), connect).await??;
     while term.tick(Duration::from_secs(3)).await {
         server.write_all(b"ping\n").await?; // send your own messages here too
     }
@@ -152,4 +152,15 @@ async fn the_partner_sees_one_connection_at_a_time_though_the_leader_freezes() {
             "{pause}: {seen:?}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_hangs_fails_the_job_within_30_s() {
+    let node = TinyRaft::new(Config::new("a", ["a"]).unwrap()).unwrap();
+    let mut terms = node.leadership().terms();
+    tokio::spawn(node.count());
+    let connect = pending::<io::Result<tokio::io::Sink>>();
+    let job = talk(terms.next().await.unwrap(), connect);
+    let result = timeout(Duration::from_secs(30), job).await.unwrap();
+    assert_eq!(result.unwrap_err().kind(), io::ErrorKind::TimedOut);
 }

@@ -1,5 +1,6 @@
 //! The guide's fences on a real Postgres. This file tests the short recipe.
 
+mod busy_leader;
 mod database;
 mod functions;
 

@@ -87,7 +87,7 @@ async fn rounds_run_although_another_cluster_has_left_a_higher_token() {
         return;
     };
     let database = connect(&server).await;
-    let (functions, token) = (crate::fences::sql("create function"), i64::MAX);
+    let (functions, token) = (crate::fences::sql("function claim_fence"), i64::MAX);
     let past = format!("{functions}; select claim_fence('invoices', {token})");
     database.batch_execute(&past).await.unwrap();
     let start = starter(&server, "100000000000");

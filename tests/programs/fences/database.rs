@@ -93,7 +93,7 @@ impl Database<'_> {
     /// Installs the guide's functions, and returns a session of their owner.
     pub(super) async fn install(&self) -> Session {
         let session = self.session("app").await;
-        session.run(&sql("create function")).await.unwrap();
+        session.run(&sql("function claim_fence")).await.unwrap();
         session
     }
 

@@ -20,13 +20,13 @@ use crate::ms;
 const JOB: &str = "invoices";
 
 /// Asserts that a request is still waiting after several attempts of a claim.
-async fn assert_waits(request: Pin<&mut impl Future>, database: &Database<'_>) {
+pub(super) async fn assert_waits(request: Pin<&mut impl Future>, database: &Database<'_>) {
     let answer = timeout(ms(500), request).await;
     assert!(answer.is_err(), "{}: it has not waited", database.name);
 }
 
 #[track_caller]
-fn assert_refused(result: Result<(), Error>, text: &str) {
+pub(super) fn assert_refused(result: Result<(), Error>, text: &str) {
     let error = result.expect_err(text);
     let message = error.as_db_error().map(DbError::message);
     assert!(message.is_some_and(|it| it.contains(text)), "{error:?}");
@@ -73,7 +73,10 @@ async fn only_the_jobs_transactions_end(database: &Database<'_>, new: &Session, 
 async fn other_fences_are_left_alone(database: &Database<'_>, new: &Session) {
     let (job, tenant) = ("mail", database.session("app").await);
     let enter = "begin; set local search_path = tenant";
-    let install = format!("create schema tenant; {enter}; {}", sql("create function"));
+    let install = format!(
+        "create schema tenant; {enter}; {}",
+        sql("function claim_fence")
+    );
     tenant.run(&install).await.unwrap();
     tenant.claim(job, 7).await.unwrap();
     tenant.run(&format!("commit; {enter}")).await.unwrap();
@@ -122,6 +125,12 @@ async fn the_idle_timeout_lasts_for_one_transaction(session: &Session) {
     assert_eq!(session.value("show lock_timeout").await, "0");
     session.run("commit").await.unwrap();
     assert_eq!(session.value(setting).await, "0");
+
+    let own = "begin; set local idle_in_transaction_session_timeout = '1h'";
+    session.run(own).await.unwrap();
+    session.check("settings", 7).await.unwrap();
+    assert_eq!(session.value(setting).await, "1h");
+    session.run("commit").await.unwrap();
 }
 
 async fn a_claim_needs_a_free_connection(database: &Database<'_>, new: &Session) {
@@ -156,6 +165,25 @@ async fn the_claims_of_different_shares_do_not_conflict() {
     .await;
 }
 
+#[tokio::test]
+async fn the_script_replaces_the_functions_of_0_1_13_while_they_are_in_use() {
+    in_each_database(async |database| {
+        let new = database.session("app").await;
+        new.run(include_str!("fence_0_1_13.sql")).await.unwrap();
+        new.claim(JOB, 7).await.unwrap();
+        let working = database.transaction(JOB, 7).await;
+        let frozen = database.transaction(JOB, 7).await;
+        database.install().await;
+        database.install().await;
+        working.commit(7).await.expect(&database.name);
+        working.check(JOB, 7).await.expect(&database.name);
+        new.claim(JOB, 8).await.expect(&database.name);
+        assert!(frozen.commit(7).await.is_err(), "{}", database.name);
+        assert_refused(working.check(JOB, 7).await, "a newer leader");
+    })
+    .await;
+}
+
 /// A copy of a database has the same table id.
 #[tokio::test]
 async fn a_claim_leaves_a_copy_of_its_database_alone() {
@@ -165,7 +193,7 @@ async fn a_claim_leaves_a_copy_of_its_database_alone() {
     let host = server.folder.display();
     let open = async |name| Session::open(&format!("host={host} user=test dbname={name}")).await;
     let original = open("postgres").await;
-    original.run(&sql("create function")).await.unwrap();
+    original.run(&sql("function claim_fence")).await.unwrap();
     original.claim(JOB, 7).await.unwrap();
     let copy = "create database staging template postgres";
     original.run(copy).await.unwrap();
@@ -254,7 +282,8 @@ async fn a_claim_gives_up(database: &Database<'_>) {
     let new = database.session("rival").await;
     new.claim("stuck", 7).await.unwrap();
     let old = database.transaction("stuck", 7).await;
-    assert_refused(new.claim("stuck", 8).await, "pg_stat_activity");
+    let places = "pg_stat_activity or pg_prepared_xacts";
+    assert_refused(new.claim("stuck", 8).await, places);
     old.commit(7).await.expect(&database.name);
 }
 

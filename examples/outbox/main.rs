@@ -1,7 +1,10 @@
 //! A bare node in production. The leader relays the rows of a Postgres table to its standard output, and deletes them.
 //!
-//! No row is lost. A row is repeated only if its transaction was cut off, so the receiver should deduplicate by id. Rows can arrive
-//! out of order, because several transactions run at once, and a leader that resumes after a freeze may still print its last ones.
+//! No row is lost, but rows can arrive twice or out of order, so the receiver should deduplicate by id. If Postgres can fail over to an
+//! asynchronous standby, put a UUID into the payload instead, because the sequence then goes back, and new rows reuse published ids.
+//!
+//! A row that fails three times while other rows get through is set aside: it stays in the table, and is tried again once a minute,
+//! with a warning, until you fix or delete it. If no other row gets through, the relay assumes an outage, and the job fails and is retried.
 //!
 //! `examples/outbox/run` starts three nodes and a temporary Postgres. For a project of your own, copy this file to `src/main.rs`,
 //! and the two SQL files beside `Cargo.toml`. Then run these commands once, with a role that owns the database:
@@ -25,21 +28,27 @@
 //! A failover normally takes less than a second. After a node has stalled, it takes up to 8 s, because the cluster assumes that its
 //! hosts are overloaded. If you freeze leaders to try this, wait 15 s after the first freeze, and three minutes after further ones.
 
-use std::{env, fs, io, pin::pin, time::Duration};
+use std::{collections::HashMap, env, fs, io, io::Write, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use futures::prelude::*;
 use streamraft::transport::{Adapter, Mesh};
 use streamraft::{Config, NodeId, Replica, Term, TinyRaft, store::FileStore};
-use tokio::{io::AsyncWriteExt, runtime::Handle, task::JoinSet, time};
-use tokio_postgres::{Client, IsolationLevel, NoTls, error::SqlState, types::Type};
+use tokio::time::{self, Instant};
+use tokio::{runtime::Handle, sync::Mutex, task, task::JoinSet};
+use tokio_postgres::{Client, IsolationLevel, NoTls, SimpleQueryMessage, Transaction};
+use tokio_postgres::{error::SqlState, types::Type};
 
 /// The name of the cluster, and of its row in the table `fence`.
 const JOB: &str = "outbox";
+/// The number of rows that are sent at once, each in its own transaction.
 const TRANSACTIONS: usize = 8;
-const ROWS_PER_TRANSACTION: usize = 10;
-/// Limits each login, query and transaction. A lost route causes no error, and only errors move the job to another node.
+/// Limits each login and query. A lost route causes no error, and only errors move the job to another node.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// Without a limit of its own, the server would keep waiting for a lock after this program has given up.
+const SERVER_TIMEOUT: &str = "set local statement_timeout = '3s'";
+/// Limits the delivery of a row. Keep it below the idle timeout of `check_fence`, which is 10 s.
+const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// `claim_fence` itself waits for up to 15 s if it cannot end the former leader's transactions.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -49,7 +58,8 @@ async fn main() -> Result<()> {
     let database = var("DATABASE")?.parse();
     let database = database.context("set DATABASE to postgres://user:password@host/database")?;
     let (me, nodes) = (NodeId::new(var("ME")?).context("ME")?, var("NODES")?);
-    let nodes = nodes.split([',', ' ']).filter(|node| !node.is_empty());
+    let nodes = nodes.split(|c: char| c.is_whitespace() || ",\"'".contains(c));
+    let nodes = nodes.filter(|node| !node.is_empty());
     let nodes: Result<Vec<_>, _> = nodes.map(NodeId::new).collect();
     let nodes = nodes.context("NODES")?;
     ensure!(nodes.contains(&me), "set ME to one of {nodes:?}, not {me}");
@@ -63,7 +73,9 @@ async fn main() -> Result<()> {
     // After SIGTERM or Ctrl-C, the handover waits for the open transactions.
     let node = TinyRaft::new(config.drain_timeout(3 * TIMEOUT))?.durable(store);
     let work = async |term| Ok(relay(&database, term).await.map_err(explain)?);
-    let job = node.leadership().try_each(work);
+    // The short backoff lets the relay resume soon after an outage.
+    let leadership = node.leadership().max_backoff(Duration::from_secs(4));
+    let job = leadership.try_each(work);
     let node = node.stop_on(Replica::stop_signal());
 
     let peers = nodes.iter().map(|id| (id.clone(), id.as_str())); // each id is also an address
@@ -96,69 +108,143 @@ async fn relay(database: &tokio_postgres::Config, term: Term) -> Result<()> {
         let login = within(TIMEOUT, async move { database.connect(NoTls).await });
         // A login hashes the password, which in a debug build would stall the node in this task until its lease expires.
         let login = term.spawn_blocking(|_| Handle::current().block_on(login));
-        let (client, connection) = login.await.context("cannot log in: check DATABASE")?;
+        let (client, connection) = login.await.context(
+            "cannot log in: check DATABASE, and if it requires TLS, replace `NoTls` in the code with a connector",
+        )?;
         connections.spawn(connection);
         anyhow::Ok(client)
     };
-    let (reader, mut writers) = (connect().await?, Vec::new());
+    let mut clients = vec![connect().await?];
 
-    // `query_typed` prepares no named statement, so it also works behind PgBouncer.
-    let fence = [(&JOB as _, Type::TEXT), (&token as _, Type::INT8)];
-    let claim = reader.query_typed("select claim_fence($1, $2)", &fence);
-    let claimed = within(CLAIM_TIMEOUT, claim).await;
+    // This program prepares no named statements, so it also works behind PgBouncer.
+    let claim = format!("select claim_fence('{JOB}', {token})");
+    let claimed = within(CLAIM_TIMEOUT, clients[0].batch_execute(&claim)).await;
     claimed.context("cannot claim the fence")?;
     tracing::info!("relaying with token {token}");
 
-    // The gate ends when a handover begins, so the current round commits and no new one starts.
-    let polls = stream::repeat(()).then(|()| pending_ids(&reader));
-    let mut rounds = pin!(term.try_gate(polls));
-    while let Some((_term, ids)) = rounds.try_next().await? {
-        // One login per round, so that the first commit after a failover does not wait for all of them.
-        if writers.len() < TRANSACTIONS {
-            writers.push(connect().await?);
+    let (mut failures, mut newest_first) = (HashMap::new(), false);
+    // When a handover begins, the current round commits and no new one starts.
+    while !term.is_ending() {
+        let ids = within(TIMEOUT, pending_ids(&clients[0], &failures, newest_first)).await;
+        let ids = ids.context("cannot read the outbox")?;
+        let sends = clients.iter_mut().zip(ids).map(async |(client, id)| {
+            // An error of the connection or the fence is not the row's fault, so it ends the job at once.
+            let tx = within(TIMEOUT, begin(client, token)).await?;
+            anyhow::Ok((id, within(SEND_TIMEOUT, send(tx, token, id)).await))
+        });
+        let results = future::try_join_all(sends).await;
+        let results = results.context("cannot begin a transaction, so rows may be repeated")?;
+        let has_delivered = results.iter().any(|(_, result)| result.is_ok());
+        // If the oldest rows have all failed, the newest ones show whether the receiver is down.
+        newest_first = !has_delivered && !results.is_empty() && !newest_first;
+        record(&mut failures, results, has_delivered)?;
+        if !has_delivered {
+            time::sleep(Duration::from_millis(100)).await;
+        } else if clients.len() < TRANSACTIONS {
+            // One login per round, so that the first commit after a failover does not wait for all of them.
+            clients.push(connect().await?);
         }
-        let batches = writers.iter_mut().zip(ids.chunks(ROWS_PER_TRANSACTION));
-        let sends = batches.map(|(client, ids)| within(TIMEOUT, send(client, token, ids)));
-        let sent = future::try_join_all(sends).await;
-        sent.context("cannot relay a batch, so its rows may be repeated")?;
     }
     tracing::info!("finished with token {token}");
     Ok(())
 }
 
-/// Waits until the table has rows, and returns the oldest ids. A cursor would miss rows that commit out of order.
-async fn pending_ids(reader: &Client) -> Result<Vec<i64>> {
-    let limit = TRANSACTIONS * ROWS_PER_TRANSACTION;
-    let query = format!("select id from outbox order by id limit {limit}");
-    loop {
-        let rows = within(TIMEOUT, reader.query_typed(&query, &[])).await;
-        let rows = rows.context("cannot read the outbox")?;
-        if !rows.is_empty() {
-            return rows.iter().map(|row| Ok(row.try_get(0)?)).collect();
-        }
-        time::sleep(Duration::from_millis(100)).await;
-    }
+/// A row that has failed in this term.
+struct Failure {
+    attempts: u32,
+    retry_at: Instant,
+    /// Whether a later round has delivered another row, which rules out an outage.
+    was_overtaken: bool,
 }
 
-/// Sends and deletes rows in one fenced transaction. It commits last, so a failure leaves the rows in the table.
-async fn send(client: &mut Client, token: i64, ids: &[i64]) -> Result<()> {
+/// Postpones the rows that have failed in a round. Returns an error if the cause may be an outage.
+fn record(
+    failures: &mut HashMap<i64, Failure>,
+    results: Vec<(i64, Result<()>)>,
+    has_delivered: bool,
+) -> Result<()> {
+    for failure in failures.values_mut() {
+        failure.was_overtaken |= has_delivered;
+    }
+    for (id, result) in results {
+        let previous = failures.remove(&id);
+        let Err(error) = result else { continue };
+        let attempts = match previous {
+            None => 1,
+            Some(failure) if failure.was_overtaken => failure.attempts + 1,
+            Some(_) => return Err(error.context(format!("cannot relay any row, such as {id}"))),
+        };
+        let pause = if attempts < 3 {
+            tracing::warn!("row {id} will be sent again: {error:#}");
+            Duration::from_secs(1)
+        } else {
+            tracing::warn!("row {id} is set aside for a minute, so fix or delete it: {error:#}");
+            Duration::from_secs(60)
+        };
+        let failure = Failure {
+            attempts,
+            retry_at: Instant::now() + pause,
+            was_overtaken: attempts > 1,
+        };
+        failures.insert(id, failure);
+    }
+    Ok(())
+}
+
+/// Returns the next rows that are not postponed. A cursor would miss rows that commit out of order.
+async fn pending_ids(
+    client: &Client,
+    failures: &HashMap<i64, Failure>,
+    newest_first: bool,
+) -> Result<Vec<i64>> {
+    let now = Instant::now();
+    let postponed = failures.iter().filter(|(_, it)| it.retry_at > now);
+    let postponed: Vec<_> = postponed.map(|(id, _)| id).collect();
+    let order = if newest_first { "desc" } else { "asc" };
+    let query = format!(
+        "{SERVER_TIMEOUT}; select id from outbox where id <> all(array{postponed:?}::bigint[])
+         order by id {order} limit {TRANSACTIONS}"
+    );
+    let mut ids = Vec::new();
+    for message in client.simple_query(&query).await? {
+        if let SimpleQueryMessage::Row(row) = message {
+            ids.push(row.try_get(0)?.context("an id is null")?.parse()?);
+        }
+    }
+    Ok(ids)
+}
+
+/// Begins a fenced transaction.
+async fn begin(client: &mut Client, token: i64) -> Result<Transaction<'_>> {
     // If the database defaulted to `serializable`, the concurrent deletes would abort each other.
     let level = IsolationLevel::ReadCommitted;
     let tx = client.build_transaction().isolation_level(level);
     let tx = tx.start().await?;
-    let fence = [(&JOB as _, Type::TEXT), (&token as _, Type::INT8)];
-    tx.query_typed("select check_fence($1, $2)", &fence).await?;
-    let delete = "delete from outbox where id = any($1) returning id, payload";
-    let mut lines = String::new();
-    for row in tx.query_typed(delete, &[(&ids, Type::INT8_ARRAY)]).await? {
-        let (id, payload): (i64, &str) = (row.try_get(0)?, row.try_get(1)?);
-        lines += &format!("row {id} with token {token}: {payload:?}\n");
+    let check = format!("{SERVER_TIMEOUT}; select check_fence('{JOB}', {token})");
+    tx.batch_execute(&check).await?;
+    Ok(tx)
+}
+
+/// Deletes and publishes a row. The commit comes last, so a failure leaves the row in the table.
+async fn send(tx: Transaction<'_>, token: i64, id: i64) -> Result<()> {
+    let delete = "delete from outbox where id = $1 returning payload";
+    for row in tx.query_typed(delete, &[(&id, Type::INT8)]).await? {
+        let payload: &str = row.try_get(0)?;
+        publish(format!("row {id} with token {token}: {payload:?}\n")).await?;
     }
-    // Publish to your broker here, and await its acknowledgement. `println!` could block the task that polls the node.
-    let mut output = tokio::io::stdout();
-    output.write_all(lines.as_bytes()).await?;
-    output.flush().await?;
     Ok(tx.commit().await?)
+}
+
+/// Replace this function: publish to your broker, and await its acknowledgement.
+async fn publish(line: String) -> Result<()> {
+    // Lines take turns. Each is written on a thread, so that it neither blocks the node nor is cut short by a timeout.
+    static TURN: Mutex<()> = Mutex::const_new(());
+    let turn = TURN.lock().await;
+    let write = move || {
+        let _turn = turn;
+        io::stdout().write_all(line.as_bytes())
+    };
+    Ok(task::spawn_blocking(write).await??)
 }
 
 async fn within<T, E>(limit: Duration, work: impl Future<Output = Result<T, E>>) -> Result<T>

@@ -1,5 +1,6 @@
 //! The example `outbox` on a real Postgres: its leaders fail inside their transactions, and no row is lost.
 
+mod deliveries;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,10 +20,10 @@ use tokio_postgres::{Client, NoTls};
 use routes::Routes;
 
 /// The number of rows before the first fault, and for each fault.
-const ROWS: i64 = 2_000;
+const ROWS: i64 = 400;
 
 /// The most rows that a leader has in open transactions.
-const ROUND: usize = 80;
+const ROUND: usize = 8;
 
 /// Records the token under which each row was deleted. Without the idle timeout, only a claim can end a silent transaction.
 const AUDIT: &str = "
@@ -177,8 +178,16 @@ async fn audit(database: &Client, output: &str) {
     for (id, token) in output.lines().filter_map(row) {
         printed.entry(token).or_default().push(id);
     }
-    let (mut delivered, mut repeated) = (0, 0);
-    for (token, ids) in printed {
+    // A row that has timed out may be sent again in the same term, but only with a warning.
+    let was_retried = |id: &i64| output.contains(&format!("row {id} will be sent again"));
+    let retried: BTreeSet<i64> = (1..=inserted).filter(was_retried).collect();
+    for id in &retried {
+        let was_printed = printed[&committed[id]].contains(id);
+        assert!(was_printed, "row {id} was deleted but not printed");
+    }
+    let (mut delivered, mut repeated) = (retried.len(), retried.len());
+    for (token, mut ids) in printed {
+        ids.retain(|id| !retried.contains(id));
         assert_eq!(BTreeSet::from_iter(&ids).len(), ids.len(), "token {token}");
         // Only the last round of a term can be cut off, and only if that term has not finished.
         let has_finished = output.contains(&format!("finished with token {token}\n"));
@@ -195,7 +204,7 @@ async fn audit(database: &Client, output: &str) {
             }
         }
     }
-    assert_eq!(delivered, inserted, "each deleted row was printed");
+    assert_eq!(delivered, committed.len(), "each deleted row was printed");
     assert!(repeated > 0, "the faults have cut off transactions");
 }
 
@@ -209,7 +218,7 @@ fn row(line: &str) -> Option<(i64, i64)> {
 }
 
 #[tokio::test]
-async fn batches_do_not_conflict_in_a_serializable_database() {
+async fn transactions_do_not_conflict_in_a_serializable_database() {
     if !has_postgres() {
         return;
     }
@@ -217,7 +226,7 @@ async fn batches_do_not_conflict_in_a_serializable_database() {
     let (database, harness) = (connect(&server).await, Harness::default());
     install(&database, "fence.sql").await;
     install(&database, "outbox.sql").await;
-    let insert = "insert into outbox (payload) select 'hello' from generate_series(1, 2000)";
+    let insert = "insert into outbox (payload) select 'hello' from generate_series(1, 400)";
     database.batch_execute(insert).await.unwrap();
     let (folder, ports) = (Folder::new(), [ReservedPort::new().unwrap()]);
     let address = format!("host={} user=test dbname=postgres", server.folder.display());
@@ -249,6 +258,7 @@ async fn the_errors_of_the_database_name_their_fix() {
     };
     let schema = "run fence.sql and outbox.sql";
     prints("app", ["DATABASE", "role \"app\" does not exist"]);
+    prints("test sslmode=require", ["replace `NoTls`", "TLS handshake"]);
     prints("test", [schema, "function claim_fence"]);
     install(&database, "fence.sql").await;
     prints("test", [schema, "relation \"outbox\""]);
@@ -276,9 +286,10 @@ async fn settings_may_have_spaces_and_quotes() {
     let (folder, ports) = (Folder::new(), [ReservedPort::new().unwrap()]);
     let (host, me) = (server.folder.display(), ports[0].address());
     let address = format!(" \"host={host} user=test dbname='postgres'\"\r");
+    let nodes = format!("\t'{me}' ,\r\n, ");
     let mut command = node(&folder, &ports, 0, &address);
     command
-        .envs([("ME", format!("'{me}'")), ("NODES", format!(" {me} , "))])
+        .envs([("ME", format!("'{me}'")), ("NODES", nodes)])
         .envs([("SECRET_FILE", "secret-0 "), ("LISTEN", "")]);
     let mut node = harness.start(&mut command);
     harness.find("the job", |line| {
@@ -329,4 +340,19 @@ fn the_script_runs_three_nodes_and_cleans_up() {
     // The output closes only when all nodes have exited.
     assert!(script.finish().0.success());
     assert!(!Path::new(&directory).exists());
+}
+
+#[test]
+fn the_pause_between_retries_stops_growing_at_4_s() {
+    let (folder, ports) = (Folder::new(), [ReservedPort::new().unwrap()]);
+    let mut harness = Harness::default();
+    let _node = harness.start(&mut node(&folder, &ports, 0, "host=/none"));
+    let mut next_pause = || {
+        harness.find("a retry", |line| {
+            let (_, rest) = line.text.split_once("retrying in ")?;
+            Some(rest.split_once(' ')?.0.to_owned())
+        })
+    };
+    while next_pause() != "4s" {}
+    assert_eq!(next_pause(), "4s");
 }

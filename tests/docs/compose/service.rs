@@ -8,7 +8,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init();
     let var = |name| env::var(name).map_err(|error| format!("{name}: {error}"));
     let (me, nodes) = (NodeId::new(var("ME")?.trim())?, var("NODES")?);
-    let nodes = nodes.split(',').map(|node| NodeId::new(node.trim()));
+    let nodes = nodes.split(|c: char| c.is_whitespace() || ",\"'".contains(c));
+    let nodes = nodes.filter(|node| !node.is_empty()).map(NodeId::new);
     let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
     let listen = var("LISTEN").unwrap_or(me.to_string());
     let path = var("SECRET_FILE")?;
@@ -74,7 +75,8 @@ fn node_command(
     fs::write(folder.join(&file), digit.repeat(64) + "\n").expect("a directory");
     let nodes = ports.each_ref().map(name);
     let mut command = own_test(module_path!(), TEST);
-    command.envs([("ME", &nodes[node]), ("NODES", &nodes.join(","))]);
+    let list = format!("\"{}\"\n\t'{}', {},\r\n", nodes[0], nodes[1], nodes[2]);
+    command.envs([("ME", &nodes[node]), ("NODES", &list)]);
     command.env("LISTEN", ports[node].address().to_string());
     command.envs([("SECRET_FILE", &*file), ("STREAMRAFT_TEST_NODE", "yes")]);
     command.current_dir(&**folder).stdin(Stdio::piped());

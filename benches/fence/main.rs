@@ -1,4 +1,4 @@
-//! Measures the time from a fault of the leader until another process has committed to Postgres. It needs Unix and Postgres.
+//! Measures the time from a fault of the leader, or an outage of Postgres, until the next commit. It needs Unix and Postgres.
 //!
 //! ```text
 //! cargo run --package fence-bench -- --trials 20
@@ -22,7 +22,7 @@ use support::reserved_port::ReservedPort;
 /// The time from a fault of the leader until the next commit in Postgres.
 #[derive(Parser)]
 struct Args {
-    /// Trials for each fault.
+    /// Trials for each fault. The outage gets half as many.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     trials: u32,
     /// Concurrent transactions of the short recipe in the trials. After a freeze, each of them costs 10 s.
@@ -39,6 +39,8 @@ enum Kind {
 
 const KINDS: [Kind; 3] = [Kind::Functions, Kind::ShortRecipe, Kind::AdvisoryLock];
 const CONCURRENCY: usize = 8;
+/// The longest pause between a job's retries, as in the example `outbox`.
+const MAX_BACKOFF: Duration = Duration::from_secs(4);
 
 /// The guide's block of SQL that contains this text.
 fn sql(text: &str) -> String {
@@ -51,7 +53,7 @@ fn main() -> Result<()> {
         return replica::run(Kind::from_str(&kind, false).map_err(anyhow::Error::msg)?);
     }
     let (args, server) = (Args::parse(), Server::require(""));
-    let (tables, functions) = (sql("-- Once:"), sql("create function"));
+    let (tables, functions) = (sql("-- Once:"), sql("function claim_fence"));
     let tables = tables.split("\n\n").next().unwrap_or_default();
     let writes = "create table writes (token bigint)";
     let mut psql = server.command("psql");
@@ -65,14 +67,14 @@ fn main() -> Result<()> {
     row("transactions per second", 3, 0, |kind, _| {
         Cluster::start(&server, kind, CONCURRENCY)?.rate()
     })?;
+    let concurrency = |kind| match kind {
+        Kind::ShortRecipe => args.short_concurrency,
+        _ => CONCURRENCY,
+    };
     for signal in ["KILL", "TERM", "STOP"] {
         let name = format!("seconds after SIG{signal}");
         row(&name, args.trials, 2, |kind, trial| {
-            let concurrency = match kind {
-                Kind::ShortRecipe => args.short_concurrency,
-                _ => CONCURRENCY,
-            };
-            let mut cluster = Cluster::start(&server, kind, concurrency)?;
+            let mut cluster = Cluster::start(&server, kind, concurrency(kind))?;
             // Spreads the faults over a second, and thereby over the periods of heartbeats and transactions.
             sleep(Duration::from_millis(
                 1_000 + u64::from(trial) * 617 % 1_000,
@@ -80,7 +82,13 @@ fn main() -> Result<()> {
             Ok(cluster.failover(signal))
         })?;
     }
-    Ok(())
+    let trials = args.trials.div_ceil(2);
+    row("seconds after an outage", trials, 2, |kind, trial| {
+        let mut cluster = Cluster::start(&server, kind, concurrency(kind))?;
+        // Spreads the ends of the outages over the longest pause between retries.
+        let length = Duration::from_secs(8) + MAX_BACKOFF * trial / trials;
+        Ok(cluster.outage(&server, length))
+    })
 }
 
 /// Prints a row of the table. The kinds take turns, so that a change in the machine's load affects them all.
@@ -162,5 +170,18 @@ impl Cluster {
             (line.by != leader && !line.is_stderr).then_some(line.at)
         });
         committed.saturating_duration_since(began).as_secs_f64()
+    }
+
+    /// Kills the database for `length`. Returns the seconds from its restart until any process has committed.
+    fn outage(&mut self, server: &Server, length: Duration) -> f64 {
+        server.crash_while(|| {
+            sleep(length);
+            self.harness.unread();
+        });
+        let restarted = Instant::now();
+        let committed = self.harness.find("a commit after the outage", |line| {
+            (!line.is_stderr).then_some(line.at)
+        });
+        committed.saturating_duration_since(restarted).as_secs_f64()
     }
 }

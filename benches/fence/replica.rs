@@ -11,10 +11,12 @@ use streamraft::{Config, NodeId, Replica, Term, TinyRaft, store::FileStore};
 use tokio::time::sleep;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
-use crate::{Kind, sql};
+use crate::{Kind, MAX_BACKOFF, sql};
 
 /// The time between a transaction's check and its write.
 const WORK: Duration = Duration::from_millis(50);
+/// The advisory lock's idle timeout, and its pause before it reconnects. It equals the default lease.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn run(kind: Kind) -> Result<()> {
@@ -43,7 +45,8 @@ async fn with_election(job: impl AsyncFn(Term) -> Result<()>) -> Result<()> {
     let (store, saved) = FileStore::open(format!("{me}.vote"), me.clone(), "bench")?;
     let config = Config::new(&me, &nodes)?.cluster("bench").restore(saved);
     let node = TinyRaft::new(config.drain_timeout(Duration::from_secs(20)))?.durable(store);
-    let job = node.leadership().try_each(async |term| {
+    let leadership = node.leadership().max_backoff(MAX_BACKOFF);
+    let job = leadership.try_each(async |term| {
         let result = job(term).await;
         Ok(result.inspect_err(|error| eprintln!("{error:#}"))?)
     });
@@ -53,17 +56,26 @@ async fn with_election(job: impl AsyncFn(Term) -> Result<()>) -> Result<()> {
     Ok(tokio::join!(running.run(Replica::stop_signal()), job).0?)
 }
 
-/// The standbys wait in `pg_advisory_lock`. The holder pings its session each second, and exits to release the lock.
+/// Competes for the lock until the stop signal. The holder exits to release it.
 async fn with_advisory_lock() -> Result<()> {
     let stop = Replica::stop_signal().shared();
-    let session = connect().await?;
-    let lock = "set idle_session_timeout = '10s'; select pg_advisory_lock(1)";
-    session.batch_execute(lock).await?;
-    let mut working = pin!(work("select", 0, || stop.clone().now_or_never().is_some()));
+    while let Err(error) = hold_lock(|| stop.clone().now_or_never().is_some()).await {
+        eprintln!("{error:#}");
+        sleep(LOCK_TIMEOUT).await;
+    }
+    Ok(())
+}
+
+/// Waits in `pg_advisory_lock`, and then works. Pings the lock's session five times per timeout, as often as a leader sends heartbeats.
+async fn hold_lock(is_ending: impl Fn() -> bool) -> Result<()> {
+    let (session, timeout) = (connect().await?, LOCK_TIMEOUT.as_millis());
+    let lock = format!("set idle_session_timeout = {timeout}; select pg_advisory_lock(1)");
+    session.batch_execute(&lock).await?;
+    let mut working = pin!(work("select", 0, is_ending));
     loop {
         tokio::select! {
             result = &mut working => return result,
-            () = sleep(Duration::from_secs(1)) => session.batch_execute("select").await?,
+            () = sleep(LOCK_TIMEOUT / 5) => session.batch_execute("select").await?,
         }
     }
 }

@@ -85,7 +85,7 @@ impl CommitWriter {
                 match write(&mut file, &path, commit, request) {
                     Ok(()) => _ = failures.end(),
                     Err(error) if failures.caused_by(&error).record(now()) => {
-                        warn_unsaved(&path, &error)
+                        warn_unsaved(&path, &error);
                     }
                     Err(_) => {}
                 }

@@ -205,13 +205,15 @@ impl<I: Id> Replication<I> {
             store.reset(start, 0);
         }
         election.set_position(terms.last());
+        let (purged, last) = (terms.purged().index, terms.last().index);
+        let trailing = limits.trailing.min(LogLimits::MAX_BYTES);
         Ok(Self {
             role: LogRole::Follower(FollowerState::restarted(election.state().term())),
             election,
             limits,
             cluster,
             leadership_timeout,
-            sizes: Sizes::new(terms.last().index),
+            sizes: (recovered.sizes).or_estimate(purged, start.index, last, trailing),
             terms,
             tail: Tail::default(),
             open_batch: BatchBuilder::default(),

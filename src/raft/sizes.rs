@@ -1,12 +1,13 @@
 //! How many bytes the entries of the log take, whether they are in memory or not.
 
+use std::hash::{Hash, Hasher};
+
 /// The maximum number of marks. More marks make the sizes more exact.
 const MAX_MARKS: usize = 128;
 
 /// The approximate sizes of the entries, usually to within a few percent of the total.
 ///
 /// Each mark holds an index and the bytes of all entries up to it. Between two marks, all entries count as equally long.
-/// Entries that were stored before the node started count as 0 bytes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sizes {
     marks: Vec<Mark>,
@@ -16,6 +17,47 @@ pub(super) struct Sizes {
 struct Mark {
     index: u64,
     bytes: u64,
+}
+
+/// The sizes of the entries that a store has recovered. Only this crate's own stores report them.
+///
+/// All values are equal, because users test a custom store by comparing its `Recovered` with that of a `MemoryLog`.
+#[derive(Clone, Debug, Default)]
+pub(super) struct StoredSizes(pub(super) Option<Sizes>);
+
+impl PartialEq for StoredSizes {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for StoredSizes {}
+
+impl Hash for StoredSizes {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
+impl StoredSizes {
+    /// The sizes of a log with the entries after `purged` up to `last`, and a snapshot that ends at the index `snapshot`.
+    ///
+    /// If unknown sizes counted as nothing, a node that always restarts before it has written `trailing` bytes would never purge. So the
+    /// entries on each side of the snapshot then count as that much, and the next snapshot purges those that the last one has replaced.
+    pub(super) fn or_estimate(self, purged: u64, snapshot: u64, last: u64, trailing: u64) -> Sizes {
+        // A store that wraps one of ours may have changed the other fields.
+        if let Some(sizes) = self.0
+            && sizes.marks.first().is_some_and(|it| it.index == purged)
+            && sizes.marks.last().is_some_and(|it| it.index == last)
+        {
+            return sizes;
+        }
+        let mut sizes = Sizes::new(purged);
+        for (start, end) in [(purged, snapshot), (snapshot, last)] {
+            if start < end {
+                sizes.extend(end, trailing);
+            }
+        }
+        sizes
+    }
 }
 
 impl Sizes {
@@ -144,7 +186,7 @@ mod tests {
         assert_eq!(sizes.start_of(13, 1_000), 12);
         assert_eq!(sizes.start_of(13, 1_100), 11);
         assert_eq!(sizes.start_of(12, 100), 11);
-        assert_eq!(sizes.start_of(13, 1_200), 0, "older ones count nothing");
+        assert_eq!(sizes.start_of(13, 1_200), 0, "all entries fit");
     }
 
     #[test]

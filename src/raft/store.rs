@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 
 use super::entry::Batch;
+use super::sizes::StoredSizes;
 use crate::types::error::debug_as_display;
 use crate::types::id::NodeId;
 use crate::types::message::LogPosition;
@@ -187,6 +188,7 @@ pub struct Recovered<I = NodeId> {
     /// The last [saved commit index](LogStore::save_commit), if the store keeps it.
     #[doc(hidden)]
     pub commit: Option<SavedCommit>,
+    pub(super) sizes: StoredSizes,
 }
 
 impl<I> Default for Recovered<I> {
@@ -199,6 +201,7 @@ impl<I> Default for Recovered<I> {
             terms: Vec::new(),
             last: 0,
             commit: None,
+            sizes: StoredSizes::default(),
         }
     }
 }

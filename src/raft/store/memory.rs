@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{LogStore, LogStoreError, Recovered, SavedCommit, Snapshot, SnapshotPart};
 use crate::raft::entry::Batch;
+use crate::raft::sizes::{Sizes, StoredSizes};
 use crate::types::id::NodeId;
 use crate::types::message::LogPosition;
 use crate::types::state::HardState;
@@ -131,6 +132,15 @@ impl<I> MemoryLog<I> {
         }
     }
 
+    fn sizes(&self) -> Sizes {
+        let mut sizes = Sizes::new(self.purged.index);
+        let batches = self.batches.iter();
+        for batch in batches.filter_map(|it| it.from(self.purged.index + 1)) {
+            sizes.extend(batch.last(), batch.size() as u64);
+        }
+        sizes
+    }
+
     fn terms(&self) -> Vec<LogPosition> {
         let mut terms: Vec<LogPosition> = Vec::new();
         for batch in &self.batches {
@@ -153,6 +163,7 @@ impl<I: Clone> LogStore<I> for MemoryLog<I> {
             terms: self.terms(),
             last: self.last(),
             commit: self.commit,
+            sizes: StoredSizes(Some(self.sizes())),
         }
     }
 

@@ -10,6 +10,7 @@ mod mistakes;
 mod model;
 #[cfg(unix)]
 mod open_files;
+mod purging;
 mod reopening;
 mod snapshots;
 mod tools;

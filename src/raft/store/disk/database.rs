@@ -241,7 +241,8 @@ impl LogDatabase {
             unused: None,
             room_left: None,
         };
-        let shrunk = self.folder.reserve.shrink_database(&mut self.database);
+        let entry_bytes = recovered.sizes.0.as_ref().map_or(0, |it| it.after(0));
+        let shrunk = (self.folder.reserve).shrink_database(&mut self.database, entry_bytes);
         shrunk.map_err(|error| self.folder.error(error.into(), "compacting the database"))?;
         Ok(Opened {
             database: Arc::new(self),

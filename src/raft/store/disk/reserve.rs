@@ -20,6 +20,10 @@ const MAX: u64 = 64 << 20;
 /// A log with a smaller database needs no reserve yet.
 const SMALL_LOG: u64 = 2 << 20;
 
+/// A database is mostly empty if its file exceeds this size plus four times its entries. Rounded pages can double the size of the
+/// entries, and the file grows by doubling too.
+const MAX_SLACK: u64 = 32 << 20;
+
 #[derive(Clone, Debug)]
 pub(super) struct Reserve {
     folder: PathBuf,
@@ -72,17 +76,23 @@ impl Reserve {
         self.shrink(self.size / 2)
     }
 
-    /// Gives back the unused pages of the database, if they are more than the disk has free. Snapshots cannot use them otherwise. Only
-    /// a database without readers can do this, so it happens at the start.
-    pub(super) fn shrink_database(&self, database: &mut Database) -> Result<(), redb::Error> {
+    /// Gives back the unused pages of the database, if they are more than the disk has free, or if it is mostly empty. Snapshots cannot
+    /// use them otherwise, and one page near its end keeps a file at its largest size. Only a database without readers can do this, so it
+    /// happens at the start.
+    pub(super) fn shrink_database(
+        &self,
+        database: &mut Database,
+        entry_bytes: u64,
+    ) -> Result<(), redb::Error> {
         let (len, available) = (self.log_len(), self.available());
-        if len < SMALL_LOG.max(available) {
+        let is_mostly_empty = len > MAX_SLACK + 4 * entry_bytes;
+        if len < SMALL_LOG.max(available) && !is_mostly_empty {
             return Ok(());
         }
         let stats = database.begin_write()?.stats()?;
         let used = stats.allocated_pages() * stats.page_size() as u64;
         // The file has holes, so a page that moves can take new room.
-        if len.saturating_sub(used) > available && 2 * used < available {
+        if (is_mostly_empty || len.saturating_sub(used) > available) && 2 * used < available {
             database.compact()?;
         }
         Ok(())

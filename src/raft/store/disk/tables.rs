@@ -20,6 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::snapshots::InstalledSnapshot;
+use crate::raft::sizes::{Sizes, StoredSizes};
 use crate::raft::{Batch, Recovered};
 use crate::types::id::Id;
 use crate::types::message::LogPosition;
@@ -372,7 +373,7 @@ pub(super) fn recover<I: Id + DeserializeOwned>(
         (hard_state, is_outdated) = (Some(stored.state), stored.is_outdated);
     }
     let installed: Option<InstalledSnapshot> = get(&state, "snapshot")?;
-    let (terms, last) = terms(&transaction.open_table(ENTRIES)?, purged)?;
+    let (terms, last, sizes) = scan(&transaction.open_table(ENTRIES)?, purged)?;
     let recovered = Recovered {
         hard_state,
         snapshot: installed.as_ref().map(|installed| installed.snapshot),
@@ -380,6 +381,7 @@ pub(super) fn recover<I: Id + DeserializeOwned>(
         terms,
         last: last.index,
         commit: None,
+        sizes: StoredSizes(Some(sizes)),
     };
     let range = LogRange {
         flushes: get(&state, "flushes")?.unwrap_or_default(),
@@ -438,12 +440,13 @@ fn check_owner<I: Id + DeserializeOwned>(
     }
 }
 
-/// The first entry of each term, and the last entry. Reads every piece, so that a gap is found when the log is opened.
-fn terms(
+/// The first entry of each term, the last entry, and the sizes. Reads every piece, so that a gap is found when the log is opened.
+fn scan(
     entries: &impl ReadableTable<u64, &'static [u8]>,
     purged: LogPosition,
-) -> Result<(Vec<LogPosition>, LogPosition), TableFault> {
+) -> Result<(Vec<LogPosition>, LogPosition, Sizes), TableFault> {
     let (mut terms, mut last): (Vec<LogPosition>, _) = (Vec::new(), purged);
+    let mut sizes = Sizes::new(purged.index);
     for row in entries.iter()? {
         let (first, value) = row?;
         let piece = piece(first.value(), value.value())?;
@@ -460,6 +463,7 @@ fn terms(
             terms.push(LogPosition::new(piece.term(), next));
         }
         last = LogPosition::new(piece.term(), piece.last());
+        sizes.extend(piece.last(), piece.size() as u64);
     }
-    Ok((terms, last))
+    Ok((terms, last, sizes))
 }

@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep_until};
 
-use super::patience::Patience;
+use super::patience::{Latency, Patience};
 use super::scheduler::Scheduler;
 use super::targets::Targets;
 use super::{
@@ -42,8 +42,7 @@ struct Pool {
     sessions: Vec<Session>,
     /// The sessions that must be closed, and whether a call is closing them. No write uses them again.
     retired: BTreeMap<u64, bool>,
-    /// The longest silence of a node during a recent request.
-    latency: Duration,
+    latency: Latency,
     targets: Targets,
 }
 
@@ -66,7 +65,7 @@ impl Shared {
             connections: Vec::new(),
             sessions: Vec::new(),
             retired: BTreeMap::new(),
-            latency: Duration::ZERO,
+            latency: Latency::default(),
             targets: Targets::new(finder, addresses.len()),
         };
         Self {
@@ -196,7 +195,7 @@ impl Call {
     async fn ask(&mut self, request: &Request) -> Result<Option<Bytes>, RequestError> {
         let (mut finder, latency) = {
             let pool = self.shared.pool();
-            (pool.targets.finder(), pool.latency)
+            (pool.targets.finder(), pool.latency.get())
         };
         // On a slow link, a fixed time would abort and repeat every large request.
         let mut patience = (latency * 2).min(self.timeout / 2).max(FIRST_PATIENCE);
@@ -231,7 +230,7 @@ impl Call {
                         Err(error) => error.cause().to_owned(),
                         Ok(_) => {
                             let mut pool = self.shared.pool();
-                            pool.latency = self.patience.longest_silence().max(pool.latency * 7 / 8);
+                            pool.latency.record(self.patience.longest_silence());
                             (pool.targets).follow(finder, &response.node, response.leader.as_ref());
                             return response.result;
                         }
@@ -355,7 +354,7 @@ impl Drop for Call {
         // If every caller gives up before the first attempt does, all calls would otherwise keep going to a frozen node.
         if let Some(address) = self.waits_for {
             if !self.is_node_working()
-                && self.patience.silence() >= MIN_SILENCE.max(pool.latency * 2)
+                && self.patience.silence() >= MIN_SILENCE.max(pool.latency.get() * 2)
             {
                 pool.targets.back_off(address);
             }
@@ -365,139 +364,4 @@ impl Drop for Call {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::net::TcpListener;
-
-    use tokio::io::{AsyncWriteExt, duplex};
-    use tokio::time::{sleep, timeout};
-
-    use super::*;
-    use crate::types::id::NodeId;
-    use Step::{Close, Keepalive, Refuse, Respond};
-
-    #[derive(Clone, Copy, Debug)]
-    enum Step {
-        Keepalive,
-        Respond,
-        Refuse,
-        Close,
-    }
-
-    /// The steps of a node, each after a delay in milliseconds. Then the node freezes.
-    type Script = &'static [(u64, Step)];
-
-    const SLOW_QUERY: Script = &[(250, Keepalive); 20];
-
-    fn ms(millis: u64) -> Duration {
-        Duration::from_millis(millis)
-    }
-
-    fn response(result: Result<Option<Bytes>, RequestError>) -> Vec<u8> {
-        let (node, leader) = (NodeId::checked("a").unwrap(), None);
-        frame(&Response {
-            node,
-            leader,
-            result,
-        })
-        .unwrap()
-    }
-
-    /// A client of three nodes that answer no handshake. It already has a connection to the first one, which follows the script.
-    fn client(script: Script) -> Arc<Shared> {
-        let nodes = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let addresses = nodes.iter().map(|it| it.local_addr().unwrap().to_string());
-        let secret = ClientSecret::parse("client-client-client-client-client").unwrap();
-        let shared = Shared::new(
-            addresses.collect(),
-            LeaderFinder::new(0..3).unwrap(),
-            secret,
-        );
-        let (near, mut far) = duplex(1_024);
-        shared.pool().connections.push(Connection {
-            address: 0,
-            socket: Box::new(near),
-            used_at: Instant::now(),
-        });
-        tokio::spawn(async move {
-            let _nodes = nodes;
-            for &(delay, step) in script {
-                sleep(ms(delay)).await;
-                // The client may have given up.
-                let _ = match step {
-                    Keepalive => far.write_all(&[0; 4]).await,
-                    Respond => far.write_all(&response(Ok(None))).await,
-                    Refuse => far.write_all(&response(Err(RequestError::Stopped))).await,
-                    Close => far.shutdown().await,
-                };
-            }
-            std::future::pending::<()>().await;
-        });
-        Arc::new(shared)
-    }
-
-    async fn read(client: &Arc<Shared>, limit: u64) -> Result<Bytes, RequestError> {
-        let call = Call::begin(Arc::clone(client), ms(limit), Instant::now() + ms(limit));
-        call.read(Request::Rules).await
-    }
-
-    fn avoids_first_node(client: &Shared) -> bool {
-        client.pool().targets.after(2) != Some(0)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_call_ends_at_its_timeout_and_tells_a_slow_node_from_a_failed_one() {
-        for (script, limit, cause, is_avoided) in [
-            (SLOW_QUERY, 2_100, "raise the limit", false),
-            (&[], 400, "did not respond", true),
-            (&[(250, Keepalive)], 900, "did not respond", true),
-            // These two calls end at the second node.
-            (
-                &[(250, Keepalive), (1, Close)],
-                600,
-                "did not respond",
-                true,
-            ),
-            (&[(1, Refuse)], 600, "did not respond", false),
-        ] {
-            let (client, began) = (client(script), Instant::now());
-            let error = read(&client, limit).await.unwrap_err();
-            assert_eq!(began.elapsed(), ms(limit), "{script:?}");
-            assert!(error.cause().contains(cause), "{script:?}: {error}");
-            assert_eq!(avoids_first_node(&client), is_avoided, "{script:?}");
-            let next_call = client.pool().targets.finder();
-            assert_ne!(*next_call.target(), 0, "{script:?}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_cancelled_call_counts_against_its_node_only_after_an_unusual_silence() {
-        for (script, latency, wait, is_avoided) in [
-            (SLOW_QUERY, 0, 700, false),
-            (&[], 0, 40, false),
-            (&[], 0, 60, true),
-            (&[], 200, 390, false),
-            (&[], 200, 410, true),
-        ] {
-            let client = client(script);
-            client.pool().latency = ms(latency);
-            timeout(ms(wait), read(&client, 10_000)).await.unwrap_err();
-            assert_eq!(avoids_first_node(&client), is_avoided, "after {wait} ms");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_retry_skips_an_avoided_address() {
-        let client = client(&[(1, Refuse)]);
-        client.pool().targets.back_off(1);
-        let error = read(&client, 500).await.unwrap_err();
-        assert!(error.cause().contains(&client.addresses[2]), "{error}");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn one_quick_response_does_not_make_the_client_give_up_on_a_slow_node() {
-        let client = client(&[(900, Respond), (1, Respond), (1_500, Respond)]);
-        for _ in 0..3 {
-            read(&client, 10_000).await.unwrap();
-        }
-    }
-}
+mod tests;

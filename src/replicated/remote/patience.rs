@@ -1,9 +1,36 @@
-//! A timeout that restarts whenever the other side makes progress, so that it ends a silent exchange but not a slow one.
+//! A timeout that restarts whenever the other side makes progress, so that it ends a silent exchange but not a slow one, and the
+//! estimate from which a client chooses that timeout.
 
 use std::io;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
+
+use crate::diagnostics::notices::CALM_PERIOD;
+
+/// The longest silence of a node during a recent request.
+#[derive(Default)]
+pub(super) struct Latency {
+    /// The estimate, and the end of the request that it comes from.
+    peak: Option<(Duration, Instant)>,
+}
+
+impl Latency {
+    /// The estimate shrinks with each quicker request. It also expires, because an outage would otherwise slow down the next failover of
+    /// a client that rarely makes requests, even days later.
+    pub(super) fn get(&self) -> Duration {
+        let recent = self.peak.filter(|(_, at)| at.elapsed() < CALM_PERIOD);
+        recent.map_or(Duration::ZERO, |(silence, _)| silence)
+    }
+
+    pub(super) fn record(&mut self, silence: Duration) {
+        let decayed = self.get() * 7 / 8;
+        self.peak = match self.peak {
+            Some((_, at)) if silence < decayed => Some((decayed, at)),
+            _ => Some((silence, Instant::now())),
+        };
+    }
+}
 
 pub(super) struct Patience {
     /// How long the other side may be silent.

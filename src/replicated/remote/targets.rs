@@ -20,6 +20,8 @@ pub(super) struct Targets {
     targets: Vec<Target>,
     /// The leader that the last response named.
     leader: Option<NodeId>,
+    /// When the search for a leader at an unknown address last began, or last met a silent address.
+    searched_at: Instant,
 }
 
 #[derive(Clone)]
@@ -53,6 +55,7 @@ impl Targets {
             finder,
             targets: vec![target; count],
             leader: None,
+            searched_at: Instant::now(),
         }
     }
 
@@ -80,7 +83,7 @@ impl Targets {
     pub(super) fn leave(&mut self, address: usize) {
         if let Some(node @ NodeAt::NotAsked) = self.targets.get_mut(address).map(|it| &mut it.node)
         {
-            *node = NodeAt::Silent;
+            (*node, self.searched_at) = (NodeAt::Silent, Instant::now());
         }
         if *self.finder.target() == address {
             self.finder.redirected(self.after(address).as_ref());
@@ -114,19 +117,29 @@ impl Targets {
                     finder.redirected(Some(&next));
                     finder.succeeded();
                 }
-                // The new leader may be at an address that was silent before.
-                None if self.leader.as_ref() != Some(leader) => {
-                    let silent = self
-                        .targets
-                        .iter_mut()
-                        .filter(|it| it.node == NodeAt::Silent);
-                    silent.for_each(|it| it.node = NodeAt::NotAsked);
-                }
-                _ => {}
+                Some(_) => {}
+                None => self.search_again(node, leader),
             }
         }
         self.leader = leader.cloned();
         self.finder = finder;
+    }
+
+    /// No address is known to lead to the leader that `node` has named. It may be at one that was silent, or have taken the address of a
+    /// node with another id. But it may also be out of this client's reach, so a search for the same leader is rarely repeated.
+    fn search_again(&mut self, node: &NodeId, leader: &NodeId) {
+        let is_due = self.searched_at.elapsed() >= CALM_PERIOD;
+        if !is_due && self.leader.as_ref() == Some(leader) {
+            return;
+        }
+        // The previous leader has probably just failed, so asking its address would cost a second.
+        let previous = self.leader.as_ref().filter(|_| !is_due);
+        for target in &mut self.targets {
+            if !matches!(&target.node, NodeAt::Is(id) if id == node || Some(id) == previous) {
+                target.node = NodeAt::NotAsked;
+            }
+        }
+        self.searched_at = Instant::now();
     }
 }
 
@@ -199,8 +212,36 @@ mod tests {
         assert_eq!(respond(&mut targets, 2, "b", "a"), 1);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_with_a_new_id_is_found_at_a_known_address() {
+        // The address of the previous leader is asked only after a calm period.
+        for (previous, at_once) in [("a", 1), ("b", 0)] {
+            let mut targets = targets(2);
+            respond(&mut targets, 1, "b", previous);
+            respond(&mut targets, 0, "a", previous);
+            let next = [(); 2].map(|()| respond(&mut targets, 0, "a", "c"));
+            assert_eq!(next, [0, at_once]);
+            advance(CALM_PERIOD).await;
+            respond(&mut targets, 0, "a", "c");
+            assert_eq!(respond(&mut targets, 0, "a", "c"), 1);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_that_is_out_of_reach_is_searched_once_per_calm_period() {
+        let mut targets = targets(2);
+        advance(CALM_PERIOD).await;
+        assert_eq!(respond(&mut targets, 0, "a", "b"), 1);
+        for _ in 0..2 {
+            targets.leave(1);
+            assert_eq!([(); 2].map(|()| respond(&mut targets, 0, "a", "b")), [0, 0]);
+            advance(CALM_PERIOD).await;
+            assert_eq!([(); 2].map(|()| respond(&mut targets, 0, "a", "b")), [0, 1]);
+        }
+    }
+
     #[test]
-    fn a_silent_address_is_tried_again_only_after_the_leader_has_changed() {
+    fn a_silent_address_is_tried_again_as_soon_as_the_leader_has_changed() {
         let mut targets = targets(2);
         assert_eq!(respond(&mut targets, 0, "a", "b"), 1);
         targets.leave(1);

@@ -19,6 +19,8 @@ mod entries;
 mod forwarded;
 mod loss;
 mod reads;
+mod request;
+mod sweep;
 mod writes;
 
 use std::collections::VecDeque;
@@ -37,8 +39,10 @@ pub(crate) use activity::Activity;
 pub(crate) use entries::{Outcome, apply_entry, new_sessions};
 use forwarded::Forwarded;
 use reads::Reads;
+pub(crate) use request::{Proposal, Ticket, WriteRequest, WriteResult};
+use sweep::Sweep;
+pub(crate) use sweep::idle_node_sessions;
 use writes::Writes;
-pub(crate) use writes::{Proposal, Ticket, WriteRequest, WriteResult};
 
 /// The capacity of the queues from the callers.
 const MAX_QUEUED: usize = 1_024;
@@ -65,6 +69,8 @@ pub(crate) struct Report {
     pub(crate) outcomes: Vec<Outcome>,
     /// A snapshot has replaced entries, so their outcomes will never be reported.
     pub(crate) has_gap: bool,
+    /// The result of a [sweep](RelayPorts::sweeps).
+    pub(crate) idle_sessions: Vec<u64>,
 }
 
 /// The ends of a relay's channels that the callers and the state machine hold.
@@ -73,6 +79,8 @@ pub(crate) struct RelayPorts {
     pub(crate) writes: Sender<WriteRequest>,
     pub(crate) reads: Sender<ReadRequest>,
     pub(crate) reports: mpsc::Sender<Report>,
+    /// Asks the state machine to report the [`idle_node_sessions`] for this index.
+    pub(crate) sweeps: mpsc::Receiver<u64>,
     /// Becomes `true` with the first completed read, and closes when the node ends.
     pub(crate) caught_up: watch::Receiver<bool>,
     pub(crate) activity: watch::Receiver<Activity>,
@@ -83,6 +91,8 @@ pub(super) struct Relay<I> {
     writes: Writes,
     reads: Reads<I>,
     forwarded: Forwarded<I>,
+    sweep: Sweep<I>,
+    sweeps: mpsc::Sender<u64>,
     reports: mpsc::Receiver<Report>,
     applied: u64,
     has_left: bool,
@@ -95,15 +105,18 @@ pub(super) struct Relay<I> {
 
 impl<I: Id> Relay<I> {
     /// `seed` must differ from that of every other relay, including the earlier ones of this node.
-    pub(super) fn new(seed: u64) -> (Self, RelayPorts) {
+    pub(super) fn new(seed: u64, now: Instant, log: &Replication<I>) -> (Self, RelayPorts) {
         let (writes, queued_writes) = request_queue::channel(MAX_QUEUED);
         let (reads, queued_reads) = request_queue::channel(MAX_QUEUED);
         let (reports, queued_reports) = mpsc::channel(MAX_REPORTS);
+        let (sweeps, queued_sweeps) = mpsc::channel(1);
         let (is_caught_up, caught_up) = watch::channel(false);
         let relay = Self {
             writes: Writes::new(queued_writes, seed),
             reads: Reads::new(queued_reads, is_caught_up, seed),
             forwarded: Forwarded::new(),
+            sweep: Sweep::new(now, log),
+            sweeps,
             reports: queued_reports,
             applied: 0,
             has_left: false,
@@ -115,6 +128,7 @@ impl<I: Id> Relay<I> {
             writes,
             reads,
             reports,
+            sweeps: queued_sweeps,
             caught_up,
             activity: relay.activity.subscribe(),
         };
@@ -146,10 +160,33 @@ impl<I: Id> Relay<I> {
     }
 
     /// Answers the writes that the state machine has applied.
-    pub(super) fn poll_reports(&mut self, now: Instant, cx: &mut Context<'_>) {
-        while let Poll::Ready(Some(report)) = self.reports.poll_recv(cx) {
+    pub(super) fn poll_reports(
+        &mut self,
+        now: Instant,
+        log: &mut Replication<I>,
+        cx: &mut Context<'_>,
+    ) {
+        while let Poll::Ready(Some(mut report)) = self.reports.poll_recv(cx) {
             self.applied = report.applied;
+            if !report.idle_sessions.is_empty() {
+                self.close_unused(log, std::mem::take(&mut report.idle_sessions));
+            }
             self.writes.on_report(now, report);
+        }
+    }
+
+    /// Closes those of the idle sessions that neither this leader nor a member is known to use.
+    #[cold]
+    fn close_unused(&mut self, log: &mut Replication<I>, mut sessions: Vec<u64>) {
+        let own = self.writes.own_session();
+        sessions.retain(|id| own != Some(*id) && !self.forwarded.has_commands_of(*id));
+        // If the log has no room, or this node no longer leads, a later sweep finds the session again.
+        sessions.retain(|id| log.propose(&Session::new(*id).close()).is_ok());
+        if !sessions.is_empty() {
+            tracing::info!(
+                node = ?log.election().node_id(), count = sessions.len(),
+                "closing the sessions of removed, restarted or idle nodes"
+            );
         }
     }
 
@@ -160,7 +197,7 @@ impl<I: Id> Relay<I> {
         reports
     }
 
-    /// Passes new writes on.
+    /// Passes new writes on, and cleans up after nodes that are gone.
     pub(super) fn poll_requests(
         &mut self,
         now: Instant,
@@ -169,6 +206,11 @@ impl<I: Id> Relay<I> {
     ) {
         self.writes
             .poll(now, log, self.applied, &mut self.outbox, cx);
+        self.forwarded.prune(log);
+        if let Some(idle_after) = self.sweep.poll(now, log, self.applied) {
+            // If the state machine has not taken the previous request, the next sweep makes up for this one.
+            let _ = self.sweeps.try_send(idle_after);
+        }
     }
 
     /// Answers the reads that are confirmed and applied. Call it after the log's commit index was updated.

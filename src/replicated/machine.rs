@@ -21,7 +21,7 @@ use super::handle::{ReplicatedHandle, Shared};
 use super::state_lock::StateWriter;
 use super::stored::Stored;
 use super::{StateMachine, answer, document};
-use crate::raft::relay::{Report, apply_entry};
+use crate::raft::relay::{Report, apply_entry, idle_node_sessions};
 use crate::raft::{
     Applied, AppliedStream, Client, Entry, LogStore, Raft, Rewind, SessionRequest, SnapshotPart,
 };
@@ -106,6 +106,7 @@ impl<S: LogStore<I>, I: Id + Send + Sync + 'static> Raft<S, I> {
             batch_began: None,
             report: Report::default(),
             reports: ports.reports,
+            sweeps: ports.sweeps,
             changes,
             incoming: Vec::new(),
         };
@@ -133,6 +134,7 @@ struct Machine<T, I> {
     batch_began: Option<Instant>,
     report: Report,
     reports: mpsc::Sender<Report>,
+    sweeps: mpsc::Receiver<u64>,
     /// Holds the active rules, and is marked as changed after each batch.
     changes: watch::Sender<u32>,
     /// The parts of a snapshot that is being received.
@@ -145,6 +147,8 @@ enum Event {
     Item(Applied),
     /// No more entries are ready, and some progress has not been reported.
     Idle,
+    /// The relay asks for the sessions of nodes that have no entry after this index.
+    Sweep(u64),
     End,
 }
 
@@ -165,6 +169,7 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
                 Event::Item(Applied::Snapshot(part)) => self.receive(&part).await?,
                 Event::Item(Applied::Compare(index)) => self.compare(index).await,
                 Event::Idle => self.end_batch().await,
+                Event::Sweep(idle_after) => self.sweep(idle_after).await,
                 Event::End => match self.rewinds.try_recv() {
                     Ok(rewind) => self.rewind(rewind).await,
                     Err(_) => return Ok(()),
@@ -190,6 +195,9 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         if self.batch_began.is_none() {
             self.snapshots.poll(cx);
             self.digests.poll(cx);
+            if let Poll::Ready(Some(idle_after)) = self.sweeps.poll_recv(cx) {
+                return Poll::Ready(Event::Sweep(idle_after));
+            }
         }
         match Pin::new(&mut self.applied).poll_next(cx) {
             Poll::Ready(item) => Poll::Ready(item.map_or(Event::End, Event::Item)),
@@ -256,6 +264,13 @@ impl<T: StateMachine, I: Id + Send + Sync + 'static> Machine<T, I> {
         if rules.is_some() && is_confirmed && self.snapshots.take_due() {
             self.snapshots.begin(&*self.stored.shared().read().await);
         }
+    }
+
+    async fn sweep(&mut self, idle_after: u64) {
+        let stored = self.stored.shared().read().await;
+        self.report.idle_sessions = idle_node_sessions(&stored.sessions, idle_after);
+        drop(stored);
+        self.end_batch().await;
     }
 
     async fn compare(&mut self, index: u64) {

@@ -16,7 +16,7 @@ use crate::raft::message::RaftMessage;
 use crate::raft::relay::{Relay, RelayPorts};
 use crate::raft::session::SessionError;
 use crate::raft::store::{LogStore, SavedCommit};
-use crate::runtime::clock::seed;
+use crate::runtime::clock::{now, seed};
 use crate::types::id::Id;
 use crate::types::message::Command;
 
@@ -56,7 +56,7 @@ pub(super) fn refuse_proposal<I>(request: ClientRequest<I>) -> Option<ClientRequ
 impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// Gives this node a relay, which replaces any earlier one.
     pub(crate) fn start_relay(&mut self) -> RelayPorts {
-        let (relay, ports) = Relay::new(seed());
+        let (relay, ports) = Relay::new(seed(), now(), &self.core);
         let is_founded = self.state().hard_state().membership().is_founded();
         self.relaying = Some(Box::new(Relaying {
             relay,
@@ -109,7 +109,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     pub(super) fn relay_writes(&mut self, now: Instant, must_wait: bool, cx: &mut Context<'_>) {
         if let Some(relaying) = &mut self.relaying {
             relaying.is_holding = must_wait || relaying.oversight.holds_requests;
-            relaying.relay.poll_reports(now, cx);
+            relaying.relay.poll_reports(now, &mut self.core, cx);
             if !relaying.is_holding {
                 relaying.relay.poll_requests(now, &mut self.core, cx);
             }

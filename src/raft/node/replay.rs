@@ -133,7 +133,7 @@ impl<S: LogStore<I>, I: Id> Raft<S, I> {
     /// again, and no backup could be taken.
     pub(super) fn exclude_failed_command(&mut self, cx: &mut Context<'_>) {
         if let Some(relaying) = &mut self.relaying {
-            relaying.relay.poll_reports(now(), cx);
+            relaying.relay.poll_reports(now(), &mut self.core, cx);
             let index = relaying.relay.applied().min(self.core.durable());
             relaying.before_failure = self.core.saved_commit_at(index).filter(|_| index > 0);
         }

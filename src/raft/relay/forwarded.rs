@@ -49,10 +49,23 @@ impl<I: Id> Forwarded<I> {
         }
     }
 
-    pub(super) fn append(&mut self, log: &mut Replication<I>, from: &I, proposals: &[Bytes]) {
+    /// Forgets the writes of earlier terms, and those of nodes that this node no longer leads.
+    pub(super) fn prune(&mut self, log: &mut Replication<I>) {
         if std::mem::replace(&mut self.term, log.state().term()) != self.term {
             self.by_sender.clear();
         }
+        self.by_sender.retain(|id, _| log.commit_of(id).is_some());
+    }
+
+    /// Whether the latest writes of some member belong to this session.
+    pub(super) fn has_commands_of(&self, session: u64) -> bool {
+        let key = |serial| Key::Command { session, serial };
+        let mut senders = self.by_sender.values();
+        senders.any(|it| it.indices.range(key(0)..=key(u64::MAX)).next().is_some())
+    }
+
+    pub(super) fn append(&mut self, log: &mut Replication<I>, from: &I, proposals: &[Bytes]) {
+        self.prune(log);
         // If this node does not lead, the sender tries again.
         let Some(known_commit) = log.commit_of(from).filter(|_| !proposals.is_empty()) else {
             return;

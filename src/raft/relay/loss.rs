@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::{Attempt, FIRST_RETRY};
+use crate::diagnostics::notices::CALM_PERIOD;
 
 /// A probe repeats the newest late writes that fit into this many bytes, and at least one.
 const PROBE_BYTES: usize = 32 << 10;
@@ -57,8 +58,8 @@ pub(super) struct LossDetector {
     transmissions: u64,
     /// This transmission, or a later one, has reached the leader.
     delivered: u64,
-    /// For each size of a backlog, the time per byte that the last write behind such a backlog took.
-    time_per_byte: [Duration; SIZES],
+    /// For each size of a backlog, the time per byte that the last write behind such a backlog took, and when that was measured.
+    time_per_byte: [Option<(Duration, Instant)>; SIZES],
     next_probe: Option<Instant>,
 }
 
@@ -93,7 +94,10 @@ impl LossDetector {
         // It is unknown which copy has arrived, so only the first one counts.
         self.delivered = self.delivered.max(sent.first);
         if let Some(time) = (sent.size_class()).and_then(|it| self.time_per_byte.get_mut(it)) {
-            *time = now.saturating_duration_since(sent.began) / sent.backlog();
+            *time = Some((
+                now.saturating_duration_since(sent.began) / sent.backlog(),
+                now,
+            ));
             // While a long backlog keeps shrinking, the later writes are probably still on their way.
             self.next_probe = self.next_probe.max(Some(now + FIRST_RETRY));
         }
@@ -106,8 +110,11 @@ impl LossDetector {
 
     /// Whether the write takes more than twice as long as the link's recent speed explains.
     pub(super) fn is_late(&self, now: Instant, sent: &Sent) -> bool {
-        let measured = sent.size_class().and_then(|it| self.time_per_byte.get(it));
-        let per_byte = measured.map_or(Duration::ZERO, |time| SLOWEST.min(*time * 2));
+        let measured = sent
+            .size_class()
+            .and_then(|it| *self.time_per_byte.get(it)?);
+        let recent = measured.filter(|(_, at)| now < *at + CALM_PERIOD);
+        let per_byte = recent.map_or(Duration::ZERO, |(time, _)| SLOWEST.min(time * 2));
         now >= sent.attempt.retry_at
             && now >= sent.began + MAX_TRANSIT.min(per_byte * sent.backlog())
     }

@@ -1,8 +1,6 @@
 //! The writes that a node has accepted, until its state machine has applied them.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -12,6 +10,7 @@ use tokio::sync::oneshot;
 use super::abandoned::Abandoned;
 use super::entries::{Key, Outcome, WINDOW, open_proposal};
 use super::loss::{LossDetector, Sent};
+use super::request::{Proposal, Ticket, WriteRequest, WriteResult};
 use super::{FIRST_RETRY, Outbox, Report, remote_leader};
 use crate::raft::entry::RECORD_HEADER;
 use crate::raft::message::{Forward, RaftMessage};
@@ -22,55 +21,6 @@ use crate::types::id::Id;
 
 /// No further write is accepted while this many bytes are in flight. It is half of what a transport queues for a peer.
 const MAX_BYTES: usize = 4 << 20;
-
-#[derive(Debug)]
-pub(crate) enum Proposal {
-    /// A command in this node's own session.
-    Command(Bytes),
-    /// Opens a session for a client in another process. The answer is the session's id.
-    Open,
-    /// A command in the session of such a client.
-    InSession(SessionRequest),
-    /// Closes the session of such a client.
-    Close(u64),
-}
-
-#[derive(Debug)]
-pub(crate) struct WriteRequest {
-    pub(crate) proposal: Proposal,
-    pub(crate) ticket: Ticket,
-    pub(crate) reply: oneshot::Sender<WriteResult>,
-}
-
-#[derive(Debug)]
-pub(crate) enum WriteResult {
-    Applied(Bytes),
-    /// The session was evicted. The command has not run since the request was made, unless `may_have_run` is set.
-    Expired {
-        may_have_run: bool,
-    },
-}
-
-/// Decides the race between a relay that sends a write and a caller that gives up, so that "not applied" is always true.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Ticket(Arc<AtomicU8>);
-
-impl Ticket {
-    const QUEUED: u8 = 0;
-    const SENT: u8 = 1;
-    const CANCELLED: u8 = 2;
-
-    /// Returns `true` if the write was never sent. Then it never will be.
-    pub(crate) fn cancel(&self) -> bool {
-        self.decide(Self::CANCELLED)
-    }
-
-    fn decide(&self, wanted: u8) -> bool {
-        let order = Ordering::Relaxed;
-        let decided = self.0.compare_exchange(Self::QUEUED, wanted, order, order);
-        decided.is_ok() || decided == Err(wanted)
-    }
-}
 
 #[derive(Debug)]
 struct InFlight {
@@ -89,8 +39,7 @@ impl InFlight {
 
     /// Marks the write as sent. Returns `false` if its caller has given up first.
     fn commit_to_sending(&self) -> bool {
-        !self.is_abandoned()
-            && (self.caller.as_ref()).is_none_or(|(ticket, _)| ticket.decide(Ticket::SENT))
+        !self.is_abandoned() && (self.caller.as_ref()).is_none_or(|(ticket, _)| ticket.mark_sent())
     }
 }
 
@@ -112,8 +61,9 @@ enum OwnSession {
 #[derive(Debug)]
 pub(super) struct Writes {
     queue: Receiver<WriteRequest>,
-    /// A write that waits for a slot, for this node's session, or for room in the session's window.
-    blocked: Option<WriteRequest>,
+    /// The writes that come before those in the queue. The first waits for a slot, for this node's session, or for room in the session's
+    /// window. There are several only after that session has expired.
+    blocked: VecDeque<WriteRequest>,
     in_flight: BTreeMap<Key, InFlight>,
     bytes: usize,
     abandoned: Abandoned,
@@ -132,7 +82,7 @@ impl Writes {
     pub(super) fn new(queue: Receiver<WriteRequest>, seed: u64) -> Self {
         Self {
             queue,
-            blocked: None,
+            blocked: VecDeque::new(),
             in_flight: BTreeMap::new(),
             bytes: 0,
             abandoned: Abandoned::default(),
@@ -159,6 +109,11 @@ impl Writes {
     }
 
     fn on_outcome(&mut self, now: Instant, Outcome { key, answer }: Outcome) {
+        if let (Key::Close { session }, _) | (Key::Command { session, .. }, None) = (key, &answer)
+            && self.own_session() == Some(session)
+        {
+            self.on_session_expired(session);
+        }
         let Some(write) = self.in_flight.remove(&key) else {
             return self.abandoned.remove(key);
         };
@@ -172,16 +127,49 @@ impl Writes {
             self.session = id.map_or(OwnSession::Closed, |id| OwnSession::Open { id, serial: 0 });
             return;
         };
-        if let (None, Key::Command { session, .. }, OwnSession::Open { id, .. }) =
-            (&answer, key, self.session)
-            && session == id
-        {
-            self.session = OwnSession::Closed;
-        }
         let may_have_run = write.may_have_run;
         // The caller may have given up.
         let _ =
             reply.send(answer.map_or(WriteResult::Expired { may_have_run }, WriteResult::Applied));
+    }
+
+    /// Queues the writes of this node's session again, in their order and ahead of all later ones, so that they get a new session.
+    ///
+    /// Outcomes arrive in the order of the log. So a write that is still in flight has no entry before the end of the session, unless a
+    /// snapshot hides it, and no later entry of that session can run.
+    fn on_session_expired(&mut self, session: u64) {
+        self.session = OwnSession::Closed;
+        let is_own = |key: &Key| matches!(key, Key::Command { session: id, .. } if *id == session);
+        let all = std::mem::take(&mut self.in_flight).into_iter();
+        let expired: BTreeMap<_, _>;
+        (expired, self.in_flight) = all.partition(|(key, _)| is_own(key));
+        let mut again = VecDeque::new();
+        for write in expired.into_values() {
+            self.bytes -= write.proposal.len();
+            let Some((ticket, reply)) = write.caller else {
+                continue;
+            };
+            if write.may_have_run {
+                // The caller may have given up.
+                let _ = reply.send(WriteResult::Expired { may_have_run: true });
+            } else {
+                ticket.mark_unsent();
+                again.push_back(WriteRequest {
+                    proposal: Proposal::Command(write.proposal.slice(SessionRequest::OVERHEAD..)),
+                    ticket,
+                    reply,
+                });
+            }
+        }
+        again.append(&mut self.blocked);
+        self.blocked = again;
+    }
+
+    pub(super) fn own_session(&self) -> Option<u64> {
+        match self.session {
+            OwnSession::Open { id, .. } => Some(id),
+            OwnSession::Closed | OwnSession::Opening | OwnSession::Closing { .. } => None,
+        }
     }
 
     /// Accepts queued writes, and sends those that are new or may have been lost.
@@ -197,11 +185,12 @@ impl Writes {
         // Even a full node discards the queued writes that nobody waits for, because they would delay a stop.
         loop {
             let receive = || self.queue.poll_recv(cx).map(|(request, _)| request);
-            let Poll::Ready(request) = self.blocked.take().map_or_else(receive, Poll::Ready) else {
+            let Poll::Ready(request) = self.blocked.pop_front().map_or_else(receive, Poll::Ready)
+            else {
                 break;
             };
-            self.blocked = self.accept(request).err();
-            if self.blocked.is_some() {
+            if let Err(request) = self.accept(request) {
+                self.blocked.push_front(request);
                 break;
             }
         }
@@ -217,7 +206,7 @@ impl Writes {
 
     /// Whether a new write would be taken from the queue.
     pub(super) fn has_room(&self) -> bool {
-        !self.is_full() && self.blocked.is_none()
+        !self.is_full() && self.blocked.is_empty()
     }
 
     /// Returns the request if it has to wait.
@@ -387,11 +376,7 @@ impl Writes {
         let before = self.in_flight.len();
         self.in_flight.retain(|_, write| write.caller.is_none());
         self.bytes = self.in_flight.values().map(|it| it.proposal.len()).sum();
-        let queued = self
-            .blocked
-            .take()
-            .into_iter()
-            .chain(self.queue.take_admitted(cx));
+        let queued = self.blocked.drain(..).chain(self.queue.take_admitted(cx));
         before - self.in_flight.len() + queued.count()
     }
 
@@ -401,7 +386,7 @@ impl Writes {
 
     pub(super) fn open_count(&self) -> usize {
         let waiting = self.in_flight.values().filter(|it| it.caller.is_some());
-        waiting.count() + self.queue.len() + usize::from(self.blocked.is_some())
+        waiting.count() + self.queue.len() + self.blocked.len()
     }
 }
 

@@ -259,6 +259,14 @@ impl Sessions {
         self.limits
     }
 
+    /// The id and the number of answers of each session that has no entry after this index.
+    pub(in crate::raft) fn idle_after(&self, index: u64) -> impl Iterator<Item = (u64, usize)> {
+        let idle = self
+            .by_use()
+            .take_while(move |(_, it)| it.last_used <= index);
+        idle.map(|(id, it)| (id, it.answers.len()))
+    }
+
     /// All sessions with their ids, the least recently used first.
     pub(super) fn by_use(&self) -> impl Iterator<Item = (u64, &SessionState)> {
         let ids = self.by_use.values();

@@ -1,0 +1,78 @@
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+use serde::{Deserialize, Serialize};
+use streamraft::{Id, Leadership};
+use streamraft::replicated::{ReplicatedHandle, StateMachine};
+
+const TIME_TO_LIVE: Duration = Duration::from_secs(30);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Logins(BTreeMap<String, SystemTime>);
+
+#[derive(Serialize, Deserialize)]
+enum Command { Renew { user: String, now: SystemTime }, Expire { now: SystemTime } }
+
+impl StateMachine for Logins {
+    type Command = Command;
+    type Answer = ();
+    fn apply(&mut self, command: Command, _rules: u32) {
+        match command {
+            Command::Renew { user, now } => drop(self.0.insert(user, now + TIME_TO_LIVE)),
+            Command::Expire { now } => self.0.retain(|_, until| *until > now),
+        }
+    }
+}
+
+// Pass `expire(replica.leadership(), replica.handle())` to `replica.run`.
+async fn expire(leadership: Leadership<impl Id>, logins: ReplicatedHandle<Logins>) {
+    leadership.try_each(async move |mut term| {
+        if tokio::time::timeout(TIME_TO_LIVE, term.ending()).await.is_ok() {
+            return Ok(());
+        }
+        while term.tick(Duration::from_secs(1)).await {
+            let now = SystemTime::now();
+            if logins.read(|it| it.0.values().any(|until| *until <= now)).await? {
+                logins.write(Command::Expire { now }).await?;
+            }
+        }
+        Ok(())
+    }).await;
+}
+// end of the snippet
+
+#[test]
+fn the_guide_shows_this_recipe() {
+    let (recipe, _) = include_str!("expiry.rs").split_once("\n// end").unwrap();
+    let snippets = support::pages::snippets("src/guide/replicated_log.md", "rust");
+    assert!(snippets.iter().any(|it| it.trim() == recipe));
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_get_one_time_to_live_to_renew_their_entries_after_an_outage() {
+    let limits = streamraft::raft::LogLimits::default();
+    let (mut group, [_, second, third], handles) = super::three::<Logins>(limits).await;
+    let logins = &handles[0];
+    let jobs = [group.leader().unwrap(), second, third].into_iter().zip(handles.clone());
+    let jobs = jobs.map(|(id, logins)| expire(group.nodes[&id].leadership(), logins));
+    let jobs = futures::future::join_all(jobs);
+    let renew = |user: &str, now| logins.write(Command::Renew { user: user.to_owned(), now });
+    let users = || logins.read(|it| Vec::from_iter(it.0.keys().cloned()));
+    // The paused clock does not move the wall clock. So these entries are either long overdue, or outlast any test.
+    let (overdue, fresh) = (SystemTime::UNIX_EPOCH, SystemTime::now() + Duration::from_secs(86_400));
+    let scenario = async {
+        // This term has almost finished its own wait, which must not count for the next one.
+        group.run(TIME_TO_LIVE - Duration::from_secs(2)).await;
+        group.until(futures::future::try_join(renew("gone", overdue), renew("live", overdue))).await.unwrap();
+        let majority = [second, third].map(|id| (id, group.nodes.remove(&id).unwrap()));
+        group.run(Duration::from_secs(5)).await;
+        group.nodes.extend(majority);
+
+        group.until(users()).await.unwrap();
+        group.run(TIME_TO_LIVE - Duration::from_secs(1)).await;
+        assert_eq!(group.until(users()).await.unwrap(), ["gone", "live"]);
+        group.until(renew("live", fresh)).await.unwrap();
+        group.run(Duration::from_secs(2)).await;
+        assert_eq!(group.until(users()).await.unwrap(), ["live"]);
+    };
+    tokio::select! { () = scenario => {}, _ = jobs => panic!("the jobs have ended") }
+}

@@ -96,6 +96,10 @@ part_logs() {
   if is quick; then if_full --test log -- linear::simulated --ignored; else run --test log -- linear::simulated --ignored; fi
 }
 
+part log-past shared 'typed state with a past of restarts, new ids and short-lived clients is as small as a fresh one' \
+  "${core[@]}" 'src/encoding*' 'src/raft*' 'src/replicated*' tests/log
+part_log_past() { with_seeds 4 2000 run --test log -- replicated::past::random --ignored --nocapture; }
+
 # `tests/long` runs the smallest searches of all models.
 model() { # FILTER OR --skip=FILTER ..
   if is full; then tests/model/large "$@"; else STREAMRAFT_MODEL=start tests/run --test model -- --include-ignored "$@"; fi

@@ -83,6 +83,11 @@ impl Troubled {
         }
     }
 
+    /// The size of the stored entries.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.log.batches().iter().map(|it| it.size() as u64).sum()
+    }
+
     fn check(&self) -> Result<(), LogStoreError> {
         let trouble = self.trouble.borrow();
         match trouble.fails {

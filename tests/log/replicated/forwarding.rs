@@ -2,18 +2,23 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::time::Duration;
 
 use futures::future::{join, try_join_all};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use streamraft::raft::{LogLimits, RaftMessage};
 use tokio::time::Instant;
 
+use super::sessions::make_leader;
 use super::{Bank, deposit, pad, three};
 use crate::ms;
 use crate::node::{Group, SlowLink};
 
 /// Polls the nodes and the requests until nothing more happens, and returns the last write that was forwarded.
-async fn forwarded(group: &mut Group, requests: &mut (impl Future + Unpin)) -> RaftMessage<u64> {
+pub(super) async fn forwarded(
+    group: &mut Group,
+    requests: &mut (impl Future + Unpin),
+) -> RaftMessage<u64> {
     assert!(futures::poll!(requests).is_pending());
     let mut copy = None;
     let _ = futures::poll!(poll_fn(|cx| group.poll_while(cx, |_, message| {
@@ -26,7 +31,7 @@ async fn forwarded(group: &mut Group, requests: &mut (impl Future + Unpin)) -> R
 }
 
 /// Delivers a message, and returns how many entries it has added to the receiver's log.
-fn deliver(group: &mut Group, from: u64, to: u64, message: &RaftMessage<u64>) -> u64 {
+pub(super) fn deliver(group: &mut Group, from: u64, to: u64, message: &RaftMessage<u64>) -> u64 {
     let node = group.nodes.get_mut(&to).unwrap();
     let before = node.log().last().index;
     node.on_receive(from, message.clone());
@@ -108,6 +113,25 @@ async fn lost_writes_are_repeated_after_one_pause_whatever_their_number_and_size
         let took = began.elapsed();
         assert!((ms(250)..ms(420)).contains(&took), "{count}: {took:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_that_was_slow_long_ago_does_not_delay_the_repeat_of_a_large_write() {
+    let (mut group, [leader, ..], [_, bank, _]) = three::<Bank>(LogLimits::default()).await;
+    group.slow = Some(SlowLink::new(leader, 250));
+    group.until(bank.write(pad(300_000))).await.unwrap();
+    group.slow = None;
+    // All nodes are suspended meanwhile, which is cheaper than running them.
+    tokio::time::advance(Duration::from_secs(900)).await;
+    group.until(bank.write(deposit(1))).await.unwrap();
+    make_leader(&mut group, leader).await;
+    let mut write = pin!(bank.write(pad(300_000)));
+    group.deaf = Some(leader);
+    let began = Instant::now();
+    forwarded(&mut group, &mut write).await;
+    group.deaf = None;
+    group.until(write).await.unwrap();
+    assert!(began.elapsed() < ms(420), "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,15 +13,19 @@ mod deleted_files;
 mod forwarding;
 mod nodes;
 mod operate;
+mod past;
 mod readiness;
 mod restarts;
 mod samples;
+mod sessions;
 mod slow_nodes;
 mod stand_in;
 mod stuck_follower;
 mod testing;
 mod upgrades;
 
+#[rustfmt::skip] // It begins with the guide's recipe, word for word.
+mod expiry;
 #[rustfmt::skip] // It begins with the guide's program, word for word.
 mod guide;
 

@@ -156,8 +156,8 @@ fn network(rng: &mut StdRng) -> Conditions {
 /// A cluster that has lost voters.
 struct Damaged {
     cluster: Cluster<LogNode<u64>>,
-    /// The leader before the damage.
-    leader: u64,
+    /// The leader before the damage, and its term.
+    leader: (u64, u64),
     tie_breakers: u64,
 }
 
@@ -169,6 +169,7 @@ fn lose_voters(seed: u64) -> Result<Damaged, Failure> {
     let mut cluster = stand_in::far_apart(nodes, tie_breakers, network(&mut rng)).build(seed)?;
     let leader = cluster.settle(limit)?;
     cluster.run(ms(1_000))?;
+    let term = cluster.world().state(&leader).unwrap().term();
 
     // Most runs lose the nodes that may lead, and leave only a bare majority of the voters.
     let mut ids = Vec::from_iter((1..=size).rev());
@@ -204,7 +205,7 @@ fn lose_voters(seed: u64) -> Result<Damaged, Failure> {
     cluster.run(ms(rng.random_range(0..20_000)))?;
     Ok(Damaged {
         cluster,
-        leader,
+        leader: (leader, term),
         tie_breakers,
     })
 }
@@ -245,8 +246,8 @@ fn two_stand_ins_do_not_split_the_votes_forever() {
 fn voters_without_their_disks_are_no_quorum_for_a_healthy_leader() {
     const SEED: u64 = 62_485_178;
     let Damaged {
-        mut cluster,
-        leader,
+        cluster,
+        leader: (leader, term),
         ..
     } = lose_voters(SEED).unwrap();
     let world = cluster.world();
@@ -255,9 +256,9 @@ fn voters_without_their_disks_are_no_quorum_for_a_healthy_leader() {
     let wiped = reached.iter().filter(|id| world.disks(id) > 1).count();
     let sizes = (world.ids().count(), reached.len(), wiped);
     assert_eq!(sizes, (7, 4, 2), "choose another seed");
-    let has_stepped_down = |it: &World<_>| it.node(&leader).is_some() && it.leader().is_none();
-    let took = cluster.run_until(ms(10_000), has_stepped_down).unwrap();
-    assert!(took.is_some(), "{}", cluster.chart());
+    // The leader has run all the time, and was elected again when more voters could be reached.
+    assert!(world.well_for(&leader) + ms(1) > world.now());
+    assert!(world.state(&leader).unwrap().term() > term);
     assert!(heal_after_lost_voters(SEED).unwrap());
 }
 

@@ -57,7 +57,7 @@ impl FaultLog {
     /// Words with digits do not count, because a time, a port or a request id makes no new cause.
     #[cold]
     #[cfg_attr(
-        not(any(feature = "tcp", feature = "file", feature = "raft")),
+        not(any(feature = "tcp", feature = "file", feature = "raft-redb")),
         expect(dead_code)
     )]
     pub(crate) fn caused_by(&mut self, cause: &dyn Display) -> &mut Self {

@@ -10,13 +10,6 @@ use crate::types::id::Id;
 /// A follower takes a whole message if it has any room, and the longest one has this many bytes.
 const SLACK: u64 = 1_000;
 
-struct Seen {
-    /// The size of the log when the node started. The log does not know the sizes of these entries, and may keep them all.
-    at_start: u64,
-    /// The index of the last snapshot.
-    snapshot: u64,
-}
-
 /// The size of the entries in a store up to this index.
 fn bytes_up_to<I>(store: &MemoryLog<I>, index: u64) -> u64 {
     let first = store.purged().index + 1;
@@ -28,7 +21,8 @@ fn bytes_up_to<I>(store: &MemoryLog<I>, index: u64) -> u64 {
 /// The entries in memory take at most `cache` and `uncommitted` together. The entries that a new snapshot has replaced take at most
 /// `trailing`, or as much as the snapshot.
 pub(super) fn invariant<I: Id>() -> impl Invariant<LogNode<I>> {
-    let mut seen: HashMap<I, Seen> = HashMap::new();
+    // The index of each node's last snapshot.
+    let mut seen: HashMap<I, u64> = HashMap::new();
     from_fn::<LogNode<I>>("logs stay small", move |event, world| {
         let (Event::Started { node: id } | Event::Drained { node: id }) = event else {
             return Ok(());
@@ -40,11 +34,7 @@ pub(super) fn invariant<I: Id>() -> impl Invariant<LogNode<I>> {
         let snapshot = log.snapshot().map(|it| (it.position.index, it.len));
         let (index, len) = snapshot.unwrap_or_default();
         if let Event::Started { .. } = event {
-            let start = Seen {
-                at_start: bytes_up_to(node.store(), u64::MAX),
-                snapshot: index,
-            };
-            seen.insert(I::clone(id), start);
+            seen.insert(I::clone(id), index);
         }
         let most = limits.get_cache() + limits.get_uncommitted();
         let held = log.bytes_in_memory();
@@ -54,11 +44,11 @@ pub(super) fn invariant<I: Id>() -> impl Invariant<LogNode<I>> {
             ));
         }
         if let Some(seen) = seen.get_mut(*id)
-            && std::mem::replace(&mut seen.snapshot, index) != index
+            && std::mem::replace(seen, index) != index
         {
             let most = limits.get_trailing().max(len);
             let kept = bytes_up_to(node.store(), index);
-            if kept > most + seen.at_start + SLACK {
+            if kept > most + SLACK {
                 return Err(format!(
                     "{id:?} keeps {kept} bytes that are in its snapshot, more than {most}"
                 ));

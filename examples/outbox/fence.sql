@@ -27,12 +27,22 @@ create or replace function claim_fence(my_job text, my_token bigint) returns voi
 language plpgsql set enable_seqscan = off set lock_timeout = '100ms' as $$
 declare
   deadline timestamptz := clock_timestamp() + interval '15s';
+  held bigint;
+  must_wait boolean := false;
 begin
   while clock_timestamp() < deadline loop
     begin
       insert into fence values (my_job, my_token) on conflict do nothing;
-      perform pg_advisory_xact_lock(fence_label(job, token)) from fence where job = my_job and token < my_token;
-      update fence set token = my_token where job = my_job and token < my_token;
+      select token into held from fence where job = my_job and token < my_token;
+      if found then
+        if must_wait then -- stay in the queue until the deadline
+          perform set_config('lock_timeout', greatest(1, 1000 * extract(epoch from deadline - clock_timestamp()))::int::text, true);
+        end if;
+        perform pg_advisory_xact_lock(fence_label(my_job, held));
+        set local lock_timeout = '100ms';
+        update fence set token = my_token where job = my_job and token = held;
+        continue when not found; -- a rival came first, so queue for its token
+      end if;
       perform check_fence(my_job, my_token);
       return;
     exception when lock_not_available then
@@ -42,7 +52,7 @@ begin
           and (classid::bigint << 32 | objid::bigint) = fence_label(job, token);
       exception when insufficient_privilege then
         raise warning 'waiting for the former leader of job %: use one role on all nodes, or grant pg_signal_backend', my_job;
-        set local lock_timeout = '15s'; -- to stay in the queue
+        must_wait := true;
       end;
     end;
   end loop;

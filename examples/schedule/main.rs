@@ -47,9 +47,15 @@ async fn process_hour(address: &str, hour: i64, token: Token) -> Result<(), Fail
     let (mut database, connection) = tokio_postgres::connect(address, NoTls).await?;
     tokio::spawn(connection);
     database.batch_execute(TABLES).await?;
-    let installed = "select to_regproc('claim_fence') is not null";
-    if !database.query_one(installed, &[]).await?.get::<_, bool>(0) {
-        database.batch_execute(FENCE).await?;
+    // The `claim_fence` of 0.1.13 lacks this call, and waits forever for a busy former leader.
+    let current = "select from pg_proc where oid = to_regproc('claim_fence') and strpos(prosrc, 'pg_advisory_xact_lock(') > 0";
+    if database.execute(current, &[]).await? == 0
+        && let Err(error) = database.batch_execute(FENCE).await
+    {
+        // Only their owner may replace the functions, and the old ones are still safe.
+        eprintln!(
+            "cannot install the fence's functions, so run fence.sql as their owner: {error:?}"
+        );
     }
     let (text, token) = (token.to_text(), i64::try_from(token.get())?); // a `bigint` does not round it
 
@@ -62,7 +68,8 @@ async fn process_hour(address: &str, hour: i64, token: Token) -> Result<(), Fail
         database.execute(claim, &[&token]).await?;
     }
     let tx = database.transaction().await?;
-    let limit = "set local idle_in_transaction_session_timeout = '10s'";
+    let limit = "select set_config('idle_in_transaction_session_timeout', '10s', true)
+                 where current_setting('idle_in_transaction_session_timeout') = '0'";
     tx.batch_execute(limit).await?;
     if can_claim {
         let check = "select check_fence('invoices', $1)";

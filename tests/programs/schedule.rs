@@ -37,6 +37,10 @@ fn address(server: &Server) -> String {
 
 /// Returns a function that starts one of three replicas. Its sessions have its id as their `application_name`.
 fn starter(server: &Server, period: &str) -> impl Fn(&str) -> Process {
+    starter_as(server, "test", period)
+}
+
+fn starter_as(server: &Server, role: &str, period: &str) -> impl Fn(&str) -> Process {
     let folder = Folder::new();
     let ports = IDS.map(|id| (id, ReservedPort::new().expect("a free port")));
     let program = of_example("schedule");
@@ -44,7 +48,7 @@ fn starter(server: &Server, period: &str) -> impl Fn(&str) -> Process {
         let peers = ports
             .each_ref()
             .map(|(id, port)| format!("{id}={}", port.address()));
-        let address = format!("{} application_name={id}", address(server));
+        let address = format!("{} user={role} application_name={id}", address(server));
         Process::start(
             Command::new(&program)
                 .envs([("ORDERS_ID", id), ("ORDERS_PEERS", &peers.join(","))])
@@ -93,6 +97,58 @@ async fn rounds_run_although_another_cluster_has_left_a_higher_token() {
     let start = starter(&server, "100000000000");
     let _replicas = IDS.map(&start);
     assert_eq!(one_more(&database, 0).await.len(), 1);
+}
+
+#[tokio::test]
+async fn the_functions_of_0_1_13_are_upgraded_as_soon_as_the_role_may_replace_them() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let database = connect(&server).await;
+    let functions = include_str!("fences/fence_0_1_13.sql");
+    let role =
+        "create role app login; grant all on schema public to app; grant all on fence to app";
+    database.batch_execute(functions).await.unwrap();
+    database.batch_execute(role).await.unwrap();
+    let start = starter_as(&server, "app", "1");
+    let _replicas = IDS.map(&start);
+    one_more(&database, 0).await;
+
+    database
+        .batch_execute("alter role app superuser")
+        .await
+        .unwrap();
+    let script = crate::fences::sql("function claim_fence");
+    let current = "select from pg_proc where proname like '%\\_fence' and strpos($1, prosrc) > 0";
+    until_async(PATIENCE, async || {
+        database.execute(current, &[&script]).await.unwrap() == 2
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_round_has_the_users_idle_timeout_or_else_10_s() {
+    let Some(server) = Server::start() else {
+        return;
+    };
+    let database = connect(&server).await;
+    // The high token keeps `check_fence` from setting the timeout.
+    let (functions, token) = (crate::fences::sql("function claim_fence"), i64::MAX);
+    let setup = format!(
+        "{functions}; select claim_fence('invoices', {token});
+        create table invoices (hour bigint, token bigint, idle text default current_setting('idle_in_transaction_session_timeout'))"
+    );
+    database.batch_execute(&setup).await.unwrap();
+    let start = starter(&server, "1");
+    let _replicas = IDS.map(&start);
+    let rounds_with = async |idle: &str| {
+        let query = "select from invoices where idle = $1";
+        database.execute(query, &[&idle]).await.unwrap()
+    };
+    until_async(PATIENCE, async || rounds_with("10s").await > 0).await;
+    let own = "alter role test set idle_in_transaction_session_timeout = '1h'";
+    database.batch_execute(own).await.unwrap();
+    until_async(PATIENCE, async || rounds_with("1h").await > 0).await;
 }
 
 #[tokio::test]

@@ -216,6 +216,7 @@ async fn a_claim_waits_for_the_transactions_that_it_cannot_end() {
             a_rolling_update_from_the_short_recipe_and_back(database),
             a_role_without_the_privilege_waits(database),
             a_claim_gives_up(database),
+            the_waits_of_a_claim_share_one_deadline(database),
         );
     })
     .await;
@@ -285,6 +286,20 @@ async fn a_claim_gives_up(database: &Database<'_>) {
     let places = "pg_stat_activity or pg_prepared_xacts";
     assert_refused(new.claim("stuck", 8).await, places);
     old.commit(7).await.expect(&database.name);
+}
+
+/// The claim waits 13 s for the advisory lock, and then for the row. Another 15 s for the row would exceed the statement's timeout.
+async fn the_waits_of_a_claim_share_one_deadline(database: &Database<'_>) {
+    let new = database.session("rival").await;
+    new.claim("twice", 7).await.unwrap();
+    let reader = database.session("app").await;
+    let lock = "begin; select from fence where job = 'twice' for share";
+    reader.run(lock).await.unwrap();
+    let old = database.transaction("twice", 7).await;
+    let limit = "set local idle_in_transaction_session_timeout = '13s'";
+    old.run(limit).await.unwrap();
+    let claim = "set local statement_timeout = '25s'; select claim_fence('twice', 8)";
+    assert_refused(new.run(claim).await, "still locked after 15 s");
 }
 
 /// Leaders overlap, stall at random and keep trying after they were replaced. Their roles differ, so only some claims can end sessions.

@@ -3,8 +3,8 @@
 //! No row is lost, but rows can arrive twice or out of order, so the receiver should deduplicate by id. If Postgres can fail over to an
 //! asynchronous standby, put a UUID into the payload instead, because the sequence then goes back, and new rows reuse published ids.
 //!
-//! A row that fails three times while other rows get through is set aside: it stays in the table, and is tried again once a minute,
-//! with a warning, until you fix or delete it. If no other row gets through, the relay assumes an outage, and the job fails and is retried.
+//! A row that is refused or locked is retried, and set aside after four attempts: it stays in the table, and is tried once a minute,
+//! with a warning, until you fix or delete it. Any other error counts as an outage, so the job fails and is retried.
 //!
 //! `examples/outbox/run` starts three nodes and a temporary Postgres. For a project of your own, copy this file to `src/main.rs`,
 //! and the two SQL files beside `Cargo.toml`. Then run these commands once, with a role that owns the database:
@@ -28,7 +28,7 @@
 //! A failover normally takes less than a second. After a node has stalled, it takes up to 8 s, because the cluster assumes that its
 //! hosts are overloaded. If you freeze leaders to try this, wait 15 s after the first freeze, and three minutes after further ones.
 
-use std::{collections::HashMap, env, fs, io, io::Write, time::Duration};
+use std::{collections::HashMap, env, fs, io, io::Write, mem, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use futures::prelude::*;
@@ -36,21 +36,23 @@ use streamraft::transport::{Adapter, Mesh};
 use streamraft::{Config, NodeId, Replica, Term, TinyRaft, store::FileStore};
 use tokio::time::{self, Instant};
 use tokio::{runtime::Handle, sync::Mutex, task, task::JoinSet};
-use tokio_postgres::{Client, IsolationLevel, NoTls, SimpleQueryMessage, Transaction};
+use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Transaction};
 use tokio_postgres::{error::SqlState, types::Type};
 
 /// The name of the cluster, and of its row in the table `fence`.
 const JOB: &str = "outbox";
-/// The number of rows that are sent at once, each in its own transaction.
-const TRANSACTIONS: usize = 8;
 /// Limits each login and query. A lost route causes no error, and only errors move the job to another node.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Without a limit of its own, the server would keep waiting for a lock after this program has given up.
 const SERVER_TIMEOUT: &str = "set local statement_timeout = '3s'";
-/// Limits the delivery of a row. Keep it below the idle timeout of `check_fence`, which is 10 s.
+/// Limits the delivery of a row. Its transaction may be idle for twice as long, whatever the session's own timeout.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// `claim_fence` itself waits for up to 15 s if it cannot end the former leader's transactions.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(20);
+/// The number of ids that are read at once.
+const PAGE: usize = 1_000;
+/// Limits the memory for refused rows. Further ones are retried in every pass.
+const MAX_REFUSALS: usize = 10_000;
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -70,9 +72,11 @@ async fn main() -> Result<()> {
     let file = format!("{me}.vote").replace([':', '/'], "-");
     let (store, saved) = FileStore::open(file, me.clone(), JOB)?;
     let config = Config::new(&me, &nodes)?.cluster(JOB).restore(saved);
-    // After SIGTERM or Ctrl-C, the handover waits for the open transactions.
+    // After SIGTERM or Ctrl-C, the handover waits for the open transaction.
     let node = TinyRaft::new(config.drain_timeout(3 * TIMEOUT))?.durable(store);
-    let work = async |term| Ok(relay(&database, term).await.map_err(explain)?);
+    // The cursor outlives a term, so that a row which fails the job cannot block the rows behind it.
+    let mut cursor = i64::MIN;
+    let work = async |term| Ok(relay(&database, term, &mut cursor).await.map_err(explain)?);
     // The short backoff lets the relay resume soon after an outage.
     let leadership = node.leadership().max_backoff(Duration::from_secs(4));
     let job = leadership.try_each(work);
@@ -98,112 +102,88 @@ fn var(name: &str) -> Result<String> {
 }
 
 /// Relays rows for one term. After an error, `try_each` calls this function again, with a new token.
-async fn relay(database: &tokio_postgres::Config, term: Term) -> Result<()> {
-    let token = i64::try_from(term.token().get())?;
-    // Dropping this set closes the connections, so they end with the term even if the database hangs.
-    let mut connections = JoinSet::new();
-    let mut connect = async || {
-        let database = database.clone();
-        // For a server that requires TLS, replace `NoTls` with a connector such as `tokio-postgres-rustls`.
-        let login = within(TIMEOUT, async move { database.connect(NoTls).await });
-        // A login hashes the password, which in a debug build would stall the node in this task until its lease expires.
-        let login = term.spawn_blocking(|_| Handle::current().block_on(login));
-        let (client, connection) = login.await.context(
-            "cannot log in: check DATABASE, and if it requires TLS, replace `NoTls` in the code with a connector",
-        )?;
-        connections.spawn(connection);
-        anyhow::Ok(client)
-    };
-    let mut clients = vec![connect().await?];
+async fn relay(database: &tokio_postgres::Config, term: Term, cursor: &mut i64) -> Result<()> {
+    let (database, token) = (database.clone(), i64::try_from(term.token().get())?);
+    // For a server that requires TLS, replace `NoTls` with a connector such as `tokio-postgres-rustls`.
+    let login = within(TIMEOUT, async move { database.connect(NoTls).await });
+    // A login hashes the password, which in a debug build would stall the node in this task until its lease expires.
+    let login = term.spawn_blocking(|_| Handle::current().block_on(login));
+    let (mut client, connection) = login.await.context(
+        "cannot log in: check DATABASE, and if it requires TLS, replace `NoTls` in the code with a connector",
+    )?;
+    // Dropping this set closes the connection, so it ends with the term even if the database hangs.
+    let mut tasks = JoinSet::new();
+    tasks.spawn(connection);
 
     // This program prepares no named statements, so it also works behind PgBouncer.
     let claim = format!("select claim_fence('{JOB}', {token})");
-    let claimed = within(CLAIM_TIMEOUT, clients[0].batch_execute(&claim)).await;
+    let claimed = within(CLAIM_TIMEOUT, client.batch_execute(&claim)).await;
     claimed.context("cannot claim the fence")?;
     tracing::info!("relaying with token {token}");
 
-    let (mut failures, mut newest_first) = (HashMap::new(), false);
-    // When a handover begins, the current round commits and no new one starts.
+    // The refusals of this pass over the table, and of the previous one. A row that has vanished is not carried over.
+    let (mut refusals, mut previous) = (HashMap::new(), HashMap::<i64, Refusal>::new());
+    // When a handover begins, the current row commits and no new one starts.
     while !term.is_ending() {
-        let ids = within(TIMEOUT, pending_ids(&clients[0], &failures, newest_first)).await;
+        let ids = within(TIMEOUT, ids_after(&client, *cursor)).await;
         let ids = ids.context("cannot read the outbox")?;
-        let sends = clients.iter_mut().zip(ids).map(async |(client, id)| {
-            // An error of the connection or the fence is not the row's fault, so it ends the job at once.
-            let tx = within(TIMEOUT, begin(client, token)).await?;
-            anyhow::Ok((id, within(SEND_TIMEOUT, send(tx, token, id)).await))
-        });
-        let results = future::try_join_all(sends).await;
-        let results = results.context("cannot begin a transaction, so rows may be repeated")?;
-        let has_delivered = results.iter().any(|(_, result)| result.is_ok());
-        // If the oldest rows have all failed, the newest ones show whether the receiver is down.
-        newest_first = !has_delivered && !results.is_empty() && !newest_first;
-        record(&mut failures, results, has_delivered)?;
-        if !has_delivered {
+        for &id in ids.iter().take_while(|_| !term.is_ending()) {
+            *cursor = id;
+            let refusal = match previous.remove(&id) {
+                Some(refusal) if refusal.retry_at > Instant::now() => refusal,
+                earlier => {
+                    let tx = within(TIMEOUT, begin(&mut client, token)).await;
+                    match send(tx.context("cannot begin a transaction")?, token, id).await {
+                        Ok(()) => continue,
+                        Err(error) if is_refusal(&error) => postpone(id, earlier, &error),
+                        Err(error) => return Err(error.context(format!("cannot relay row {id}"))),
+                    }
+                }
+            };
+            if refusals.len() < MAX_REFUSALS {
+                refusals.insert(id, refusal);
+            }
+        }
+        if ids.len() < PAGE {
+            // The next pass finds the refused rows, and those that have committed out of order.
+            (*cursor, previous) = (i64::MIN, mem::take(&mut refusals));
             time::sleep(Duration::from_millis(100)).await;
-        } else if clients.len() < TRANSACTIONS {
-            // One login per round, so that the first commit after a failover does not wait for all of them.
-            clients.push(connect().await?);
         }
     }
     tracing::info!("finished with token {token}");
     Ok(())
 }
 
-/// A row that has failed in this term.
-struct Failure {
+struct Refusal {
     attempts: u32,
     retry_at: Instant,
-    /// Whether a later round has delivered another row, which rules out an outage.
-    was_overtaken: bool,
 }
 
-/// Postpones the rows that have failed in a round. Returns an error if the cause may be an outage.
-fn record(
-    failures: &mut HashMap<i64, Failure>,
-    results: Vec<(i64, Result<()>)>,
-    has_delivered: bool,
-) -> Result<()> {
-    for failure in failures.values_mut() {
-        failure.was_overtaken |= has_delivered;
-    }
-    for (id, result) in results {
-        let previous = failures.remove(&id);
-        let Err(error) = result else { continue };
-        let attempts = match previous {
-            None => 1,
-            Some(failure) if failure.was_overtaken => failure.attempts + 1,
-            Some(_) => return Err(error.context(format!("cannot relay any row, such as {id}"))),
-        };
-        let pause = if attempts < 3 {
-            tracing::warn!("row {id} will be sent again: {error:#}");
-            Duration::from_secs(1)
-        } else {
-            tracing::warn!("row {id} is set aside for a minute, so fix or delete it: {error:#}");
-            Duration::from_secs(60)
-        };
-        let failure = Failure {
-            attempts,
-            retry_at: Instant::now() + pause,
-            was_overtaken: attempts > 1,
-        };
-        failures.insert(id, failure);
-    }
-    Ok(())
+/// Postpones a refused row for 1, 2 and 4 s, and then for a minute at a time.
+fn postpone(id: i64, earlier: Option<Refusal>, error: &anyhow::Error) -> Refusal {
+    let attempts = earlier.map_or(1, |refusal| refusal.attempts + 1);
+    let seconds = if attempts < 4 {
+        tracing::warn!("row {id} will be sent again: {error:#}");
+        1 << (attempts - 1)
+    } else {
+        tracing::warn!("row {id} is set aside for a minute, so fix or delete it: {error:#}");
+        60
+    };
+    let retry_at = Instant::now() + Duration::from_secs(seconds);
+    Refusal { attempts, retry_at }
 }
 
-/// Returns the next rows that are not postponed. A cursor would miss rows that commit out of order.
-async fn pending_ids(
-    client: &Client,
-    failures: &HashMap<i64, Failure>,
-    newest_first: bool,
-) -> Result<Vec<i64>> {
-    let now = Instant::now();
-    let postponed = failures.iter().filter(|(_, it)| it.retry_at > now);
-    let postponed: Vec<_> = postponed.map(|(id, _)| id).collect();
-    let order = if newest_first { "desc" } else { "asc" };
+/// Whether an error is the fault of one row. Add your broker's errors of that kind, such as "message too large".
+fn is_refusal(error: &anyhow::Error) -> bool {
+    // In Postgres, these are invalid data, a constraint, a trigger's exception and a locked row.
+    let prefixes = ["22", "23", "P0", "55P03"];
+    let code = error.downcast_ref().and_then(tokio_postgres::Error::code);
+    code.is_some_and(|code| prefixes.iter().any(|it| code.code().starts_with(it)))
+}
+
+async fn ids_after(client: &Client, cursor: i64) -> Result<Vec<i64>> {
     let query = format!(
-        "{SERVER_TIMEOUT}; select id from outbox where id <> all(array{postponed:?}::bigint[])
-         order by id {order} limit {TRANSACTIONS}"
+        "{SERVER_TIMEOUT}; select id from outbox where id > {cursor} order by id limit {PAGE}"
     );
     let mut ids = Vec::new();
     for message in client.simple_query(&query).await? {
@@ -214,13 +194,13 @@ async fn pending_ids(
     Ok(ids)
 }
 
-/// Begins a fenced transaction.
+/// Begins a fenced transaction. It takes the table's lock first, so that `lock_timeout` cannot blame a row for a migration.
 async fn begin(client: &mut Client, token: i64) -> Result<Transaction<'_>> {
-    // If the database defaulted to `serializable`, the concurrent deletes would abort each other.
-    let level = IsolationLevel::ReadCommitted;
-    let tx = client.build_transaction().isolation_level(level);
-    let tx = tx.start().await?;
-    let check = format!("{SERVER_TIMEOUT}; select check_fence('{JOB}', {token})");
+    let (tx, idle) = (client.transaction().await?, 2 * SEND_TIMEOUT.as_millis());
+    let check = format!(
+        "set transaction isolation level read committed; set local idle_in_transaction_session_timeout = {idle}; {SERVER_TIMEOUT};
+         select check_fence('{JOB}', {token}); lock outbox in row exclusive mode; set local lock_timeout = '10ms'"
+    );
     tx.batch_execute(&check).await?;
     Ok(tx)
 }
@@ -228,20 +208,21 @@ async fn begin(client: &mut Client, token: i64) -> Result<Transaction<'_>> {
 /// Deletes and publishes a row. The commit comes last, so a failure leaves the row in the table.
 async fn send(tx: Transaction<'_>, token: i64, id: i64) -> Result<()> {
     let delete = "delete from outbox where id = $1 returning payload";
-    for row in tx.query_typed(delete, &[(&id, Type::INT8)]).await? {
+    for row in within(TIMEOUT, tx.query_typed(delete, &[(&id, Type::INT8)])).await? {
         let payload: &str = row.try_get(0)?;
-        publish(format!("row {id} with token {token}: {payload:?}\n")).await?;
+        let line = format!("row {id} with token {token}: {payload:?}\n");
+        within(SEND_TIMEOUT, publish(line)).await?;
     }
-    Ok(tx.commit().await?)
+    within(TIMEOUT, tx.commit()).await
 }
 
 /// Replace this function: publish to your broker, and await its acknowledgement.
 async fn publish(line: String) -> Result<()> {
-    // Lines take turns. Each is written on a thread, so that it neither blocks the node nor is cut short by a timeout.
-    static TURN: Mutex<()> = Mutex::const_new(());
-    let turn = TURN.lock().await;
+    // A write continues on its thread after a timeout. Without this lock, each retry during an outage would block another thread.
+    static WRITING: Mutex<()> = Mutex::const_new(());
+    let guard = WRITING.lock().await;
     let write = move || {
-        let _turn = turn;
+        let _guard = guard;
         io::stdout().write_all(line.as_bytes())
     };
     Ok(task::spawn_blocking(write).await??)

@@ -22,9 +22,6 @@ use routes::Routes;
 /// The number of rows before the first fault, and for each fault.
 const ROWS: i64 = 400;
 
-/// The most rows that a leader has in open transactions.
-const ROUND: usize = 8;
-
 /// Records the token under which each row was deleted. Without the idle timeout, only a claim can end a silent transaction.
 const AUDIT: &str = "
     create table deleted (id bigint primary key, token bigint, position bigserial);
@@ -178,27 +175,17 @@ async fn audit(database: &Client, output: &str) {
     for (id, token) in output.lines().filter_map(row) {
         printed.entry(token).or_default().push(id);
     }
-    // A row that has timed out may be sent again in the same term, but only with a warning.
-    let was_retried = |id: &i64| output.contains(&format!("row {id} will be sent again"));
-    let retried: BTreeSet<i64> = (1..=inserted).filter(was_retried).collect();
-    for id in &retried {
-        let was_printed = printed[&committed[id]].contains(id);
-        assert!(was_printed, "row {id} was deleted but not printed");
-    }
-    let (mut delivered, mut repeated) = (retried.len(), retried.len());
-    for (token, mut ids) in printed {
-        ids.retain(|id| !retried.contains(id));
+    let (mut delivered, mut repeated) = (0, 0);
+    for (token, ids) in printed {
         assert_eq!(BTreeSet::from_iter(&ids).len(), ids.len(), "token {token}");
-        // Only the last round of a term can be cut off, and only if that term has not finished.
+        // Only the last row of a term can be cut off, and only if that term has not finished.
         let has_finished = output.contains(&format!("finished with token {token}\n"));
-        let last_round = ids
-            .len()
-            .saturating_sub(if has_finished { 0 } else { ROUND });
         for (position, id) in ids.iter().enumerate() {
             if committed[id] == token {
                 delivered += 1;
             } else {
-                let was_cut_off = position >= last_round && committed[id] > token;
+                let was_cut_off =
+                    !has_finished && position + 1 == ids.len() && committed[id] > token;
                 assert!(was_cut_off, "row {id} with token {token}");
                 repeated += 1;
             }

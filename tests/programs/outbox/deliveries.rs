@@ -9,7 +9,7 @@ use support::harness::{Child, Harness};
 use support::postgres::Server;
 use support::reserved_port::ReservedPort;
 use support::{PATIENCE, until_async};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::Client;
@@ -63,6 +63,17 @@ impl Relay {
         self.harness.start_as_is(command)
     }
 
+    /// Starts the node, and returns the receiving end of its output.
+    fn start_with_receiver(&self) -> (Child, Lines<BufReader<UnixStream>>) {
+        let (receiver, output) = UnixStream::pair().unwrap();
+        let output = output.into_std().unwrap();
+        output.set_nonblocking(false).unwrap();
+        (
+            self.start(OwnedFd::from(output)),
+            BufReader::new(receiver).lines(),
+        )
+    }
+
     async fn run(&self, sql: &str) {
         self.database.batch_execute(sql).await.unwrap();
     }
@@ -84,19 +95,23 @@ impl Relay {
     }
 }
 
+#[track_caller]
+fn assert_no_row_is_blamed(node: &Child) {
+    let output = node.output();
+    let is_blamed = output.contains("will be sent again") || output.contains("set aside");
+    assert!(!is_blamed, "{output}");
+}
+
 #[tokio::test]
 async fn large_rows_stay_intact_although_the_receiver_is_slow_and_stalls() {
     let Some(mut relay) = Relay::new().await else {
         return;
     };
-    let (receiver, output) = UnixStream::pair().unwrap();
-    let output = output.into_std().unwrap();
-    output.set_nonblocking(false).unwrap();
     // Each row exceeds the socket's buffer, so the relay waits for the receiver in the middle of a line.
     let payload = "x".repeat(500_000);
     relay.insert(40, &payload).await;
-    let _node = relay.start(OwnedFd::from(output));
-    let (mut lines, mut received) = (BufReader::new(receiver).lines(), BTreeSet::new());
+    let (node, mut lines) = relay.start_with_receiver();
+    let mut received = BTreeSet::new();
     let ending = format!(": {payload:?}");
     for count in 0.. {
         let line = timeout(PATIENCE, lines.next_line()).await;
@@ -107,34 +122,88 @@ async fn large_rows_stay_intact_although_the_receiver_is_slow_and_stalls() {
         received.insert(words[1].parse::<i64>().unwrap());
         match count {
             _ if received.len() == 40 => break,
-            ..12 => sleep(ms(400)).await,
-            30 => relay.wait_for("will be sent again: no answer"),
+            ..4 => sleep(ms(400)).await,
+            20..24 => sleep(ms(2_000)).await,
+            30 => {
+                assert_no_row_is_blamed(&node);
+                relay.wait_for("no answer within 5s");
+            }
             _ => {}
         }
     }
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
     relay.wait_until_left(0).await;
+    assert_no_row_is_blamed(&node);
 }
 
 #[tokio::test]
-async fn rows_that_cannot_be_delivered_are_set_aside() {
+async fn a_lone_bad_row_is_set_aside() {
     let Some(mut relay) = Relay::new().await else {
         return;
     };
-    // Without another row for comparison, this looks like an outage.
     relay.insert(1, "bad").await;
     let node = relay.start(Stdio::null());
-    relay.wait_for("cannot relay any row, such as 1");
-    assert!(!node.output().contains("set aside"));
-    // On an overloaded host, the term can end before the third attempt, so the rows keep coming.
-    let warning = "row 1 is set aside for a minute, so fix or delete it";
+    relay.wait_for("row 1 is set aside for a minute, so fix or delete it");
+    assert!(node.output().contains("the broker refuses it"));
+    relay.insert(1, "good").await;
+    relay.wait_until_left(1).await;
+}
+
+#[tokio::test]
+async fn a_row_that_is_deleted_by_hand_is_forgotten() {
+    let Some(mut relay) = Relay::new().await else {
+        return;
+    };
+    relay.insert(1, "bad").await;
+    let node = relay.start(Stdio::null());
     until_async(PATIENCE, async || {
         relay.insert(1, "good").await;
         relay.wait_until_left(1).await;
-        node.output().contains(warning)
+        node.output().contains("row 1 is set aside")
     })
     .await;
-    assert!(node.output().contains("the broker refuses it"));
+    relay.wait_for("row 1 is set aside");
+    let without_triggers = "set local session_replication_role = replica; delete from outbox";
+    relay.run(without_triggers).await;
+    // Each of these rows takes a new pass over the table.
+    for _ in 0..2 {
+        relay.insert(1, "good").await;
+        relay.wait_until_left(0).await;
+    }
+    relay
+        .run("insert into outbox overriding system value values (1, 'bad')")
+        .await;
+    let warning = relay.harness.find("a warning", |line| {
+        line.text.contains("row 1 ").then(|| line.text.clone())
+    });
+    assert!(warning.contains("will be sent again"), "{warning}");
+}
+
+#[tokio::test]
+async fn good_rows_get_through_between_bad_ones() {
+    let hang = "create function hang() returns trigger language plpgsql as $$ begin perform pg_sleep(3600); end $$;
+        create trigger hang before delete on outbox for each row when (old.payload = 'hangs') execute function hang()";
+    let cases = [(8, "bad"), (1, "locked"), (1, "hangs")].map(async |(rows, payload)| {
+        let Some(relay) = Relay::new().await else {
+            return;
+        };
+        relay.run(hang).await;
+        relay.insert(rows, payload).await;
+        relay.insert(20, "good").await;
+        relay.insert(rows, payload).await;
+        let blocker = connect(&relay.server).await;
+        let lock = "begin; select from outbox where payload = 'locked' for update";
+        blocker.batch_execute(lock).await.unwrap();
+        let _node = relay.start(Stdio::null());
+        relay.wait_until_left(2 * rows.unsigned_abs()).await;
+        relay.run("delete from refused").await;
+        blocker
+            .batch_execute("rollback; drop trigger hang on outbox")
+            .await
+            .unwrap();
+        relay.wait_until_left(0).await;
+    });
+    futures::future::join_all(cases).await;
 }
 
 #[tokio::test]
@@ -149,7 +218,42 @@ async fn a_long_run_of_bad_rows_does_not_block_the_rows_behind_it() {
 }
 
 #[tokio::test]
-async fn an_outage_sets_no_row_aside() {
+async fn an_outage_of_the_receiver_does_not_count_against_a_row_that_has_failed_before() {
+    let Some(mut relay) = Relay::new().await else {
+        return;
+    };
+    relay.insert(1, "bad").await;
+    relay.insert(1, "good").await;
+    let (node, receiver) = relay.start_with_receiver();
+    relay.wait_until_left(1).await;
+    drop(receiver);
+    for _ in 0..4 {
+        relay.wait_for("Broken pipe");
+        assert!(!node.output().contains("set aside"), "{}", node.output());
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_may_wait_for_the_receiver_despite_a_short_idle_timeout() {
+    let Some(relay) = Relay::new().await else {
+        return;
+    };
+    let setup = "alter role app set idle_in_transaction_session_timeout = '4s';
+        create function report() returns trigger language plpgsql as $$ begin
+          raise warning 'may idle for %', current_setting('idle_in_transaction_session_timeout');
+          return null;
+        end $$;
+        create trigger report after delete on outbox execute function report()";
+    relay.run(setup).await;
+    relay.insert(1, "good").await;
+    let _node = relay.start(Stdio::null());
+    relay.wait_until_left(0).await;
+    let log = relay.server.log();
+    assert!(log.contains("may idle for 10s"), "{log}");
+}
+
+#[tokio::test]
+async fn an_outage_of_the_database_sets_no_row_aside() {
     let Some(mut relay) = Relay::new().await else {
         return;
     };
@@ -157,32 +261,30 @@ async fn an_outage_sets_no_row_aside() {
     relay.insert(100, "good").await;
     relay.wait_until_left(0).await;
 
-    relay.run("insert into refused values ('good')").await;
-    relay.insert(100, "good").await;
-    for _ in 0..2 {
-        relay.wait_for("cannot relay any row");
-    }
-    relay.run("delete from refused").await;
+    // A lock on the whole table is not the fault of any row.
+    let blocker = connect(&relay.server).await;
+    let lock = "begin; insert into outbox (payload) select 'good' from generate_series(1, 100); commit; begin; lock outbox in share mode";
+    blocker.batch_execute(lock).await.unwrap();
+    relay.wait_for("cannot begin a transaction");
+    drop(blocker);
     relay.wait_until_left(0).await;
 
-    // The first connection, which polls, survives. The others must not get their rows blamed.
-    let end_writers = "select pg_terminate_backend(pid) from pg_stat_activity
-        where usename = 'app' order by backend_start offset 1";
-    relay.run(end_writers).await;
+    let end = "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app'";
     relay.insert(100, "good").await;
+    relay.run(end).await;
     relay.wait_until_left(0).await;
 
     relay.insert(100, "good").await;
     relay.server.crash();
     relay.database = connect(&relay.server).await;
     relay.wait_until_left(0).await;
-    assert!(!node.output().contains("set aside"));
+    assert_no_row_is_blamed(&node);
 }
 
 #[tokio::test]
 async fn no_abandoned_query_keeps_waiting_on_the_server() {
     // The first lock blocks the poll, and the second only the delete.
-    let locks = [("access exclusive", "select id"), ("share", "delete from")];
+    let locks = [("access exclusive", "select id"), ("share", "lock outbox")];
     let cases = locks.map(async |(mode, query)| {
         let Some(relay) = Relay::new().await else {
             return;

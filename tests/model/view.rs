@@ -63,7 +63,7 @@ const IDLE: [(&str, &str, IsIdle); 11] = [
     // Only leaders read these fields. Every election resets them.
     ("Peer", "progress", |it| !it.leads),
     ("Extra", "position", |it| !it.leads),
-    ("Extra", "preferred_since", |it| !it.leads),
+    ("History", "preferred_since", |it| !it.leads),
     ("Extra", "lag", |it| !it.leads),
     // Only a leader that succeeds itself keeps these fields. No run lasts until a probation ends.
     ("Extra", "priority", |it| !it.leads && !it.renews),
@@ -80,14 +80,14 @@ const SIMPLIFIED: [(&str, &str, Show); 6] = [
     ("Election", "restored_until", Show::Deadline),
     ("NodeState", "lease", Show::Deadline),
     ("Progress", "last_heard", Show::Since),
-    ("Extra", "resigned_at", Show::Presence),
+    ("History", "resigned_at", Show::Presence),
     ("Peer", "extra", Show::Extra),
 ];
 
 /// The `Debug` text of a default `Extra`. A peer without an `Extra` is equivalent.
 const NO_EXTRA: &str = "Extra { withheld: None, deferred_to: None, position: LogPosition { term: 0, index: 0 }, \
-    priority: Some(0), preferred_since: None, \
-    lost_disk: None, resigned_at: None, probation: None, granted: 0, bound_until: None, is_untold: false, lag: None }";
+    priority: Some(0), lost_disk: None, history: History { preferred_since: None, resigned_at: None, probation: None }, \
+    granted: 0, bound_until: None, is_untold: false, lag: None }";
 
 /// One value in a `Debug` text.
 #[derive(Debug)]

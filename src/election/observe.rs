@@ -1,12 +1,51 @@
-//! Tells each peer's [`History`](super::history::History) what this node observes.
+//! Turns what this node observes of its peers into events for `history.rs`, and into profiles for `ranking.rs`.
 
-use super::Election;
+use std::cmp::Reverse;
+
 use super::history::{End, Leader, NextLeader};
 use super::peer::Peer;
+use super::ranking::Profile;
 use super::timestamp::Timestamp;
+use super::{Election, Role};
 use crate::types::id::Id;
 
 impl<I: Id> Election<I> {
+    /// For a leader: the other voters, each with its index in `peers`. They are sorted by id.
+    pub(super) fn profiles(&self, now: Timestamp) -> impl Iterator<Item = (usize, Profile)> {
+        let (timeout, membership) = (self.settings.election_timeout, self.membership());
+        let chosen = self.state.transferring_to();
+        let chosen = chosen.filter(|_| self.is_handing_over() || !self.is_successor_unready());
+        // A leader that was just elected does not know yet who is alive, or who has received its first entry.
+        let knows_followers =
+            matches!(&self.role, Role::Leader(lead) if lead.quorum_acked.is_some());
+        let others = self.peers.iter().filter(|peer| peer.is_live_voter());
+        let needs_own_vote = knows_followers && others.count() < membership.quorum();
+        let voters = self.peers.iter().enumerate().filter(|(_, peer)| peer.voter);
+        voters.map(move |(index, peer)| {
+            let (extra, history) = (peer.extra(), peer.history());
+            let profile = Profile {
+                is_live: peer.progress.live,
+                is_responsive: !self.is_overdue(peer),
+                may_lead: peer.may_succeed(),
+                has_process: !self.settings.is_witness(&peer.id),
+                stays: membership.target.binary_search(&peer.id).is_ok(),
+                can_win: peer.has_caught_up(self.position) || !needs_own_vote,
+                is_close: !peer.is_far_behind(),
+                is_chosen: chosen == Some(&peer.id),
+                is_due: history.is_due(now, timeout),
+                is_rested: !history.has_just_resigned(now, timeout),
+                never_resigned: !history.has_resigned(),
+                fewest_attempts: Reverse(history.transfers_since_removal()),
+                priority: extra.priority,
+                log: extra.position,
+                shared_log: extra.position.min(self.position),
+                steadiness: peer.progress.steadiness_class(),
+                rank: Reverse(peer.progress.rank),
+            };
+            (index, profile)
+        })
+    }
+
     pub(super) fn as_leader(&self) -> Leader {
         Leader {
             is_fit: self.is_fit,

@@ -1,0 +1,263 @@
+//! Who leads next: the criteria by which a leader compares the voters, and which of them each reason for a handover uses.
+
+use std::cmp::{Ordering, Reverse};
+
+use crate::types::message::LogPosition;
+
+/// Why a leader needs a successor.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Reason {
+    /// The leader steps down now, and orders one campaign. If that fails, the cluster has no leader for a whole lease, so the
+    /// successor that can win soonest comes first. Without a fit voter, the leader leaves the choice to an ordinary election.
+    Resignation,
+    /// Like a resignation, but a stop says nothing about the work, so priority outweighs an old resignation.
+    Stop,
+    /// The leader was removed from the target, and leads until a voter that stays has taken over. So it accepts an unfit voter, and
+    /// need not find the quickest one. It tries the voters in turn, so that one that cannot win does not keep it from leaving.
+    Removal,
+    /// A voter has a higher priority, or the leader is unfit. The leader could also stay, so it takes no risk.
+    Outranked,
+    /// The leader may crash, so its heartbeats tell each voter its turn to campaign. This order is the `rank` of the other reasons.
+    Crash,
+}
+
+/// What a leader knows of another voter. Each field is a criterion, and the greater value is the better one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Profile {
+    /// The voter has answered within the last election timeout.
+    pub(super) is_live: bool,
+    /// The voter has neither disconnected nor fallen silent while a quorum answered.
+    pub(super) is_responsive: bool,
+    /// The voter is live and fit, and is allowed to lead.
+    pub(super) may_lead: bool,
+    /// The voter is not the witness.
+    pub(super) has_process: bool,
+    /// The voter is in the target, so it will not be removed.
+    pub(super) stays: bool,
+    /// The voter has the leader's whole log, or can win without the leader's vote. Under load, no voter has the newest entries.
+    pub(super) can_win: bool,
+    /// The voter's log is not so far behind that a handover would stop the writes for long.
+    pub(super) is_close: bool,
+    /// A transfer to the voter has begun. Two nodes with an order for the same term would split the votes.
+    pub(super) is_chosen: bool,
+    /// The voter has been preferred for long enough, and has served its backoff (`history.rs`).
+    pub(super) is_due: bool,
+    /// The voter has not just handed over to this leader.
+    pub(super) is_rested: bool,
+    /// The voter has not handed over to this leader at all. Unless that outweighed priority, two nodes that cannot do the work would
+    /// keep resigning in favor of each other, and never of a third node that can (optimism#18697).
+    pub(super) never_resigned: bool,
+    /// The transfers to the voter since the leader's removal.
+    pub(super) fewest_attempts: Reverse<u32>,
+    /// `None`: the voter is unfit, or never leads.
+    pub(super) priority: Option<u64>,
+    /// How far the voter's log reaches.
+    pub(super) log: LogPosition,
+    /// How much of the leader's log the voter has.
+    pub(super) shared_log: LogPosition,
+    pub(super) steadiness: u8,
+    pub(super) rank: Reverse<u32>,
+}
+
+struct Rule {
+    admits: fn(&Profile) -> bool,
+    /// The better voter comes first.
+    compare: fn(&Profile, &Profile) -> Ordering,
+}
+
+/// A successor meets all required criteria. Among such voters, the first preferred criterion in which two differ decides.
+macro_rules! rule {
+    (requires: $($required:ident),*; prefers: $($preferred:ident),+;) => {
+        Rule {
+            admits: |&Profile { $($required,)* .. }| true $(&& $required)*,
+            compare: |a, b| ($(b.$preferred),+).cmp(&($(a.$preferred),+)),
+        }
+    };
+}
+
+impl Reason {
+    fn rule(self) -> Rule {
+        match self {
+            Self::Resignation => rule! {
+                requires: may_lead, can_win;
+                prefers: is_close, is_chosen, is_responsive, shared_log, is_rested, stays, never_resigned, priority, rank;
+            },
+            Self::Stop => rule! {
+                requires: may_lead, can_win;
+                prefers: is_close, is_chosen, is_responsive, shared_log, is_rested, stays, priority, never_resigned, rank;
+            },
+            Self::Removal => rule! {
+                requires: is_live, stays, has_process;
+                prefers: is_close, fewest_attempts, is_responsive, may_lead, rank;
+            },
+            Self::Outranked => rule! {
+                requires: is_due, is_responsive;
+                prefers: priority, rank;
+            },
+            Self::Crash => rule! {
+                requires: ;
+                prefers: is_live, stays, priority, log, steadiness;
+            },
+        }
+    }
+
+    /// The key of the best of these voters, or `None` if none qualifies. The earlier voter wins a tie.
+    pub(super) fn successor<K>(self, voters: impl Iterator<Item = (K, Profile)>) -> Option<K> {
+        let Rule { admits, compare } = self.rule();
+        let admitted = voters.filter(|(_, it)| admits(it));
+        Some(admitted.min_by(|(_, a), (_, b)| compare(a, b))?.0)
+    }
+
+    /// Puts the best voter first. Ties keep their order.
+    pub(super) fn sort<K>(self, voters: &mut [(K, Profile)]) {
+        voters.sort_by(|(_, a), (_, b)| (self.rule().compare)(a, b));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BEST: Profile = Profile {
+        is_live: true,
+        is_responsive: true,
+        may_lead: true,
+        has_process: true,
+        stays: true,
+        can_win: true,
+        is_close: true,
+        is_chosen: true,
+        is_due: true,
+        is_rested: true,
+        never_resigned: true,
+        fewest_attempts: Reverse(0),
+        priority: Some(1),
+        log: LogPosition::new(1, 9),
+        shared_log: LogPosition::new(1, 9),
+        steadiness: 3,
+        rank: Reverse(0),
+    };
+
+    /// Each way in which a voter can be worse than `BEST`.
+    const FLAWS: &[(&str, fn(&mut Profile))] = &[
+        ("dead", |it| it.is_live = false),
+        ("overdue", |it| it.is_responsive = false),
+        ("unfit", |it| it.may_lead = false),
+        ("witness", |it| it.has_process = false),
+        ("leaving", |it| it.stays = false),
+        ("cannot win", |it| it.can_win = false),
+        ("far behind", |it| it.is_close = false),
+        ("not chosen", |it| it.is_chosen = false),
+        ("not due", |it| it.is_due = false),
+        ("just resigned", |it| it.is_rested = false),
+        ("once resigned", |it| it.never_resigned = false),
+        ("tried", |it| it.fewest_attempts = Reverse(1)),
+        ("low priority", |it| it.priority = Some(0)),
+        ("short log", |it| it.log = LogPosition::new(1, 8)),
+        ("lacks entries", |it| it.shared_log = LogPosition::new(1, 8)),
+        ("unsteady", |it| it.steadiness = 2),
+        ("late rank", |it| it.rank = Reverse(1)),
+    ];
+
+    fn voter(flaws: &[&str]) -> Profile {
+        let mut profile = BEST;
+        for name in flaws {
+            let (_, flaw) = FLAWS.iter().find(|it| it.0 == *name).expect("a known flaw");
+            flaw(&mut profile);
+        }
+        profile
+    }
+
+    fn choose(reason: Reason, voters: &[&[&str]]) -> Option<usize> {
+        reason.successor(voters.iter().map(|flaws| voter(flaws)).enumerate())
+    }
+
+    /// The reason, the flaws that rule a voter out, and the flaws that count against a voter, the worst first.
+    const RULES: &[(Reason, &str, &str)] = &[
+        (
+            Reason::Resignation,
+            "unfit, cannot win",
+            "far behind, not chosen, overdue, lacks entries, just resigned, leaving, once resigned, low priority, late rank",
+        ),
+        (
+            Reason::Stop,
+            "unfit, cannot win",
+            "far behind, not chosen, overdue, lacks entries, just resigned, leaving, low priority, once resigned, late rank",
+        ),
+        (
+            Reason::Removal,
+            "dead, witness, leaving",
+            "far behind, tried, overdue, unfit, late rank",
+        ),
+        (
+            Reason::Outranked,
+            "overdue, not due",
+            "low priority, late rank",
+        ),
+        (
+            Reason::Crash,
+            "",
+            "dead, leaving, low priority, short log, unsteady",
+        ),
+    ];
+
+    #[test]
+    fn each_flaw_rules_a_voter_out_or_outweighs_all_lesser_flaws_or_is_ignored() {
+        for &(reason, fatal, counted) in RULES {
+            let counted: Vec<_> = counted.split(", ").collect();
+            for &(flaw, _) in FLAWS {
+                let is_fatal = fatal.split(", ").any(|it| it == flaw);
+                assert_eq!(
+                    choose(reason, &[&[flaw]]).is_none(),
+                    is_fatal,
+                    "{reason:?}, {flaw}"
+                );
+                let (rival, winner) = match counted.iter().position(|it| *it == flaw) {
+                    Some(place) => (&counted[place + 1..], 1),
+                    None => (&[][..], usize::from(is_fatal)),
+                };
+                assert_eq!(
+                    choose(reason, &[&[flaw], rival]),
+                    Some(winner),
+                    "{reason:?}, {flaw}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn the_same_voters_give_different_successors_for_different_reasons() {
+        let reasons = [Reason::Resignation, Reason::Stop, Reason::Removal];
+        let cases: &[(&[&[&str]], _)] = &[
+            (&[], [None; 3]),
+            (&[&[], &[]], [Some(0); 3]),
+            (&[&["unfit"]], [None, None, Some(0)]),
+            (&[&["leaving"]], [Some(0), Some(0), None]),
+            (&[&["tried"], &["overdue"]], [Some(0), Some(0), Some(1)]),
+            (
+                &[&["lacks entries"], &["late rank"]],
+                [Some(1), Some(1), Some(0)],
+            ),
+            (
+                &[&["once resigned"], &["low priority", "late rank"]],
+                [Some(1), Some(0), Some(0)],
+            ),
+        ];
+        for (voters, expected) in cases {
+            assert_eq!(
+                reasons.map(|it| choose(it, voters)),
+                *expected,
+                "{voters:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn every_voter_gets_a_turn_and_equal_voters_keep_their_order() {
+        let voters: [&[&str]; 5] = [&["dead"], &["unsteady"], &[], &["leaving"], &[]];
+        let mut voters: Vec<_> = voters.into_iter().map(voter).enumerate().collect();
+        Reason::Crash.sort(&mut voters);
+        let order: Vec<_> = voters.iter().map(|it| it.0).collect();
+        assert_eq!(order, [2, 4, 1, 3, 0]);
+    }
+}

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::peer::Delivery;
 use super::timer::Timer;
 use super::timestamp::nanos;
-use super::{Cause, Election, Role};
+use super::{Election, Role};
 use crate::types::id::Id;
 use crate::types::membership::{MembershipVersion, SharedMembership};
 use crate::types::message::ClusterTag;
@@ -100,12 +100,12 @@ impl<I: Id> Election<I> {
     pub(crate) fn shortens_at(&self) -> Option<Instant> {
         let pace = self.pace.as_ref().filter(|_| self.leads())?;
         let origin = self.settings.origin;
-        if pace.wanted == self.asked() {
+        if self.wanted() == self.asked() {
             return Some(self.shrinks_at(pace).instant(origin));
         }
-        let span = Duration::from_nanos(self.settings.span_with(pace.wanted));
-        let at = pace
-            .lease_end
+        let span = Duration::from_nanos(self.settings.span_with(self.wanted()));
+        let at = self
+            .long_lease_end()
             .and_then(|end| end.instant(origin).checked_sub(span));
         at.or(Some(origin))
     }
@@ -128,11 +128,6 @@ impl<I: Id> Election<I> {
     pub(crate) fn acked_by(&self, id: &I) -> Option<Instant> {
         let acked = self.peers.get(self.index_of(id)?)?.progress.acked?;
         Some(acked.instant(self.settings.origin))
-    }
-
-    /// Why this node has asked for a longer lease since the last call.
-    pub(crate) fn take_cause(&mut self) -> Option<Cause> {
-        self.pace.as_mut()?.cause.take()
     }
 
     /// Reports that the node was stalled for this long.

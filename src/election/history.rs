@@ -39,13 +39,6 @@ pub(super) struct History {
     probation: Option<Probation>,
 }
 
-/// The state of this node when it judges a peer as its leader.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Leader {
-    pub(super) is_fit: bool,
-    pub(super) is_removed: bool,
-}
-
 /// A peer's failures, from a transfer to that peer until the peer has proven itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Probation {
@@ -91,7 +84,6 @@ pub(super) enum NextLeader {
     Other,
 }
 
-/// Events.
 impl History {
     pub(super) const NONE: Self = Self {
         preferred_since: None,
@@ -99,12 +91,12 @@ impl History {
         probation: None,
     };
 
-    /// This leader has handed over to the peer. The transfer counts as failed unless the peer is seen to lead next.
-    pub(super) fn on_transfer(&mut self, now: Timestamp, leader: Leader) {
+    /// This leader, which may be unfit or removed, has handed over. The transfer counts as failed unless the peer is seen to lead next.
+    pub(super) fn on_transfer(&mut self, now: Timestamp, is_fit: bool, is_removed: bool) {
         let it = self.probation.get_or_insert(Probation::new(now));
-        (it.since, it.is_healthy, it.is_excused) = (now, false, !leader.is_fit);
+        (it.since, it.is_healthy, it.is_excused) = (now, false, !is_fit);
         it.transfers = it.transfers.saturating_add(1);
-        it.transfers_since_removal = match leader.is_removed {
+        it.transfers_since_removal = match is_removed {
             true => it.transfers_since_removal.saturating_add(1),
             false => 0,
         };
@@ -152,36 +144,32 @@ impl History {
     }
 
     /// This leader has checked whether the peer is alive and fit, or cannot tell yet. A change restarts the backoff.
-    pub(super) fn on_health(
-        &mut self,
-        now: Timestamp,
-        is_healthy: Option<bool>,
-        leader: Leader,
-        timeout: Nanos,
-    ) {
+    pub(super) fn on_health(&mut self, now: Timestamp, is_healthy: Option<bool>, timeout: Nanos) {
         let memory = timeout.saturating_mul(PROBATION_TIMEOUTS);
         self.probation.take_if(|it| now.since(it.since) >= memory);
-        let Some(it) = &mut self.probation else {
-            return;
-        };
-        if is_healthy == Some(!it.is_healthy) {
+        if let Some(it) = &mut self.probation
+            && is_healthy == Some(!it.is_healthy)
+        {
             (it.since, it.is_healthy) = (now, !it.is_healthy);
         }
-        if !leader.is_removed {
-            it.transfers_since_removal = 0;
+    }
+
+    /// This leader has checked its own state, on which it depends how much the peer's failures count.
+    pub(super) fn on_own_state(&mut self, is_fit: bool, is_removed: bool) {
+        if let Some(it) = &mut self.probation {
+            if !is_removed {
+                it.transfers_since_removal = 0;
+            }
+            it.is_excused = !is_fit;
+            it.apply_excuse();
         }
-        it.is_excused = !leader.is_fit;
-        it.apply_excuse();
     }
 
     /// The peer has become, or has ceased to be, a better leader than this one.
     pub(super) fn on_preference(&mut self, now: Timestamp, is_preferred: bool) {
         self.preferred_since = is_preferred.then_some(now);
     }
-}
 
-/// Questions.
-impl History {
     pub(super) fn is_preferred(&self) -> bool {
         self.preferred_since.is_some()
     }
@@ -319,16 +307,14 @@ mod tests {
     const CRASH: &[Event] = &[Transfer, Leads(1, End::Silence), Elected];
     const HAND_BACK: &[Event] = &[Transfer, Leads(1, End::Planned), Elected];
 
-    fn after(events: &[Event]) -> (History, Timestamp, Leader) {
+    /// Returns the history, the time, and whether this node is fit.
+    fn after(events: &[Event]) -> (History, Timestamp, bool) {
         let origin = Instant::now();
         let (mut history, mut now) = (History::NONE, Timestamp::new(origin, origin));
-        let mut leader = Leader {
-            is_fit: true,
-            is_removed: false,
-        };
+        let (mut is_fit, mut is_removed) = (true, false);
         for &event in events {
             match event {
-                Transfer => history.on_transfer(now, leader),
+                Transfer => history.on_transfer(now, is_fit, is_removed),
                 Leads(span, end) => {
                     history.on_tenure_start(now, NextLeader::SamePeer, TIMEOUT);
                     now = now + span;
@@ -342,22 +328,24 @@ mod tests {
                 Resigns => history.on_resignation(now),
                 NewPriority => history.forget_resignation(),
                 Sees(is_healthy, span) => {
-                    history.on_health(now, is_healthy, leader, TIMEOUT);
+                    history.on_health(now, is_healthy, TIMEOUT);
+                    history.on_own_state(is_fit, is_removed);
                     now = now + span;
                 }
-                Unfit => leader.is_fit = false,
-                Removed | Readded => leader.is_removed = matches!(event, Removed),
+                Unfit => is_fit = false,
+                Removed | Readded => is_removed = matches!(event, Removed),
             }
         }
-        (history, now, leader)
+        (history, now, is_fit)
     }
 
     /// How long the peer waits for leadership if it is healthy and preferred after these events.
     fn wait(events: &[Event]) -> Nanos {
-        let (mut history, now, leader) = after(events);
+        let (mut history, now, is_fit) = after(events);
         history.on_preference(now, true);
         let is_due = |wait: &Nanos| {
-            history.on_health(now + *wait, Some(true), leader, TIMEOUT);
+            history.on_health(now + *wait, Some(true), TIMEOUT);
+            history.on_own_state(is_fit, false);
             history.is_due(now + *wait, TIMEOUT)
         };
         (0..10_000).find(is_due).expect("every backoff ends")

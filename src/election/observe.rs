@@ -2,16 +2,15 @@
 
 use std::cmp::Reverse;
 
-use super::history::{End, Leader, NextLeader};
-use super::peer::Peer;
-use super::ranking::Profile;
+use super::history::{End, NextLeader};
+use super::ranking::{Profile, Reason};
 use super::timestamp::Timestamp;
 use super::{Election, Role};
 use crate::types::id::Id;
 
 impl<I: Id> Election<I> {
-    /// For a leader: the other voters, each with its index in `peers`. They are sorted by id.
-    pub(super) fn profiles(&self, now: Timestamp) -> impl Iterator<Item = (usize, Profile)> {
+    /// For a leader: the indices of the peers that could succeed it for this reason, the best first. The id decides a tie.
+    pub(super) fn successors(&self, now: Timestamp, reason: Reason) -> Vec<usize> {
         let (timeout, membership) = (self.settings.election_timeout, self.membership());
         let chosen = self.state.transferring_to();
         let chosen = chosen.filter(|_| self.is_handing_over() || !self.is_successor_unready());
@@ -21,7 +20,7 @@ impl<I: Id> Election<I> {
         let others = self.peers.iter().filter(|peer| peer.is_live_voter());
         let needs_own_vote = knows_followers && others.count() < membership.quorum();
         let voters = self.peers.iter().enumerate().filter(|(_, peer)| peer.voter);
-        voters.map(move |(index, peer)| {
+        reason.rank(voters.map(|(index, peer)| {
             let (extra, history) = (peer.extra(), peer.history());
             let profile = Profile {
                 is_live: peer.progress.live,
@@ -37,37 +36,32 @@ impl<I: Id> Election<I> {
                 never_resigned: !history.has_resigned(),
                 fewest_attempts: Reverse(history.transfers_since_removal()),
                 priority: extra.priority,
-                log: extra.position,
+                longest_log: extra.position,
                 shared_log: extra.position.min(self.position),
                 steadiness: peer.progress.steadiness_class(),
                 rank: Reverse(peer.progress.rank),
             };
             (index, profile)
-        })
-    }
-
-    pub(super) fn as_leader(&self) -> Leader {
-        Leader {
-            is_fit: self.is_fit,
-            is_removed: !self.membership().has_say(&self.settings.me),
-        }
+        }))
     }
 
     /// For a leader: reports the health of each peer.
     #[cold]
     pub(super) fn update_probations(&mut self, now: Timestamp, elected_at: Timestamp) {
-        let (timeout, leader) = (self.settings.election_timeout, self.as_leader());
+        let (timeout, is_fit) = (self.settings.election_timeout, self.is_fit);
+        let is_removed = !self.membership().has_say(&self.settings.me);
         for peer in &mut self.peers {
             // A new leader has not heard from all peers yet, which says nothing about their health.
             let is_known = peer.progress.live || now.since(elected_at) >= timeout;
             let is_healthy = is_known.then_some(peer.may_succeed());
-            peer.record(|it| it.on_health(now, is_healthy, leader, timeout));
+            peer.record(|it| it.on_health(now, is_healthy, timeout));
+            peer.record(|it| it.on_own_state(is_fit, is_removed));
         }
     }
 
     /// Most nodes have none, and are spared the calls that change them.
     pub(super) fn has_probations(&self) -> bool {
-        self.peers.iter().any(Peer::has_probation)
+        self.peers.iter().any(|it| it.history().is_on_probation())
     }
 
     /// Reports when and how this node stops following its leader.

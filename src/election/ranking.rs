@@ -24,7 +24,6 @@ pub(super) enum Reason {
 /// What a leader knows of another voter. Each field is a criterion, and the greater value is the better one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Profile {
-    /// The voter has answered within the last election timeout.
     pub(super) is_live: bool,
     /// The voter has neither disconnected nor fallen silent while a quorum answered.
     pub(super) is_responsive: bool,
@@ -49,35 +48,29 @@ pub(super) struct Profile {
     pub(super) never_resigned: bool,
     /// The transfers to the voter since the leader's removal.
     pub(super) fewest_attempts: Reverse<u32>,
-    /// `None`: the voter is unfit, or never leads.
     pub(super) priority: Option<u64>,
-    /// How far the voter's log reaches.
-    pub(super) log: LogPosition,
+    pub(super) longest_log: LogPosition,
     /// How much of the leader's log the voter has.
     pub(super) shared_log: LogPosition,
     pub(super) steadiness: u8,
     pub(super) rank: Reverse<u32>,
 }
 
-struct Rule {
-    admits: fn(&Profile) -> bool,
-    /// The better voter comes first.
-    compare: fn(&Profile, &Profile) -> Ordering,
-}
+type Admits = fn(&Profile) -> bool;
+type Compare = fn(&Profile, &Profile) -> Ordering;
 
 /// A successor meets all required criteria. Among such voters, the first preferred criterion in which two differ decides.
 macro_rules! rule {
-    (requires: $($required:ident),*; prefers: $($preferred:ident),+;) => {
-        Rule {
-            admits: |&Profile { $($required,)* .. }| true $(&& $required)*,
-            compare: |a, b| ($(b.$preferred),+).cmp(&($(a.$preferred),+)),
-        }
-    };
+    (requires: $($required:ident),*; prefers: $($preferred:ident),+;) => {(
+        |&Profile { $($required,)* .. }| true $(&& $required)*,
+        |a, b| ($(b.$preferred),+).cmp(&($(a.$preferred),+)),
+    )};
 }
 
 impl Reason {
-    fn rule(self) -> Rule {
-        match self {
+    /// Returns the keys of the voters that qualify, the best successor first. Equal voters keep their order.
+    pub(super) fn rank<K>(self, voters: impl Iterator<Item = (K, Profile)>) -> Vec<K> {
+        let (admits, compare): (Admits, Compare) = match self {
             Self::Resignation => rule! {
                 requires: may_lead, can_win;
                 prefers: is_close, is_chosen, is_responsive, shared_log, is_rested, stays, never_resigned, priority, rank;
@@ -96,21 +89,12 @@ impl Reason {
             },
             Self::Crash => rule! {
                 requires: ;
-                prefers: is_live, stays, priority, log, steadiness;
+                prefers: is_live, stays, priority, longest_log, steadiness;
             },
-        }
-    }
-
-    /// The key of the best of these voters, or `None` if none qualifies. The earlier voter wins a tie.
-    pub(super) fn successor<K>(self, voters: impl Iterator<Item = (K, Profile)>) -> Option<K> {
-        let Rule { admits, compare } = self.rule();
-        let admitted = voters.filter(|(_, it)| admits(it));
-        Some(admitted.min_by(|(_, a), (_, b)| compare(a, b))?.0)
-    }
-
-    /// Puts the best voter first. Ties keep their order.
-    pub(super) fn sort<K>(self, voters: &mut [(K, Profile)]) {
-        voters.sort_by(|(_, a), (_, b)| (self.rule().compare)(a, b));
+        };
+        let mut voters: Vec<_> = voters.filter(|(_, it)| admits(it)).collect();
+        voters.sort_by(|(_, a), (_, b)| compare(a, b));
+        voters.into_iter().map(|(key, _)| key).collect()
     }
 }
 
@@ -132,7 +116,7 @@ mod tests {
         never_resigned: true,
         fewest_attempts: Reverse(0),
         priority: Some(1),
-        log: LogPosition::new(1, 9),
+        longest_log: LogPosition::new(1, 9),
         shared_log: LogPosition::new(1, 9),
         steadiness: 3,
         rank: Reverse(0),
@@ -153,7 +137,7 @@ mod tests {
         ("once resigned", |it| it.never_resigned = false),
         ("tried", |it| it.fewest_attempts = Reverse(1)),
         ("low priority", |it| it.priority = Some(0)),
-        ("short log", |it| it.log = LogPosition::new(1, 8)),
+        ("short log", |it| it.longest_log = LogPosition::new(1, 8)),
         ("lacks entries", |it| it.shared_log = LogPosition::new(1, 8)),
         ("unsteady", |it| it.steadiness = 2),
         ("late rank", |it| it.rank = Reverse(1)),
@@ -169,7 +153,8 @@ mod tests {
     }
 
     fn choose(reason: Reason, voters: &[&[&str]]) -> Option<usize> {
-        reason.successor(voters.iter().map(|flaws| voter(flaws)).enumerate())
+        let voters = voters.iter().map(|flaws| voter(flaws));
+        reason.rank(voters.enumerate()).first().copied()
     }
 
     /// The reason, the flaws that rule a voter out, and the flaws that count against a voter, the worst first.
@@ -255,9 +240,7 @@ mod tests {
     #[test]
     fn every_voter_gets_a_turn_and_equal_voters_keep_their_order() {
         let voters: [&[&str]; 5] = [&["dead"], &["unsteady"], &[], &["leaving"], &[]];
-        let mut voters: Vec<_> = voters.into_iter().map(voter).enumerate().collect();
-        Reason::Crash.sort(&mut voters);
-        let order: Vec<_> = voters.iter().map(|it| it.0).collect();
+        let order = Reason::Crash.rank(voters.into_iter().map(voter).enumerate());
         assert_eq!(order, [2, 4, 1, 3, 0]);
     }
 }

@@ -20,12 +20,9 @@ const MEMORY_LEASES: Nanos = 360;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum DelayHistory {
     Stable,
-    /// One delay, with the times of its first and its last report.
-    Single {
-        first: Timestamp,
-        last: Timestamp,
-    },
-    Repeated {
+    /// The time of the last report. `first` is that of the first one, if all reports describe a single delay.
+    Delayed {
+        first: Option<Timestamp>,
         last: Timestamp,
     },
 }
@@ -38,10 +35,10 @@ impl DelayHistory {
     pub(crate) fn on_delay(&mut self, now: Timestamp, duration: Nanos, lease: Nanos) {
         *self = match self.remembered(now, lease) {
             Self::Stable => Self::single(now),
-            Self::Single { first, .. } if now.since(first) < duration.saturating_add(lease) => {
-                Self::Single { first, last: now }
-            }
-            _ => Self::Repeated { last: now },
+            Self::Delayed { first, .. } => Self::Delayed {
+                first: first.filter(|at| now.since(*at) < duration.saturating_add(lease)),
+                last: now,
+            },
         };
     }
 
@@ -52,16 +49,22 @@ impl DelayHistory {
     pub(crate) fn on_longer_lease(&mut self, now: Timestamp, age: Nanos, lease: Nanos) {
         *self = match self.remembered(now, lease) {
             Self::Stable => Self::single(now),
-            Self::Single { last, .. } if now < last + lease * RECOVERY_LEASES + age => *self,
-            _ => Self::Repeated { last: now },
+            Self::Delayed {
+                first: Some(_),
+                last,
+            } if now < last + lease * RECOVERY_LEASES + age => *self,
+            Self::Delayed { .. } => Self::Delayed {
+                first: None,
+                last: now,
+            },
         };
     }
 
     /// When the lease should return to its setting, unless another delay comes first. `None`: there was no delay, or more than one.
     pub(crate) fn single_ends_at(self, lease: Nanos) -> Option<Timestamp> {
         match self {
-            Self::Single { last, .. } => Some(last + lease * SINGLE_DELAY_LEASES),
-            _ => None,
+            Self::Delayed { first, last } => first.map(|_| last + lease * SINGLE_DELAY_LEASES),
+            Self::Stable => None,
         }
     }
 
@@ -71,19 +74,15 @@ impl DelayHistory {
     }
 
     const fn single(now: Timestamp) -> Self {
-        Self::Single {
-            first: now,
+        Self::Delayed {
+            first: Some(now),
             last: now,
         }
     }
 
     fn remembered(self, now: Timestamp, lease: Nanos) -> Self {
         match self {
-            Self::Single { last, .. } | Self::Repeated { last }
-                if now.since(last) < lease * MEMORY_LEASES =>
-            {
-                self
-            }
+            Self::Delayed { last, .. } if now.since(last) < lease * MEMORY_LEASES => self,
             _ => Self::Stable,
         }
     }

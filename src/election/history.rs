@@ -193,7 +193,7 @@ impl History {
 
     /// Whether earlier handovers still keep the leader from handing over to this peer unasked. The peer must have been healthy at
     /// the last `on_health`.
-    fn is_backing_off(&self, now: Timestamp, timeout: Nanos) -> bool {
+    pub(super) fn is_backing_off(&self, now: Timestamp, timeout: Nanos) -> bool {
         let is_unproven = |probation: Probation| {
             let wait = probation.wait(timeout);
             !self.is_preferred_for(now, wait)

@@ -17,6 +17,8 @@ pub(super) enum Reason {
     Removal,
     /// A voter has a higher priority, or the leader is unfit. The leader could also stay, so it takes no risk.
     Outranked,
+    /// The leader keeps stalling (`host_health.rs`). It still gets some work done, so it hands over only to a voter that is clearly better.
+    Stalls,
     /// The leader may crash, so its heartbeats tell each voter its turn to campaign. This order is the `rank` of the other reasons.
     Crash,
 }
@@ -27,6 +29,10 @@ pub(super) struct Profile {
     pub(super) is_live: bool,
     /// The voter has neither disconnected nor fallen silent while a quorum answered.
     pub(super) is_responsive: bool,
+    /// The voter has answered the recent heartbeats in time, so it does not stall too.
+    pub(super) is_prompt: bool,
+    /// A quorum remains without the voter. A voter whose disk hangs still answers heartbeats, but it cannot save a new term.
+    pub(super) is_dispensable: bool,
     /// The voter is live and fit, and is allowed to lead.
     pub(super) may_lead: bool,
     /// The voter is not the witness.
@@ -37,10 +43,13 @@ pub(super) struct Profile {
     pub(super) can_win: bool,
     /// The voter's log is not so far behind that a handover would stop the writes for long.
     pub(super) is_close: bool,
+    /// The voter's log lacks only the newest entries, if any.
+    pub(super) keeps_up: bool,
     /// A transfer to the voter has begun. Two nodes with an order for the same term would split the votes.
     pub(super) is_chosen: bool,
     /// The voter has been preferred for long enough, and has served its backoff (`history.rs`).
     pub(super) is_due: bool,
+    pub(super) has_served_backoff: bool,
     /// The voter has not just handed over to this leader.
     pub(super) is_rested: bool,
     /// The voter has not handed over to this leader at all. Unless that outweighed priority, two nodes that cannot do the work would
@@ -87,6 +96,10 @@ impl Reason {
                 requires: is_due, is_responsive;
                 prefers: priority, rank;
             },
+            Self::Stalls => rule! {
+                requires: may_lead, stays, is_responsive, is_prompt, keeps_up, is_dispensable, has_served_backoff;
+                prefers: priority, rank;
+            },
             Self::Crash => rule! {
                 requires: ;
                 prefers: is_live, stays, priority, longest_log, steadiness;
@@ -105,13 +118,17 @@ mod tests {
     const BEST: Profile = Profile {
         is_live: true,
         is_responsive: true,
+        is_prompt: true,
+        is_dispensable: true,
         may_lead: true,
         has_process: true,
         stays: true,
         can_win: true,
         is_close: true,
+        keeps_up: true,
         is_chosen: true,
         is_due: true,
+        has_served_backoff: true,
         is_rested: true,
         never_resigned: true,
         fewest_attempts: Reverse(0),
@@ -126,11 +143,15 @@ mod tests {
     const FLAWS: &[(&str, fn(&mut Profile))] = &[
         ("dead", |it| it.is_live = false),
         ("overdue", |it| it.is_responsive = false),
+        ("slow", |it| it.is_prompt = false),
+        ("indispensable", |it| it.is_dispensable = false),
         ("unfit", |it| it.may_lead = false),
         ("witness", |it| it.has_process = false),
         ("leaving", |it| it.stays = false),
         ("cannot win", |it| it.can_win = false),
         ("far behind", |it| it.is_close = false),
+        ("lagging", |it| it.keeps_up = false),
+        ("backing off", |it| it.has_served_backoff = false),
         ("not chosen", |it| it.is_chosen = false),
         ("not due", |it| it.is_due = false),
         ("just resigned", |it| it.is_rested = false),
@@ -177,6 +198,11 @@ mod tests {
         (
             Reason::Outranked,
             "overdue, not due",
+            "low priority, late rank",
+        ),
+        (
+            Reason::Stalls,
+            "unfit, leaving, overdue, slow, lagging, indispensable, backing off",
             "low priority, late rank",
         ),
         (

@@ -1,5 +1,7 @@
 //! One stall slows down failover for seconds, and repeated stalls do not keep restarting the job. Time is virtual.
 
+mod handover;
+
 use std::time::Duration;
 
 use streamraft::Config;
@@ -190,13 +192,13 @@ fn a_new_leader_does_not_prolong_the_lease_that_it_inherits_from_a_single_stall(
 }
 
 /// When only the leader stalls, each stall hits another replica, which must know of the stalls before. With a peer list, the job can
-/// move to each of the three nodes before it stays.
+/// move to each of the three nodes before it stays. The handover for stalls adds a restart, and the successor's first stall may add one.
 #[test]
 #[ignore = "second level: `tests/long` runs it"]
 fn repeated_stalls_soon_stop_restarting_the_job() {
     let kinds = [
-        ("register", REGISTER, 2),
-        ("peer list", PEERS, 3),
+        ("register", REGISTER, 4),
+        ("peer list", PEERS, 4),
         ("groups", GROUPS, 3),
     ];
     for (name, start, most) in kinds {

@@ -15,7 +15,7 @@ use streamraft::{Election, HardState};
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
 /// Fields that no rule reads after a node's start, within the bounds of a run.
-const NEVER: [(&str, &str); 19] = [
+const NEVER: [(&str, &str); 20] = [
     // Constant for a node's whole life, or read only at its start.
     ("Election", "settings"),
     ("Election", "stats"),
@@ -30,6 +30,8 @@ const NEVER: [(&str, &str); 19] = [
     ("Election", "delays"),
     ("Election", "silent_leader"),
     ("Election", "is_leader_disconnected"),
+    // Stalls add up only before a run begins, and no later leader has time to find a prompt successor.
+    ("Election", "health"),
     // The random part is a nanosecond, which is less than the clocks can tell.
     ("Election", "campaign_delay"),
     ("Rng", "seed"),

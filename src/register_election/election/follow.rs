@@ -121,12 +121,15 @@ impl<I: Id> Election<I> {
     }
 
     fn take_over(&mut self, now: Timestamp, record: &Record<I>, right: Right) {
-        if let Some(last) = self.follower.last_heartbeat()
-            && record.leader.as_ref() == Some(&last.from)
-        {
+        let last = self.follower.last_heartbeat();
+        let last = last.filter(|it| record.leader.as_ref() == Some(&it.from));
+        if let Some(last) = last {
             self.adaptive_lease
                 .inherit(now, &self.settings, last.promise, last.at);
         }
+        let is_long =
+            last.is_some_and(|it| self.adaptive_lease.is_long(&self.settings, it.promise));
+        self.health.on_elected(now, is_long, self.fitness.priority);
         let has_handed_over =
             record.is_free && !record.is_freed_after_failure() || self.follower.is_released(record);
         self.failover = (!has_handed_over).then(|| (now, record.leader.clone()));

@@ -51,7 +51,7 @@ fn failover<P: Protocol<Id = u64>>(cluster: &mut Cluster<P>) -> Duration {
     cluster.world().now() - began
 }
 
-fn busy<P: Protocol<Id = u64>>(nodes: Builder<P>) {
+fn busy<P: Protocol<Id = u64>>(nodes: Builder<P>, handovers: usize) {
     let nodes = nodes.config(defaults);
     for seed in seeds(1) {
         let (log, _guard) = listen(Level::WARN);
@@ -64,8 +64,11 @@ fn busy<P: Protocol<Id = u64>>(nodes: Builder<P>) {
             cluster.run(pause + ms(300)).unwrap();
             runs.push(elect(&mut cluster));
         }
+        // These pauses cut off an answer each time, so the handover may begin only now.
+        cluster.run(ms(2_000)).unwrap();
+        runs.push(elect(&mut cluster));
         runs.dedup();
-        assert!(runs.len() <= 2, "seed {seed}: {runs:?}");
+        assert!(runs.len() <= 2 + handovers, "seed {seed}: {runs:?}");
         assert!(
             (1..=3).contains(&log.count("CPU request")),
             "{:?}",
@@ -80,9 +83,9 @@ fn busy<P: Protocol<Id = u64>>(nodes: Builder<P>) {
 
 #[test]
 fn only_the_first_pause_costs_the_lease_and_calm_minutes_make_up_for_all() {
-    busy(Cluster::elections(1..=3));
-    busy(Cluster::groups(1..=3, 1));
-    busy(Cluster::witnessed(1..=2, 3));
+    busy(Cluster::elections(1..=3), 1);
+    busy(Cluster::groups(1..=3, 1), 0);
+    busy(Cluster::witnessed(1..=2, 3), 1);
 }
 
 #[test]

@@ -82,7 +82,7 @@ fn an_overloaded_host_costs_one_lease_and_is_forgotten_after_two_minutes() {
         world.now += ms(pause);
         world.run(20);
     }
-    assert_eq!((world.leases.len(), world.promises()), (2, vec![8_000; 3]));
+    assert_eq!((world.leases.len(), world.promises()), (3, vec![8_000; 3]));
     assert_eq!(traced.count("give it a CPU request"), 3, "once per replica");
     world.run(121_000);
     assert!(world.fails_over() <= ms(510));

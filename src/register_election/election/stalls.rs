@@ -1,0 +1,40 @@
+//! Tells [`HostHealth`](crate::election::host_health::HostHealth) of this replica's stalls, and asks it whether to hand over.
+
+use super::Election;
+use crate::election::host_health::StalledAs;
+use crate::election::timestamp::{Nanos, Timestamp};
+use crate::register_election::peers::Peer;
+use crate::types::id::Id;
+
+impl<I: Id> Election<I> {
+    /// This call comes `stall` after its deadline.
+    pub(super) fn update_health(&mut self, now: Timestamp, stall: Nanos) {
+        let (settings, lease) = (&self.settings, &self.adaptive_lease);
+        let heard = self.follower.last_heartbeat();
+        let role = if self.leads() {
+            StalledAs::Leader
+        } else if heard.is_some_and(|it| !lease.is_long(settings, it.promise)) {
+            StalledAs::CalmFollower
+        } else {
+            StalledAs::Other
+        };
+        let promise = lease.min_promise(settings);
+        if role == StalledAs::Leader && !lease.has_delays(settings) {
+            self.health.on_short_lease(now, promise);
+        }
+        self.health.on_stall(now, stall, role, promise);
+        self.health.expire(now, promise);
+    }
+
+    /// Whether this leader keeps stalling, and should hand over to this successor.
+    ///
+    /// With shares or a fixed promise, the promise stays short, so a standby replaces a stalled leader anyway.
+    pub(super) fn should_leave_host(&self, now: Timestamp, successor: &Peer) -> bool {
+        let (settings, lease) = (&self.settings, &self.adaptive_lease);
+        self.health.wants_handover(now, lease.min_promise(settings))
+            && self.shares.is_none()
+            && lease.can_grow(settings)
+            && successor.standing().is_fit
+            && successor.is_steady(now, settings)
+    }
+}

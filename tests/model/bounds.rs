@@ -28,6 +28,8 @@ pub(crate) struct Bounds {
     pub(crate) drift: Drift,
     /// Whether node 1 leads at the start, and all nodes have heard and confirmed it. Otherwise, all nodes have just booted.
     pub(crate) led: bool,
+    /// With `led`: node 1 has stalled so often that it hands over with its next heartbeat.
+    pub(crate) has_stalled: bool,
     /// With `led`: a voter that has not heard from node 1 yet.
     pub(crate) unaware: Option<u8>,
     /// Whether nodes can be polled late: their clocks tick while a timer is due. Otherwise, a clock ticks only if no timer is due.
@@ -64,6 +66,7 @@ impl Bounds {
             longest_lease: 0,
             drift: Drift::Any,
             led: false,
+            has_stalled: false,
             unaware: None,
             late: false,
             ticks: 0,

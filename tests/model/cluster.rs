@@ -14,6 +14,7 @@ use crate::letters::Letter;
 use crate::node::{Body, Fault, Input, Node};
 use crate::post::Post;
 use crate::run::Search;
+use crate::stalls;
 use crate::tables::{Outcome, Sights, Tables};
 
 /// A cluster within bounds.
@@ -150,6 +151,13 @@ impl Cluster {
             world = self
                 .after(&world, letter.to, Input::Letter(letter))
                 .unwrap_or(world);
+        }
+        if self.bounds.has_stalled {
+            let bodies = world.nodes.iter().flatten().map(|node| node.body.clone());
+            let bodies = stalls::stall_leader(bodies.collect());
+            for (node, body) in world.nodes.iter_mut().zip(bodies) {
+                *node = Some(self.tables.node(&self.bounds, body));
+            }
         }
         let leader = world.node(1).expect("it is there");
         assert!(leader.holds_lease(), "it leads with a lease: {world:?}");

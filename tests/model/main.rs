@@ -62,6 +62,7 @@ mod node;
 mod post;
 mod register;
 mod run;
+mod stalls;
 mod tables;
 mod transfer;
 mod view;

@@ -87,7 +87,7 @@ pub(crate) struct Body {
     /// How often the node has rebooted.
     boots: u8,
     /// The newest membership version that each peer has reported to this node.
-    named: [MembershipVersion; MOST_NODES],
+    pub(crate) named: [MembershipVersion; MOST_NODES],
     /// The id of the cluster that this node founded as its first leader: as the core drew it, and as all other nodes know it.
     ///
     /// The core draws a random id, which depends on how often the node has drawn before. With such ids, no search would ever meet a

@@ -251,6 +251,23 @@ fn leases_do_not_overlap_after_a_pause_has_lengthened_the_promise() {
     check(busy);
 }
 
+/// The further faults hit every step of the handover, under the longest promise.
+#[test]
+fn leases_do_not_overlap_when_a_stalling_leader_hands_over() {
+    for replicas in [2, 3] {
+        check(Bounds {
+            name: "register-stalls",
+            replicas,
+            faults: if is_large() { 3 } else { 2 },
+            first: 10 * MS,
+            next: LONG / 4,
+            lifetime: 30,
+            begins: &[Fault::KeepStalling],
+            ..two()
+        });
+    }
+}
+
 /// Case 10. The promise falls 6 s after the pause has ended. The second fault hits every step from before that until the promise is short again.
 #[test]
 #[ignore = "takes long: `tests/evidence` runs it"]

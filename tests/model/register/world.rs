@@ -56,6 +56,8 @@ pub(super) enum Fault {
     DrainIntoOutage,
     /// The leader's job keeps failing, and the successor's first takeover arrives too late.
     MissHandover,
+    /// The leader keeps stalling, and time passes until the stall is about to end after which it hands over.
+    KeepStalling,
     /// The replica's health check fails.
     FailHealth,
     /// The same, because the register has just gone down for everybody.
@@ -79,7 +81,11 @@ impl Fault {
     pub(super) fn must_be_first(self) -> bool {
         matches!(
             self,
-            Self::Replace(_) | Self::DrainSlowly | Self::DrainIntoOutage | Self::MissHandover
+            Self::Replace(_)
+                | Self::DrainSlowly
+                | Self::DrainIntoOutage
+                | Self::MissHandover
+                | Self::KeepStalling
         )
     }
 }
@@ -517,6 +523,28 @@ impl World {
         self.is_register_refusing = is_outage;
     }
 
+    fn keep_stalling(&mut self, leader: usize) {
+        // The first stall lengthens the promise in time for the others.
+        for time in [LONG / 2, 2 * LONG, 2 * LONG, 2 * LONG] {
+            self.run(self.paused_until[leader].max(self.now) + LONG / 2);
+            while let Some((at, event)) = self.next() {
+                if matches!(event, Event::Wake(id) if id == leader) {
+                    self.paused_until[leader] = at + time;
+                    break;
+                }
+                self.take(at, event);
+            }
+        }
+        self.run(self.paused_until[leader] - 1);
+        self.now = self.paused_until[leader] - 1;
+        let mut undisturbed = self.clone();
+        undisturbed.run(self.now + LONG / 2);
+        if self.leased.1 != leader || undisturbed.leased.1 == leader {
+            (self.broken)
+                .get_or_insert("the leader does not hand over after its last stall".into());
+        }
+    }
+
     fn miss_handover(&mut self, leader: usize, standby: usize) {
         self.fail_job(leader, false);
         let until = self.now + 2 * LONG;
@@ -667,6 +695,7 @@ impl World {
             Fault::DrainSlowly => self.drain_slowly(leader, false),
             Fault::DrainIntoOutage => self.drain_slowly(leader, true),
             Fault::MissHandover => self.miss_handover(leader, standby),
+            Fault::KeepStalling => self.keep_stalling(leader),
             Fault::StopUnremoved => {
                 self.without_register = Some(leader);
                 self.call(standby, Some(Input::Stop));

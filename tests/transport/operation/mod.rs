@@ -5,6 +5,7 @@ mod leaders;
 mod procedures;
 mod replicas;
 mod slow_stores;
+mod stalls;
 mod status_log;
 mod waits;
 mod world;

@@ -18,7 +18,7 @@ use super::status_log::assert_count;
 use super::world::ms;
 
 #[derive(Default, Serialize, Deserialize)]
-struct Counter(u64);
+pub(super) struct Counter(u64);
 
 impl StateMachine for Counter {
     type Command = u64;

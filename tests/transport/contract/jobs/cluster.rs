@@ -30,6 +30,7 @@ pub(super) struct Setup<I> {
     is_single: bool,
     pub(super) drain_timeout: Duration,
     pub(super) moves_jobs: bool,
+    pub(super) leaves_stalling_host: bool,
     /// A share moves only after the pause that follows its third failure.
     pub(super) move_delay: Duration,
 }
@@ -45,6 +46,7 @@ impl<I: Id> Setup<I> {
             is_single: false,
             drain_timeout: K::DRAIN_TIMEOUT,
             moves_jobs: K::MOVES_JOBS,
+            leaves_stalling_host: K::MOVES_JOBS,
             move_delay: Duration::ZERO,
         }
     }
@@ -140,6 +142,7 @@ impl Setup<NodeId> {
                 false => connect::<3>(setup),
             },
             move_delay: 4 * SECOND,
+            leaves_stalling_host: false,
             ..Self::of::<WithRegister>(driver)
         }
     }

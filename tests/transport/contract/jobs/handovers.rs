@@ -38,6 +38,41 @@ pub(super) async fn a_handover_waits_for_the_round_in_progress<I: Id>(setup: Set
     cluster.assert_warnings(&[]);
 }
 
+pub(super) async fn a_leader_that_keeps_stalling_hands_over_after_its_round<I: Id>(
+    setup: Setup<I>,
+) {
+    let (cluster, record) = (setup.start().await, Record::new());
+    let (view, rounds) = (cluster.first_view(), record.clone());
+    let token = view.token();
+    tokio::spawn(view.each(async move |mut term| {
+        while term.tick(MINUTE).await {
+            sleep(15 * SECOND).await;
+            rounds.add(0, term.token());
+        }
+    }));
+    // The first stall lengthens the lease, which without a store grows to a second at most.
+    for millis in [340].into_iter().chain([650; 7]) {
+        sleep(SECOND / 2).await;
+        advance(SECOND / 1_000 * millis).await;
+    }
+    let lines = cluster
+        .log
+        .count("this node keeps stalling, so it hands over to");
+    assert_eq!(
+        lines,
+        usize::from(setup.leaves_stalling_host),
+        "{:#?}",
+        cluster.log.lines()
+    );
+    if setup.leaves_stalling_host {
+        assert!(!cluster.has_moved());
+        sleep(7 * SECOND).await;
+        assert!(cluster.has_moved());
+        let rounds = Vec::from_iter(record.runs().iter().map(|it| Some(it.token)));
+        assert_eq!(rounds, [token]);
+    }
+}
+
 pub(super) async fn a_handover_waits_for_the_items_of_a_gate<I: Id>(setup: Setup<I>) {
     let cluster = setup.with_handles().start().await;
     let (view, record) = (cluster.first_view(), Record::new());

@@ -73,6 +73,7 @@ table! {
         handovers::a_handover_waits_for_the_items_of_a_gate: ONE,
         handovers::a_handover_cancels_a_job_after_the_drain_timeout: ONE,
         handovers::a_handover_does_not_wait_for_work_without_a_term: ONE,
+        handovers::a_leader_that_keeps_stalling_hands_over_after_its_round: ONE,
         handovers::a_lost_lease_cancels_the_job_and_blames_no_setting: ONE,
         handovers::a_handover_without_a_drain_timeout_names_that_setting: ONE,
     ]

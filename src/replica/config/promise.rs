@@ -22,7 +22,8 @@ impl ReplicaConfig {
     /// extension.
     ///
     /// **The trade-off:** after each leader crash, the job is down for the length of the promise. The leader's value
-    /// applies to all replicas, so you can change it with a rolling update.
+    /// applies to all replicas, so you can change it with a rolling update. A new leader inherits the current
+    /// promise, so a lower value takes effect gradually.
     ///
     /// | configuration | allowed range |
     /// |---|---|

@@ -13,8 +13,8 @@ use crate::types::id::Id;
 const PROMPT_STEADINESS: u8 = 8;
 
 impl<I: Id> Election<I> {
-    /// For a leader: the indices of the peers that could succeed it for this reason, the best first. The id decides a tie.
-    pub(super) fn successors(&self, now: Timestamp, reason: Reason) -> Vec<usize> {
+    /// For a leader: the index of the peer that should succeed it for this reason. The id decides a tie.
+    pub(super) fn best_successor(&self, now: Timestamp, reason: Reason) -> Option<usize> {
         let (timeout, membership) = (self.settings.election_timeout, self.membership());
         let chosen = self.state.transferring_to();
         let chosen = chosen.filter(|_| self.is_handing_over() || !self.is_successor_unready());
@@ -29,7 +29,7 @@ impl<I: Id> Election<I> {
         let has_spare_vote = self.peers.iter().filter(can_vote).count() >= membership.quorum();
         let is_recent = |sent| now.since(sent) <= self.settings.heartbeat_interval * 2;
         let voters = self.peers.iter().enumerate().filter(|(_, peer)| peer.voter);
-        reason.rank(voters.map(|(index, peer)| {
+        reason.successor(voters.map(|(index, peer)| {
             let (extra, history) = (peer.extra(), peer.history());
             let profile = Profile {
                 is_live: peer.progress.live,
@@ -50,9 +50,7 @@ impl<I: Id> Election<I> {
                 never_resigned: !history.has_resigned(),
                 fewest_attempts: Reverse(history.transfers_since_removal()),
                 priority: extra.priority,
-                longest_log: extra.position,
                 shared_log: extra.position.min(self.position),
-                steadiness: peer.progress.steadiness_class(),
                 rank: Reverse(peer.progress.rank),
             };
             (index, profile)

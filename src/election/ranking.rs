@@ -19,8 +19,17 @@ pub(super) enum Reason {
     Outranked,
     /// The leader keeps stalling (`host_health.rs`). It still gets some work done, so it hands over only to a voter that is clearly better.
     Stalls,
-    /// The leader may crash, so its heartbeats tell each voter its turn to campaign. This order is the `rank` of the other reasons.
-    Crash,
+}
+
+/// The leader may also crash, so its heartbeats tell each voter its `rank`: its turn to campaign. The first field in which two voters
+/// differ decides, and the greater value comes first. Each election ranks the voters, and whole profiles would exceed its instruction limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Precedence {
+    pub(super) is_live: bool,
+    pub(super) stays: bool,
+    pub(super) priority: Option<u64>,
+    pub(super) log: LogPosition,
+    pub(super) steadiness: u8,
 }
 
 /// What a leader knows of another voter. Each field is a criterion, and the greater value is the better one.
@@ -58,10 +67,8 @@ pub(super) struct Profile {
     /// The transfers to the voter since the leader's removal.
     pub(super) fewest_attempts: Reverse<u32>,
     pub(super) priority: Option<u64>,
-    pub(super) longest_log: LogPosition,
     /// How much of the leader's log the voter has.
     pub(super) shared_log: LogPosition,
-    pub(super) steadiness: u8,
     pub(super) rank: Reverse<u32>,
 }
 
@@ -70,15 +77,15 @@ type Compare = fn(&Profile, &Profile) -> Ordering;
 
 /// A successor meets all required criteria. Among such voters, the first preferred criterion in which two differ decides.
 macro_rules! rule {
-    (requires: $($required:ident),*; prefers: $($preferred:ident),+;) => {(
-        |&Profile { $($required,)* .. }| true $(&& $required)*,
+    (requires: $($required:ident),+; prefers: $($preferred:ident),+;) => {(
+        |it| $(it.$required)&&+,
         |a, b| ($(b.$preferred),+).cmp(&($(a.$preferred),+)),
     )};
 }
 
 impl Reason {
-    /// Returns the keys of the voters that qualify, the best successor first. Equal voters keep their order.
-    pub(super) fn rank<K>(self, voters: impl Iterator<Item = (K, Profile)>) -> Vec<K> {
+    /// Returns the key of the best voter, or `None` if none qualifies. The earlier voter wins a tie.
+    pub(super) fn successor<K>(self, voters: impl Iterator<Item = (K, Profile)>) -> Option<K> {
         let (admits, compare): (Admits, Compare) = match self {
             Self::Resignation => rule! {
                 requires: may_lead, can_win;
@@ -100,14 +107,9 @@ impl Reason {
                 requires: may_lead, stays, is_responsive, is_prompt, keeps_up, is_dispensable, has_served_backoff;
                 prefers: priority, rank;
             },
-            Self::Crash => rule! {
-                requires: ;
-                prefers: is_live, stays, priority, longest_log, steadiness;
-            },
         };
-        let mut voters: Vec<_> = voters.filter(|(_, it)| admits(it)).collect();
-        voters.sort_by(|(_, a), (_, b)| compare(a, b));
-        voters.into_iter().map(|(key, _)| key).collect()
+        let admitted = voters.filter(|(_, it)| admits(it));
+        Some(admitted.min_by(|(_, a), (_, b)| compare(a, b))?.0)
     }
 }
 
@@ -133,14 +135,14 @@ mod tests {
         never_resigned: true,
         fewest_attempts: Reverse(0),
         priority: Some(1),
-        longest_log: LogPosition::new(1, 9),
         shared_log: LogPosition::new(1, 9),
-        steadiness: 3,
         rank: Reverse(0),
     };
 
+    type Flaw = fn(&mut Profile);
+
     /// Each way in which a voter can be worse than `BEST`.
-    const FLAWS: &[(&str, fn(&mut Profile))] = &[
+    const FLAWS: &[(&str, Flaw)] = &[
         ("dead", |it| it.is_live = false),
         ("overdue", |it| it.is_responsive = false),
         ("slow", |it| it.is_prompt = false),
@@ -158,9 +160,7 @@ mod tests {
         ("once resigned", |it| it.never_resigned = false),
         ("tried", |it| it.fewest_attempts = Reverse(1)),
         ("low priority", |it| it.priority = Some(0)),
-        ("short log", |it| it.longest_log = LogPosition::new(1, 8)),
         ("lacks entries", |it| it.shared_log = LogPosition::new(1, 8)),
-        ("unsteady", |it| it.steadiness = 2),
         ("late rank", |it| it.rank = Reverse(1)),
     ];
 
@@ -175,7 +175,7 @@ mod tests {
 
     fn choose(reason: Reason, voters: &[&[&str]]) -> Option<usize> {
         let voters = voters.iter().map(|flaws| voter(flaws));
-        reason.rank(voters.enumerate()).first().copied()
+        reason.successor(voters.enumerate())
     }
 
     /// The reason, the flaws that rule a voter out, and the flaws that count against a voter, the worst first.
@@ -204,11 +204,6 @@ mod tests {
             Reason::Stalls,
             "unfit, leaving, overdue, slow, lagging, indispensable, backing off",
             "low priority, late rank",
-        ),
-        (
-            Reason::Crash,
-            "",
-            "dead, leaving, low priority, short log, unsteady",
         ),
     ];
 
@@ -264,9 +259,23 @@ mod tests {
     }
 
     #[test]
-    fn every_voter_gets_a_turn_and_equal_voters_keep_their_order() {
-        let voters: [&[&str]; 5] = [&["dead"], &["unsteady"], &[], &["leaving"], &[]];
-        let order = Reason::Crash.rank(voters.into_iter().map(voter).enumerate());
-        assert_eq!(order, [2, 4, 1, 3, 0]);
+    fn voters_campaign_by_liveness_target_priority_log_and_steadiness() {
+        let best_first = [
+            (true, true, Some(1), 9, 3),
+            (true, true, Some(1), 9, 0),
+            (true, true, Some(1), 8, 3),
+            (true, true, Some(0), 9, 3),
+            (true, true, None, 9, 3),
+            (true, false, Some(1), 9, 3),
+            (false, true, Some(1), 9, 3),
+        ];
+        let voters = best_first.map(|(is_live, stays, priority, index, steadiness)| Precedence {
+            is_live,
+            stays,
+            priority,
+            log: LogPosition::new(1, index),
+            steadiness,
+        });
+        assert!(voters.is_sorted_by(|a, b| a > b));
     }
 }

@@ -73,7 +73,7 @@ impl<I: Id> Election<I> {
 
     /// Most nodes have none, and are spared the calls that change them.
     pub(super) fn has_probations(&self) -> bool {
-        self.peers.iter().any(|it| it.history().is_on_probation())
+        self.peers.iter().any(Peer::has_probation)
     }
 
     /// Reports when and how this node stops following its leader.

@@ -23,9 +23,11 @@ impl<I: Id> Election<I> {
             matches!(&self.role, Role::Leader(lead) if lead.quorum_acked.is_some());
         let others = self.peers.iter().filter(|peer| peer.is_live_voter());
         let needs_own_vote = knows_followers && others.count() < membership.quorum();
-        // The witness is asked only when it is needed, so it counts without being live.
-        let can_vote =
-            |it: &&Peer<I>| it.is_live_voter() || it.voter && self.settings.is_witness(&it.id);
+        // Under a long lease, a crashed voter stays live for seconds. The witness is asked only when it is needed, so it always counts.
+        let can_vote = |it: &&Peer<I>| {
+            it.voter
+                && (it.progress.live && !self.is_overdue(it) || self.settings.is_witness(&it.id))
+        };
         let has_spare_vote = self.peers.iter().filter(can_vote).count() >= membership.quorum();
         let is_recent = |sent| now.since(sent) <= self.settings.heartbeat_interval * 2;
         let voters = self.peers.iter().enumerate().filter(|(_, peer)| peer.voter);

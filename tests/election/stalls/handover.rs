@@ -237,3 +237,13 @@ fn a_stalling_leader_tries_another_successor_if_the_first_cannot_save_its_vote()
     degrade(&mut service, host, 1_000, 8);
     assert_eq!(service.await_lease().0, healthy);
 }
+
+#[test]
+fn a_voter_that_has_just_crashed_is_no_spare_vote() {
+    let mut service = peers(3);
+    let (host, _) = service.await_lease();
+    degrade(&mut service, host, FIRST_STALL, 3);
+    service.crash(host % 3 + 1);
+    service.run(2_000);
+    assert_eq!(degrade(&mut service, host, 1_000, 1), NOBODY);
+}

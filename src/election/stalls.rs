@@ -17,7 +17,7 @@ impl<I: Id> Election<I> {
         let role = if self.leads() {
             StalledAs::Leader
         } else if self.rank.is_some() && self.asked() == 0 {
-            StalledAs::CalmFollower
+            StalledAs::FollowerOfStableLeader
         } else {
             StalledAs::Other
         };

@@ -14,7 +14,7 @@ impl<I: Id> Election<I> {
         let role = if self.leads() {
             StalledAs::Leader
         } else if heard.is_some_and(|it| !lease.is_long(settings, it.promise)) {
-            StalledAs::CalmFollower
+            StalledAs::FollowerOfStableLeader
         } else {
             StalledAs::Other
         };

@@ -247,3 +247,29 @@ fn a_voter_that_has_just_crashed_is_no_spare_vote() {
     service.run(2_000);
     assert_eq!(degrade(&mut service, host, 1_000, 1), NOBODY);
 }
+
+#[test]
+fn a_leader_that_hardly_runs_between_its_stalls_hands_over() {
+    let mut service = peers(3);
+    let (host, _) = service.await_lease();
+    degrade(&mut service, host, FIRST_STALL, 0);
+    for _ in 0..10 {
+        service.pause(host, 1_000);
+        service.run(1_050);
+    }
+    assert_ne!(service.await_lease().0, host);
+}
+
+#[test]
+fn a_stalling_replica_prefers_a_successor_on_another_machine() {
+    let (host, _) = World::new(3, 0).await_lease();
+    for elsewhere in (1..=3).filter(|id| *id != host) {
+        let mut world = World::new(3, 0);
+        for (id, replica) in &mut world.replicas {
+            replica.set_machine(u64::from(u64::from(*id) == elsewhere));
+        }
+        assert_eq!(world.await_lease().0, host);
+        Service::run(&mut world, 5_000);
+        assert_eq!(degrade(&mut world, host, FIRST_STALL, 5), [elsewhere]);
+    }
+}

@@ -147,6 +147,7 @@ impl<I: Id> Relay<I> {
             RaftMessage::Forward(forward) if log.is_from_member(from, forward.header) => {
                 self.forwarded.append(log, from, &forward.proposals);
                 if let Some(id) = forward.read {
+                    self.forwarded.note_read(from, id);
                     self.reads.on_request(now, log, from, id);
                 }
                 true

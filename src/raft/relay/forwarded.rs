@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::entries::{Key, WINDOW};
 use crate::raft::replication::Replication;
+use crate::raft::session::SessionProposal;
 use crate::types::id::Id;
 
 /// How many writes of one node are remembered. A node that lags can abandon any number of them.
@@ -28,9 +29,27 @@ pub(super) struct Forwarded<I> {
 struct Appended {
     indices: BTreeMap<Key, u64>,
     in_order: VecDeque<(u64, Key)>,
+    /// The node's own session, if it has written concurrently. The requests of its remote clients displace its commands from `indices`.
+    session: Option<u64>,
+    /// The id of the node's latest read.
+    read: Option<u64>,
 }
 
 impl Appended {
+    /// Only a node sends a command before the previous one of the same session is settled.
+    fn note_session(&mut self, proposal: &Bytes) {
+        if let Ok(SessionProposal::Command {
+            session,
+            serial,
+            settled,
+            ..
+        }) = SessionProposal::parse(proposal)
+            && serial.saturating_sub(settled) > 1
+        {
+            self.session = Some(session);
+        }
+    }
+
     fn forget_up_to(&mut self, commit: u64) {
         while let Some(&(index, key)) = self.in_order.front()
             && (index <= commit || self.in_order.len() > MAX_REMEMBERED)
@@ -57,11 +76,26 @@ impl<I: Id> Forwarded<I> {
         self.by_sender.retain(|id, _| log.commit_of(id).is_some());
     }
 
-    /// Whether the latest writes of some member belong to this session.
+    /// Whether the latest writes of some member, or its latest concurrent ones, belong to this session.
     pub(super) fn has_commands_of(&self, session: u64) -> bool {
         let key = |serial| Key::Command { session, serial };
         let mut senders = self.by_sender.values();
-        senders.any(|it| it.indices.range(key(0)..=key(u64::MAX)).next().is_some())
+        senders.any(|it| {
+            it.session == Some(session) || it.indices.range(key(0)..=key(u64::MAX)).next().is_some()
+        })
+    }
+
+    /// Stops protecting the session of a member that has restarted. Every node reads about once a second, and counts its reads from a
+    /// random number, so a jump in their ids reveals a new process.
+    pub(super) fn note_read(&mut self, from: &I, id: u64) {
+        let Some(sender) = self.by_sender.get_mut(from) else {
+            self.by_sender.entry(from.clone()).or_default().read = Some(id);
+            return;
+        };
+        let previous = sender.read.replace(id);
+        if previous.is_some_and(|it| it.abs_diff(id) > u64::from(u32::MAX)) {
+            sender.session = None;
+        }
     }
 
     pub(super) fn append(&mut self, log: &mut Replication<I>, from: &I, proposals: &[Bytes]) {
@@ -75,6 +109,9 @@ impl<I: Id> Forwarded<I> {
         own.forget_up_to(known_commit);
         for proposal in proposals {
             let key = Key::of(proposal);
+            if matches!(key, Some(Key::Command { session, .. }) if own.session != Some(session)) {
+                own.note_session(proposal);
+            }
             // A remote client that gets no response in time sends its request through the next node.
             let is_uncommitted = |key| {
                 let mut indices = self.by_sender.values().filter_map(|it| it.indices.get(key));

@@ -231,6 +231,12 @@ impl<I: Id> Replication<I> {
         snapshot.max(self.limits.trailing)
     }
 
+    /// Whether this node leads a member that is unreachable or needs a snapshot.
+    pub(in crate::raft) fn has_absent_follower(&self) -> bool {
+        let present = self.live_followers().filter(|it| !it.needs_snapshot());
+        matches!(&self.role, LogRole::Leader(leader) if present.count() < leader.followers.len())
+    }
+
     fn live_followers(&self) -> impl Iterator<Item = &FollowerProgress<I>> {
         let live = self.election.state().followers();
         let followers = match &self.role {

@@ -14,7 +14,7 @@ use tokio::task::unconstrained;
 use super::forwarding::{deliver, forwarded};
 use super::{Bank, deposit, pad, short_log, start, three};
 use crate::ms;
-use crate::node::{Group, config};
+use crate::node::{Group, Troubled, config};
 
 /// The first bytes of the entries that open a session, close one, and activate rules.
 const OPEN: u8 = 0xfe;
@@ -120,6 +120,89 @@ pub(super) async fn make_leader(group: &mut Group, id: u64) {
         group.run(ms(500)).await;
     }
     assert_eq!(group.leader(), Some(id));
+}
+
+/// Starts one of three nodes, with slow timers that make long waits cheap.
+fn start_slow(
+    group: &mut Group,
+    id: u64,
+    limits: LogLimits,
+    store: Troubled,
+) -> ReplicatedHandle<Bank> {
+    let config = config(id, 3).election_timeout(ms(10_000));
+    let node = Raft::new(config.heartbeat_interval(ms(3_000)), limits, store);
+    group.nodes.insert(id, node.unwrap());
+    start(group, id).with_timeout(Duration::MAX)
+}
+
+/// Three nodes with slow timers, and their handles. Node 1 leads.
+async fn slow_three(limits: LogLimits) -> (Group, [ReplicatedHandle<Bank>; 3]) {
+    let mut group = Group::default();
+    let banks = [1, 2, 3].map(|id| start_slow(&mut group, id, limits, Troubled::default()));
+    let caught_up = try_join_all(banks.iter().map(ReplicatedHandle::caught_up));
+    group.until(caught_up).await.unwrap();
+    make_leader(&mut group, 1).await;
+    (group, banks)
+}
+
+async fn run_minutes(group: &mut Group, minutes: u32) {
+    for _ in 0..2 * minutes {
+        group.run(Duration::from_secs(30)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sweep_waits_until_an_unreachable_member_has_caught_up() {
+    for is_writing in [true, false] {
+        let (mut group, [_, bank, at_leader]) = slow_three(short_log()).await;
+        burst(&mut group, &bank, 10).await;
+        // The new leader has not seen the session in use.
+        make_leader(&mut group, 3).await;
+        // The first sweep finds the session used, and the second one would find it idle.
+        run_minutes(&mut group, 11).await;
+        group.deaf = Some(2);
+        run_minutes(&mut group, 10).await;
+        for _ in 0..4 {
+            group.until(at_leader.write(pad(600_000))).await.unwrap();
+            group.run(ms(200)).await;
+        }
+        let commit = group.nodes[&3].log().commit();
+        group.deaf = None;
+        if is_writing {
+            assert_eq!(group.until(bank.write(deposit(1))).await, Ok(11));
+        } else {
+            group.run(Duration::from_secs(50)).await;
+            assert_eq!(group.nodes[&3].log().commit(), commit);
+            run_minutes(&mut group, 1).await;
+            assert_eq!(
+                group.nodes[&3].log().commit(),
+                commit + 1,
+                "the session is closed"
+            );
+        }
+        assert_eq!(group.nodes[&2].store().trouble.borrow().resets, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_serves_clients_keeps_its_session_until_it_restarts() {
+    let limits = LogLimits::default();
+    let (mut group, [_first, bank, _third]) = slow_three(limits).await;
+    let (message, proposal) = sample(&mut group, &bank).await;
+    burst(&mut group, &bank, 10).await;
+    run_minutes(&mut group, 1).await;
+    let mut client = Session::new(7);
+    let request = client.request(&proposal[SessionRequest::OVERHEAD..]);
+    let of_client = with_proposals(&message, vec![request.proposal().clone()]);
+    assert_eq!(deliver(&mut group, 2, 1, &of_client), 1);
+    run_minutes(&mut group, 21).await;
+    assert_eq!(closed(&group, 1), [0_u64; 0]);
+
+    let store = group.nodes.remove(&2).unwrap().into_store();
+    let bank = start_slow(&mut group, 2, limits, store);
+    burst(&mut group, &bank, 1).await;
+    run_minutes(&mut group, 21).await;
+    assert_eq!(closed(&group, 1), [session_of(&proposal)]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,26 +4,27 @@ use serde::{Deserialize, Serialize};
 use streamraft::{Id, Leadership};
 use streamraft::replicated::{ReplicatedHandle, StateMachine};
 
-const TIME_TO_LIVE: Duration = Duration::from_secs(30);
+const TIME_TO_LIVE: Duration = Duration::from_secs(30); // how far ahead clients set `until`
 
 #[derive(Default, Serialize, Deserialize)]
 struct Logins(BTreeMap<String, SystemTime>);
 
 #[derive(Serialize, Deserialize)]
-enum Command { Renew { user: String, now: SystemTime }, Expire { now: SystemTime } }
+enum Command { Add { user: String, until: SystemTime }, Expire { now: SystemTime } }
 
 impl StateMachine for Logins {
     type Command = Command;
     type Answer = ();
     fn apply(&mut self, command: Command, _rules: u32) {
         match command {
-            Command::Renew { user, now } => drop(self.0.insert(user, now + TIME_TO_LIVE)),
+            Command::Add { user, until } => drop(self.0.insert(user, until)),
             Command::Expire { now } => self.0.retain(|_, until| *until > now),
         }
     }
 }
 
-// Pass `expire(replica.leadership(), replica.handle())` to `replica.run`.
+// let job = expire(replica.leadership(), replica.handle());
+// replica.run(job, shutdown).await?;
 async fn expire(leadership: Leadership<impl Id>, logins: ReplicatedHandle<Logins>) {
     leadership.try_each(async move |mut term| {
         if tokio::time::timeout(TIME_TO_LIVE, term.ending()).await.is_ok() {
@@ -40,6 +41,12 @@ async fn expire(leadership: Leadership<impl Id>, logins: ReplicatedHandle<Logins
 }
 // end of the snippet
 
+/// The lines in the recipe's comment must compile.
+async fn _run(replica: streamraft::replicated::Replicated<Logins>, shutdown: impl Future) -> Result<(), streamraft::ReplicaError> {
+    let job = expire(replica.leadership(), replica.handle());
+    replica.run(job, shutdown).await
+}
+
 #[test]
 fn the_guide_shows_this_recipe() {
     let (recipe, _) = include_str!("expiry.rs").split_once("\n// end").unwrap();
@@ -55,7 +62,7 @@ async fn clients_get_one_time_to_live_to_renew_their_entries_after_an_outage() {
     let jobs = [group.leader().unwrap(), second, third].into_iter().zip(handles.clone());
     let jobs = jobs.map(|(id, logins)| expire(group.nodes[&id].leadership(), logins));
     let jobs = futures::future::join_all(jobs);
-    let renew = |user: &str, now| logins.write(Command::Renew { user: user.to_owned(), now });
+    let renew = |user: &str, until| logins.write(Command::Add { user: user.to_owned(), until });
     let users = || logins.read(|it| Vec::from_iter(it.0.keys().cloned()));
     // The paused clock does not move the wall clock. So these entries are either long overdue, or outlast any test.
     let (overdue, fresh) = (SystemTime::UNIX_EPOCH, SystemTime::now() + Duration::from_secs(86_400));

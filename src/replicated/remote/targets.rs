@@ -14,6 +14,9 @@ use crate::types::id::NodeId;
 const FIRST_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
+/// Asking a silent address costs a second, so a search for the same leader does that at most once in this many calls.
+const CALLS_PER_SEARCH: u32 = 100;
+
 pub(super) struct Targets {
     /// The finder with which the next call starts. It chooses among the indices of the addresses.
     finder: LeaderFinder<usize>,
@@ -22,6 +25,8 @@ pub(super) struct Targets {
     leader: Option<NodeId>,
     /// When the search for a leader at an unknown address last began, or last met a silent address.
     searched_at: Instant,
+    /// The calls that were served since the search last began.
+    calls: u32,
 }
 
 #[derive(Clone)]
@@ -56,6 +61,7 @@ impl Targets {
             targets: vec![target; count],
             leader: None,
             searched_at: Instant::now(),
+            calls: 0,
         }
     }
 
@@ -103,6 +109,7 @@ impl Targets {
             (target.node, target.backoff) = (NodeAt::Is(node.clone()), None);
         }
         finder.succeeded();
+        self.calls = self.calls.saturating_add(1);
         if let Some(leader) = leader.filter(|it| *it != node) {
             let find = |wanted: &NodeAt| {
                 let found = self
@@ -128,7 +135,9 @@ impl Targets {
     /// No address is known to lead to the leader that `node` has named. It may be at one that was silent, or have taken the address of a
     /// node with another id. But it may also be out of this client's reach, so a search for the same leader is rarely repeated.
     fn search_again(&mut self, node: &NodeId, leader: &NodeId) {
-        let is_due = self.searched_at.elapsed() >= CALM_PERIOD;
+        let is_costly = self.targets.iter().any(|it| it.node == NodeAt::Silent);
+        let is_due = self.searched_at.elapsed() >= CALM_PERIOD
+            && (!is_costly || self.calls >= CALLS_PER_SEARCH);
         if !is_due && self.leader.as_ref() == Some(leader) {
             return;
         }
@@ -139,7 +148,7 @@ impl Targets {
                 target.node = NodeAt::NotAsked;
             }
         }
-        self.searched_at = Instant::now();
+        (self.searched_at, self.calls) = (Instant::now(), 0);
     }
 }
 
@@ -234,10 +243,26 @@ mod tests {
         assert_eq!(respond(&mut targets, 0, "a", "b"), 1);
         for _ in 0..2 {
             targets.leave(1);
-            assert_eq!([(); 2].map(|()| respond(&mut targets, 0, "a", "b")), [0, 0]);
+            for _ in 0..2 * CALLS_PER_SEARCH {
+                assert_eq!(respond(&mut targets, 0, "a", "b"), 0);
+            }
             advance(CALM_PERIOD).await;
             assert_eq!([(); 2].map(|()| respond(&mut targets, 0, "a", "b")), [0, 1]);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_rarely_calls_rarely_asks_a_silent_address() {
+        let (mut targets, mut delayed) = (targets(2), Vec::new());
+        for call in 0..250 {
+            advance(CALM_PERIOD).await;
+            if *targets.finder().target() == 1 {
+                targets.leave(1);
+                delayed.push(call);
+            }
+            respond(&mut targets, 0, "a", "b");
+        }
+        assert_eq!(delayed, [1, 101, 201]);
     }
 
     #[test]

@@ -96,8 +96,8 @@ impl LogLimits {
     ///
     /// With 0, a follower that forwards megabytes of writes can need one snapshot after another, so prefer the default.
     ///
-    /// A custom [`LogStore`](super::LogStore) cannot report the sizes of its entries. So after a restart with such a store, the
-    /// first snapshot keeps up to the entries since the previous snapshot instead.
+    /// A custom [`LogStore`](super::LogStore) cannot report the sizes of its entries, so the limit is approximate after a
+    /// restart: the log may keep every entry that follows the previous snapshot.
     pub fn trailing(mut self, bytes: u64) -> Self {
         self.trailing = bytes;
         self

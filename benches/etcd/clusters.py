@@ -191,6 +191,10 @@ class Cluster:
     def win(self, member, term, at):
         self.won.setdefault(term, (member, at))
 
+    def works(self, member: Member, term: int) -> bool:
+        """Whether the winner of that term runs, and still says that it leads."""
+        return not member.lost and member.follows is not None and member.follows[1] == term
+
     def alive(self):
         return [it for it in self.members if it.process and not it.lost and it.process.poll() is None]
 

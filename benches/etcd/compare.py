@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Three processes of the example `node` beside three etcd servers, on this machine, in one interleaved run.
 
-    benches/etcd/compare.py [--trials 30] [--seed 1] [--node PATH] [--etcd PATH]
+    benches/etcd/compare.py [--trials 30] [--degrading 15] [--seed 1] [--node PATH] [--etcd PATH]
 
 Measured: the loss of a leader to the next one; CPU, memory and traffic at rest; the memory of a `node` with 2 and with 100
 peers. Both sides have pre-vote, heartbeats of 100 ms, an election timeout of 1,000 ms, and a folder in the same place for
@@ -12,6 +12,10 @@ their data. Two more clusters of `node` have faster settings.
 **When a leader counts.** Both print a line when they become leader: `node` on standard output (`.. leader term=3 ..`),
 etcd on standard error (`.. became leader at term 3`). One loop reads all pipes and takes the time of each line. The clock starts
 right before the signal is sent.
+
+**A host degrades.** In new clusters of both kinds, the first leaders are stopped and continued together (SIGSTOP, SIGCONT) for 106 s. The stalls
+grow from 0.26 s to 5 s, and are 2 s apart. A cluster works while the winner of its newest term runs and says that it leads, which for
+`node` needs a lease. `--trials 0` measures only this.
 
 **Interleaved.** Each trial loses a leader in every way and in every cluster, in an order that changes, at a random phase of the
 heartbeat, after the cluster has been whole for a while. Noise of the machine hits all alike.
@@ -36,10 +40,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-from clusters import ELECTION, HEARTBEAT, Cluster, Etcds, build_example, find_etcd, give_up, millis, now, spread
+from clusters import ELECTION, HEARTBEAT, Cluster, Etcds, Member, build_example, find_etcd, give_up, millis, now, spread
 
 SETTLE = 1.5  # whole for that long before the next loss
 PANIC = b"panic\n"  # `node` takes this on its standard input
+EPISODE = 106  # seconds for which a host degrades
+FIRST_STALL, LONGEST_STALL, STALL_GROWTH, STALL_GAP = 0.26, 5.0, 1.3, 2.0
 
 
 class Nodes(Cluster):
@@ -72,6 +78,9 @@ class Nodes(Cluster):
         others = len(self.members) - 1
         return leader and len(leader.note["followers"].split(",")) == others and leader.note["followers"] != "-"
 
+    def works(self, member: Member, term: int) -> bool:
+        return super().works(member, term) and member.note["lease"] != "-"
+
 
 class FastNodes(Nodes):
     heartbeat = 0.05
@@ -101,6 +110,41 @@ def failover(cluster, how, phase):
     cluster.spawn(leader)
     cluster.changed = now()
     return cluster.won[term][1] - lost
+
+
+def degrade(clusters: list[Cluster]) -> list[tuple[float, int]]:
+    """Stalls the first leaders again and again. For each cluster: the seconds without work, and the number of new terms with a leader."""
+    for cluster in clusters:
+        cluster.start()
+        cluster.wait("a whole cluster", cluster.whole)
+    Cluster.rest(SETTLE)
+    firsts = [cluster.wait("a whole cluster", cluster.whole) for cluster in clusters]
+    victims = [cluster.won[term][0] for cluster, term in zip(clusters, firsts)]
+    idle, end, stall = [0.0 for _ in clusters], now() + EPISODE, FIRST_STALL
+    while now() < end:
+        for how, seconds in [(signal.SIGSTOP, stall), (signal.SIGCONT, STALL_GAP)]:
+            for victim in victims:
+                victim.lost = how == signal.SIGSTOP
+                victim.process.send_signal(how)
+            until = min(now() + seconds, end)
+            while (since := now()) < until:
+                # Nothing changes before the next line, at which `pump` returns.
+                works = [cluster.works(cluster.won[max(cluster.won)][0], max(cluster.won)) for cluster in clusters]
+                Cluster.pump(until - since)
+                idle = [total + (0 if it else now() - since) for total, it in zip(idle, works)]
+        stall = min(stall * STALL_GROWTH, LONGEST_STALL)
+    for cluster in clusters:
+        cluster.end()
+    return [(seconds, sum(term > first for term in cluster.won)) for cluster, first, seconds in zip(clusters, firsts, idle)]
+
+
+def print_degrading(ours: list[tuple[float, int]], theirs: list[tuple[float, int]]) -> None:
+    title = f"a host degrades, median / min / max of {len(ours)}"
+    print(f"\n{title:<48}{'node':>24}{'etcd':>24}")
+    for part, name in enumerate([f"seconds of {EPISODE} without work", "new terms"]):
+        sides = ([it[part] for it in side] for side in (ours, theirs))
+        cells = [" / ".join(f"{figure(side):.1f}" for figure in (statistics.median, min, max)) for side in sides]
+        print(f"{name:<48}{cells[0]:>24}{cells[1]:>24}")
 
 
 def cpu(pid):
@@ -189,6 +233,12 @@ def run(options, folder):
     load = ", ".join(f"{it:.1f}" for it in os.getloadavg())
     print(f"{version}; {platform.system()} {platform.release()}, {os.cpu_count()} cores, load {load}; ", end="")
     print(f"heartbeat {HEARTBEAT * 1000:.0f} ms, election timeout {ELECTION * 1000:.0f} ms, pre-vote on")
+    if count := options.degrading:
+        sides = [(Nodes, node), (Etcds, etcd)]
+        found = degrade([kind(program, folder / f"{kind.__name__}-{it}") for kind, program in sides for it in range(count)])
+        print_degrading(found[:count], found[count:])
+    if not options.trials:
+        return
     rng = random.Random(options.seed)
 
     nodes, etcds = Nodes(node, folder / "nodes"), Etcds(etcd, folder / "etcds")
@@ -233,6 +283,7 @@ def run(options, folder):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--trials", type=int, default=30, help="how often a leader is lost in each way")
+    parser.add_argument("--degrading", type=int, default=15, help="in how many clusters of each kind a host degrades")
     parser.add_argument("--rest", type=float, default=20, help="for how many seconds it is watched at rest")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--node", type=os.path.abspath, help="the example node, built already")

@@ -72,7 +72,10 @@ impl<I: Id> Election<I> {
         let now = self.timestamp(now);
         self.check_quorum(now);
         match why {
-            LeaseEnd::Expired => self.give_up_lease(),
+            LeaseEnd::Expired => {
+                self.note_expiry(now);
+                self.give_up_lease();
+            }
             LeaseEnd::Spent => self.replace_lease(now),
         }
     }

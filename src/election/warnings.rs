@@ -6,6 +6,7 @@ use std::hash::{Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use super::Election;
+use super::lapses::Lapses;
 use super::timestamp::{Timestamp, nanos};
 use crate::diagnostics::drop_log::{DropLog, Dropped};
 use crate::diagnostics::fault_log::FaultLog;
@@ -49,6 +50,18 @@ struct Trouble {
     running_peers: BTreeMap<usize, Timestamp>,
     /// How long the owner has waited for its store, and until when that explains a delay.
     store_wait: Option<(Duration, Timestamp)>,
+    lapses: Lapses,
+}
+
+impl Warnings {
+    pub(super) fn lapses(&mut self) -> &mut Lapses {
+        &mut self.0.get_or_insert_default().lapses
+    }
+
+    /// Like [`lapses`](Self::lapses), but allocates nothing on a node that has had no trouble.
+    pub(super) fn known_lapses(&mut self) -> Option<&mut Lapses> {
+        Some(&mut self.0.as_mut()?.lapses)
+    }
 }
 
 impl Trouble {

@@ -417,6 +417,10 @@ impl<I: Id> Replication<I> {
         self.election.state()
     }
 
+    pub(crate) fn warn_of_dropout(&mut self, promise_setting: Option<&str>) {
+        self.election.warn_of_dropout(promise_setting);
+    }
+
     /// Returns a reference to the underlying election.
     #[must_use]
     pub fn election(&self) -> &Election<I> {

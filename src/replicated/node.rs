@@ -101,12 +101,14 @@ impl<T: StateMachine> Replicated<T> {
     /// [`run`](Self::run).
     pub fn new(config: ReplicaConfig) -> Result<Self, ReplicaError> {
         let _span = service::span(config.service_name()).entered();
+        let promise_setting = config.name("promise");
         let parts = NodeParts::new(config)?;
         let cluster = parts.cluster().to_owned();
         let log = DiskLog::open(&parts.directory, parts.election.node_id(), &cluster);
         let log = log.map_err(|error| ReplicaError::Log(error.into()))?;
         let raft = Raft::new(parts.election.clone(), LogLimits::default(), log);
         let mut raft = raft.map_err(|error| ReplicaError::Log(error.into()))?;
+        raft.name_promise_setting(promise_setting);
         let (handle, applying) = raft.replicate();
         // A node that was restored from a backup has a state, and may found a cluster with it.
         if raft.log().last().index == 0 {

@@ -8,9 +8,10 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use crate::{files, read, root};
 
 /// The cores, and the modules that they use.
-const PURE: [&str; 10] = [
+const PURE: [&str; 11] = [
     "diagnostics::drop_log",
     "diagnostics::fault_log",
+    "diagnostics::lease_log",
     "diagnostics::no_leader",
     "diagnostics::notices",
     "diagnostics::outage_log",

@@ -5,7 +5,9 @@ mod handover;
 use std::time::Duration;
 
 use streamraft::Config;
-use streamraft::sim::{Builder, Cluster, Protocol};
+use streamraft::sim::{Builder, Cluster, Conditions, Protocol};
+use support::traces::listen;
+use tracing::Level;
 
 use crate::cluster::ms;
 use crate::register::world::World;
@@ -251,5 +253,47 @@ fn a_short_second_stall_restores_the_lease_that_a_long_first_one_called_for() {
         let before = service.holder();
         service.stall(Victim::Host, 6_500);
         assert_eq!(Some(service.await_lease()), before, "{name}");
+    }
+}
+
+#[test]
+fn only_a_successor_that_has_waited_for_an_extended_lease_says_so() {
+    type End = fn(&mut Cluster, &u64);
+    let power_loss: End = |cluster, id| cluster.lose_power(id).unwrap();
+    let crash: End = |cluster, id| cluster.crash(id).unwrap();
+    let proven_exit: End = |cluster, id| {
+        cluster.set_conditions(Conditions::good().no_proxies());
+        cluster.crash(id).unwrap();
+    };
+    let handover: End = |cluster, id| _ = cluster.ask(id, streamraft::Command::Resign).unwrap();
+    for (stall, end, lines) in [
+        (380, power_loss, 1),
+        (380, crash, 1),
+        (380, proven_exit, 0),
+        (380, handover, 0),
+        (0, power_loss, 0),
+    ] {
+        let (log, _guard) = listen(Level::WARN);
+        let nodes = Cluster::elections(1..=3).config(durations);
+        let mut service = PeerList(nodes.build(0).unwrap(), vec![1, 2, 3]);
+        service.run(2_000);
+        service.stall(Victim::Leader, stall);
+        service.run(1_000);
+        let (leader, _) = service.await_lease();
+        let lease = service
+            .0
+            .world()
+            .state(&leader)
+            .unwrap()
+            .lease_duration()
+            .unwrap();
+        end(&mut service.0, &leader);
+        service.run(9_000);
+        assert_ne!(service.await_lease().0, leader);
+        let line = format!(
+            "the failover has waited for a lease of {lease:?} instead of 500ms, because delays had extended it: `max_lease_duration`"
+        );
+        let counts = [log.count("the failover has waited"), log.count(&line)];
+        assert_eq!(counts, [lines; 2], "{:#?}", log.lines());
     }
 }

@@ -14,6 +14,7 @@ mod expiry;
 mod handovers;
 mod health;
 mod known_faults;
+mod lapses;
 mod lasting_causes;
 mod ledger;
 mod losses;

@@ -63,6 +63,8 @@ pub(crate) struct Features {
     pub(crate) heeds_notice: bool,
     /// A scheduled run gives up, with an error, when an outage is about to end its lease.
     pub(crate) runs_heed_notice: bool,
+    /// The allowances assume the default, so only a plan that is not judged may set it.
+    pub(crate) promise: Option<Duration>,
 }
 
 impl Features {

@@ -145,6 +145,7 @@ impl World {
             .address(network::address(pid))
             .service(network::address(pid))
             .drain_timeout(settings.drain_timeout);
+        let config = (self.plan.features.promise.into_iter()).fold(config, ReplicaConfig::promise);
         let register = self.register.another(self.plan.access, pid);
         let (listener, incoming) = network::listen();
         let dial = network::dialer(self, pid);

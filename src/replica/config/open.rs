@@ -178,7 +178,20 @@ impl ReplicaConfig {
             opened => opened?,
         };
         let config = config.cluster(&self.cluster).restore(saved);
-        let node = TinyRaft::new(tune(config)).map_err(|error| self.explain(error))?;
+        let durations = |it: &Config| {
+            (
+                it.get_lease_duration(),
+                it.get_election_timeout(),
+                it.get_leadership_timeout(),
+            )
+        };
+        let (untuned, config) = (durations(&config), tune(config));
+        // Durations that the program has tuned override the promise, so advice to change the promise would have no effect.
+        let obeys_promise = durations(&config) == untuned;
+        let mut node = TinyRaft::new(config).map_err(|error| self.explain(error))?;
+        if obeys_promise {
+            node.name_promise_setting(self.name("promise"));
+        }
         let mesh = self.mesh(&me, peers)?;
         let mesh = mesh.build().map_err(|error| match error {
             MeshBuildError::Bind { .. } if self.listen.is_some() => {

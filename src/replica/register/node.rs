@@ -2,6 +2,7 @@
 
 mod drain;
 mod drive;
+mod lapses;
 mod log;
 mod provisional;
 mod routing;

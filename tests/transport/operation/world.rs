@@ -61,6 +61,8 @@ type Packet = (u64, RaftMessage<u64>);
 pub(super) struct State {
     pub(super) max_delay_ms: u64,
     pub(super) loss_percent: u64,
+    /// The `lease_duration` of the nodes that start from now on, and their `election_timeout`.
+    pub(super) durations: Option<(Duration, Duration)>,
     pub(super) cut_off: BTreeSet<u64>,
     /// The longest save of each node's vote store.
     pub(super) save_ms: BTreeMap<u64, u64>,
@@ -131,6 +133,10 @@ impl World {
     pub(super) fn start(&self, me: u64, list: &[u64]) {
         let config = Config::with_id(me, list.to_vec()).unwrap_or(Config::join(me));
         let config = config.seed(self.below(u64::MAX)).first_term(1);
+        let config = match self.lock().durations {
+            Some((lease, timeout)) => config.lease_duration(lease).election_timeout(timeout),
+            None => config,
+        };
         let (sender, inbox) = mpsc::unbounded();
         let node = match self.kind {
             Kind::Votes => self.spawn_with_votes(config, inbox),

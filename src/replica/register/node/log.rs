@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use tracing::Span;
 
+use super::lapses::Lapses;
 use super::{Client, Election, RegisterNode, ReplicaId};
 use crate::diagnostics::drop_log::{DropLog, Dropped};
 use crate::diagnostics::no_leader::NoLeader;
@@ -83,6 +84,7 @@ pub(super) struct NodeLog {
     /// The end of the lease at the last poll.
     lease: Option<Instant>,
     late_removal: Option<LateRemoval>,
+    pub(super) lapses: Lapses,
     /// The last failover that was checked for a warning.
     failover_at: Option<Instant>,
     /// The last token whose handover was logged, because this replica had lost the register.
@@ -122,6 +124,7 @@ impl RegisterNode {
         self.warn_of_outage();
         self.warn_of_lost_register();
         self.warn_of_late_removal();
+        self.warn_of_dropout();
         self.warn_of_failover();
         self.warn_of_deletion();
         self.warn_if_nobody_is_fit();
@@ -194,6 +197,7 @@ impl RegisterNode {
                 false => "; this replica is stopping, so it leaves the job to the next one",
             };
             tracing::warn!("this replica has taken over from {leader}, which {cause}{only}");
+            self.explain_failover(at, leader.clone());
         }
     }
 
@@ -268,6 +272,11 @@ impl RegisterNode {
                 expired_at,
                 promise: election.promise(),
             });
+            if self.log.late_removal.is_some() {
+                self.log
+                    .lapses
+                    .on_expiry(expired_at, election.promise(), &self.settings);
+            }
         }
         if self.client.is_failing() {
             let removal = self.log.late_removal.take();
@@ -290,6 +299,7 @@ impl RegisterNode {
         let Some(removal) = removal.filter(|it| !is_listed(&it.standby)) else {
             return;
         };
+        self.log.lapses.dismiss();
         if self.log.peer_faults.take(time).is_err() {
             return;
         }

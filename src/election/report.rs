@@ -96,6 +96,12 @@ impl<I: Id> Election<I> {
         }
     }
 
+    /// Whether the settings allow this node to lead.
+    #[cfg(feature = "sim")]
+    pub(crate) fn can_lead(&self) -> bool {
+        self.settings.can_lead
+    }
+
     /// Whether this node was elected and has not stepped down.
     pub(crate) fn leads(&self) -> bool {
         matches!(self.role, Role::Leader(_))

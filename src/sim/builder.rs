@@ -41,6 +41,8 @@ pub struct Builder<P: Protocol> {
     pub(super) faults: Faults,
     /// Random runs can lose all disks, because the nodes store nothing but votes.
     pub(super) only_votes: bool,
+    /// Whether a leader with these durations must leave a host that degrades. Only then do random runs have such hosts.
+    pub(super) leaves_slow_hosts: fn(&Timing) -> bool,
     invariants: Vec<Rc<NewInvariant<P>>>,
     pub(super) input: Rc<Input<P>>,
     pub(super) last_input: Rc<Input<P>>,
@@ -87,6 +89,7 @@ impl<I: Id> Cluster<Election<I>> {
             only_votes: true,
             ..builder.inputs(random_command).last_inputs(last_voters)
         }
+        .slow_hosts(Timing::can_grow)
     }
 }
 
@@ -118,6 +121,7 @@ impl<P: Protocol> Cluster<P> {
             conditions: Conditions::good(),
             faults: Faults::all(),
             only_votes: false,
+            leaves_slow_hosts: |_| false,
             invariants: Vec::new(),
             input: Rc::new(|_, _| None),
             last_input: Rc::new(|_, _| None),
@@ -250,6 +254,12 @@ impl<P: Protocol> Builder<P> {
 }
 
 impl<P: Protocol> Builder<P> {
+    /// Lets hosts degrade in random runs, if the durations meet this condition.
+    pub(super) fn slow_hosts(mut self, condition: fn(&Timing) -> bool) -> Self {
+        self.leaves_slow_hosts = condition;
+        self
+    }
+
     /// All nodes, sorted.
     pub(super) fn ids(&self) -> Vec<P::Id> {
         let all = [&self.voters, &self.joiners, &self.spares];

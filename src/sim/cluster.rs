@@ -97,6 +97,7 @@ impl<P: Protocol> Cluster<P> {
                 nodes,
                 conditions: builder.conditions,
                 calm_since: builder.conditions.is_calm(&timing).then_some(0),
+                slow_host: None,
                 timing,
                 summary: Summary::default(),
             },
@@ -207,6 +208,16 @@ impl<P: Protocol> Cluster<P> {
         } else {
             summary.stranded += 1;
         }
+    }
+
+    /// Records that a host begins to degrade.
+    pub(super) fn count_slow_host(&mut self, id: &P::Id) {
+        self.record("degrade", format_args!("the host of {id:?} degrades"));
+    }
+
+    /// Tells the invariants which host is degrading, and how many long stalls it has had.
+    pub(super) fn set_slow_host(&mut self, slow_host: Option<(P::Id, u32)>) {
+        self.world.slow_host = slow_host;
     }
 
     /// Records a fault or an input for the summary and the report.

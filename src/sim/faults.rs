@@ -82,6 +82,8 @@ impl Faults {
     }
 
     /// Adds process pauses. Some pauses also cut all links from the node.
+    ///
+    /// If the lease can grow, some runs of the built-in clusters also have a host that degrades: its pauses keep getting longer.
     #[must_use]
     pub const fn pauses(mut self) -> Self {
         self.pauses = true;

@@ -31,6 +31,7 @@ mod reads_see_all;
 mod runs_kept;
 mod settles;
 pub(super) mod shares_settle;
+pub(super) mod slow_host_left;
 mod terms_grow;
 mod tokens_used_once;
 mod withholds;
@@ -213,6 +214,7 @@ pub(super) fn of_elections<P: Protocol>() -> Vec<Box<dyn Invariant<P>>> {
         Box::new(leader_stays::LeaderStays::default()),
         Box::new(leader_steps_down::invariant()),
         Box::new(settles::invariant()),
+        Box::new(slow_host_left::invariant()),
     ]
 }
 

@@ -1,6 +1,7 @@
 //! A random run: from its seed to its summary, or to the report of what broke.
 
 mod shrink;
+mod slow_host;
 mod steps;
 
 use std::time::Duration;

@@ -345,6 +345,10 @@ impl<I: Id> Cluster<Election<I>> {
             false => Duration::ZERO,
         };
         let is_editable = all.iter().all(|it| it.lifetime == lifetime);
+        // With shares, the promise stays short.
+        let can_move = all
+            .iter()
+            .all(|it| it.shares == 0 && it.can_lead && it.members > 0);
         let drift = all.iter().map(|it| it.clock_drift).min().unwrap_or(0);
         let id = register.clone();
         let (first, is_shared) = (machines.iter().min().cloned(), machines.len() > 1);
@@ -386,6 +390,7 @@ impl<I: Id> Cluster<Election<I>> {
         let faults = Faults::none().steps(20, 200).crashes().cuts().pauses();
         Cluster::of(machines, start)
             .joiners([register])
+            .slow_hosts(if can_move { |_| true } else { |_| false })
             .config(move |config| {
                 let config = config
                     .election_timeout(promise)

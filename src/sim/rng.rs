@@ -28,6 +28,7 @@ pub(super) enum Purpose {
     LogLimits = 9,
     #[cfg(feature = "raft")]
     LogClients = 10,
+    SlowHost = 11,
 }
 
 impl Rng {

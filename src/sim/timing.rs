@@ -67,6 +67,10 @@ impl Timing {
         (ppm - 1).max(0)
     }
 
+    pub(super) fn can_grow(&self) -> bool {
+        !self.extra.is_zero()
+    }
+
     /// The time of two whole campaigns. A cluster without faults for that long must not lose its leader.
     pub(super) fn two_campaigns(&self) -> Duration {
         (self.election_timeout + self.random_timeout) * 2

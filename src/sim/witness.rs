@@ -10,6 +10,7 @@ use super::election::random_command;
 use super::faults::Faults;
 use super::protocol::{Boot, Output, Protocol};
 use super::register::{self, Operation};
+use super::timing::Timing;
 use crate::config::ConfigError;
 use crate::election::Election;
 use crate::types::id::Id;
@@ -264,6 +265,7 @@ impl<I: Id> Cluster<Election<I>> {
         let faults = Faults::none().crashes().cuts().pauses().stalls();
         Cluster::of(voters, move |boot| Node::new(boot, &id))
             .joiners([witness])
+            .slow_hosts(Timing::can_grow)
             .inputs(|rng, ids| {
                 // The voters stay as they are.
                 let command = random_command(rng, ids)?;

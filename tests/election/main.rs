@@ -18,6 +18,7 @@ mod one;
 mod receive;
 mod register;
 mod sim;
+mod slow_hosts;
 mod stalls;
 mod votes;
 mod witness;

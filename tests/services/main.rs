@@ -30,6 +30,7 @@ mod rules;
 mod scenarios;
 mod schedules;
 mod script;
+mod slow_host;
 mod timeline;
 mod verdict;
 mod warnings;

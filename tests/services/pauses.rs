@@ -49,6 +49,7 @@ impl Judge<'_> {
         found.extend(self.find_missing_standby());
         found.extend(self.find_stuck_handovers());
         found.extend(self.find_kept_share());
+        found.extend(self.find_kept_slow_host());
         found.extend(self.find_restart_loop());
         found
     }

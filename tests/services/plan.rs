@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::consumer::{self, Consumer};
 use crate::register::{Access, Outage};
-use crate::{common_causes, lasting_causes};
+use crate::{common_causes, lasting_causes, slow_host};
 
 /// The keys of the service. Slow work of the shares affects only the share of key 0.
 pub(crate) const KEYS: u8 = 8;
@@ -109,6 +109,8 @@ pub(crate) enum Target {
     Leader,
     /// A process that is stopping, or else the leader.
     Stopping,
+    /// The leader at the first fault, and the same process from then on.
+    SlowHost,
     /// An index into the running processes, modulo their number.
     Any(usize),
 }
@@ -181,7 +183,7 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn random(seed: u64) -> Self {
-        consumer::add(Self::with_lasting_causes(seed))
+        slow_host::add(consumer::add(Self::with_lasting_causes(seed)))
     }
 
     pub(crate) fn with_lasting_causes(seed: u64) -> Self {

@@ -37,7 +37,7 @@ impl Timeline {
     }
 
     /// A replica is unfit to lead while its health check fails, and after three failures of a job in a row (`jobs.md`).
-    fn times_unfit(&self, process: Pid) -> Vec<Span> {
+    pub(crate) fn times_unfit(&self, process: Pid) -> Vec<Span> {
         let mut unfit = self.lives[&process].unfit.clone();
         for failures in self.job_failures(process) {
             let series = failures.chunk_by(|last, next| *next < *last + FAILURE_MEMORY);

@@ -42,6 +42,7 @@ pub(crate) enum Quality {
     SlowExit,
     StuckHandover,
     KeptShare,
+    KeptSlowHost,
     RestartLoop,
     NeedlessWarning,
     /// The leader has warned that no replica is fit, although one was.

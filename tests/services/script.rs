@@ -135,6 +135,17 @@ fn pick(world: &World, target: Target) -> Option<Rc<Process>> {
                 .find(|it| it.stop.borrow().is_none());
             return stopping.or_else(|| pick(world, Target::Leader));
         }
+        Target::SlowHost => {
+            let first = world
+                .ledger
+                .timeline()
+                .faults
+                .first()
+                .and_then(|it| it.victim);
+            return first
+                .map(|it| world.process(it))
+                .or_else(|| pick(world, Target::Leader));
+        }
         Target::Leader => running.iter().position(|it| it.leadership.is_leader()),
         Target::Any(index) => index.checked_rem(running.len()),
     };

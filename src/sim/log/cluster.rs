@@ -7,6 +7,7 @@ use crate::sim::cluster::Cluster;
 use crate::sim::election::{last_voters, random_command};
 use crate::sim::protocol::Boot;
 use crate::sim::rng::{Purpose, Rng};
+use crate::sim::timing::Timing;
 use crate::types::id::Id;
 
 /// Limits so small that runs reach all of them. They differ at every start.
@@ -47,6 +48,7 @@ impl<I: Id> Cluster<LogNode<I>> {
             node.map(|node| node.with_clients([proposals, reads, snapshots]))
         };
         Self::of(voters, start)
+            .slow_hosts(Timing::can_grow)
             .inputs(random_input)
             .last_inputs(|rng, ids| Some(LogInput::All(last_voters(rng, ids)?, 1_000)))
     }

@@ -100,6 +100,7 @@ pub(super) fn draw<P: Protocol>(builder: &Builder<P>, seed: u64) -> Steps<P> {
             first.after = wait;
         }
     }
+    super::slow_host::insert(builder, seed, &mut draw.steps);
     draw.steps
 }
 
@@ -147,7 +148,7 @@ impl<P: Protocol> Draw<'_, P> {
     /// The kinds of faults to draw from. Some occur several times, others not at all.
     fn mixture(&mut self) -> Vec<Kind<Self>> {
         let faults = self.builder.faults;
-        let varies = !self.timing.extra.is_zero();
+        let varies = self.timing.can_grow();
         let kinds: [(Kind<Self>, bool); _] = [
             (Self::crash, faults.crashes),
             (Self::lose_disk, faults.lost_disks),

@@ -199,6 +199,7 @@ impl<I: Id> Replica<I> {
         let leader = election.leader().or(election.leads().then_some(&self.me));
         state.leader = leader.map(|(id, _)| id.clone());
         state.lease = election.lease().map(|(_, end)| end);
+        state.lease_ms = u32::try_from(election.promise().as_millis()).unwrap_or(u32::MAX);
         state.hard_state.term = election.token();
         for (number, token, _, is_ending) in election.shares() {
             if self.is_broken() {

@@ -44,6 +44,7 @@ part elections shared 'elections under random faults' "${core[@]}" tests/electio
 part_elections() {
   with_seeds 500 1000000 run --test election -- invariants::random --nocapture
   with_seeds 500 100000 run --test election -- founding::random --nocapture
+  with_seeds 60 5000 run --test election -- slow_hosts:: --nocapture
   with_seeds 500 100000 run --test election -- witness::random --nocapture
   with_seeds 2000 100000 run --test election -- judge:: --nocapture
   with_seeds 2000 1000000 run --test election -- pairs::a_sample --nocapture

@@ -119,10 +119,12 @@ impl Driver {
 }
 
 /// Drives a node with two `forward`s, and passes these commands to its handle. `save` sees each state before the messages that follow it.
+/// The node is not polled during `stalls`.
 pub(super) fn with_handle<K: Kind>(
     node: K::Node,
     transport: AnyTransport<K>,
     mut commands: mpsc::UnboundedReceiver<Command<u64>>,
+    mut stalls: impl Stream<Item = Duration> + Send + Unpin + 'static,
     save: impl Fn(&State<K>) + Send + 'static,
 ) -> Running {
     let (stop, signal) = oneshot::channel();
@@ -142,7 +144,16 @@ pub(super) fn with_handle<K: Kind>(
         }
     });
     let both = future::try_join(outputs.forward(to_peers), from_peers.forward(to_node));
-    let both = both.map(|result| result.map(|_| None).unwrap());
+    let both = async move {
+        let mut both = pin!(both);
+        loop {
+            tokio::select! {
+                biased;
+                Some(stall) = stalls.next() => sleep(stall).await,
+                result = &mut both => return result.map(|_| None).unwrap(),
+            }
+        }
+    };
     Running {
         task: tokio::spawn(both.in_current_span()),
         token: watch::channel(None).1,

@@ -164,7 +164,13 @@ impl<I: Id> Member<I> {
         let (view, (commands, received)) = (K::leadership(&mut node), mpsc::unbounded());
         let running = match driver {
             Some(driver) => driver.start::<K>(node, transport, NEVER),
-            None => with_handle::<K>(node, transport, received, |_| {}),
+            None => with_handle::<K>(
+                node,
+                transport,
+                received,
+                futures::stream::pending(),
+                |_| {},
+            ),
         };
         Self {
             view,

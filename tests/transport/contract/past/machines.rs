@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures::channel::mpsc;
 use futures::prelude::*;
@@ -146,6 +147,7 @@ impl Restartable for WithRegister {
 pub(super) struct Process {
     pub(super) running: Running,
     pub(super) commands: mpsc::UnboundedSender<Command<u64>>,
+    pub(super) stalls: mpsc::UnboundedSender<Duration>,
     pub(super) jobs: JoinSet<()>,
 }
 
@@ -210,10 +212,12 @@ impl<K: Restartable> Machines for Rack<K> {
             }
         }
         let (commands, received) = mpsc::unbounded();
+        let (stalls, due) = mpsc::unbounded();
         let save = move |state: &State<K>| K::save(&disk, state);
         Process {
-            running: with_handle::<K>(opened, transport, received, save),
+            running: with_handle::<K>(opened, transport, received, due, save),
             commands,
+            stalls,
             jobs,
         }
     }

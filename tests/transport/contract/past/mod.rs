@@ -25,7 +25,7 @@ use tracing::Level;
 
 use super::run;
 use ledger::IDLE_TIMEOUT;
-use plan::{Layout, Plan, Probe, Trouble};
+use plan::{Episode, Layout, Plan, Probe, Trouble};
 use probes::Verdict;
 use world::World;
 
@@ -191,6 +191,42 @@ fn work_resumes_after_a_common_outage_although_its_connections_are_stale() {
     check_seeds([cheapest_seed(|plan| {
         has_outage(plan) && is_stale(plan) && plan.attempt.is_zero()
     })]);
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_job_leaves_a_degrading_host_after_a_past() {
+    let layouts = [
+        Layout::TinyRaft,
+        Layout::Witness,
+        Layout::RaftWithTieBreaker,
+        Layout::Register,
+    ];
+    check_seeds(layouts.map(|layout| {
+        cheapest_seed(|plan| (plan.probe, plan.layout) == (Probe::SlowHost, layout))
+    }));
+}
+
+#[test]
+#[ignore = "second level: `tests/long` runs it"]
+fn a_preferred_node_returns_after_its_host_has_recovered() {
+    for layout in [Layout::TinyRaft, Layout::Register] {
+        let seed =
+            cheapest_seed(|plan| (plan.probe, plan.layout) == (Probe::PreferredReturns, layout));
+        let episode = Episode {
+            troubles: vec![Trouble::SlowHost],
+            length: MINUTE / 2,
+            gap: 20 * SECOND,
+        };
+        let plan = Plan {
+            heartbeat_interval: SECOND / 10,
+            past: vec![episode],
+            ..Plan::random(seed)
+        };
+        let (verdict, history) = simulate(&plan, Level::INFO);
+        let has_left = history.iter().any(|line| line.contains("keeps stalling"));
+        assert!(verdict.is_ok() && has_left, "{verdict:?}: {history:#?}");
+    }
 }
 
 #[test]

@@ -66,9 +66,11 @@ pub(super) enum Probe {
     ErrorInOutage,
     FaultsAreLogged,
     DeletionIsLogged,
+    SlowHost,
 }
 
 impl Probe {
+    /// The probes that consecutive seeds go through. [`SlowHost`](Self::SlowHost) replaces some of them.
     pub(super) const ALL: [Self; 12] = [
         Self::FailingJob,
         Self::UnfitLeader,
@@ -102,7 +104,9 @@ impl Probe {
             // These probes measure the recovery itself.
             Self::PreferredReturns | Self::PreferredRestarts | Self::SharesEvenOut => &[0],
             // The last slow attempt has failed, its node is fit again, and an extended promise has shrunk.
-            Self::Crash | Self::Stop | Self::Removal | Self::ErrorInOutage => &[200, 300],
+            Self::Crash | Self::Stop | Self::Removal | Self::ErrorInOutage | Self::SlowHost => {
+                &[200, 300]
+            }
             Self::FaultsAreLogged | Self::DeletionIsLogged => &[3_600],
         }
     }
@@ -130,6 +134,8 @@ pub(super) enum Trouble {
     Restarts(Duration),
     RegisterRefuses(Vec<usize>),
     RegisterHangs(Vec<usize>),
+    /// The leader's host degrades.
+    SlowHost,
 }
 
 impl Trouble {
@@ -142,7 +148,7 @@ impl Trouble {
                 nodes.contains(&node) && !(0..candidates).all(|it| nodes.contains(&it))
             }
             Self::FlappingChecks(nodes, _) => nodes.contains(&node),
-            Self::Restarts(_) => true,
+            Self::Restarts(_) | Self::SlowHost => true,
             _ => false,
         }
     }
@@ -278,7 +284,36 @@ impl Plan {
             // It is a known limit that slower failures move no share.
             plan.attempt = plan.attempt.min(30 * SECOND);
         }
+        plan.add_slow_host(dice);
         plan
+    }
+
+    /// In one seed of 13, a host degrades in the past, and in another one as the probe. These are the last choices, so no other depends on them.
+    fn add_slow_host(&mut self, dice: &mut Dice) {
+        match self.seed % 13 {
+            5 => {
+                let episode = Episode {
+                    troubles: vec![Trouble::SlowHost],
+                    length: dice.seconds(&[10, 30, 150]),
+                    gap: dice.seconds(&[0, 20]),
+                };
+                let at = dice.0.random_range(0..=self.past.len());
+                self.past.insert(at, episode);
+            }
+            // Groups and shares stay on such a host.
+            10 if !matches!(self.layout, Layout::Groups | Layout::Shares) => {
+                self.probe = Probe::SlowHost;
+                (self.calm, self.outage) = (dice.seconds(self.probe.calm()), Duration::ZERO);
+            }
+            _ => return,
+        }
+        // A lease with custom durations does not grow.
+        self.heartbeat_interval = SECOND / 10;
+    }
+
+    pub(super) fn had_slow_host(&self) -> bool {
+        let mut troubles = self.past.iter().flat_map(|it| &it.troubles);
+        troubles.any(|it| matches!(it, Trouble::SlowHost))
     }
 
     fn random_episode(&self, dice: &mut Dice) -> Episode {

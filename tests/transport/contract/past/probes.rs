@@ -1,5 +1,6 @@
 //! What must follow each probe, and the bounds that the guide states for it.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::{Either, select};
@@ -19,6 +20,12 @@ const MOVE: Duration = Duration::from_secs(150);
 
 /// The longest wait before a handover to a node whose earlier leaderships have failed.
 const MAX_BACKOFF: Duration = Duration::from_secs(1_024);
+
+/// The stalls of a degrading host add up to a handover within this time.
+const DEGRADATION: Duration = Duration::from_secs(25);
+
+/// How long after its last stall a node that has handed over claims its priority again.
+const HOST_RECOVERY: Duration = Duration::from_secs(180);
 
 /// "A few round trips", of the network and the register.
 const ROUND_TRIPS: Duration = Duration::from_millis(150);
@@ -64,6 +71,7 @@ impl World {
             Probe::ErrorInOutage => self.error_in_outage().await,
             Probe::FaultsAreLogged => self.faults_are_logged().await,
             Probe::DeletionIsLogged => self.deletion_is_logged().await,
+            Probe::SlowHost => self.slow_host(leader, calm_since).await,
         }
     }
 
@@ -147,6 +155,23 @@ impl World {
         self.expect("another node leads", limit, has_moved).await
     }
 
+    /// The job leaves a degrading host, and does not return while the stalls last, even if that node is preferred.
+    async fn slow_host(&self, leader: usize, calm_since: Instant) -> Verdict {
+        let limit = DEGRADATION + self.backoff(leader, calm_since);
+        let is_over = Cell::new(false);
+        let leaves = async {
+            let mut verdict = self.moves(&[Job::Leader], leader, limit).await;
+            if verdict.is_ok() && self.until(MINUTE, || self.leader() == Some(leader)).await {
+                verdict = Err(format!("the job has returned to node {leader}"));
+            }
+            is_over.set(true);
+            verdict
+        };
+        future::join(leaves, self.degrade(leader, || is_over.get()))
+            .await
+            .0
+    }
+
     async fn crash_leader(&self, leader: usize) -> Verdict {
         self.crash(leader);
         let job = self.plan.promise() + ROUND_TRIPS;
@@ -191,7 +216,8 @@ impl World {
         let mut troubles = self.plan.past.iter().flat_map(|it| &it.troubles);
         let is_blamed = troubles.any(|it| it.singles_out(preferred, self.plan.candidates()));
         let may_wait = self.plan.layout.has_voters() && (is_blamed || self.losses(preferred) > 0);
-        self.plan.attempt + MOVE + MAX_BACKOFF * u32::from(may_wait)
+        let recovery = HOST_RECOVERY * u32::from(self.plan.had_slow_host());
+        self.plan.attempt + MOVE + recovery + MAX_BACKOFF * u32::from(may_wait)
     }
 
     /// After an hour as the leader, a node's past no longer counts.

@@ -59,6 +59,10 @@ impl World {
                     sleep_until(end.min(Instant::now() + *pause)).await;
                 }
             }
+            Trouble::SlowHost => {
+                let node = self.leader().unwrap_or(0);
+                self.degrade(node, || Instant::now() >= end).await;
+            }
             Trouble::RegisterRefuses(_) | Trouble::RegisterHangs(_) => sleep_until(end).await,
         }
         self.set_register(without_register, Fault::None);
@@ -82,6 +86,16 @@ impl World {
         for job in jobs.iter().cycle() {
             self.ledger.entries().errors.insert(*job);
             sleep(90 * SECOND / jobs.len() as u32).await;
+        }
+    }
+
+    /// Stalls a node again and again. The first stall extends its lease without expiring it, and each later one is a little longer.
+    pub(super) async fn degrade(&self, node: usize, is_over: impl Fn() -> bool) {
+        let mut stall = SECOND / 3;
+        while !is_over() {
+            self.stall(node, stall).await;
+            sleep(2 * SECOND).await;
+            stall = (stall * 13 / 10).min(5 * SECOND);
         }
     }
 

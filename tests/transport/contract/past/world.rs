@@ -98,6 +98,14 @@ impl World {
         }
     }
 
+    /// Keeps the node from being polled, and returns when it runs again.
+    pub(super) async fn stall(&self, node: usize, time: Duration) {
+        (self.ledger).note(format_args!("node {node} stalls for {time:?}"));
+        let stalls = self.processes.borrow()[&node].stalls.clone();
+        stalls.unbounded_send(time).unwrap();
+        sleep(time).await;
+    }
+
     /// Stops the node gracefully, and waits until it has exited.
     pub(super) async fn stop(&self, node: usize) {
         self.ledger.note(format_args!("node {node} is stopped"));

@@ -72,7 +72,10 @@ impl<I: Id> Election<I> {
         let now = self.timestamp(now);
         self.check_quorum(now);
         match why {
-            LeaseEnd::Expired => self.give_up_lease(),
+            LeaseEnd::Expired => {
+                self.note_expiry(now);
+                self.give_up_lease();
+            }
             LeaseEnd::Spent => self.replace_lease(now),
         }
     }
@@ -91,6 +94,12 @@ impl<I: Id> Election<I> {
         if let Some(known) = known.filter(|known| known.position < position) {
             self.update_position(index, position, known.priority);
         }
+    }
+
+    /// Whether the settings allow this node to lead.
+    #[cfg(feature = "sim")]
+    pub(crate) fn can_lead(&self) -> bool {
+        self.settings.can_lead
     }
 
     /// Whether this node was elected and has not stepped down.

@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::consumer::{self, Consumer};
 use crate::register::{Access, Outage};
-use crate::{common_causes, lasting_causes};
+use crate::{common_causes, lasting_causes, slow_host};
 
 /// The keys of the service. Slow work of the shares affects only the share of key 0.
 pub(crate) const KEYS: u8 = 8;
@@ -63,6 +63,8 @@ pub(crate) struct Features {
     pub(crate) heeds_notice: bool,
     /// A scheduled run gives up, with an error, when an outage is about to end its lease.
     pub(crate) runs_heed_notice: bool,
+    /// The allowances assume the default, so only a plan that is not judged may set it.
+    pub(crate) promise: Option<Duration>,
 }
 
 impl Features {
@@ -107,6 +109,8 @@ pub(crate) enum Target {
     Leader,
     /// A process that is stopping, or else the leader.
     Stopping,
+    /// The leader at the first fault, and the same process from then on.
+    SlowHost,
     /// An index into the running processes, modulo their number.
     Any(usize),
 }
@@ -179,7 +183,7 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn random(seed: u64) -> Self {
-        consumer::add(Self::with_lasting_causes(seed))
+        slow_host::add(consumer::add(Self::with_lasting_causes(seed)))
     }
 
     pub(crate) fn with_lasting_causes(seed: u64) -> Self {

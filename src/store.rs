@@ -70,6 +70,9 @@ use crate::types::state::HardState;
 /// - **After `Ready(Err)`**, it is unknown whether the state was saved. [`Durable`] does not call the store again after
 ///   an error, so a store that wants to retry must do so before it returns `Ready`. While it retries, the node sends
 ///   nothing that depends on the unsaved state, and a leader's lease expires on its own.
+///
+/// In a test with a paused clock, a store that saves on its own thread races that clock, so seconds pass during a save, and the node
+/// warns of a slow disk. Use [`MemoryStore`] or `tokio::task::spawn_blocking` there.
 pub trait VoteStore<I = NodeId> {
     /// The error returned when a state cannot be saved.
     type Error;

@@ -84,7 +84,7 @@ impl Dropout {
         let gap = self.gap.as_millis();
         tracing::warn!(
             ?node,
-            "the lease has expired again, after {gap}ms without an answer from the other nodes: check the network for dropouts, {remedy}"
+            "the lease has expired again, after {gap}ms without an answer from the other nodes: unless they have restarted, check the network for dropouts, {remedy}"
         );
     }
 }

@@ -348,7 +348,7 @@ mod tests {
             history.on_own_state(is_fit, false);
             history.is_due(now + *wait, TIMEOUT)
         };
-        (0..10_000).find(is_due).expect("every backoff ends")
+        (0..10_000).find(is_due).unwrap()
     }
 
     fn assert_waits(cases: &[(&[&[Event]], Nanos)]) {

@@ -70,7 +70,8 @@ impl<I: Id> Election<I> {
         let long_lease = lapses.long_lease.take().filter(|_| leads);
         if let Some(lease) = long_lease.filter(|_| self.allow_warning(now).is_some()) {
             let [lease, configured] = [lease, self.settings.lease()].map(Duration::from_nanos);
-            let limit = "`max_lease_duration` limits that wait";
+            let limit =
+                "`max_lease_duration` limits that wait, but longer stalls then end the lease";
             warn_of_long_wait(&self.settings.me, lease, configured, limit);
         }
     }
@@ -102,15 +103,21 @@ impl<I: Id> Election<I> {
             usable: settings.sure_millisecond as f64 / MILLISECOND as f64,
         };
         let timeout = settings.election_timeout.min(settings.leadership_timeout);
+        let max_lease = Duration::from_nanos(settings.lease().saturating_add(settings.max_extra));
         let change = dropout.promise(Duration::MAX).map(|promise| {
             let millis = promise.as_millis();
+            // A lease with a custom duration grows only if its limit is set too.
+            let limit = match promise < max_lease && settings.max_extra > 0 {
+                true => format!(" with `max_lease_duration` at {}ms", max_lease.as_millis()),
+                false => String::new(),
+            };
             match promise_setting {
                 Some(name) => format!("{name}={millis}ms"),
                 None if promise <= Duration::from_nanos(timeout) => {
-                    format!("`lease_duration` to {millis}ms")
+                    format!("`lease_duration` to {millis}ms{limit}")
                 }
                 None => format!(
-                    "`lease_duration` to {millis}ms, and `election_timeout` and `leadership_timeout` to at least that"
+                    "`lease_duration` to {millis}ms{limit}, and `election_timeout` and `leadership_timeout` to at least {millis}ms"
                 ),
             }
         });

@@ -167,7 +167,7 @@ mod tests {
     fn voter(flaws: &[&str]) -> Profile {
         let mut profile = BEST;
         for name in flaws {
-            let (_, flaw) = FLAWS.iter().find(|it| it.0 == *name).expect("a known flaw");
+            let (_, flaw) = FLAWS.iter().find(|it| it.0 == *name).unwrap();
             flaw(&mut profile);
         }
         profile

@@ -89,7 +89,7 @@ impl<I: Id> Cluster<Election<I>> {
             only_votes: true,
             ..builder.inputs(random_command).last_inputs(last_voters)
         }
-        .slow_hosts(Timing::can_grow)
+        .slow_hosts(Timing::leaves_slow_hosts)
     }
 }
 

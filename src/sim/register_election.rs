@@ -16,6 +16,7 @@ use super::builder::Builder;
 use super::cluster::Cluster;
 use super::election::random_command;
 use super::faults::Faults;
+use super::invariant::slow_host_left::MAX_DRAIN_LEASES;
 use super::invariant::{
     Event, Invariant, RunsKept, leader_registered, leader_settles, one_owner, outputs_bounded,
     shares_settle,
@@ -346,9 +347,10 @@ impl<I: Id> Cluster<Election<I>> {
         };
         let is_editable = all.iter().all(|it| it.lifetime == lifetime);
         // With shares, the promise stays short.
-        let can_move = all
-            .iter()
-            .all(|it| it.shares == 0 && it.can_lead && it.members > 0);
+        let can_move = all.iter().all(|it| {
+            let drains_soon = it.drain_timeout <= it.promise.saturating_mul(MAX_DRAIN_LEASES);
+            it.shares == 0 && it.can_lead && it.members > 0 && drains_soon
+        });
         let drift = all.iter().map(|it| it.clock_drift).min().unwrap_or(0);
         let id = register.clone();
         let (first, is_shared) = (machines.iter().min().cloned(), machines.len() > 1);

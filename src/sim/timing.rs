@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::invariant::slow_host_left::MAX_DRAIN_LEASES;
 use crate::config::Config;
 use crate::types::id::Id;
 
@@ -22,6 +23,7 @@ pub(super) struct Timing {
     /// By how much the lease, and the timeouts with it, may grow.
     pub(super) extra: Duration,
     random_timeout: Duration,
+    drain_timeout: Duration,
     max_clock_drift: f64,
 }
 
@@ -36,6 +38,7 @@ impl Timing {
                 .get_max_lease_duration()
                 .saturating_sub(config.get_lease_duration()),
             random_timeout: config.get_random_timeout(),
+            drain_timeout: config.get_drain_timeout(),
             max_clock_drift: config.get_max_clock_drift(),
         }
     }
@@ -50,6 +53,7 @@ impl Timing {
             lease_duration: self.lease_duration.max(other.lease_duration),
             extra: self.extra.max(other.extra),
             random_timeout: self.random_timeout.max(other.random_timeout),
+            drain_timeout: self.drain_timeout.max(other.drain_timeout),
             max_clock_drift: self.max_clock_drift.min(other.max_clock_drift),
         }
     }
@@ -69,6 +73,12 @@ impl Timing {
 
     pub(super) fn can_grow(&self) -> bool {
         !self.extra.is_zero()
+    }
+
+    /// Whether a leader leaves a degrading host soon enough for the invariant.
+    pub(super) fn leaves_slow_hosts(&self) -> bool {
+        self.can_grow()
+            && self.drain_timeout <= self.lease_duration.saturating_mul(MAX_DRAIN_LEASES)
     }
 
     /// The time of two whole campaigns. A cluster without faults for that long must not lose its leader.

@@ -265,7 +265,7 @@ impl<I: Id> Cluster<Election<I>> {
         let faults = Faults::none().crashes().cuts().pauses().stalls();
         Cluster::of(voters, move |boot| Node::new(boot, &id))
             .joiners([witness])
-            .slow_hosts(Timing::can_grow)
+            .slow_hosts(Timing::leaves_slow_hosts)
             .inputs(|rng, ids| {
                 // The voters stay as they are.
                 let command = random_command(rng, ids)?;

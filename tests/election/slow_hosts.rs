@@ -51,7 +51,7 @@ impl<P: Protocol<Id = u64>> Invariant<P> for Handovers {
     }
 }
 
-/// Each run has one pause beside its degrading host, if any. Without commands, only the stalls can cause a handover.
+/// Each run has one pause or crash beside its degrading host, if any. Without commands, only the stalls can cause a handover.
 fn check<P: Protocol<Id = u64>>(what: &str, few: u64, cluster: impl Fn(u64) -> Builder<P> + Sync) {
     let run = |seed| {
         let is_seen = Rc::new(Cell::new(false));
@@ -61,7 +61,7 @@ fn check<P: Protocol<Id = u64>>(what: &str, few: u64, cluster: impl Fn(u64) -> B
             configured: None,
             is_seen: Rc::clone(&shared),
         });
-        let cluster = cluster.faults(Faults::none().pauses().steps(1, 1));
+        let cluster = cluster.faults(Faults::none().pauses().crashes().steps(1, 1));
         let summary = cluster.last_inputs(|_, _| None).run(seed).unwrap();
         let has_degraded = summary.faults.contains_key("degrade");
         [true, has_degraded, has_degraded && is_seen.get()].map(u64::from)
@@ -100,4 +100,35 @@ fn random_runs_move_the_work_off_a_degrading_host_with_a_register() {
             ..Settings::default()
         })
     });
+}
+
+/// A simulated leader would keep its lease for the whole drain, which is no fault of the election.
+#[test]
+fn no_host_degrades_if_the_drain_would_outlast_its_stalls() {
+    let faults = Faults::none().pauses().crashes().steps(1, 1);
+    let peers = Cluster::elections(1..=3).config(|it| adaptive(it).drain_timeout(LEASE * 40));
+    let replicas = Cluster::register_elections(1..=3, 9, |_| Settings {
+        promise: LEASE,
+        lifetime: LEASE * 32,
+        drain_timeout: LEASE * 40,
+        ..Settings::default()
+    });
+    let (peers, replicas) = (peers.faults(faults), replicas.faults(faults));
+    for seed in 0..12 {
+        for summary in [peers.run(seed).unwrap(), replicas.run(seed).unwrap()] {
+            assert!(!summary.faults.contains_key("degrade"));
+        }
+    }
+}
+
+#[test]
+fn a_degrading_host_restarts_no_node_in_a_run_without_crashes() {
+    // A host degrades only if it leads, so earlier steps must leave time for an election.
+    let faults = Faults::none().pauses().steps(4, 4);
+    let cluster = Cluster::elections(1..=3_u64)
+        .config(adaptive)
+        .faults(faults);
+    let faults = Vec::from_iter((0..60).flat_map(|seed| cluster.run(seed).unwrap().faults));
+    let has = |name: &str| faults.iter().any(|(it, _)| *it == name);
+    assert!(has("degrade") && !has("restart"), "{faults:?}");
 }

@@ -3,6 +3,7 @@
 use super::Election;
 use crate::election::host_health::StalledAs;
 use crate::election::timestamp::{Nanos, Timestamp};
+use crate::register_election::handover::Reason;
 use crate::register_election::peers::Peer;
 use crate::types::id::Id;
 
@@ -34,7 +35,19 @@ impl<I: Id> Election<I> {
         self.health.wants_handover(now, lease.min_promise(settings))
             && self.shares.is_none()
             && lease.can_grow(settings)
-            && successor.standing().is_fit
-            && successor.is_steady(now, settings)
+            && self.can_relieve(now, successor)
+    }
+
+    /// Whether this leader leaves its host, and this peer runs on another one. A replica on the same machine would stall too, and
+    /// would keep the job because it inherits a long promise.
+    pub(super) fn escapes_host_with(&self, now: Timestamp, peer: &Peer) -> bool {
+        // The drain can outlast the stalls that have caused it.
+        let is_leaving = (self.handover.cause()).is_some_and(|it| it.reason == Reason::Stalls);
+        (self.machine.is_none() || peer.machine() != self.machine)
+            && (is_leaving && self.can_relieve(now, peer) || self.should_leave_host(now, peer))
+    }
+
+    fn can_relieve(&self, now: Timestamp, successor: &Peer) -> bool {
+        successor.standing().is_fit && successor.is_steady(now, &self.settings)
     }
 }

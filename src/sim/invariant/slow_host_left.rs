@@ -12,6 +12,9 @@ pub(in crate::sim) const LONG_STALL_PERCENT: u32 = 150;
 /// A leader decides to leave after about five long stalls. The others leave time for its drain and its handover.
 pub(in crate::sim) const MAX_LONG_STALLS: u32 = 10;
 
+/// A simulated leader drains until its timeout, so the check needs a `drain_timeout` of at most this many leases.
+pub(in crate::sim) const MAX_DRAIN_LEASES: u32 = 4;
+
 /// A healthy node that could take over from this leader. With voters, a quorum must remain even if that node then fails.
 fn healthy_successor<'a, P: Protocol>(
     world: &'a World<P>,

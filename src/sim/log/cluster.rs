@@ -48,7 +48,7 @@ impl<I: Id> Cluster<LogNode<I>> {
             node.map(|node| node.with_clients([proposals, reads, snapshots]))
         };
         Self::of(voters, start)
-            .slow_hosts(Timing::can_grow)
+            .slow_hosts(Timing::leaves_slow_hosts)
             .inputs(random_input)
             .last_inputs(|rng, ids| Some(LogInput::All(last_voters(rng, ids)?, 1_000)))
     }

@@ -33,7 +33,9 @@ pub(super) fn insert<P: Protocol>(builder: &Builder<P>, seed: u64, steps: &mut S
     if !applies || steps.is_empty() || !rng.chance(250) {
         return;
     }
-    let (at, restarts_cluster) = (rng.below(steps.len() + 1), rng.chance(700));
+    let at = rng.below(steps.len() + 1);
+    // Without crashes, a user's invariant may rely on state in memory.
+    let restarts_cluster = rng.chance(700) && builder.faults.crashes;
     let mut one_of = |of: &[u32]| rng.pick(of).copied().unwrap_or_default();
     let host = SlowHost {
         longest_stall: one_of(&[LONG_STALL_PERCENT, 200, 300, 1_000]),

@@ -75,6 +75,8 @@ pub(crate) struct World {
     pub(crate) is_endless: bool,
     /// Neither does the leader's job.
     pub(crate) is_job_endless: bool,
+    /// For the replicas that start from now on.
+    pub(crate) drain_timeout: Duration,
     /// These replicas are not run until this time, and their inputs wait.
     pub(crate) stalled: BTreeMap<u8, Duration>,
     /// Until this time, these messages are lost.
@@ -147,6 +149,7 @@ impl World {
             is_away: false,
             is_endless: false,
             is_job_endless: false,
+            drain_timeout: ms(3_000),
             stalled: BTreeMap::new(),
             starts: BTreeMap::new(),
             lost: (Duration::ZERO, |_| false),
@@ -173,7 +176,7 @@ impl World {
         self.started += 1;
         let settings = Settings {
             shares,
-            drain_timeout: ms(3_000),
+            drain_timeout: self.drain_timeout,
             date: self.now.as_secs() * 512,
             ..Settings::default()
         };

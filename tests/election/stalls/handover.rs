@@ -260,16 +260,20 @@ fn a_leader_that_hardly_runs_between_its_stalls_hands_over() {
     assert_ne!(service.await_lease().0, host);
 }
 
+/// Without the machines, the youngest replica would succeed. The long drain outlasts the stalls.
 #[test]
 fn a_stalling_replica_prefers_a_successor_on_another_machine() {
-    let (host, _) = World::new(3, 0).await_lease();
-    for elsewhere in (1..=3).filter(|id| *id != host) {
-        let mut world = World::new(3, 0);
-        for (id, replica) in &mut world.replicas {
-            replica.set_machine(u64::from(u64::from(*id) == elsewhere));
+    for drain_timeout in [ms(3_000), ms(20_000)] {
+        let mut world = World::new(0, 0);
+        (world.drain_timeout, world.is_job_endless) = (drain_timeout, true);
+        for machine in [1, 2, 1] {
+            let id = world.start(0);
+            world.replicas.get_mut(&id).unwrap().set_machine(machine);
+            Service::run(&mut world, 5_000);
         }
-        assert_eq!(world.await_lease().0, host);
-        Service::run(&mut world, 5_000);
-        assert_eq!(degrade(&mut world, host, FIRST_STALL, 5), [elsewhere]);
+        assert_eq!(world.await_lease().0, 1);
+        degrade(&mut world, 1, FIRST_STALL, 4);
+        Service::run(&mut world, 25_000);
+        assert_eq!(world.await_lease().0, 2, "{drain_timeout:?}");
     }
 }

@@ -69,6 +69,7 @@ async fn the_second_dropout_names_a_lease_that_bridges_it() {
             lease <= length * 10 / 9 + ms(600),
             "{lease:?} for {length:?}"
         );
+        assert_count(&log, "with `max_lease_duration` at 8000ms", 1);
         assert_count(&log, "`election_timeout`", usize::from(lease > ms(1_000)));
 
         let world = start(kind, Some((lease, lease.max(ms(1_000))))).await;

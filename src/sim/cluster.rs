@@ -217,7 +217,8 @@ impl<P: Protocol> Cluster<P> {
 
     /// Tells the invariants which host is degrading, and how many long stalls it has had.
     pub(super) fn set_slow_host(&mut self, slow_host: Option<(P::Id, u32)>) {
-        self.world.slow_host = slow_host;
+        let index = |id| self.world.ids().position(|it| *it == id);
+        self.world.slow_host = slow_host.and_then(|(id, stalls)| Some((index(id)?, stalls)));
     }
 
     /// Records a fault or an input for the summary and the report.

@@ -46,8 +46,8 @@ pub struct World<P: Protocol> {
     pub(super) conditions: Conditions,
     /// When conditions became stable and the last older message had arrived.
     pub(super) calm_since: Option<u64>,
-    /// The host that is degrading in a cluster without any other fault or past, and how many long stalls it has had.
-    pub(super) slow_host: Option<(P::Id, u32)>,
+    /// The position of the host that is degrading in a cluster without any other fault or past, and how many long stalls it has had.
+    pub(super) slow_host: Option<(usize, u32)>,
     /// The durations of the whole cluster.
     pub(super) timing: Timing,
     pub(super) summary: Summary,

@@ -35,13 +35,15 @@ fn healthy_successor<'a, P: Protocol>(
 /// After [`MAX_LONG_STALLS`], a degrading host holds no lease, unless the work has nowhere else to go.
 pub(super) fn invariant<P: Protocol>() -> impl Invariant<P> {
     from_fn::<P>("the work leaves a host that degrades", |event, world| {
-        let (Event::Drained { .. }, Some((id, stalls))) = (event, &world.slow_host) else {
+        let slow_host = world.slow_host;
+        let slow_host = slow_host.and_then(|(at, stalls)| Some((world.ids().nth(at)?, stalls)));
+        let (Event::Drained { .. }, Some((id, stalls))) = (event, slow_host) else {
             return Ok(());
         };
         let lease = world
             .leases_of(id)
             .next()
-            .filter(|_| *stalls > MAX_LONG_STALLS);
+            .filter(|_| stalls > MAX_LONG_STALLS);
         match lease.and_then(|(_, state)| healthy_successor(world, id, state)) {
             Some(successor) => Err(format!(
                 "{id:?} holds the lease after {MAX_LONG_STALLS} long stalls, although {successor:?} is healthy"

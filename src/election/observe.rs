@@ -29,11 +29,7 @@ impl<I: Id> Election<I> {
                 && (it.progress.live && !self.is_overdue(it) || self.settings.is_witness(&it.id))
         };
         let has_spare_vote = self.peers.iter().filter(can_vote).count() >= membership.quorum();
-        // The leader's own stall makes every ack old, so an answer to its last heartbeat counts at any age.
-        let is_recent = |sent| {
-            now.since(sent) <= self.settings.heartbeat_interval * 2
-                || matches!(&self.role, Role::Leader(lead) if sent >= lead.last_sent)
-        };
+        let is_recent = |sent| now.since(sent) <= self.settings.heartbeat_interval * 2;
         let voters = self.peers.iter().enumerate().filter(|(_, peer)| peer.voter);
         reason.successor(voters.map(|(index, peer)| {
             let (extra, history) = (peer.extra(), peer.history());

@@ -43,12 +43,8 @@ pub(crate) fn stall_leader(mut bodies: Vec<Body>) -> Vec<Body> {
     for beat in 0..48 {
         pass(&mut bodies, if beat == 24 { TICK * 2 } else { TICK / 2 });
     }
-    for _ in 0..4 {
+    for _ in 0..5 {
         pass(&mut bodies, TICK * 3);
-    }
-    // The leader has yet to notice the last stall, so the handover begins within the search.
-    for body in &mut bodies {
-        body.now += TICK * 3;
     }
     bodies
 }

@@ -248,18 +248,6 @@ fn a_voter_that_has_just_crashed_is_no_spare_vote() {
     assert_eq!(degrade(&mut service, host, 1_000, 1), NOBODY);
 }
 
-#[test]
-fn a_leader_that_hardly_runs_between_its_stalls_hands_over() {
-    let mut service = peers(3);
-    let (host, _) = service.await_lease();
-    degrade(&mut service, host, FIRST_STALL, 0);
-    for _ in 0..10 {
-        service.pause(host, 1_000);
-        service.run(1_050);
-    }
-    assert_ne!(service.await_lease().0, host);
-}
-
 /// Without the machines, the youngest replica would succeed. The long drain outlasts the stalls.
 #[test]
 fn a_stalling_replica_prefers_a_successor_on_another_machine() {

@@ -77,6 +77,7 @@ impl<I: Id> Election<I> {
     }
 
     /// The followers of this leader have changed. If its predecessor is among them, that node had not crashed.
+    #[cold]
     pub(super) fn note_followers(&mut self, now: Timestamp) {
         let Some(lapses) = self.warnings.known_lapses() else {
             return;

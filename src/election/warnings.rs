@@ -58,6 +58,12 @@ impl Warnings {
         &mut self.0.get_or_insert_default().lapses
     }
 
+    /// Most nodes have had no trouble, and are spared the calls that look at their lapses.
+    #[inline]
+    pub(super) fn may_have_lapses(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Like [`lapses`](Self::lapses), but allocates nothing on a node that has had no trouble.
     pub(super) fn known_lapses(&mut self) -> Option<&mut Lapses> {
         Some(&mut self.0.as_mut()?.lapses)

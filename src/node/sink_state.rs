@@ -1,5 +1,6 @@
 //! What the sinks of all nodes have in common: how a close combines with a stop, and the warnings that `forward` would otherwise hide.
 
+use std::cell::Cell;
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
@@ -7,6 +8,11 @@ use crate::runtime::clock::now;
 use crate::types::error::Error;
 
 const LOG_TARGET: &str = "streamraft::sink_state";
+
+thread_local! {
+    /// A driver closes its node because it is being dropped. It says so here, because the node may be wrapped in any combinator.
+    static IS_DRIVER_DROPPED: Cell<bool> = const { Cell::new(false) };
+}
 
 /// ```text
 ///   Open ── stop ──▶ Stopping ── close ──▶ Closed
@@ -100,7 +106,16 @@ impl Drop for SinkState {
 /// both `forward`s then return `Ok`. This is no warning, because closing the sink is also a way to stop a node on purpose.
 #[cold]
 pub(crate) fn log_end_of_input(node: &dyn Debug) {
-    tracing::info!(target: LOG_TARGET, ?node, "the node stops, because its input has ended or its driver was dropped");
+    if !IS_DRIVER_DROPPED.get() {
+        tracing::info!(target: LOG_TARGET, ?node, "the node stops, because its input has ended");
+    }
+}
+
+/// Runs the closes of a driver that is being dropped, which the log must not blame on the node's input.
+pub(crate) fn close_on_drop(close: impl FnOnce()) {
+    IS_DRIVER_DROPPED.set(true);
+    close();
+    IS_DRIVER_DROPPED.set(false);
 }
 
 /// A node has no drain timeout unless the program sets one, which a program with a job and a stop signal easily forgets.

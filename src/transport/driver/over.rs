@@ -15,6 +15,7 @@ use pin_project::{pin_project, pinned_drop};
 use super::ROUNDS;
 use super::link::{ENDED, Link, Progress, RECEIVE_FAILED, SEND_FAILED};
 pub(crate) use crate::node::contract::{Node, NodeMessage};
+use crate::node::sink_state::close_on_drop;
 use crate::runtime::home::HomeRuntime;
 use crate::types::error::Error;
 use crate::types::message::{Inbound, MsgRouter};
@@ -198,9 +199,11 @@ impl<N: Node, T: Sink<(N::Id, N::Message)>> Over<N, T> {
         let mut this = self.project();
         let cx = &mut Context::from_waker(Waker::noop());
         // After the second close, a leader does not wait for its owner's work.
-        for _ in 0..2 {
-            let _ = this.node.as_mut().poll_close(cx);
-        }
+        close_on_drop(|| {
+            for _ in 0..2 {
+                let _ = this.node.as_mut().poll_close(cx);
+            }
+        });
         // A node that has shown no state leads nothing. It may never have been inside a runtime, which its store needs.
         let may_lead = this.shown.is_some();
         let mut handovers = Vec::new();

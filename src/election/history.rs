@@ -76,7 +76,7 @@ pub(super) enum End {
     Silence,
 }
 
-/// Who leads after a peer's term, as a follower learns it.
+/// The next leader after a peer's term, as seen by a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NextLeader {
     SameTerm,

@@ -32,7 +32,7 @@ pub(super) struct Precedence {
     pub(super) steadiness: u8,
 }
 
-/// What a leader knows of another voter. Each field is a criterion, and the greater value is the better one.
+/// A leader's view of another voter. Each field is a criterion, and greater values are better.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Profile {
     pub(super) is_live: bool,
@@ -67,7 +67,7 @@ pub(super) struct Profile {
     /// The transfers to the voter since the leader's removal.
     pub(super) fewest_attempts: Reverse<u32>,
     pub(super) priority: Option<u64>,
-    /// How much of the leader's log the voter has.
+    /// The length of the log that the voter shares with the leader.
     pub(super) shared_log: LogPosition,
     pub(super) rank: Reverse<u32>,
 }

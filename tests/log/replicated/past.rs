@@ -150,7 +150,7 @@ fn check(seed: u64, past: &[Step]) {
     }
 }
 
-/// The same step on a follower, again and again.
+/// Repeats one step on a follower.
 fn routine(count: usize, bytes: usize, burst: u64, episode: Episode) -> Vec<Step> {
     let step = Step {
         node: 1,

@@ -332,6 +332,17 @@ impl<I: Id> Peers<I> {
         round >= answered + MAX_MISSED_HEARTBEATS && !missed().is_some_and(has_time)
     }
 
+    /// The newest round that a peer can have missed. The last heartbeat is not missed before its answers can have arrived.
+    fn due_round(&self, now: Timestamp, settings: &Settings) -> u64 {
+        let is_recent = now < self.answers_due_at(settings);
+        self.last_heartbeat().round.saturating_sub(is_recent.into())
+    }
+
+    /// Whether this peer would count as live without a lengthened promise.
+    pub(super) fn is_prompt(&self, now: Timestamp, settings: &Settings, peer: &Peer) -> bool {
+        !self.is_silent(peer, self.due_round(now, settings), settings, true)
+    }
+
     /// The peers that are neither silent nor leaving. `is_leaving` says whether this leader is.
     pub(super) fn live(
         &self,
@@ -339,9 +350,7 @@ impl<I: Id> Peers<I> {
         settings: &Settings,
         is_leaving: bool,
     ) -> Vec<(I, Peer)> {
-        // The last heartbeat is not missed before its answers can have arrived.
-        let is_recent = now < self.answers_due_at(settings);
-        let round = self.last_heartbeat().round.saturating_sub(is_recent.into());
+        let round = self.due_round(now, settings);
         let live = self.iter().filter(|(_, it)| {
             !it.standing.is_leaving && !self.is_silent(it, round, settings, is_leaving)
         });

@@ -47,7 +47,23 @@ impl<I: Id> Election<I> {
             && (is_leaving && self.can_relieve(now, peer) || self.should_leave_host(now, peer))
     }
 
+    /// By how much stalls have lengthened the promise, while this leader hands over because of them. Otherwise 0.
+    ///
+    /// In an overload that all hosts share, the successor stalls too. A leader that gave up on it as quickly as usual would restart
+    /// the job with each attempt, and no successor would inherit the long promise, which ends the attempts.
+    pub(super) fn successors_stall_allowance(&self) -> Nanos {
+        let applies =
+            self.handover.reason() == Some(Reason::Stalls) && !self.shutdown.is_requested();
+        if applies {
+            self.adaptive_lease.extra(&self.settings)
+        } else {
+            0
+        }
+    }
+
     fn can_relieve(&self, now: Timestamp, successor: &Peer) -> bool {
-        successor.standing().is_fit && successor.is_steady(now, &self.settings)
+        successor.standing().is_fit
+            && successor.is_steady(now, &self.settings)
+            && self.peers.is_prompt(now, &self.settings, successor)
     }
 }

@@ -265,3 +265,83 @@ fn a_stalling_replica_prefers_a_successor_on_another_machine() {
         assert_eq!(world.await_lease().0, 2, "{drain_timeout:?}");
     }
 }
+
+/// Replica 1 leads, and is about to hand over at its next stall. All share a machine, so none is preferred as a successor.
+fn replicas_before_a_handover(count: u8) -> World {
+    let mut world = World::new(0, 0);
+    for _ in 0..count {
+        let id = world.start(0);
+        world.replicas.get_mut(&id).unwrap().set_machine(1);
+        world.run(3_000);
+    }
+    assert_eq!(world.await_lease().0, 1);
+    assert_eq!(degrade(&mut world, 1, FIRST_STALL, 3), NOBODY);
+    world
+}
+
+/// Stalls the leader once more, so that it begins to drain its job.
+fn begin_handover(world: &mut World) {
+    world.is_job_endless = true;
+    world.pause(1, 1_000);
+    world.run(1_050);
+    assert!(world.replicas[&1].is_draining());
+}
+
+/// The job returns after half a second.
+fn finish_drain(world: &mut World) {
+    world.run(500);
+    world.is_job_endless = false;
+    world.tell(1, Input::WorkDone);
+    world.run(10);
+}
+
+#[test]
+fn a_stalling_replica_waits_for_successors_that_stall_too() {
+    for count in [2, 3] {
+        // Their stall ends during the drain, just after the release, or after the usual time for a takeover.
+        for stall in [450, 1_000, 3_000] {
+            let mut world = replicas_before_a_handover(count);
+            let leases = world.leases.len();
+            begin_handover(&mut world);
+            (2..=count).for_each(|id| world.pause(id.into(), stall));
+            finish_drain(&mut world);
+            world.run(stall);
+            assert_ne!(world.await_lease().0, 1, "{count} replicas, {stall} ms");
+            world.run(10_000);
+            assert_eq!(world.leases.len(), leases + 1, "{count}, {stall} ms");
+        }
+    }
+}
+
+#[test]
+fn a_stalling_replica_does_not_drain_for_a_successor_that_has_just_died() {
+    let mut world = replicas_before_a_handover(2);
+    let holder = world.await_lease();
+    world.kill(2);
+    world.run(500);
+    degrade(&mut world, 1, 1_000, 0);
+    assert_eq!(world.holder(), Some(holder));
+}
+
+#[test]
+fn a_successor_that_dies_during_the_drain_delays_the_job_only_if_it_was_the_last() {
+    for (count, leader, most) in [(3, 2, 0), (2, 1, 4_000)] {
+        let mut world = replicas_before_a_handover(count);
+        begin_handover(&mut world);
+        world.kill(count);
+        finish_drain(&mut world);
+        world.run(most);
+        assert_eq!(world.holder().map(|it| it.0), Some(leader), "{count}");
+    }
+}
+
+#[test]
+fn a_stop_ends_the_wait_for_a_successor_that_stalls() {
+    let mut world = replicas_before_a_handover(2);
+    begin_handover(&mut world);
+    world.pause(2, 10_000);
+    finish_drain(&mut world);
+    world.stop(1);
+    world.run(600);
+    assert!(world.value.as_ref().unwrap().record.is_free);
+}

@@ -42,9 +42,9 @@ impl<I: Id> Election<I> {
     /// would keep the job because it inherits a long promise.
     pub(super) fn escapes_host_with(&self, now: Timestamp, peer: &Peer) -> bool {
         // The drain can outlast the stalls that have caused it.
-        let is_leaving = (self.handover.cause()).is_some_and(|it| it.reason == Reason::Stalls);
+        let is_leaving = self.handover.reason() == Some(Reason::Stalls);
         (self.machine.is_none() || peer.machine() != self.machine)
-            && (is_leaving && self.can_relieve(now, peer) || self.should_leave_host(now, peer))
+            && (is_leaving && peer.standing().is_fit || self.should_leave_host(now, peer))
     }
 
     /// By how much stalls have lengthened the promise, while this leader hands over because of them. Otherwise 0.

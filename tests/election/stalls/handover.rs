@@ -266,12 +266,12 @@ fn a_stalling_replica_prefers_a_successor_on_another_machine() {
     }
 }
 
-/// Replica 1 leads, and is about to hand over at its next stall. All share a machine, so none is preferred as a successor.
-fn replicas_before_a_handover(count: u8) -> World {
+/// One replica on each of these machines. Replica 1 leads, and is about to hand over at its next stall.
+fn replicas_before_a_handover(machines: &[u64]) -> World {
     let mut world = World::new(0, 0);
-    for _ in 0..count {
+    for machine in machines {
         let id = world.start(0);
-        world.replicas.get_mut(&id).unwrap().set_machine(1);
+        world.replicas.get_mut(&id).unwrap().set_machine(*machine);
         world.run(3_000);
     }
     assert_eq!(world.await_lease().0, 1);
@@ -297,10 +297,10 @@ fn finish_drain(world: &mut World) {
 
 #[test]
 fn a_stalling_replica_waits_for_successors_that_stall_too() {
-    for count in [2, 3] {
+    for count in [2_u8, 3] {
         // Their stall ends during the drain, just after the release, or after the usual time for a takeover.
         for stall in [450, 1_000, 3_000] {
-            let mut world = replicas_before_a_handover(count);
+            let mut world = replicas_before_a_handover(&vec![1; count.into()]);
             let leases = world.leases.len();
             begin_handover(&mut world);
             (2..=count).for_each(|id| world.pause(id.into(), stall));
@@ -314,8 +314,29 @@ fn a_stalling_replica_waits_for_successors_that_stall_too() {
 }
 
 #[test]
+fn a_successor_on_another_machine_goes_first_although_it_stalls() {
+    for stall in [700, 1_000] {
+        let mut world = replicas_before_a_handover(&[1, 2, 1]);
+        begin_handover(&mut world);
+        (2..=3).for_each(|id| world.pause(id, stall));
+        finish_drain(&mut world);
+        assert_eq!(world.await_lease().0, 2, "{stall} ms");
+    }
+}
+
+#[test]
+fn a_new_replica_does_not_end_the_wait_for_a_successor_that_stalls() {
+    let mut world = replicas_before_a_handover(&[1, 1]);
+    begin_handover(&mut world);
+    world.pause(2, 2_000);
+    finish_drain(&mut world);
+    world.start(0);
+    assert_ne!(world.await_lease().0, 1);
+}
+
+#[test]
 fn a_stalling_replica_does_not_drain_for_a_successor_that_has_just_died() {
-    let mut world = replicas_before_a_handover(2);
+    let mut world = replicas_before_a_handover(&[1, 1]);
     let holder = world.await_lease();
     world.kill(2);
     world.run(500);
@@ -326,7 +347,7 @@ fn a_stalling_replica_does_not_drain_for_a_successor_that_has_just_died() {
 #[test]
 fn a_successor_that_dies_during_the_drain_delays_the_job_only_if_it_was_the_last() {
     for (count, leader, most) in [(3, 2, 0), (2, 1, 4_000)] {
-        let mut world = replicas_before_a_handover(count);
+        let mut world = replicas_before_a_handover(&vec![1; count.into()]);
         begin_handover(&mut world);
         world.kill(count);
         finish_drain(&mut world);
@@ -337,7 +358,7 @@ fn a_successor_that_dies_during_the_drain_delays_the_job_only_if_it_was_the_last
 
 #[test]
 fn a_stop_ends_the_wait_for_a_successor_that_stalls() {
-    let mut world = replicas_before_a_handover(2);
+    let mut world = replicas_before_a_handover(&[1, 1]);
     begin_handover(&mut world);
     world.pause(2, 10_000);
     finish_drain(&mut world);

@@ -194,6 +194,9 @@ part_mixed() {
   ((count)) || echo "skipped | release | STREAMRAFT_RELEASE names no release that has registers"
 }
 
+part documented own 'the examples and doc tests of the last release compile with the current code' "${library[@]}" tests/released/{documented,upgrade.patch,mixed/run}
+part_documented() { may_skip tests/released/documented; }
+
 # .ci/run runs the other tests on real servers, and this reuses its build.
 part register-outages release 'the registers on real servers, beside client-go and through a long outage' "${library[@]}" tests/registers
 part_register_outages() {

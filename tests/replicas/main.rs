@@ -15,6 +15,8 @@ mod released_0d6ee5b;
 mod released_2e8c6a3;
 #[path = "../released/3335a9c.rs"]
 mod released_3335a9c;
+#[path = "../released/4495dd1.rs"]
+mod released_4495dd1;
 #[path = "../released/565b25b.rs"]
 mod released_565b25b;
 #[path = "../released/591148c.rs"]

@@ -1,0 +1,68 @@
+//! A service with a peer list, which `run` builds with both releases. Its argument is `replica`, `replicated` or the address of a node.
+//! The first two run a node, which prints a line for each round of its job. The last adds 1 to the counter, and prints what it then reads.
+
+use std::error::Error;
+use std::time::{Duration, UNIX_EPOCH};
+
+use streamraft::replicated::{Queryable, RemoteClient, Replicated, StateMachine};
+use streamraft::{Leadership, Replica};
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Counter(u64);
+
+impl StateMachine for Counter {
+    type Command = u64;
+    type Answer = u64;
+
+    fn apply(&mut self, amount: u64, _rules: u32) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+}
+
+impl Queryable for Counter {
+    type Query = ();
+    type Reply = u64;
+
+    fn query(&self, (): ()) -> u64 {
+        self.0
+    }
+}
+
+fn job(view: Leadership) -> impl Future<Output = ()> {
+    view.clone().each(async move |mut term| {
+        while term.tick(Duration::from_millis(5)).await {
+            // The lease began before this instant. If it still holds afterwards, the line is true however late it is printed.
+            let at = UNIX_EPOCH.elapsed().expect("a date").as_nanos();
+            if view.token() == Some(term.token()) {
+                println!("{at} job {}", term.token());
+            }
+        }
+    })
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn Error>> {
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .init();
+    match std::env::args().nth(1).ok_or("no argument")?.as_str() {
+        "replica" => {
+            let replica = Replica::from_env("ORDERS")?;
+            let job = job(replica.leadership());
+            replica.run(job, Replica::stop_signal()).await?;
+        }
+        "replicated" => {
+            let node = Replicated::<Counter>::from_env("ORDERS")?.serve_queries();
+            let job = job(node.leadership());
+            node.run(job, Replica::stop_signal()).await?;
+        }
+        address => {
+            let secret = std::env::var("ORDERS_CLIENT_SECRET")?;
+            let client = RemoteClient::<Counter>::new([address], &secret)?;
+            let client = client.with_timeout(Duration::from_secs(120));
+            println!("{} {}", client.write(1).await?, client.read(()).await?);
+        }
+    }
+    Ok(())
+}

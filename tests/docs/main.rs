@@ -2,7 +2,6 @@
 
 mod compose;
 mod links;
-mod log_targets;
 mod metrics;
 mod no_leader;
 mod package;

@@ -10,7 +10,7 @@ use futures::future::{join_all, pending};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use streamraft::raft::{DiskLog, LogLimits, Raft, RaftMessage};
-use streamraft::{Member, ReplicaConfig, ReplicaHandle, Token};
+use streamraft::{Replica, ReplicaConfig, ReplicaHandle, Token};
 use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, timeout};
@@ -55,7 +55,7 @@ impl Replicas {
 
     /// Runs a replica until it is told to stop, with a job whose rounds take a while.
     async fn run(&self, index: usize, stop: oneshot::Receiver<()>) {
-        let member = Member::new(self.config(index)).expect("good settings");
+        let member = Replica::new(self.config(index)).expect("good settings");
         let leadership = member.leadership();
         let job = leadership.each(async |mut term| {
             while term.tick(ROUND / 2).await {
@@ -154,9 +154,9 @@ async fn a_rolling_update_interrupts_and_repeats_no_round() {
 async fn replicas_know_the_leaders_address_and_an_unfit_leader_steps_down() {
     let replicas = Replicas::new();
     let mut members: Vec<_> = (0..3)
-        .map(|index| Member::new(replicas.config(index)).expect("good settings"))
+        .map(|index| Replica::new(replicas.config(index)).expect("good settings"))
         .collect();
-    let handles: Vec<_> = members.iter().map(Member::handle).collect();
+    let handles: Vec<_> = members.iter().map(Replica::handle).collect();
     let agreed = || {
         let addresses: Vec<_> = handles.iter().map(ReplicaHandle::leader_address).collect();
         let leader = handles
@@ -199,7 +199,7 @@ async fn a_job_that_never_ends_is_dropped_after_the_drain_timeout() {
     let folder = Folder::new();
     let config = ReplicaConfig::new("orders", ["a=127.0.0.1:7000"], &*folder);
     let config = config.id("a").listen("127.0.0.1:0").drain_timeout(ROUND);
-    let member = Member::new(config).expect("good settings");
+    let member = Replica::new(config).expect("good settings");
     let leadership = member.leadership();
     let (begun, has_begun) = oneshot::channel();
     let mut begun = Some(begun);
@@ -229,7 +229,7 @@ fn a_hanging_thread_delays_the_end_only_until_the_drain_timeout() {
         let (log, _guard) = support::traces::listen(Level::WARN);
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         runtime.block_on(async {
-            let member = Member::new(config).expect("good settings");
+            let member = Replica::new(config).expect("good settings");
             let (begun, has_begun) = oneshot::channel();
             let mut work = Some((begun, gone));
             let job = member.leadership().each(async |term| {
@@ -257,7 +257,7 @@ fn a_hanging_thread_delays_the_end_only_until_the_drain_timeout() {
 async fn a_job_that_blocks_its_thread_is_named() {
     let folder = Folder::new();
     let config = ReplicaConfig::new("orders", ["a=127.0.0.1:7000"], &*folder);
-    let member = Member::new(config.id("a").listen("127.0.0.1:0")).expect("good settings");
+    let member = Replica::new(config.id("a").listen("127.0.0.1:0")).expect("good settings");
     let (log, _guard) = support::traces::listen(Level::WARN);
     let (done, is_done) = oneshot::channel();
     let mut done = Some(done);
@@ -279,7 +279,7 @@ async fn a_replica_whose_job_keeps_failing_hands_over() {
     let works_at = RefCell::new(None);
     let fails_at = RefCell::new(None);
     let runs = (0..3).map(async |index| {
-        let member = Member::new(replicas.config(index)).expect("good settings");
+        let member = Replica::new(replicas.config(index)).expect("good settings");
         let leadership = member.leadership();
         let job = leadership.try_each(async |mut term| {
             // The first leader cannot reach the database.
@@ -304,7 +304,7 @@ async fn a_replica_whose_job_keeps_failing_hands_over() {
 }
 
 /// Polls these replicas until the other future is done.
-async fn drive<T>(members: &mut [Member], other: impl Future<Output = T>) -> T {
+async fn drive<T>(members: &mut [Replica], other: impl Future<Output = T>) -> T {
     let all = join_all(
         members
             .iter_mut()
@@ -320,7 +320,7 @@ async fn drive<T>(members: &mut [Member], other: impl Future<Output = T>) -> T {
 async fn a_replica_without_a_leader_says_what_it_waits_for() {
     let (log, _guard) = support::traces::listen(Level::INFO);
     let replicas = Replicas::new();
-    let member = |index| Member::new(replicas.config(index)).expect("good settings");
+    let member = |index| Replica::new(replicas.config(index)).expect("good settings");
     let mut members = vec![member(0)];
     let says = |text: &str| log.count(text) > 0;
     let founds = "no leader: no answer from b, c; a new cluster needs all of its nodes";
@@ -343,9 +343,9 @@ async fn a_replica_without_a_leader_says_what_it_waits_for() {
 #[tokio::test]
 async fn a_leader_without_a_lease_does_not_send_clients_to_itself() {
     let replicas = Replicas::new();
-    let member = |index| Member::new(replicas.config(index)).expect("good settings");
+    let member = |index| Replica::new(replicas.config(index)).expect("good settings");
     let mut members: Vec<_> = (0..3).map(member).collect();
-    let handles: Vec<_> = members.iter().map(Member::handle).collect();
+    let handles: Vec<_> = members.iter().map(Replica::handle).collect();
     let leads = |handle: &ReplicaHandle| handle.leadership().is_leader();
     drive(
         &mut members,
@@ -383,9 +383,9 @@ async fn a_replica_with_a_loopback_address_listens_only_there() {
         let peers = [format!("a={own}:{port}"), "b=127.0.0.1:1".to_owned()];
         ReplicaConfig::new("orders", peers, &*folder).id("a")
     };
-    let everywhere = Member::new(config("10.0.0.1")).expect_err("the port is taken");
+    let everywhere = Replica::new(config("10.0.0.1")).expect_err("the port is taken");
     assert!(everywhere.to_string().contains("in use"), "{everywhere}");
-    drop(Member::new(config("127.0.0.2")).expect("another address"));
+    drop(Replica::new(config("127.0.0.2")).expect("another address"));
 }
 
 #[tokio::test]
@@ -394,7 +394,7 @@ async fn a_job_that_is_always_busy_does_not_starve_the_replica() {
     let tasks = LocalSet::new();
     let mut handles = Vec::new();
     for index in 0..3 {
-        let member = Member::new(replicas.config(index)).expect("good settings");
+        let member = Replica::new(replicas.config(index)).expect("good settings");
         handles.push(member.handle());
         let job = async {
             loop {
@@ -420,7 +420,7 @@ async fn a_replica_listens_on_ipv6_and_ipv4() {
     let folder = Folder::new();
     let peers = [format!("a=10.0.0.1:{port}"), "b=127.0.0.1:1".to_owned()];
     let config = ReplicaConfig::new("orders", peers, &*folder).id("a");
-    let _member = Member::new(config).expect("good settings");
+    let _member = Replica::new(config).expect("good settings");
     TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("over IPv4");
     if std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
         TcpStream::connect((Ipv6Addr::LOCALHOST, port)).expect("over IPv6");

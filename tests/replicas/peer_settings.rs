@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use streamraft::{Member, ReplicaConfig, ReplicaError};
+use streamraft::{Replica, ReplicaConfig, ReplicaError};
 use support::folder::Folder;
 
-fn variables(changes: &[(&str, &str)]) -> Result<Member, ReplicaError> {
+fn variables(changes: &[(&str, &str)]) -> Result<Replica, ReplicaError> {
     let mut all = BTreeMap::from([
         ("ORDERS_PEERS", "orders-0.orders:7000, orders-1.orders:7000"),
         ("ORDERS_DATA_DIR", "/"),
@@ -13,7 +13,7 @@ fn variables(changes: &[(&str, &str)]) -> Result<Member, ReplicaError> {
     ]);
     all.extend(changes.iter().copied());
     let get = |name: &str| all.get(name).map(ToString::to_string);
-    Member::new(ReplicaConfig::from_variables("ORDERS", get)?)
+    Replica::new(ReplicaConfig::from_variables("ORDERS", get)?)
 }
 
 /// Changed variables, and what the error must contain.

@@ -8,7 +8,7 @@ use futures::TryStreamExt;
 use serde_json::Value;
 use streamraft::register_election::{Record, ReplicaId};
 use streamraft::store::FileStore;
-use streamraft::{Member, NodeId, Register, Replica, ReplicaConfig, Schedule, Versioned, register};
+use streamraft::{NodeId, Register, Replica, ReplicaConfig, Schedule, Versioned, register};
 use support::folder::Folder;
 use support::reserved_port::ReservedPort;
 use support::sample::{sample, unpack};
@@ -112,8 +112,7 @@ async fn a_replica_leads_with_the_vote_of_a_stored_witness() {
         let config = ReplicaConfig::new("demo", [peers], folder.join("witness")).id("a");
         let address = format!("file:{}", folder.join("witness/register").display());
         let register = register::open(&address, "demo").unwrap();
-        let member = Member::with_witness(config, register, |election| election);
-        let replica = Replica::from(member.unwrap());
+        let replica = Replica::with_witness(config, register, |election| election).unwrap();
         let stored = replica.state().term();
         assert!(stored > 0 && lead(replica).await > stored, "{commit}");
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use streamraft::store::{FileStore, VoteStore};
-use streamraft::{HardState, Member, Membership, NodeId, ReplicaConfig, ReplicaError};
+use streamraft::{HardState, Replica, Membership, NodeId, ReplicaConfig, ReplicaError};
 use support::folder::Folder;
 
 /// How a replica has understood its settings.
@@ -17,7 +17,7 @@ struct Seen {
 }
 
 fn see(config: ReplicaConfig) -> Result<Seen, ReplicaError> {
-    let member = Member::new(config)?;
+    let member = Replica::new(config)?;
     let mesh = member.get_ref().transport().get_ref();
     let peers = mesh.peers();
     Ok(Seen {
@@ -163,7 +163,6 @@ fn a_vote_of_a_cluster_with_a_line_end_in_its_name_still_opens() {
 #[tokio::test]
 async fn a_promise_sets_the_lease_or_is_refused_by_name() {
     use futures::TryStreamExt;
-    use streamraft::Replica;
 
     let folder = Folder::new();
     let file = format!("file:{}", folder.join("orders").display());
@@ -260,7 +259,7 @@ fn a_comment_or_a_variable_in_a_name_or_a_path_is_kept_with_one_warning() {
         assert_warned("cluster", count);
 
         let address = format!("file:{}", folder.join(value).display());
-        drop(streamraft::Replica::new(ReplicaConfig::with_register("orders", address)).unwrap());
+        drop(Replica::new(ReplicaConfig::with_register("orders", address)).unwrap());
         assert!(!assert_warned("register", count).contains("hunter2"));
     }
 }

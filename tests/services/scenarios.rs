@@ -424,5 +424,5 @@ fn a_takeover_repeats_a_failed_probe_at_once() {
 #[test]
 fn the_line_about_a_new_leader_has_the_target_of_earlier_releases() {
     let history = check(&plan(Features::default(), &[])).history();
-    assert!(history.contains("streamraft::status_log: this replica leads"));
+    assert!(history.contains("streamraft::diagnostics::status_log: this replica leads"));
 }

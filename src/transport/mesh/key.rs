@@ -147,14 +147,6 @@ pub(super) fn is_plain_text(error: &io::Error) -> bool {
     tls_error(error) == Some(&InvalidMessage::InvalidContentType.into())
 }
 
-/// The application protocol on which both sides of an accepted connection have agreed.
-#[cfg(feature = "replicated")]
-pub(super) fn accepted_protocol(io: &dyn Io) -> Option<&[u8]> {
-    let io: &dyn Any = io;
-    let stream = io.downcast_ref::<server::TlsStream<Box<dyn Io>>>()?;
-    stream.get_ref().1.alpn_protocol()
-}
-
 /// The connection that TLS encrypts. `None` for a connection without TLS.
 pub(super) fn below(io: &dyn Io) -> Option<&dyn Io> {
     let io: &dyn Any = io;

@@ -159,29 +159,6 @@ fn an_unexpected_leader_costs_three_reads_and_then_one_in_ten_seconds() {
 }
 
 #[test]
-fn an_unauthenticated_sender_gets_nothing() {
-    let mut leader = Replica::leading(&[]);
-    leader.handle(Input::Guest(7, Message::Hello));
-    leader.at(1_000);
-    assert!(leader.sent.iter().all(|(to, _)| *to != 7));
-
-    let old = record(1_000, 9, &[1]);
-    let mut standby = Replica::guarding(&old);
-    let (round, entry, is_over) = (1, standby.entry(&old), true);
-    standby.handle(Input::Guest(
-        9,
-        Message::Heartbeat {
-            round,
-            entry,
-            is_over,
-        },
-    ));
-    standby.handle(Input::Guest(9, Message::Ended));
-    assert_eq!(standby.writes(), None);
-    assert!(standby.sent.iter().all(|(_, it)| *it == Message::Hello));
-}
-
-#[test]
 fn a_new_leader_adds_a_secret_and_sends_none() {
     let leader = Replica::succeeding(&guarded(30 * 512, 9, &[1, 2]));
     assert_eq!(leader.election.secrets(), [0xd, 0xc, 0xb]);
@@ -223,13 +200,13 @@ fn a_change_of_the_leader_costs_a_dozen_reads_however_many_follow() {
     assert!(records.all(|it| it.leader == next), "all have read by now");
 }
 
-/// Without standbys, or after a leader of 0.1.1, only the register can name the next leader.
+/// Without standbys, only the register can name the next leader.
 #[test]
 fn a_follower_delays_its_read_by_seconds_only_if_it_can_greet_the_next_leader() {
     for (known, expected) in [
         (guarded(1_000, 9, &[2]), 2_000..=7_000),
         (guarded(1_000, 9, &[]), PROMISE..=PROMISE),
-        (record(1_000, 9, &[2]), PROMISE..=PROMISE),
+        (record(1_000, 9, &[2]), 2_000..=7_000),
     ] {
         let mut follower = Replica::guarding(&known);
         follower.value = None;

@@ -231,30 +231,6 @@ fn a_leader_does_not_hand_over_to_an_unfit_standby_while_it_has_a_lease() {
     assert_eq!((world.leases.len(), world.writes), (1, 0));
 }
 
-/// Standbys of 0.1.2 ignore the leader's question.
-#[test]
-fn a_leader_without_a_lease_blocks_no_standby_that_gives_no_evidence() {
-    for (lifetime, kills_standby) in [(LIFETIME, false), (MINUTES, true)] {
-        let mut world = World::with_lifetime(3, 0, ms(lifetime));
-        world.lost = (Duration::MAX, |it| *it == Message::CheckRegister);
-        world.cut_off.insert(world.leader());
-        world.loses_answers = true;
-        world.run(12_000);
-        assert_eq!(world.leases.len(), 1);
-        if kills_standby {
-            world.kill(world.another());
-        }
-        world.run(16_000);
-        assert_eq!(world.leases.len(), 2);
-        let limit = ms(if kills_standby { 6_200 } else { 50 });
-        assert!(
-            world.longest_without_leader <= limit,
-            "{:?}",
-            world.longest_without_leader
-        );
-    }
-}
-
 /// It stalls either before the leader has asked it for evidence, or afterwards.
 #[test]
 fn a_standby_that_stalls_during_an_outage_ends_the_lease_only_until_it_answers_again() {

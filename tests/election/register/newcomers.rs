@@ -84,23 +84,6 @@ fn a_newcomer_gets_no_work_until_it_has_read_a_write() {
     assert_eq!((world.leader(), world.loads()[&newcomer]), (newcomer, 2));
 }
 
-/// A leader of 0.1.2 ignores the request for a write.
-#[test]
-fn a_newcomer_works_for_an_older_leader_until_a_read_lacks_one_of_its_writes() {
-    for is_copy in [false, true] {
-        let old = record(1_000, 9, &[]);
-        let mut replica = Replica::new();
-        replica.finds(&old);
-        assert!(!replica.hears(&old).expect("an answer").is_leaving);
-        let renewed = Record { number: 2, ..old };
-        if !is_copy {
-            replica.is_changed_to(&renewed);
-        }
-        replica.hears(&renewed);
-        assert_eq!(replica.hears(&renewed).is_none(), is_copy);
-    }
-}
-
 #[test]
 fn a_read_from_before_the_write_is_no_sign_of_a_copy() {
     let old = record(1_000, 9, &[]);

@@ -158,7 +158,6 @@ fn a_table_that_exceeds_a_frame_arrives_in_parts_and_at_a_limited_rate() {
     assert!(updates(&world).all(|(_, size)| size < 18_000));
 }
 
-/// A leader of 0.1.2 skips messages that it does not know.
 #[test]
 fn hints_are_dropped_under_a_leader_that_never_answers() {
     let mut world = routing(3, 3);

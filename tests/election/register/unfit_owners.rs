@@ -151,24 +151,6 @@ fn an_unfit_follower_costs_no_write_if_it_has_no_shares_or_is_stopping() {
     }
 }
 
-/// A leader before 0.1.3 ignores requests for a write, and its records lack the field `admits`.
-#[test]
-fn an_unfit_follower_does_not_wait_for_the_writes_of_an_old_leader() {
-    let mut world = service();
-    let unfit = world.another();
-    world.lost = (Duration::MAX, |it| matches!(it, Message::RequestWrite(..)));
-    world.tell(unfit, Input::SetFit(false));
-    for _ in 0..200 {
-        for event in world.events.values_mut() {
-            if let Event::Input(_, Input::Message(_, Message::Heartbeat { entry, .. })) = event {
-                Arc::make_mut(entry).record.more.remove("admits");
-            }
-        }
-        world.run(1);
-    }
-    assert_eq!((world.loads()[&unfit], world.moves), (0, 2));
-}
-
 /// A share that has not moved before the release has no owner until the successor's write has succeeded.
 #[test]
 fn quick_shares_leave_an_unfit_leader_before_its_release_even_if_the_register_is_slow() {

@@ -15,12 +15,12 @@ async fn replica(folder: String) {
     tracing_subscriber::fmt().init();
     let config = ReplicaConfig::new("orders", ["a=127.0.0.1:7000"], folder);
     let config = config.id("a").listen("127.0.0.1:0");
-    let member = Member::new(config.drain_timeout(PATIENCE)).expect("good settings");
+    let member = Replica::new(config.drain_timeout(PATIENCE)).expect("good settings");
     let job = member.leadership().each(async |_term| {
         println!("it begins");
         pending::<()>().await;
     });
-    let ended = member.run(job, Member::stop_signal()).await;
+    let ended = member.run(job, Replica::stop_signal()).await;
     ended.expect("the folder can be written");
 }
 

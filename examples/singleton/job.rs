@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
-use streamraft::{Leadership, NodeId, Token};
+use futures::{StreamExt, future};
+use streamraft::{Leadership, NodeId, Term, Token};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_stream::wrappers::IntervalStream;
 
@@ -30,37 +30,34 @@ pub(crate) struct Job {
 impl Job {
     /// Works whenever the node leads, until something fails.
     pub(crate) async fn run(&self, leadership: &Leadership) -> Result<Infallible, Failure> {
-        loop {
-            // Work that ends by itself. `None` means that leadership was lost first, and the rest of the work was cancelled.
-            let begin = async |token: Token| (token, self.append(token, "begin").await);
-            let Some((token, begun)) = leadership.run(begin).await else {
-                continue;
-            };
-            match begun? {
+        // Unlike `each`, `terms` cancels nothing, so a late write reaches the file, which must refuse it.
+        let mut terms = leadership.terms();
+        while let Some(term) = terms.next().await {
+            let token = term.token();
+            match self.append(token, "begin").await? {
                 Outcome::Accepted { number: entry } => {
                     let token = token.get();
                     self.say(Report::Leads { token, entry })?;
+                    self.work(term).await?;
                 }
                 Outcome::Refused { newest } => {
                     self.refused(token, newest)?;
                     // There is a newer leader. This node will learn of it soon.
-                    leadership.lost(token).await;
-                    continue;
+                    term.ending().await;
                 }
             }
-            self.work(token, leadership).await?;
         }
+        // The node has stopped, and its owner is about to drop this job.
+        future::pending().await
     }
 
-    /// Appends an entry at every tick until leadership is lost.
-    async fn work(&self, token: Token, leadership: &Leadership) -> Result<(), Failure> {
+    /// Appends an entry at every tick until the term ends.
+    async fn work(&self, term: Term) -> Result<(), Failure> {
+        let token = term.token();
         let mut ticks = interval(self.tick);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut ticks = leadership.while_leader(IntervalStream::new(ticks));
-        while ticks.next().await.is_some() {
-            if ticks.token() != Some(token) {
-                break; // leadership was lost and regained, so restart with the new token
-            }
+        let mut ticks = term.gate(IntervalStream::new(ticks));
+        while let Some((_term, _)) = ticks.next().await {
             // The process can be paused right here, after all its own checks. So the write carries the token, and the file checks
             // it.
             sleep(self.transit).await;

@@ -21,7 +21,7 @@
 //! Three parts keep the job on one member. Only the third one is safe in every case:
 //!
 //! 1. The nodes elect one leader per term. Each node keeps its vote in a file (`member.rs`).
-//! 2. The job runs in `leadership.run(..)` and `leadership.while_leader(..)`, which end with the lease (`job.rs`).
+//! 2. The job takes its ticks through `term.gate(..)`, which ends with the lease (`job.rs`).
 //! 3. The file refuses an entry if its token is older than the newest one (`ledger.rs`). A check in the process is not enough,
 //!    because the process can be paused between the check and the write.
 //!

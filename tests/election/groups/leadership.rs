@@ -224,14 +224,13 @@ async fn a_view_ends_for_good_when_its_group_is_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn elected_run_and_while_leader_follow_a_single_group() {
+async fn elected_and_run_follow_a_single_group() {
     let mut world = World::with(3, 0..9);
     let view = world.machine(1).leadership(&0).expect("it is there");
     let mut states = view.clone();
     let (waker, wakes) = new_count_waker();
     let cx = &mut Context::from_waker(&waker);
     let mut lead = pin!(view.elected());
-    let mut guarded = pin!(view.while_leader(stream::repeat(7)));
     assert!(lead.as_mut().poll(cx).is_pending());
     assert_eq!(
         states
@@ -245,7 +244,6 @@ async fn elected_run_and_while_leader_follow_a_single_group() {
     assert!(wakes.get() > 0);
     let token = lead.now_or_never().expect("it leads");
     assert_eq!(Some(token), view.token());
-    assert_eq!(guarded.next().now_or_never(), Some(Some(7)));
 
     let mut work = pin!(view.run(|_| pending::<()>()));
     assert!(work.as_mut().poll(cx).is_pending());
@@ -254,7 +252,6 @@ async fn elected_run_and_while_leader_follow_a_single_group() {
         work.as_mut().poll(cx).is_pending(),
         "for as long as beats prolong it"
     );
-    assert_eq!(guarded.next().now_or_never(), Some(Some(7)));
     let latest = states
         .next()
         .now_or_never()
@@ -266,7 +263,6 @@ async fn elected_run_and_while_leader_follow_a_single_group() {
     assert_eq!(resigned, Ok(()));
     assert!(wakes.get() > before);
     assert_eq!(work.now_or_never(), Some(None));
-    assert_eq!(guarded.next().now_or_never(), Some(None));
 }
 
 /// Only the responses are lost, so that no follower campaigns. The leadership expires later than the lease.

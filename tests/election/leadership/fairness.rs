@@ -252,15 +252,3 @@ fn a_gate_in_main_gets_its_share_beside_a_busy_branch() {
     assert!(requests <= 2 * ITEMS, "{requests} requests");
 }
 
-/// Released programs poll it by hand, so it cannot pause as a gate does.
-#[tokio::test]
-async fn while_leader_never_holds_back_an_item_that_is_ready() {
-    let (manual, _term) = granted();
-    let mut items = manual.leadership().while_leader(stream::iter(0..));
-    for item in 0..5_000 {
-        if item % 1_000 == 0 {
-            thread::sleep(ms(2));
-        }
-        assert_eq!(items.next().now_or_never(), Some(Some(item)));
-    }
-}

@@ -162,13 +162,11 @@ async fn no_two_runs_of_a_job_get_the_same_token() {
 
 /// Jobs that run as long as the node leads, in both forms.
 fn jobs(leadership: &Leadership<u64>) -> [Pin<Box<dyn Future<Output = ()>>>; 2] {
-    let (run, guarded) = (
-        leadership.clone(),
-        leadership.while_leader(stream::pending()),
-    );
+    let run = leadership.clone();
+    let lost = leadership.lost(leadership.token().expect("it leads"));
     let run = async move { assert_eq!(run.run(|_| pending::<()>()).await, None) };
     let mut jobs: [Pin<Box<dyn Future<Output = ()>>>; 2] =
-        [Box::pin(run), Box::pin(guarded.for_each(|()| ready(())))];
+        [Box::pin(run), Box::pin(lost)];
     assert!(are_running(&mut jobs));
     jobs
 }
@@ -351,49 +349,6 @@ async fn changed_misses_no_state_after_being_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_guarded_stream_opens_with_leadership_and_ends_with_it() {
-    let mut nodes = cluster(1..=2).await;
-    nodes[0].resign();
-    let leadership = nodes[0].leadership();
-    let mut guarded = leadership.while_leader(stream::repeat(7));
-    assert!(
-        guarded.next().now_or_never().is_none(),
-        "not open before it leads"
-    );
-    drive_all(&mut nodes, ms(50)).await;
-    nodes[1].transfer(1).expect("it leads now");
-    drive_all(&mut nodes, ms(50)).await;
-    assert_eq!(guarded.next().now_or_never(), Some(Some(7)));
-    assert_eq!(guarded.token(), leadership.token());
-    // Nobody polls the node, so its lease expires.
-    tokio::time::advance(ms(95)).await;
-    assert_eq!(guarded.next().await, None);
-    drive_all(&mut nodes, ms(50)).await;
-    assert!(leadership.is_leader());
-    assert_eq!(
-        guarded.next().await,
-        None,
-        "it does not open again by itself"
-    );
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_guarded_stream_that_waits_for_an_item_ends_when_leadership_does() {
-    let nodes = cluster(1..=2).await;
-    let leadership = nodes[0].leadership();
-    let mut guarded = leadership.while_leader(stream::pending::<()>());
-    assert!(guarded.next().now_or_never().is_none());
-    let begun = tokio::time::Instant::now();
-    assert_eq!(
-        tokio::time::timeout(ms(200), guarded.next()).await,
-        Ok(None),
-        "woken by the lease's end"
-    );
-    // The timeout would have caused a check at 200 ms in any case.
-    assert!(begun.elapsed() < ms(150), "{:?}", begun.elapsed());
-}
-
-#[tokio::test(start_paused = true)]
 async fn run_drops_its_work_when_leadership_ends() {
     struct NotesDrop<'a>(&'a Cell<bool>);
     impl Drop for NotesDrop<'_> {
@@ -437,7 +392,6 @@ fn leadership_views_and_their_futures_are_send() {
     let leadership = node.leadership();
     is_send(leadership.clone().elected());
     is_send(leadership.elected());
-    is_send(leadership.while_leader(stream::repeat(1)));
 }
 
 // --- the contracts: wakes, ends, drops, cancelled awaits ---
@@ -466,13 +420,11 @@ async fn gained_leadership_wakes_the_task_that_polled_last() {
     assert!(states.next().now_or_never().is_some());
     let mut view = leadership.clone();
     let mut changed = pin!(view.changed());
-    let mut guarded = pin!(leadership.while_leader(stream::pending::<()>()));
     let waiting = [
         ("lead", poll_by_two(|cx| lead.as_mut().poll(cx))),
         ("run", poll_by_two(|cx| run.as_mut().poll(cx))),
         ("stream", poll_by_two(|cx| states.poll_next_unpin(cx))),
         ("changed", poll_by_two(|cx| changed.as_mut().poll(cx))),
-        ("guarded", poll_by_two(|cx| guarded.as_mut().poll_next(cx))),
     ];
     drain(&mut node);
     for (what, wakes) in &waiting {
@@ -489,11 +441,9 @@ async fn lost_leadership_wakes_the_task_that_polled_last() {
         let token = leadership.token().expect("it leads");
         let mut lost = pin!(leadership.lost(token));
         let mut run = pin!(leadership.run(|_| pending::<()>()));
-        let mut guarded = pin!(leadership.while_leader(stream::pending::<()>()));
         let waiting = [
             ("lost", poll_by_two(|cx| lost.as_mut().poll(cx))),
             ("run", poll_by_two(|cx| run.as_mut().poll(cx))),
-            ("guarded", poll_by_two(|cx| guarded.as_mut().poll_next(cx))),
         ];
         if by_time {
             tokio::time::sleep(ms(120)).await; // nobody polls the node
@@ -505,7 +455,6 @@ async fn lost_leadership_wakes_the_task_that_polled_last() {
         }
         assert_eq!(lost.now_or_never(), Some(()));
         assert_eq!(run.now_or_never(), Some(None));
-        assert_eq!(guarded.next().now_or_never(), Some(None));
     }
 }
 
@@ -528,102 +477,19 @@ async fn a_dropped_node_wakes_its_streams_and_ends_them() {
     assert_eq!(states.changed().now_or_never(), Some(None));
 }
 
-/// A stream that counts its drops, and panics if it is polled when it must not be.
-struct Strict<'a> {
-    open: &'a Cell<bool>,
-    drops: &'a Cell<u32>,
-    left: u32,
-}
-
-impl Stream for Strict<'_> {
-    type Item = u32;
-
-    fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<u32>> {
-        assert!(self.open.get(), "polled while the node does not lead");
-        match self.left {
-            0 => {
-                self.open.set(false);
-                Poll::Ready(None)
-            }
-            _ => {
-                self.left -= 1;
-                Poll::Ready(Some(self.left))
-            }
-        }
-    }
-}
-
-impl Drop for Strict<'_> {
-    fn drop(&mut self) {
-        self.drops.set(self.drops.get() + 1);
-    }
-}
-
 #[tokio::test(start_paused = true)]
-async fn while_leader_polls_its_stream_only_while_the_node_leads() {
-    for (left, resigns) in [(2, true), (1, false)] {
-        let (open, drops) = (Cell::new(false), Cell::new(0));
-        let mut node = alone();
-        let strict = Strict {
-            open: &open,
-            drops: &drops,
-            left,
-        };
-        let mut guarded = node.leadership().while_leader(strict);
-        for _ in 0..3 {
-            assert_eq!(
-                guarded.next().now_or_never(),
-                None,
-                "given up, and no item lost"
-            );
-        }
-        drain(&mut node);
-        open.set(true);
-        assert_eq!(guarded.next().now_or_never(), Some(Some(left - 1)));
-        assert!(!guarded.is_terminated());
-        if resigns {
-            node.resign();
-            open.set(false);
-        }
-        for _ in 0..3 {
-            assert_eq!(guarded.next().now_or_never(), Some(None));
-            assert!(guarded.is_terminated());
-        }
-        assert_eq!(drops.get(), 0);
-        let strict = guarded.into_inner();
-        assert_eq!(strict.left, left - 1, "it keeps what it has left");
-        drop(strict);
-        assert_eq!(drops.get(), 1);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_dropped_run_or_while_leader_drops_what_it_owns() {
-    let (open, drops) = (Cell::new(true), Cell::new(0));
-    let strict = || Strict {
-        open: &open,
-        drops: &drops,
-        left: 9,
-    };
+async fn a_dropped_run_drops_what_it_owns() {
     let mut node = alone();
     let leadership = node.leadership();
     // Neither the work nor the closure that creates it runs before the node leads.
     let never = leadership.run(|_| -> Ready<()> { panic!("it does not lead") });
     assert_eq!(never.now_or_never(), None);
-    drop(leadership.while_leader(strict()));
-    assert_eq!(drops.get(), 1);
 
     drain(&mut node);
-    let mut guarded = leadership.while_leader(strict());
-    assert_eq!(guarded.next().now_or_never(), Some(Some(8)));
-    drop(guarded);
-    assert_eq!(drops.get(), 2);
-    let work = leadership.run(|_| {
-        let owned = strict();
-        async move { owned.chain(stream::pending()).for_each(|_| ready(())).await }
-    });
+    let (owned, mut receiver) = mpsc::channel::<()>(1);
+    let work = leadership.run(|_| async move { owned.closed().await });
     assert_eq!(work.now_or_never(), None);
-    assert_eq!(drops.get(), 3);
+    assert_eq!(receiver.recv().now_or_never(), Some(None));
     assert!(leadership.is_leader(), "the node is not touched");
 }
 
@@ -632,8 +498,9 @@ async fn a_dropped_run_or_while_leader_drops_what_it_owns() {
 async fn leadership_ends_on_time_in_a_task_without_budget() {
     let nodes = cluster(1..=2).await;
     let leadership = nodes[0].leadership();
-    let mut guarded = leadership.while_leader(stream::repeat(7));
-    assert_eq!(guarded.next().await, Some(7));
+    let term = leadership.terms().next().await.expect("it leads");
+    let mut gated = term.gate(stream::repeat(7)).map(|(_, item)| item);
+    assert_eq!(gated.next().await, Some(7));
     let mut work = pin!(leadership.run(|_| pending::<()>()));
     assert_eq!(work.as_mut().now_or_never(), None);
     tokio::time::advance(ms(100)).await;
@@ -642,7 +509,7 @@ async fn leadership_ends_on_time_in_a_task_without_budget() {
 
     let (item, ended) = std::future::poll_fn(|cx| {
         while rx.poll_recv(cx).is_ready() {}
-        Poll::Ready((guarded.poll_next_unpin(cx), work.poll_unpin(cx)))
+        Poll::Ready((gated.poll_next_unpin(cx), work.poll_unpin(cx)))
     })
     .await;
 

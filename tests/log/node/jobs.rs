@@ -60,7 +60,6 @@ async fn every_kind_of_job_starts_as_soon_as_all_earlier_commands_are_applied() 
             leadership.elected().await;
             Some(seen())
         };
-        let mut items = leadership.while_leader(stream::repeat_with(seen));
         let terms = leadership.terms();
         let gated = terms.flat_map(|term| term.gate(stream::repeat_with(seen)));
         let mut gated = gated.map(|(_, item)| item);
@@ -68,9 +67,9 @@ async fn every_kind_of_job_starts_as_soon_as_all_earlier_commands_are_applied() 
             sleep(ms(3_000)).await;
             assert!(leadership.is_leader(), "only the jobs wait");
         };
-        let all = async { tokio::join!(each, run, elected, items.next(), gated.next(), meanwhile) };
-        let (each, run, elected, item, gated, ()) = group.until(all).await;
-        assert_eq!([each, run, elected, item, gated], [Some((500, replay)); 5]);
+        let all = async { tokio::join!(each, run, elected, gated.next(), meanwhile) };
+        let (each, run, elected, gated, ()) = group.until(all).await;
+        assert_eq!([each, run, elected, gated], [Some((500, replay)); 4]);
     }
 }
 

@@ -29,7 +29,7 @@ const WORKS: [(&str, &str); 13] = [
 const SIZES: [u64; 2] = [3, 5];
 
 /// The workloads that do not depend on the number of nodes.
-const ITEMS: [(&str, &str, u64); 2] = [("item", "while-leader", 1), ("item", "gate", 1)];
+const ITEMS: [(&str, &str, u64); 1] = [("item", "gate", 1)];
 
 /// By how many percent a newly written limit exceeds the count.
 const SLACK: u64 = 5;
@@ -90,10 +90,6 @@ fn check(path: &str) -> io::Result<bool> {
         // Each row of `forward` follows the row of `over` that it is compared with.
         if name.contains("forward") {
             limit = limit.min(previous + previous * FORWARD_ALLOWANCE / 100);
-        }
-        // The row of the gate follows that of `while_leader`.
-        if *name == "gate" {
-            limit = limit.min(previous);
         }
         previous = count;
         let within = count <= limit;

@@ -115,12 +115,11 @@ pub(super) async fn a_handover_does_not_wait_for_work_without_a_term<I: Id>(setu
     let cluster = setup.with_handles().start().await;
     let view = cluster.first_view();
     tokio::spawn(view.try_each_boxed(|_| pending()));
-    let items = tokio::spawn(view.while_leader(stream::pending::<()>()).count());
     let once = tokio::spawn(async move { view.run(|_| pending::<()>()).await });
     hand_over(&cluster).await;
-    assert!(!items.is_finished() && !once.is_finished());
+    assert!(!once.is_finished());
     sleep(2 * SECOND).await;
-    assert!(cluster.has_moved() && items.is_finished() && once.is_finished());
+    assert!(cluster.has_moved() && once.is_finished());
     cluster.assert_warnings(&[match setup.drain_timeout.is_zero() {
         true => CANCELLED,
         false => "the job has dropped its `Term`",

@@ -93,7 +93,7 @@ impl Program {
     }
 
     /// Whether this process may run programs.
-    #[cfg(all(feature = "tcp", feature = "file"))]
+    #[cfg(all(feature = "tcp", feature = "file", feature = "register-election"))]
     pub(crate) fn is_initialized() -> bool {
         CAN_GUARD.load(Ordering::Relaxed)
     }

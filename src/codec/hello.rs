@@ -98,7 +98,7 @@ pub struct Hello<I = NodeId> {
 
 /// The properties of a connection that both of its sides have announced.
 #[cfg_attr(
-    not(all(feature = "tcp", feature = "file")),
+    not(all(feature = "tcp", feature = "file", feature = "register-election")),
     expect(dead_code, reason = "only `Mesh` needs it")
 )]
 #[derive(Clone, Debug, Default)]
@@ -271,7 +271,7 @@ impl<I: Id + Serialize + DeserializeOwned> Hello<I> {
 
     /// Reads the peer's hello, and sends this one only if the peer is admitted. `admit` gets the peer's id and passes, and returns the
     /// passes to send.
-    #[cfg(all(feature = "tcp", feature = "file"))]
+    #[cfg(all(feature = "tcp", feature = "file", feature = "register-election"))]
     pub(crate) async fn answer<M, T, E>(
         &self,
         socket: T,

@@ -29,7 +29,7 @@ pub(crate) enum Dropped {
     Unsupported,
     #[cfg(feature = "groups")]
     UnknownGroup,
-    #[cfg(all(feature = "tcp", feature = "file"))]
+    #[cfg(all(feature = "tcp", feature = "file", feature = "register-election"))]
     OtherLeader,
 }
 
@@ -75,7 +75,7 @@ impl Dropped {
                 "dropping messages for an unknown group",
                 "insert the group on this node, or remove this node from the group",
             ),
-            #[cfg(all(feature = "tcp", feature = "file"))]
+            #[cfg(all(feature = "tcp", feature = "file", feature = "register-election"))]
             Self::OtherLeader => (
                 "dropping heartbeats whose sender is not the leader that they name",
                 "make the transport report each sender by its `node_id`",

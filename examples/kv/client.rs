@@ -12,6 +12,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use serde_json::Value;
 use streamraft::raft::LeaderFinder;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Failure;
@@ -155,15 +156,9 @@ impl Ask {
 
 /// The key as one segment of a path.
 fn path(key: &str) -> String {
-    let mut path = "/kv/".to_owned();
-    for byte in key.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'~' => path.push(byte.into()),
-            // Encode dots too, because some programs treat `.` and `..` as steps in the path.
-            _ => path += &format!("%{byte:02X}"),
-        }
-    }
-    path
+    // Encode dots too, because some programs treat `.` and `..` as steps in the path.
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~');
+    format!("/kv/{}", utf8_percent_encode(key, ESCAPED))
 }
 
 /// An answer that is final.

@@ -114,7 +114,7 @@ async fn a_mistaken_address_is_corrected_so_that_the_other_replicas_reach_it() {
 #[test]
 fn a_doubtful_duration_gets_a_warning_and_still_starts() {
     let folder = Folder::new();
-    for (value, warning) in [("P1M", "write PT1M"), ("2d", "1 day is used"), ("PT1M", "")] {
+    for (value, warning) in [("2d", "1 day is used"), ("1M", "")] {
         let (log, _guard) = listen(Level::WARN);
         let config = ReplicaConfig::from_variables("ORDERS", |name| match name {
             "ORDERS_REGISTER" => Some(folder.display().to_string()),

@@ -74,7 +74,7 @@ fn variables_are_read_as_they_are_typed() {
         ("ORDERS_CAN_LEAD", "True"),
         ("ORDERS_NO_PROXIES", "off"),
         ("ORDERS_DRAIN_TIMEOUT", "20S"),
-        ("ORDERS_DRAIN_TIMEOUT", "PT1M30S"),
+        ("ORDERS_DRAIN_TIMEOUT", "1m 30s"),
     ] {
         let seen = with(&folder, &[change]);
         assert_eq!(seen.expect(change.1), clean, "{change:?}");
@@ -86,6 +86,7 @@ fn values_without_one_meaning_are_refused_with_an_example() {
     let folder = Folder::new();
     for (name, value, part) in [
         ("ORDERS_DRAIN_TIMEOUT", "20", "20s"),
+        ("ORDERS_DRAIN_TIMEOUT", "PT20S", "20s"),
         (
             "ORDERS_PEERS",
             "a=0.0.0.0:7501,b=0.0.0.0:7502",

@@ -13,11 +13,12 @@ use object_store::client::{
 };
 use reqwest::{ClientBuilder, Method, NoProxy, Proxy};
 
-use super::settings::{Settings, flag, wrong};
+use super::settings::{Settings, wrong};
 use super::throttling::Throttling;
 use super::{errors, trust};
 use crate::register::RegisterError;
 use crate::register::http::{Clients, Proxies, Resolver, authority, droppable, in_full, is_torn};
+use crate::runtime::parse_bool;
 
 #[derive(Clone, Debug)]
 pub(super) struct Client {
@@ -158,7 +159,7 @@ fn explicit_proxy(settings: &Settings) -> Option<(Proxy, Proxies)> {
 fn warn_of_unsupported(settings: &Settings, is_plain: bool) {
     const HTTP1: &str = "a register supports only HTTP/1.1";
     for (key, setting) in settings.iter() {
-        let is_off = flag(&setting.value) == Some(false);
+        let is_off = parse_bool(&setting.value) == Some(false);
         setting.ignore(match key {
             "allow_http" if is_off && is_plain => "use an https:// endpoint instead",
             "randomize_addresses" if !is_off => "a register prefers the address that last worked",

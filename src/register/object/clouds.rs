@@ -9,8 +9,9 @@ use object_store::aws::AmazonS3ConfigKey as S3;
 use object_store::azure::AzureConfigKey as Azure;
 use object_store::gcp::GoogleConfigKey as Google;
 
-use super::settings::{Setting, Settings, flag, wrong};
+use super::settings::{Setting, Settings, wrong};
 use crate::register::RegisterError;
+use crate::runtime::parse_bool;
 
 const EMULATOR_ACCOUNT: &str = "devstoreaccount1";
 
@@ -197,7 +198,7 @@ fn connection_string(string: &Setting) -> Settings {
         path.or(url.host_str()?.split('.').next())
             .map(str::to_owned)
     });
-    let emulator = part("UseDevelopmentStorage").filter(|value| flag(value) == Some(true));
+    let emulator = part("UseDevelopmentStorage").filter(|value| parse_bool(value) == Some(true));
     let mut settings = Settings::default();
     for (key, value) in [
         (Azure::AccountName, account),

@@ -7,6 +7,7 @@ use std::{env, fmt};
 use crate::register::RegisterError;
 use crate::register::http::is_torn;
 use crate::register::mask::is_credential;
+use crate::runtime::parse_bool;
 
 /// These settings may have several lines. Any other one may end up in a header, where a line break
 /// fails every request.
@@ -91,7 +92,7 @@ impl Settings {
     }
 
     pub(super) fn is_on(&self, key: impl AsRef<str>) -> bool {
-        self.get(key).and_then(|setting| flag(&setting.value)) == Some(true)
+        self.get(key).and_then(|setting| parse_bool(&setting.value)) == Some(true)
     }
 
     /// An option of the HTTP client. A wrong value only gets a warning with the remedy: the variable may be meant for another client.
@@ -215,14 +216,6 @@ impl fmt::Display for Setting {
 pub(super) fn is_url(text: &str) -> bool {
     let is_http = |uri: http::Uri| matches!(uri.scheme_str(), Some("http" | "https"));
     text.parse().is_ok_and(is_http) && reqwest::Url::parse(text).is_ok()
-}
-
-pub(super) fn flag(text: &str) -> Option<bool> {
-    match text.to_ascii_lowercase().as_str() {
-        "1" | "true" | "on" | "yes" | "y" => Some(true),
-        "0" | "false" | "off" | "no" | "n" => Some(false),
-        _ => None,
-    }
 }
 
 /// Removes spaces and one pair of quotes around a value. A single quote may be part of a secret.

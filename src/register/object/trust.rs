@@ -8,10 +8,11 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 
-use super::settings::{Settings, flag};
+use super::settings::Settings;
 use crate::register::{RegisterError, tls};
 use crate::runtime::credentials::{self, LastGood};
 use crate::runtime::crypto::verifier::{Chain, Trust, verifier};
+use crate::runtime::parse_bool;
 
 /// The file that `AWS_CA_BUNDLE` names.
 pub(super) struct Bundle {
@@ -53,7 +54,7 @@ pub(super) fn config(
     let proxy = settings.option("proxy_ca_certificate", "write it in PEM format", text);
     let named: Vec<_> = bundle.into_iter().chain(proxy).flatten().collect();
     let accepts_all = is_on("allow_invalid_certificates");
-    let alone = |text: &str| flag(text).filter(|is_on| !is_on || !named.is_empty());
+    let alone = |text: &str| parse_bool(text).filter(|is_on| !is_on || !named.is_empty());
     let remedy = "write true, and put your own CAs in AWS_CA_BUNDLE";
     let is_alone = settings.option("disable_system_certificates", remedy, alone) == Some(true);
     let mut roots = match tls::roots(None) {

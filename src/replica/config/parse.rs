@@ -6,7 +6,11 @@ use std::time::Duration;
 use humantime_serde::re::humantime::parse_duration;
 use serde::de::{Deserializer, Error, Unexpected, Visitor};
 
-/// The value without spaces, a byte-order mark and quotes around it.
+use crate::runtime::parse_bool;
+
+/// The value without spaces, a byte-order mark and a matched pair of quotes around it.
+///
+/// Any other quote stays, because a cluster with another name has another record, and so a second leader.
 pub(crate) fn tidy(value: &str) -> &str {
     let value = value.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
     let unquoted = ['"', '\''].into_iter().find_map(|quote| {
@@ -26,27 +30,12 @@ pub(crate) fn entries(list: &str) -> Vec<String> {
 }
 
 pub(crate) fn flag(value: &str) -> Result<bool, String> {
-    match value.to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" | "1" | "y" | "t" => Ok(true),
-        "false" | "no" | "off" | "0" | "n" | "f" => Ok(false),
-        _ => Err(format!("{value:?}: expected true or false")),
-    }
+    parse_bool(value).ok_or_else(|| format!("{value:?}: expected true or false"))
 }
 
-/// `20s`, `20 S` or `PT20S`, but not `20`, which could be seconds or milliseconds.
+/// `20s` or `20 S`, but not `20`, which could be seconds or milliseconds.
 pub(crate) fn duration(value: &str) -> Result<Duration, String> {
-    let lower = value.to_ascii_lowercase();
-    let iso = lower.strip_prefix('p').map(|rest| rest.replace('t', ""));
-    let date = lower.strip_prefix('p').and_then(|it| it.split('t').next());
-    // Earlier releases start with this, and a month is beyond every limit.
-    if date.is_some_and(|date| date.contains('m')) {
-        tracing::warn!(
-            "the M in the duration {value:?} is read as minutes, although in ISO 8601 an M before the T means months: \
-             write PT1M or 1m for one minute"
-        );
-    }
-    let parsed = parse_duration(iso.as_deref().unwrap_or(&lower));
-    parsed.map_err(|error| {
+    parse_duration(&value.to_ascii_lowercase()).map_err(|error| {
         if value.parse::<f64>().is_ok() {
             return format!("{value}: a duration needs a unit, such as {value}s or {value}ms");
         }

@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio_rustls::rustls::pki_types::{CertificateDer, DnsName};
 use tokio_rustls::rustls::{CertificateError, Error};
 use webpki::EndEntityCert;
@@ -69,12 +70,8 @@ fn dns(id: &str) -> String {
 }
 
 fn uri(id: &str) -> String {
-    let unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    let written = id.bytes().map(|byte| match byte {
-        byte if unreserved(byte) => char::from(byte).to_string(),
-        byte => format!("%{byte:02X}"),
-    });
-    format!("URI:streamraft:{}", written.collect::<String>())
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    format!("URI:streamraft:{}", utf8_percent_encode(id, ESCAPED))
 }
 
 #[cfg(test)]

@@ -77,17 +77,9 @@ impl Pem {
 /// PEM text as the standard wants it. Editors save it as UTF-16, with a byte-order mark or indented, and two files that are joined
 /// may have no line end between them.
 fn tidy(bytes: &[u8]) -> Vec<u8> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let pairs = rest.chunks_exact(2);
-        let units = pairs.filter_map(|pair| pair.try_into().ok().map(unit));
-        let letters = char::decode_utf16(units);
-        letters.map(|letter| letter.unwrap_or('?')).collect()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).replace('\u{feff}', ""),
-    };
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    // Each of the joined files may have its own byte-order mark.
+    let text = text.replace('\u{feff}', "");
     let text = text.replace(BEGIN, &format!("\n{BEGIN}"));
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     lines

@@ -11,7 +11,10 @@ pub(crate) mod home;
 pub(crate) mod request_queue;
 
 /// Reads a switch in a setting, in the spellings that people use. `str::parse` would refuse `yes`.
-#[cfg(any(feature = "object-store", all(feature = "tcp", feature = "file", feature = "register-election")))]
+#[cfg(any(
+    feature = "object-store",
+    all(feature = "tcp", feature = "file", feature = "register-election")
+))]
 pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" | "y" | "t" => Some(true),

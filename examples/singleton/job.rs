@@ -32,7 +32,7 @@ impl Job {
     pub(crate) async fn run(&self, leadership: &Leadership) -> Result<Infallible, Failure> {
         // Unlike `each`, `terms` cancels nothing, so a late write reaches the file, which must refuse it.
         let mut terms = leadership.terms();
-        while let Some(term) = terms.next().await {
+        while let Some(mut term) = terms.next().await {
             let token = term.token();
             match self.append(token, "begin").await? {
                 Outcome::Accepted { number: entry } => {

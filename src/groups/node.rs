@@ -426,6 +426,10 @@ impl<K: Id, I: Id> Node for Groups<K, I> {
         self.stop();
     }
 
+    fn is_recoverable(&self, never: &Infallible) -> bool {
+        match *never {}
+    }
+
     /// Returns `None`, because each group has its own state.
     fn state(&self) -> Option<&(K, NodeState<I>)> {
         None

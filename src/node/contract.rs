@@ -65,16 +65,13 @@ pub trait Node:
 
     /// Starts a graceful stop while input keeps arriving, unless the node is already stopping.
     ///
-    /// Defaults to one call of `poll_close`, so override it if closing your node's sink can return `Pending`.
-    fn begin_stop(self: Pin<&mut Self>, cx: &mut Context<'_>) {
-        let _ = self.poll_close(cx);
-    }
+    /// A wrapper must forward this call. Closing the sink instead would make the log blame the stop on an ended input.
+    fn begin_stop(self: Pin<&mut Self>, cx: &mut Context<'_>);
 
-    /// Returns `true` if the node has logged this failure and keeps running, as a `Raft` does when its disk is full. Defaults to
-    /// `false`.
-    fn is_recoverable(&self, _failure: &Self::Failure) -> bool {
-        false
-    }
+    /// Returns `true` if the node has logged this failure and keeps running, as a `Raft` does when its disk is full.
+    ///
+    /// A wrapper must forward this call, or the driver stops a node that could have recovered.
+    fn is_recoverable(&self, failure: &Self::Failure) -> bool;
 }
 
 /// What an [`Adapter`](crate::transport::Adapter) mirrors: a [`Node`], or a [`StopOn`](crate::StopOn) around one.

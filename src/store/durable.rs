@@ -368,4 +368,8 @@ where
             self.project().node.begin_stop(cx);
         }
     }
+
+    fn is_recoverable(&self, _: &S::Error) -> bool {
+        false
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use streamraft::store::{FileStore, VoteStore};
-use streamraft::{HardState, Replica, Membership, NodeId, ReplicaConfig, ReplicaError};
+use streamraft::{HardState, Membership, NodeId, Replica, ReplicaConfig, ReplicaError};
 use support::folder::Folder;
 
 /// How a replica has understood its settings.

@@ -120,6 +120,14 @@ impl Node for Actor {
     fn state(&self) -> Option<&NodeState<u64>> {
         Some(&self.state)
     }
+
+    fn begin_stop(self: Pin<&mut Self>, cx: &mut Context<'_>) {
+        let _ = self.poll_close(cx);
+    }
+
+    fn is_recoverable(&self, never: &Infallible) -> bool {
+        match *never {}
+    }
 }
 
 impl AsRef<NodeState<u64>> for Actor {

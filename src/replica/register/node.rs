@@ -415,6 +415,10 @@ impl Node for RegisterNode {
             self.stop();
         }
     }
+
+    fn is_recoverable(&self, never: &Infallible) -> bool {
+        match *never {}
+    }
 }
 
 impl Sink<Inbound<ReplicaId, RegisterMessage>> for RegisterNode {

@@ -251,4 +251,3 @@ fn a_gate_in_main_gets_its_share_beside_a_busy_branch() {
     // A pause takes two turns, and a slow machine can add one pause per item.
     assert!(requests <= 2 * ITEMS, "{requests} requests");
 }
-

@@ -165,8 +165,7 @@ fn jobs(leadership: &Leadership<u64>) -> [Pin<Box<dyn Future<Output = ()>>>; 2] 
     let run = leadership.clone();
     let lost = leadership.lost(leadership.token().expect("it leads"));
     let run = async move { assert_eq!(run.run(|_| pending::<()>()).await, None) };
-    let mut jobs: [Pin<Box<dyn Future<Output = ()>>>; 2] =
-        [Box::pin(run), Box::pin(lost)];
+    let mut jobs: [Pin<Box<dyn Future<Output = ()>>>; 2] = [Box::pin(run), Box::pin(lost)];
     assert!(are_running(&mut jobs));
     jobs
 }

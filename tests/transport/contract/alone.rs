@@ -8,12 +8,14 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::stream::FusedStream;
 use futures::{FutureExt, SinkExt, Stream, StreamExt, future};
-use streamraft::{Error, Inbound, MsgRouter, Node, StopOn};
+use streamraft::{Error, Inbound, MsgRouter, Over, StopOn};
 use support::traces::listen;
 use tokio::time::{advance, timeout};
 use tracing::Level;
 
 use super::kinds::{Id, Kind, Message};
+use super::network::Port;
+use super::wrapper::{Input, Wrapper};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -41,8 +43,6 @@ impl Task {
         self.0.load(Ordering::Relaxed) > 0
     }
 }
-
-type Input<K> = Inbound<Id<K>, Message<K>, <<K as Kind>::Node as Node>::Command>;
 
 /// A node, and the first message that another node sends to it. The sender is polled under short timeouts, so its timer must survive
 /// dropped futures.
@@ -128,21 +128,49 @@ pub(super) async fn the_sink_logs_a_rejected_command<K: Kind>() {
     assert_eq!(log.count(&format!("rejected a command: {error}")), 1);
 }
 
+const INPUT_ENDED: &str = "its input has ended";
+
+async fn wrapped<K: Kind>(panics_on_close: bool) -> Wrapper<K> {
+    let (node, _) = node_and_input::<K>().await;
+    Wrapper {
+        node,
+        panics_on_close,
+    }
+}
+
+/// Ends the input twice, after a stop signal or without one. Returns how many lines blame the input.
+async fn lines_about_the_input<N: streamraft::Node + Unpin>(node: N, has_signal: bool) -> usize {
+    let signal = match has_signal {
+        true => future::ready(()).left_future(),
+        false => future::pending().right_future(),
+    };
+    let mut node = StopOn::new(node, signal);
+    let (log, _guard) = listen(Level::INFO);
+    let _ = node.next().now_or_never();
+    for _ in 0..2 {
+        assert!(futures::stream::empty().forward(&mut node).await.is_ok());
+    }
+    log.count(INPUT_ENDED)
+}
+
 pub(super) async fn only_a_stop_by_the_end_of_the_input_logs_that_reason<K: Kind>() {
     for has_signal in [false, true] {
-        let (_stop, silence) = oneshot::channel::<()>();
-        let signal = match has_signal {
-            true => future::ready(Ok(())).left_future(),
-            false => silence.right_future(),
-        };
-        let mut node = StopOn::new(node_and_input::<K>().await.0, signal);
-        let (log, _guard) = listen(Level::INFO);
-        let _ = node.next().now_or_never();
-        for _ in 0..2 {
-            futures::stream::empty().forward(&mut node).await.unwrap();
-        }
-        let count = log.count("its input has ended");
-        assert_eq!(count, usize::from(!has_signal), "{:?}", log.lines());
+        let bare = lines_about_the_input(node_and_input::<K>().await.0, has_signal).await;
+        let wrapped = lines_about_the_input(wrapped::<K>(false).await, has_signal).await;
+        assert_eq!([bare, wrapped], [usize::from(!has_signal); 2]);
+    }
+}
+
+pub(super) async fn a_dropped_driver_neither_blames_the_input_nor_silences_other_nodes<K: Kind>() {
+    for panics_on_close in [false, true] {
+        let [port, ..] = Port::<Id<K>, Message<K>>::connect(K::cluster().map(|(id, _)| id));
+        let driver = Over::new(wrapped::<K>(panics_on_close).await, port);
+        let (log, guard) = listen(Level::INFO);
+        drop(driver);
+        assert_eq!(log.count(INPUT_ENDED), 0, "{:?}", log.lines());
+        drop(guard);
+        let (other, _) = node_and_input::<K>().await;
+        assert_eq!(lines_about_the_input(other, false).await, 1);
     }
 }
 

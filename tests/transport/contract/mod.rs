@@ -14,6 +14,7 @@ mod past;
 mod shared_log;
 mod sinks;
 mod stopping;
+mod wrapper;
 
 /// Runs a check on virtual time.
 fn run<T>(check: impl Future<Output = T>) -> T {
@@ -36,6 +37,7 @@ macro_rules! checklist {
                 no_waker_is_kept_after_a_drop,
                 the_sink_logs_a_rejected_command,
                 only_a_stop_by_the_end_of_the_input_logs_that_reason,
+                a_dropped_driver_neither_blames_the_input_nor_silences_other_nodes,
                 the_signal_and_a_handle_wake_only_the_task_that_polled_last,
                 after_the_end_handles_fail_and_the_sink_of_stop_on_does_not
             ],

@@ -70,7 +70,11 @@ fn dns(id: &str) -> String {
 }
 
 fn uri(id: &str) -> String {
-    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
     format!("URI:streamraft:{}", utf8_percent_encode(id, ESCAPED))
 }
 

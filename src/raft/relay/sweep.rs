@@ -7,6 +7,7 @@
 //! session's id is never used again, and a node that is still running opens another session. But if that node also catches
 //! up by snapshot, it cannot tell whether its writes in flight have run, and they fail. So a sweep waits for absent members.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,15 +22,15 @@ const PERIOD: Duration = Duration::from_secs(600);
 /// How soon a sweep follows the removal of a member. Meanwhile, a removed leader hands over, and busy nodes use their sessions.
 const AFTER_REMOVAL: Duration = Duration::from_secs(2);
 
-/// How soon a periodic sweep follows the return of a member. Meanwhile, the member loads its snapshot and repeats its writes.
+/// How soon a sweep follows the return of a member. Meanwhile, the member loads its snapshot and repeats its writes.
 const AFTER_RETURN: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Sweep<I> {
     membership: Arc<Membership<I>>,
     due_at: Instant,
-    /// For how long no member must have been absent before the next sweep.
-    margin: Duration,
+    /// When each member was last seen to be absent. A removed member no longer delays a sweep.
+    absences: BTreeMap<I, Instant>,
     /// A session is idle if it has no entry after this index.
     idle_after: u64,
 }
@@ -39,7 +40,7 @@ impl<I: Id> Sweep<I> {
         Self {
             membership: Arc::clone(log.state().hard_state().membership()),
             due_at: now + PERIOD,
-            margin: AFTER_RETURN,
+            absences: BTreeMap::new(),
             idle_after: log.last().index,
         }
     }
@@ -52,18 +53,20 @@ impl<I: Id> Sweep<I> {
             let mut members = before.voters.iter().chain(&before.learners);
             if members.any(|id| !membership.contains(id)) {
                 (self.due_at, self.idle_after) = (now + AFTER_REMOVAL, log.last().index);
-                self.margin = AFTER_REMOVAL;
+                self.absences.retain(|id, _| membership.contains(id));
             }
         }
-        if self.due_at < now + self.margin && log.has_absent_follower() {
-            self.due_at = now + self.margin;
+        for id in log.absent_followers() {
+            self.absences.insert(id.clone(), now);
         }
-        if now < self.due_at || applied < self.idle_after.min(log.last().index) {
+        let is_due =
+            now >= self.due_at && self.absences.values().all(|at| *at + AFTER_RETURN <= now);
+        if !is_due || applied < self.idle_after.min(log.last().index) {
             return None;
         }
         // Without a leader, the sweep stays due, because this node may be the next one.
         let is_leader = log.state().leader()? == log.election().node_id();
-        (self.due_at, self.margin) = (now + PERIOD, AFTER_RETURN);
+        self.due_at = now + PERIOD;
         let idle_after = std::mem::replace(&mut self.idle_after, log.last().index);
         is_leader.then_some(idle_after)
     }

@@ -231,20 +231,31 @@ impl<I: Id> Replication<I> {
         snapshot.max(self.limits.trailing)
     }
 
-    /// Whether this node leads a member that is unreachable or needs a snapshot.
-    pub(in crate::raft) fn has_absent_follower(&self) -> bool {
-        let present = self.live_followers().filter(|it| !it.needs_snapshot());
-        matches!(&self.role, LogRole::Leader(leader) if present.count() < leader.followers.len())
+    /// The members that this node leads, and that are unreachable or need a snapshot.
+    pub(in crate::raft) fn absent_followers(&self) -> impl Iterator<Item = &I> {
+        let is_absent = |it: &&FollowerProgress<I>| it.needs_snapshot() || !self.is_live(it);
+        self.follower_progress()
+            .iter()
+            .filter(is_absent)
+            .map(|it| &it.id)
     }
 
     fn live_followers(&self) -> impl Iterator<Item = &FollowerProgress<I>> {
+        self.follower_progress()
+            .iter()
+            .filter(|it| self.is_live(it))
+    }
+
+    fn is_live(&self, follower: &FollowerProgress<I>) -> bool {
         let live = self.election.state().followers();
-        let followers = match &self.role {
-            LogRole::Leader(leader) => leader.followers.as_slice(),
+        live.binary_search(&follower.id).is_ok()
+    }
+
+    fn follower_progress(&self) -> &[FollowerProgress<I>] {
+        match &self.role {
+            LogRole::Leader(leader) => &leader.followers,
             LogRole::Follower(_) => &[],
-        };
-        let is_live = |it: &&FollowerProgress<I>| live.binary_search(&it.id).is_ok();
-        followers.iter().filter(is_live)
+        }
     }
 
     /// Purges the entries that are in the snapshot, except for

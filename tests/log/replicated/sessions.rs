@@ -185,6 +185,35 @@ async fn a_sweep_waits_until_an_unreachable_member_has_caught_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_removal_leaves_a_returning_member_its_minute() {
+    // The node that is absent, and whether it returns before or after node 3 is removed.
+    for (absent, returns_first) in [(2, true), (2, false), (3, false)] {
+        let (mut group, [_first, _second, removed]) = slow_three(LogLimits::default()).await;
+        burst(&mut group, &removed, 10).await;
+        run_minutes(&mut group, 2).await;
+        group.deaf = Some(absent);
+        group.run(Duration::from_secs(30)).await;
+        if returns_first {
+            group.deaf = None;
+            group.run(Duration::from_secs(10)).await;
+        }
+        let leader = group.nodes.get_mut(&1).unwrap();
+        leader.set_nodes([1, 2]).unwrap();
+        group.deaf.take_if(|id| *id == 2);
+        group.run(Duration::from_secs(40)).await;
+        // The absence of the removed node itself delays nothing.
+        let expected = usize::from(absent == 3);
+        assert_eq!(
+            closed(&group, 1).len(),
+            expected,
+            "{absent} {returns_first}"
+        );
+        group.run(Duration::from_secs(40)).await;
+        assert_eq!(closed(&group, 1).len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_member_that_serves_clients_keeps_its_session_until_it_restarts() {
     let limits = LogLimits::default();
     let (mut group, [_first, bank, _third]) = slow_three(limits).await;

@@ -67,8 +67,18 @@ fn busy<P: Protocol<Id = u64>>(nodes: Builder<P>, handovers: usize) {
         // These pauses cut off an answer each time, so the handover may begin only now.
         cluster.run(ms(2_000)).unwrap();
         runs.push(elect(&mut cluster));
+        // Only the first pause may cost the lease. Any later lease must come from a handover, to the node that its warning names.
+        runs.remove(0);
         runs.dedup();
-        assert!(runs.len() <= 2 + handovers, "seed {seed}: {runs:?}");
+        assert!(runs.len() <= 1 + handovers, "seed {seed}: {runs:?}");
+        for (successor, _) in &runs[1..] {
+            let handover = format!("keeps stalling, so it hands over to {successor} ");
+            assert_eq!(log.count(&handover), 1, "seed {seed}: {:#?}", log.lines());
+        }
+        assert!(
+            runs.windows(2).all(|it| it[0].0 != it[1].0),
+            "seed {seed}: {runs:?}"
+        );
         assert!(
             (1..=3).contains(&log.count("CPU request")),
             "{:?}",

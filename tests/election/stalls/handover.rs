@@ -93,9 +93,11 @@ fn groups_shares_and_fixed_leases_never_hand_over_for_stalls() {
         let ((log, _guard), mut service) = (listen(Level::WARN), start(3));
         service.await_lease();
         service.run(2_000);
+        let lease = service.await_lease();
         for stall in [FIRST_STALL].into_iter().chain([stall; 12]) {
             service.stall(Victim::Host, stall);
             service.run(1_000);
+            assert_eq!(service.holder(), Some(lease), "{name}");
         }
         assert_eq!(log.count(HANDS_OVER), 0, "{name}");
     }

@@ -13,20 +13,24 @@ struct Seen {
     id: String,
     cluster: String,
     peers: Vec<(String, String)>,
-    listening_on: u16,
 }
 
 fn see(config: ReplicaConfig) -> Result<Seen, ReplicaError> {
-    let member = Replica::new(config)?;
-    let mesh = member.get_ref().transport().get_ref();
-    let peers = mesh.peers();
+    let mut id = String::new();
+    let replica = Replica::tuned(config.clone(), |election| {
+        id = election.node_id().to_string();
+        election
+    })?;
+    // A replica has no getter for the name that its mesh announces.
+    let shown = format!("{replica:?}");
+    let name = shown.split("cluster: \"").nth(1).expect(&shown);
+    let peers = config.peers()?.into_iter();
     Ok(Seen {
-        id: mesh.hello().node_id.to_string(),
-        cluster: mesh.hello().cluster.clone(),
+        id,
+        cluster: name.split("\", ").next().unwrap().replace("\\", ""),
         peers: peers
             .map(|(id, address)| (id.to_string(), address.to_string()))
             .collect(),
-        listening_on: mesh.local_addr().expect("a port").port(),
     })
 }
 
@@ -42,9 +46,7 @@ fn with(folder: &Folder, changes: &[(&str, &str)]) -> Result<Seen, ReplicaError>
     all.insert("ORDERS_DATA_DIR", folder.to_str().expect("a plain path"));
     all.extend(changes.iter().copied());
     let get = |name: &str| all.get(name).map(ToString::to_string);
-    let mut seen = see(ReplicaConfig::from_variables("ORDERS", get)?)?;
-    seen.listening_on = 0;
-    Ok(seen)
+    see(ReplicaConfig::from_variables("ORDERS", get)?)
 }
 
 #[test]

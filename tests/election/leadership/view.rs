@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use futures::stream::FusedStream;
-use futures::{FutureExt, SinkExt, Stream, StreamExt, stream};
+use futures::{FutureExt, SinkExt, StreamExt, stream};
 use futures_test::task::{AwokenCount, new_count_waker};
 use streamraft::{Command, Config, Inbound, Leadership, MsgRouter, NodeType, TinyRaft, Token};
 use tokio::sync::mpsc;
@@ -162,8 +162,8 @@ async fn no_two_runs_of_a_job_get_the_same_token() {
 
 /// Jobs that run as long as the node leads, in both forms.
 fn jobs(leadership: &Leadership<u64>) -> [Pin<Box<dyn Future<Output = ()>>>; 2] {
-    let run = leadership.clone();
-    let lost = leadership.lost(leadership.token().expect("it leads"));
+    let (run, view) = (leadership.clone(), leadership.clone());
+    let lost = async move { view.lost(view.token().expect("it leads")).await };
     let run = async move { assert_eq!(run.run(|_| pending::<()>()).await, None) };
     let mut jobs: [Pin<Box<dyn Future<Output = ()>>>; 2] = [Box::pin(run), Box::pin(lost)];
     assert!(are_running(&mut jobs));

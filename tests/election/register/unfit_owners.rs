@@ -1,11 +1,10 @@
 //! An unfit replica gives up its shares only after the leader has shown that the register works.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use streamraft::register_election::{Input, Message};
 
-use super::world::{Event, World};
+use super::world::World;
 use crate::cluster::ms;
 
 fn service() -> World {

@@ -1,4 +1,4 @@
-//! The build script. It copies the Markdown pages to `OUT_DIR`, with links that rustdoc can follow, and tells clippy where its rules are.
+//! The build script. It copies the Markdown pages and parts of the README to `OUT_DIR`, with links that rustdoc can follow, and tells clippy where its rules are.
 //!
 //! The pages link to files, so that they work in a repository and in the package:
 //!
@@ -37,6 +37,20 @@ fn main() -> io::Result<()> {
     for place in PAGES {
         println!("cargo::rerun-if-changed={place}");
         copy(place, Path::new(&out))?;
+    }
+    println!("cargo::rerun-if-changed=README.md");
+    copy_readme_parts(Path::new(&out))
+}
+
+/// Writes the parts of the README that `src/lib.rs` includes. Parts with the same name are joined.
+fn copy_readme_parts(out: &Path) -> io::Result<()> {
+    let readme = fs::read_to_string("README.md")?;
+    for name in ["node", "replica"] {
+        let marker = format!("<!-- front page: {name} -->");
+        let parts = readme.split(&marker).skip(1);
+        let parts = parts.filter_map(|rest| rest.split("<!-- end -->").next());
+        let page = relink("", &parts.collect::<String>());
+        fs::write(out.join(format!("{name}.md")), page)?;
     }
     Ok(())
 }
@@ -80,10 +94,10 @@ fn item(folder: &str, text: &str, target: &str) -> Option<String> {
     }
     let (page, anchor) = target.split_once(".md")?;
     let mut modules = Vec::new();
-    for name in folder.split('/').skip(1).chain(page.split('/')) {
+    for name in folder.split('/').chain(page.split('/')) {
         if name == ".." {
             modules.pop();
-        } else {
+        } else if !matches!(name, "" | "src") {
             modules.push(name);
         }
     }

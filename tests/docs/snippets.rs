@@ -153,3 +153,17 @@ fn the_replica_program_of_the_readme_is_the_code_tested_here() {
         .collect();
     assert_eq!(readme[1].trim(), dedented.join("\n").trim());
 }
+
+/// `src/build.rs` copies the marked parts, and would copy nothing after a marker was lost.
+#[test]
+fn the_front_page_includes_both_programs_of_the_readme() {
+    let (readme, front_page) = (read("README.md"), read("src/lib.rs"));
+    let programs = snippets("README.md", "rust");
+    for (name, program) in ["node", "replica"].into_iter().zip(programs) {
+        let marker = format!("<!-- front page: {name} -->");
+        let (_, rest) = readme.split_once(&marker).expect("a start marker");
+        let (part, _) = rest.split_once("<!-- end -->").expect("an end marker");
+        assert!(part.contains(&program), "{name}");
+        assert!(front_page.contains(&format!("/{name}.md")), "{name}");
+    }
+}

@@ -93,8 +93,6 @@ fn the_guide_and_the_readme_show_the_programs_that_are_tested_here() {
     let json = &snippets("src/guide/transports.md", "rust,ignore")[0];
     assert!(program("json").replace("\n    ", "\n").contains(json));
     assert!(snippets("README.md", "rust").contains(&program("readme")));
-    let front_page = read("src/lib.rs").replace("//! ", "").replace("//!", "");
-    assert!(front_page.contains(&program("readme")));
 }
 
 #[test]

@@ -47,7 +47,7 @@ async fn process_hour(address: &str, hour: i64, token: Token) -> Result<(), Fail
     let (mut database, connection) = tokio_postgres::connect(address, NoTls).await?;
     tokio::spawn(connection);
     database.batch_execute(TABLES).await?;
-    // The `claim_fence` of 0.1.13 lacks this call, and waits forever for a busy former leader.
+    // Replace a `claim_fence` without this call, because it can wait forever for a busy former leader.
     let current = "select from pg_proc where oid = to_regproc('claim_fence') and strpos(prosrc, 'pg_advisory_xact_lock(') > 0";
     if database.execute(current, &[]).await? == 0
         && let Err(error) = database.batch_execute(FENCE).await

@@ -3,10 +3,7 @@
 mod check;
 mod container;
 mod released;
-mod released_0c803b8;
-mod released_0d6ee5b;
 mod released_4495dd1;
-mod released_c45527e;
 mod results;
 mod run;
 mod sharing;

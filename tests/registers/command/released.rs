@@ -1,6 +1,6 @@
-//! The shell in which the scripts of all releases run, and the checks that apply to the archive of every release.
+//! The shell in which the frozen scripts of a release run, and the checks of the registers that each release has stored.
 //!
-//! Those scripts are never edited, so a helper may be added here, but must not change what it does or checks.
+//! Those scripts are frozen, so a helper may be added here, but must not change what it does or checks.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use support::sample::{sample, unpack};
 
 /// The limit of every wait. Nothing takes that long, even on an overloaded machine.
-pub(super) const PATIENCE: Duration = Duration::from_secs(300);
+const PATIENCE: Duration = Duration::from_secs(300);
 
 #[track_caller]
 pub(super) fn until(mut holds: impl FnMut() -> bool) {
@@ -120,7 +121,7 @@ impl Shell {
 impl Drop for Shell {
     fn drop(&mut self) {
         if thread::panicking() {
-            eprintln!("{}{}", self.read("log"), self.read("err"));
+            eprintln!("{}", ["log", "out", "err"].map(|it| self.read(it)).concat());
         }
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -144,19 +145,65 @@ pub(super) fn spellings(line: &str, settings: &[(&str, &str)]) -> [String; 3] {
     ]
 }
 
+/// The output of `status --json` with these options, which must have this exit code.
+#[track_caller]
+fn status(shell: &Shell, options: &str, code: i32) -> Value {
+    let line = format!("streamraft status --json {options}");
+    serde_json::from_str(&shell.expect(&line, code)).unwrap()
+}
+
 /// Each archive has the registers of a job that exited with 7, and of a schedule that runs every minute.
 #[test]
 fn status_shows_the_stored_jobs_of_every_release() {
     for commit in support::releases::since("aa73668") {
         let shell = Shell::new(&commit);
-        support::sample::unpack(&commit, &shell.0);
-        let status = |line: &str, code| -> Value {
-            let line = format!("streamraft status --json --register ./jobs/{line}");
-            serde_json::from_str(&shell.expect(&line, code)).unwrap()
-        };
-        assert_eq!(status("once --check-job", 4)["completed"]["exit_code"], 7);
-        let schedule = &status("schedule", 1)["schedules"][0];
+        unpack(&commit, &shell.0);
+        let once = status(&shell, "--register ./jobs/once --check-job", 4);
+        assert_eq!(once["completed"]["exit_code"], 7);
+        let schedule = &status(&shell, "--register ./jobs/schedule", 1)["schedules"][0];
         let is_whole = schedule["name"] == "report" && schedule["watermark"].is_string();
         assert!(is_whole, "{commit}: {schedule}");
     }
+}
+
+#[test]
+fn status_shows_the_stored_times_of_a_schedule() {
+    let shell = Shell::new("times");
+    unpack("c45527e", &shell.0);
+    let schedule = &status(&shell, "--register ./jobs/schedule", 1)["schedules"][0];
+    assert_eq!(schedule["last_success"], "2026-12-29T07:00:00Z");
+    assert_eq!(schedule["next_due"], "2026-12-29T07:01:00Z");
+}
+
+/// The schedule of the service `orders` has succeeded once, and then failed twice.
+#[test]
+fn status_shows_the_stored_attempts_of_a_schedule() {
+    let shell = Shell::new("attempts");
+    fs::write(shell.0.join("orders"), sample("store/attempts.file")).unwrap();
+    let found = status(&shell, "--name orders", 1);
+    let expected = json!({
+        "name": "cron", "watermark": "2026-12-27T20:45:20Z", "last_success": "2026-12-27T20:45:20Z", "next_due": "2026-12-27T20:45:30Z",
+        "unfinished_attempts": 2, "succeeded_since_watermark": true, "unknown_to_leader": false,
+    });
+    for (key, value) in expected.as_object().unwrap() {
+        assert_eq!(found["schedules"][0][key], *value, "{key}");
+    }
+    let foreign = status(&shell, "--name job --register file:./orders", 3);
+    assert_eq!(foreign["state"], "register_error");
+}
+
+/// The schedule of the service `job` has failed twice.
+#[test]
+fn a_stored_result_is_shown_and_continued() {
+    let shell = Shell::new("result");
+    fs::write(shell.0.join("job"), sample("store/result.file")).unwrap();
+    let check = || status(&shell, "--name job --check-job", 4);
+    let found = check();
+    let job =
+        json!({ "mode": "cron", "program": "/bin/false", "pattern": "CRON_TZ=UTC @every 1s" });
+    assert_eq!(found["job"], job);
+    let result = json!({ "at": "2026-12-28T08:07:18Z", "machine": "a.EDRidrSgbdMH08BT", "exit_code": 1, "failures_in_a_row": 2 });
+    assert_eq!(found["last_result"], result);
+    shell.expect("streamraft run --name job false", 1);
+    assert_eq!(check()["last_result"]["failures_in_a_row"], 3);
 }

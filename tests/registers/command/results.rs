@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use streamraft::register_election::{Record, ReplicaId};
 use support::postgres::Server;
 use support::sample::sample;
@@ -105,21 +105,6 @@ fn a_successful_run_costs_no_extra_write() {
         assert!(replica.wait().success());
         assert_eq!(status(&shell)["last_result"]["exit_code"], 0);
     }
-}
-
-/// `tests/data/README.md` describes the sample.
-#[test]
-fn a_stored_result_is_read_and_continued() {
-    let shell = Shell::with_file();
-    fs::write(shell.folder.join("job"), sample("store/result.file")).unwrap();
-    let found = status(&shell);
-    let job =
-        json!({ "mode": "cron", "program": "/bin/false", "pattern": "CRON_TZ=UTC @every 1s" });
-    assert_eq!(found["job"], job);
-    let result = json!({ "at": "2026-12-28T08:07:18Z", "machine": "a.EDRidrSgbdMH08BT", "exit_code": 1, "failures_in_a_row": 2 });
-    assert_eq!(found["last_result"], result);
-    shell.expect("$S run --name job false", 1, "");
-    shell.expect(CHECK, 4, "failures in a row: 3");
 }
 
 #[test]

@@ -156,4 +156,5 @@ fn another_holder_of_a_lease_is_named() {
     shell.expect("$S init --name job --confirm-stopped", 0, "now has");
     server.kubectl(r#"patch lease job --type merge -p {"spec":{"holderIdentity":"go-1"}}"#);
     shell.expect("$S status --name job", 1, "\"go-1\" holds the Lease");
+    shell.await_status("foreign_holder", |_| true);
 }
